@@ -34,19 +34,21 @@ def group_limits(host: HostPaths | None = None) -> GroupLimits:
     """Returns the tightest limits among this process's cgroups and their ancestors."""
     memory: list[int] = []
     cores: list[Fraction] = []
-    for folder in _groups(HostPaths() if host is None else host):
+    for directory in _cgroup_directories(HostPaths() if host is None else host):
         for name in ("memory.max", "memory.high", "memory.limit_in_bytes"):
             memory += [
-                figure for figure in _read_integers(folder / name) if figure < NO_LIMIT_BYTES
+                value for value in _read_integers(directory / name) if value < NO_LIMIT_BYTES
             ]
-        quota = _read_integers(folder / "cpu.max")
-        quota = quota or _read_integers(folder / "cpu.cfs_quota_us", folder / "cpu.cfs_period_us")
+        quota = _read_integers(directory / "cpu.max")
+        quota = quota or _read_integers(
+            directory / "cpu.cfs_quota_us", directory / "cpu.cfs_period_us"
+        )
         if len(quota) == 2 and min(quota) > 0:
             cores.append(Fraction(*quota))
     return GroupLimits(memory_bytes=min(memory, default=None), cores=min(cores, default=None))
 
 
-def _groups(host: HostPaths) -> Iterator[Path]:
+def _cgroup_directories(host: HostPaths) -> Iterator[Path]:
     """Yields the directories of this process's cgroups and their ancestors."""
     root = host.sysfs / "fs" / "cgroup"
     try:
@@ -54,8 +56,8 @@ def _groups(host: HostPaths) -> Iterator[Path]:
     except OSError:
         text = "0::/"
     for line in text.splitlines():
-        _, _, place = line.partition(":")
-        controllers, _, path = place.partition(":")
+        _, _, rest = line.partition(":")
+        controllers, _, path = rest.partition(":")
         names = [word for word in path.split("/") if word]
         if ".." in names:
             names = []  # outside this process's cgroup namespace

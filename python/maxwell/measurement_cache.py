@@ -88,14 +88,14 @@ def write_atomic(path: Path, data: bytes) -> None:
 
 def clear_measurements(kind: str) -> None:
     """Deletes this machine's cached measurements of the given kind."""
-    for path in _folder(kind).glob("*.json"):
+    for path in _directory(kind).glob("*.json"):
         with suppress(OSError):
             path.unlink()
 
 
-def _folder(kind: str) -> Path:
+def _directory(kind: str) -> Path:
     return cache_dir(os.environ) / FOLDER / machine_id() / kind
 
 
 def _path(kind: str, key: str) -> Path:
-    return _folder(kind) / f"{hashlib.sha256(key.encode()).hexdigest()[:32]}.json"
+    return _directory(kind) / f"{hashlib.sha256(key.encode()).hexdigest()[:32]}.json"

@@ -247,7 +247,7 @@ def _parse(text: object, *, kind: str, what: str, value_max: int) -> int:
             code="MX1004",
             hint=f'write it as "{example}"',
         )
-    plain = _plain(text) if len(text) <= _TEXT_LENGTH_MAX else ""
+    plain = _normalize(text) if len(text) <= _TEXT_LENGTH_MAX else ""
     match = _QUANTITY.fullmatch(plain)
     if match is None:
         separated = _COMMAS.fullmatch(plain)
@@ -259,8 +259,8 @@ def _parse(text: object, *, kind: str, what: str, value_max: int) -> int:
             else _separators_hint(separated["number"], separated["unit"] or base),
         )
     number, unit = match["number"], match["unit"]
-    if (meant := _resolve_alias(unit)) in units:
-        unit = meant
+    if (canonical := _resolve_alias(unit)) in units:
+        unit = canonical
     if not unit:
         raise ConfigError(
             f"{what}: {_quote(text)} has no unit", code="MX1005", hint=f'write "{number} {base}"'
@@ -302,20 +302,20 @@ def _range_error(text: str, kind: str, what: str, value_max: int) -> ConfigError
     )
 
 
-def _plain(text: str) -> str:
+def _normalize(text: str) -> str:
     """Normalizes whitespace and replaces both micro signs with `u`."""
     return " ".join(text.split()).replace("\u00b5", "u").replace("\u03bc", "u")
 
 
 def _span_parts(text: str) -> list[str]:
     """Splits a compound duration such as `1h30m`; returns [] for any other text."""
-    plain = _plain(text) if len(text) <= _TEXT_LENGTH_MAX else ""
+    plain = _normalize(text) if len(text) <= _TEXT_LENGTH_MAX else ""
     if _SPAN.fullmatch(plain) is None:
         return []
     parts = [(number, _resolve_alias(unit)) for number, unit in _SPAN_PART.findall(plain)]
     sizes = [_DURATION.get(unit, 0) for _, unit in parts]
-    falls = all(size > after > 0 for size, after in pairwise(sizes))
-    return [f"{number} {unit}" for number, unit in parts] if falls else []
+    is_descending = all(size > after > 0 for size, after in pairwise(sizes))
+    return [f"{number} {unit}" for number, unit in parts] if is_descending else []
 
 
 def _resolve_alias(unit: str) -> str:
@@ -344,9 +344,12 @@ def _unit_hint(unit: str, *, kind: str, number: str) -> str:
             return f'{unit} measures {other}; write {kind} as "{example}"'
     if kind == "memory size" and unit.upper() in {"K", "KB", "M", "MB", "G", "GB", "T", "TB"}:
         return f'write "{number} {unit[0].upper()}iB" (powers of 1024)'
-    alike = [known for known in units if known.casefold() == unit.casefold()]
-    if len(alike) > 1:
-        return " or ".join(f'"{number} {known}"' for known in alike) + ": units are case-sensitive"
+    candidates = [known for known in units if known.casefold() == unit.casefold()]
+    if len(candidates) > 1:
+        return (
+            " or ".join(f'"{number} {known}"' for known in candidates)
+            + ": units are case-sensitive"
+        )
     close = near_miss(unit, units)
     if close is not None:
         return f'did you mean "{number} {close}"? Units are case-sensitive'

@@ -80,7 +80,7 @@ def read_stdin(table: Table, base_dir: Path) -> Path | bytes | None:
 def _from_table(table: Table, guest: str, entry: object, base_dir: Path) -> DirConfig:
     if isinstance(entry, str):
         host, read_only = _split_mode(entry)
-        return _make(table, host, guest, read_only=read_only, base_dir=base_dir)
+        return _make_mount(table, host, guest, read_only=read_only, base_dir=base_dir)
     if not isinstance(entry, Mapping):
         table.fail(
             "dirs",
@@ -105,7 +105,7 @@ def _from_table(table: Table, guest: str, entry: object, base_dir: Path) -> DirC
             code="MX1004",
             hint='such as { host = "data", read_only = true }',
         )
-    return _make(table, host, guest, read_only=read_only, base_dir=base_dir)
+    return _make_mount(table, host, guest, read_only=read_only, base_dir=base_dir)
 
 
 def _from_text(table: Table, text: str, base_dir: Path) -> DirConfig:
@@ -118,7 +118,7 @@ def _from_text(table: Table, text: str, base_dir: Path) -> DirConfig:
             code="MX1015",
             hint='write "host:guest" or "host:guest:ro", such as "data:/work:ro"',
         )
-    return _make(table, host, guest, read_only=read_only, base_dir=base_dir)
+    return _make_mount(table, host, guest, read_only=read_only, base_dir=base_dir)
 
 
 def _split_mode(text: str) -> tuple[str, bool]:
@@ -127,7 +127,9 @@ def _split_mode(text: str) -> tuple[str, bool]:
     return (head, mode == "ro") if colon and mode in ("ro", "rw") else (text, False)
 
 
-def _make(table: Table, host: str, guest: str, *, read_only: bool, base_dir: Path) -> DirConfig:
+def _make_mount(
+    table: Table, host: str, guest: str, *, read_only: bool, base_dir: Path
+) -> DirConfig:
     path = PurePosixPath(guest)
     if not path.is_absolute() or ".." in path.parts or not guest.isprintable():
         table.fail(
@@ -139,7 +141,7 @@ def _make(table: Table, host: str, guest: str, *, read_only: bool, base_dir: Pat
     if not host or "\0" in host:
         table.fail("dirs", f"dirs: no host path for {guest!r}", code="MX1015")
     try:
-        folder = resolve_folder(host, base_dir)
+        directory = resolve_folder(host, base_dir)
     except ModuleError as error:
         table.fail("dirs", f"dirs: {error.message}", code="MX1015", hint=error.hint)
-    return DirConfig(guest=str(path), host=folder, read_only=read_only)
+    return DirConfig(guest=str(path), host=directory, read_only=read_only)

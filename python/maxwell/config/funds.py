@@ -59,12 +59,12 @@ def resolve_funds(
     Args:
         share_uj_max: cap on the account share given to a process that does not set `funds`.
     """
-    given = {account.name: account for account in accounts}
-    shares = _default_shares(given, drafts, share_uj_max)
+    declared = {account.name: account for account in accounts}
+    shares = _default_shares(declared, drafts, share_uj_max)
     processes: list[ProcessConfig] = []
     by_default: list[str] = []
     for draft in drafts:
-        account = given.get(draft.config.account)
+        account = declared.get(draft.config.account)
         if account is not None and not draft.table.has("account"):
             draft.table.report_error(
                 "name",
@@ -92,38 +92,40 @@ def resolve_funds(
         )
         for a in accounts
     ]
-    own = [
+    implicit_accounts = [
         draft.config.name
         for draft in drafts
-        if not draft.table.has("account") and draft.config.name not in given
+        if not draft.table.has("account") and draft.config.name not in declared
     ]
-    result.extend(AccountConfig(name=name, funds_uj=sums[name]) for name in dict.fromkeys(own))
+    result.extend(
+        AccountConfig(name=name, funds_uj=sums[name]) for name in dict.fromkeys(implicit_accounts)
+    )
     return Funded(tuple(result), tuple(processes), frozenset(by_default))
 
 
 def _default_shares(
-    accounts: dict[str, AccountDraft], drafts: Sequence[ProcessDraft], most_uj: int | None
+    accounts: dict[str, AccountDraft], drafts: Sequence[ProcessDraft], share_uj_max: int | None
 ) -> dict[str, int]:
     """Returns, by account, the funds for each process that does not set `funds`.
 
     Each gets an equal share of the unclaimed funds, rounded down; the remainder stays in the
-    account. An account with income allots the full `most_uj`, since it can pay later.
+    account. An account with income allots the full `share_uj_max`, since it can pay later.
     """
     claimed: Counter[str] = Counter()
-    open_counts: Counter[str] = Counter()
+    unfunded_counts: Counter[str] = Counter()
     for draft in drafts:
         if draft.funds_given:
             claimed[draft.config.account] += draft.config.funds_uj
         else:
-            open_counts[draft.config.account] += 1
+            unfunded_counts[draft.config.account] += 1
     shares: dict[str, int] = {}
-    for name, count in open_counts.items():
+    for name, count in unfunded_counts.items():
         account = accounts.get(name)
         if account is None or account.funds_uj is None:
             continue
         share = max(0, account.funds_uj - claimed[name]) // count
-        if most_uj is not None:
-            share = most_uj if account.income_share_ppm else min(share, most_uj)
+        if share_uj_max is not None:
+            share = share_uj_max if account.income_share_ppm else min(share, share_uj_max)
         shares[name] = share
     return shares
 
@@ -143,7 +145,7 @@ def fund_default_budgets(fleet: FleetConfig) -> FleetConfig:
     spare_uj = None
     if node.budget_uj is not None:
         spare_uj = max(0, node.budget_uj - fleet.opening_uj - settle_prices(fleet, {}).escrows_uj)
-    more: Counter[str] = Counter()
+    additions: Counter[str] = Counter()
     # The smallest limits come first, so that the others share what those cannot use.
     refilled.sort(key=lambda p: (p.energy_max_uj is None, p.energy_max_uj))
     for index, process in enumerate(refilled):
@@ -153,11 +155,11 @@ def fund_default_budgets(fleet: FleetConfig) -> FleetConfig:
             equal_uj = spare_uj // (len(refilled) - index + (not fleet.is_priced))
             share_uj = equal_uj if process.energy_max_uj is None else min(share_uj, equal_uj)
             spare_uj -= share_uj
-        more[process.account] += share_uj
+        additions[process.account] += share_uj
     replace = msgspec.structs.replace
     return replace(
         fleet,
-        accounts=tuple(replace(a, funds_uj=a.funds_uj + more[a.name]) for a in fleet.accounts),
+        accounts=tuple(replace(a, funds_uj=a.funds_uj + additions[a.name]) for a in fleet.accounts),
         processes=tuple(
             replace(p, has_unpaid_calls=True) if p.default_budget_uj and spare_uj is None else p
             for p in fleet.processes
@@ -165,7 +167,7 @@ def fund_default_budgets(fleet: FleetConfig) -> FleetConfig:
     )
 
 
-def fit_budget(fleet: FleetConfig, lowered: Collection[str]) -> FleetConfig:
+def fit_budget(fleet: FleetConfig, defaulted: Collection[str]) -> FleetConfig:
     """Reduces default funds to equal shares of the remaining budget, rounded down.
 
     Explicit funds are unchanged. If no budget remains, the fleet is returned unchanged so that
@@ -173,24 +175,24 @@ def fit_budget(fleet: FleetConfig, lowered: Collection[str]) -> FleetConfig:
 
     Args:
         fleet: a fleet whose escrows are already resolved.
-        lowered: names of the processes that received the default funds.
+        defaulted: names of the processes that received the default funds.
     """
     budget_uj, needed_uj = fleet.node.budget_uj, fleet.opening_uj + fleet.escrows_uj
     if budget_uj is None or budget_uj >= needed_uj:
         return fleet
-    own_uj = sum(process.funds_uj for process in fleet.processes if process.name in lowered)
-    share_uj = (budget_uj - needed_uj + own_uj) // max(1, len(lowered))
+    default_uj = sum(process.funds_uj for process in fleet.processes if process.name in defaulted)
+    share_uj = (budget_uj - needed_uj + default_uj) // max(1, len(defaulted))
     if share_uj <= 0:
         return fleet
-    less: Counter[str] = Counter()
+    reductions: Counter[str] = Counter()
     processes: list[ProcessConfig] = []
     for process in fleet.processes:
-        if process.name in lowered:
-            less[process.account] += process.funds_uj - share_uj
+        if process.name in defaulted:
+            reductions[process.account] += process.funds_uj - share_uj
             process = msgspec.structs.replace(process, funds_uj=share_uj)
         processes.append(process)
     accounts = tuple(
-        msgspec.structs.replace(account, funds_uj=account.funds_uj - less[account.name])
+        msgspec.structs.replace(account, funds_uj=account.funds_uj - reductions[account.name])
         for account in fleet.accounts
     )
     return msgspec.structs.replace(fleet, processes=tuple(processes), accounts=accounts)

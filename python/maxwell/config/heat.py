@@ -13,8 +13,8 @@ if TYPE_CHECKING:
 AUTO: Final = "auto"
 HEAT_KEYS: Final = ("sensor", "trip", "reference", "inlet", "peak")
 PEAK_ABOVE_TRIP_C: Final = 10
-PEAK_C_MOST: Final = 150
-TRIP_C_LEAST, TRIP_C_MOST = 40, 120
+PEAK_C_MAX: Final = 150
+TRIP_C_MIN, TRIP_C_MAX = 40, 120
 
 
 def read_heat(table: Table, base_dir: Path) -> HeatConfig:
@@ -24,9 +24,9 @@ def read_heat(table: Table, base_dir: Path) -> HeatConfig:
         ConfigError: MX1003 to MX1006.
     """
     table.required("sensor", example='"auto"')
-    trip = table.integer("trip", default=90, least=TRIP_C_LEAST, most=TRIP_C_MOST)
-    reference = table.integer("reference", default=trip // 2, least=0, most=trip - 10)
-    inlet = table.integer("inlet", default=min(25, reference), least=0, most=reference)
+    trip = table.integer("trip", default=90, minimum=TRIP_C_MIN, maximum=TRIP_C_MAX)
+    reference = table.integer("reference", default=trip // 2, minimum=0, maximum=trip - 10)
+    inlet = table.integer("inlet", default=min(25, reference), minimum=0, maximum=reference)
     sensor = sensor_path(table.text("sensor", default=AUTO), base_dir)
     if table.has("peak") and sensor != SIMULATED:
         table.fail(
@@ -35,7 +35,7 @@ def read_heat(table: Table, base_dir: Path) -> HeatConfig:
             code="MX1009",
             hint=f'set sensor = "{SIMULATED}", or drop peak: a real part shows its own',
         )
-    peak = table.integer("peak", default=peak_default(trip), least=inlet + 10, most=PEAK_C_MOST)
+    peak = table.integer("peak", default=peak_default(trip), minimum=inlet + 10, maximum=PEAK_C_MAX)
     return HeatConfig(
         sensor=sensor,
         trip_c=trip,
@@ -52,4 +52,4 @@ def sensor_path(text: str, base_dir: Path) -> str:
 
 def peak_default(trip_c: int) -> int:
     """Returns the default simulated peak: above the trip point, to trigger throttling."""
-    return min(trip_c + PEAK_ABOVE_TRIP_C, PEAK_C_MOST)
+    return min(trip_c + PEAK_ABOVE_TRIP_C, PEAK_C_MAX)

@@ -40,8 +40,8 @@ def read_model(table: Table) -> ModelConfig:
     security = table.integer(
         "security",
         default=ModelConfig(name=name).security,
-        least=min(SECURITY_LEVELS),
-        most=max(SECURITY_LEVELS),
+        minimum=min(SECURITY_LEVELS),
+        maximum=max(SECURITY_LEVELS),
     )
     if security not in SECURITY_LEVELS:
         table.report_error(
@@ -56,7 +56,7 @@ def read_model(table: Table) -> ModelConfig:
         digest=digest,
         calibration=table.text("calibration", default=""),
         batch_max=table.integer(
-            "batch_max", default=ModelConfig(name=name).batch_max, least=1, most=BATCH_MAX
+            "batch_max", default=ModelConfig(name=name).batch_max, minimum=1, maximum=BATCH_MAX
         ),
         hiding=table.boolean("hiding", default=False),
         security=security,

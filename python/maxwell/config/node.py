@@ -62,8 +62,8 @@ def parse_node(
     Raises:
         ConfigError: MX1001 to MX1009.
     """
-    processors = len(os.sched_getaffinity(0)) if cpus is None else cpus
-    mistakes = ErrorCollector(source.name)
+    cpu_count = len(os.sched_getaffinity(0)) if cpus is None else cpus
+    errors = ErrorCollector(source.name)
     node = read_node(
         Table(
             data,
@@ -71,11 +71,11 @@ def parse_node(
             path="node",
             known=NODE_KEYS,
             overridden=overridden,
-            mistakes=mistakes,
+            errors=errors,
         ),
-        processors,
+        cpu_count,
     )
-    mistakes.raise_if_any()
+    errors.raise_if_any()
     return node
 
 
@@ -84,37 +84,39 @@ def read_node(table: Table, cpus: int) -> NodeConfig:
     table.exclusive("power", "budget", hint="a run has a power cap or an energy budget; keep one")
     deterministic = table.boolean("deterministic", default=False)
     timed, slice_ns = _metering(table, deterministic=deterministic)
-    cells = table.integer("cells", default=1 if deterministic else cpus, least=1, most=CELLS_MAX)
+    cells = table.integer(
+        "cells", default=1 if deterministic else cpus, minimum=1, maximum=CELLS_MAX
+    )
     # Clamp the file's value so that a fleet runs on smaller machines. `check_fleet` rejects an
     # excessive command-line value.
     missing = 0 if deterministic or "cells" in table.overridden else max(0, cells - cpus)
     return NodeConfig(
         cells=cells - missing,
         cells_missing=missing,
-        power_mw=table.power_mw("power", default=None, least=1),
-        budget_uj=table.energy_uj("budget", default=None, least=1),
-        duration_ns=table.duration_ns("duration", default=None, least=1),
-        seed=table.integer("seed", default=0, least=0, most=2**64 - 1),
+        power_mw=table.power_mw("power", default=None, minimum=1),
+        budget_uj=table.energy_uj("budget", default=None, minimum=1),
+        duration_ns=table.duration_ns("duration", default=None, minimum=1),
+        seed=table.integer("seed", default=0, minimum=0, maximum=2**64 - 1),
         temperature_log2=table.integer(
-            "temperature_log2", default=TEMPERATURE_LOG2_DEFAULT, least=0, most=4
+            "temperature_log2", default=TEMPERATURE_LOG2_DEFAULT, minimum=0, maximum=4
         ),
         deterministic=deterministic,
         reserve_ppm=table.integer(
             "reserve_ppm",
             default=RESERVE_PPM_DEFAULT,
-            least=RESERVE_PPM_DEFAULT,
-            most=1_000 * RESERVE_PPM_DEFAULT,
+            minimum=RESERVE_PPM_DEFAULT,
+            maximum=1_000 * RESERVE_PPM_DEFAULT,
         ),
-        core_power_mw=table.power_mw("core_power", default=None, least=1),
+        core_power_mw=table.power_mw("core_power", default=None, minimum=1),
         idle_power_mw=table.power_mw("idle_power", default=None),
         quantum_fuel=table.integer(
-            "quantum_fuel", default=QUANTUM_FUEL_DEFAULT, least=10_000, most=100_000_000
+            "quantum_fuel", default=QUANTUM_FUEL_DEFAULT, minimum=10_000, maximum=100_000_000
         ),
         slice_quanta=table.integer(
-            "slice_quanta", default=SLICE_QUANTA_DEFAULT, least=1, most=1_000
+            "slice_quanta", default=SLICE_QUANTA_DEFAULT, minimum=1, maximum=1_000
         ),
         quality_bits_per_joule=table.integer(
-            "quality_bits_per_joule", default=0, least=1, most=10**12
+            "quality_bits_per_joule", default=0, minimum=1, maximum=10**12
         )
         if table.has("quality_bits_per_joule")
         else None,
@@ -130,8 +132,8 @@ CAN_TIME: Final = os.uname().machine == "x86_64"
 def _metering(table: Table, *, deterministic: bool) -> tuple[bool, int | None]:
     """Returns whether metering is timed, and the slice length in nanoseconds if set."""
     counted_only = [key for key in ("quantum_fuel", "slice_quanta") if table.has(key)]
-    usual = "counted" if deterministic or counted_only or not CAN_TIME else "timed"
-    timed = table.choice("metering", ("counted", "timed"), default=usual) == "timed"
+    default_mode = "counted" if deterministic or counted_only or not CAN_TIME else "timed"
+    timed = table.choice("metering", ("counted", "timed"), default=default_mode) == "timed"
     if deterministic and "deterministic" in table.overridden:
         return False, None  # The command line overrides the file's metering mode.
     if timed and deterministic:
@@ -148,7 +150,7 @@ def _metering(table: Table, *, deterministic: bool) -> tuple[bool, int | None]:
             code="MX1009",
             hint='leave it out and set `slice`, or set metering = "counted"',
         )
-    slice_ns = table.duration_ns("slice", default=None, least=SLICE_NS_MIN)
+    slice_ns = table.duration_ns("slice", default=None, minimum=SLICE_NS_MIN)
     if slice_ns is not None and not timed:
         table.report_error(
             "slice",

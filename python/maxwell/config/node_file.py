@@ -16,7 +16,7 @@ _HINTS: Final = {
     "account": "`maxwell account new` opens one when the node is up, and it stays",
 }
 """Tables that a daemon's configuration may not contain, with a hint for each."""
-_RUNS: Final = {
+_RUN_ONLY_KEYS: Final = {
     "duration": "a node stays up until it is stopped",
     "deterministic": "a node lives on the real clock",
     "quality_bits_per_joule": "a node forgets who has ended, and what that was worth",
@@ -48,11 +48,11 @@ def check_node_file(top: Table, tables: Tables, rewards: Iterable[RewardConfig])
         if top.has(key):
             top.report_error(key, f"the file of a node has no {key}", code="MX1009", hint=hint)
     node = tables.by_name["node", ""]
-    for key, why in _RUNS.items():
+    for key, reason in _RUN_ONLY_KEYS.items():
         if node.has(key):
             node.report_error(
                 key,
-                f"{key}: {why}",
+                f"{key}: {reason}",
                 code="MX1009",
                 hint=f"drop it; `maxwell run` takes a fleet with {key}",
             )

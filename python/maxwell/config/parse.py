@@ -54,11 +54,11 @@ if TYPE_CHECKING:
 DIGITS_MAX: Final = 64
 """Digit limit for converting a reward option to an integer count or bound."""
 
-_TOP = ("node", "heat", "account", "sponsor", "reward", "request", "model", "process")
-_ACCOUNT = ("name", "funds", "income_share")
-_SPONSOR = ("name", "escrow")
-_REWARD = ("sponsor", "name", "resolver", *REWARD_KEYS)
-_REQUEST = (
+_TOP_LEVEL_KEYS = ("node", "heat", "account", "sponsor", "reward", "request", "model", "process")
+_ACCOUNT_KEYS = ("name", "funds", "income_share")
+_SPONSOR_KEYS = ("name", "escrow")
+_REWARD_TABLE_KEYS = ("sponsor", "name", "resolver", *REWARD_KEYS)
+_REQUEST_KEYS = (
     "name",
     "url",
     "methods",
@@ -70,7 +70,7 @@ _REQUEST = (
     "local",
     "secret_headers",
 )
-_MODEL = ("name", "onnx", "digest", "calibration", "batch_max", "hiding", "security")
+_MODEL_KEYS = ("name", "onnx", "digest", "calibration", "batch_max", "hiding", "security")
 
 
 def load_fleet(
@@ -141,16 +141,16 @@ def parse_fleet(
     Raises:
         ConfigError: MX1001 to MX1015.
     """
-    where = source or Source("fleet")
-    errors = ErrorCollector(where.name)
-    top = Table(data, source=where, path="", known=_TOP, mistakes=errors)
-    tables = Tables(top, where, errors)
-    processors = len(os.sched_getaffinity(0)) if cpus is None else cpus
-    node = read_node(tables.one("node", NODE_KEYS, node_overrides), processors)
-    rewards = tables.read("reward", _REWARD, _reward, open_keys=True)
-    own: dict[str, list[RewardConfig]] = {}
+    origin = source or Source("fleet")
+    errors = ErrorCollector(origin.name)
+    top = Table(data, source=origin, path="", known=_TOP_LEVEL_KEYS, errors=errors)
+    tables = Tables(top, origin, errors)
+    cpu_count = len(os.sched_getaffinity(0)) if cpus is None else cpus
+    node = read_node(tables.one("node", NODE_KEYS, node_overrides), cpu_count)
+    rewards = tables.read("reward", _REWARD_TABLE_KEYS, _read_reward, open_keys=True)
+    sponsor_rewards: dict[str, list[RewardConfig]] = {}
     for reward in rewards:
-        own.setdefault(reward.sponsor, []).append(reward)
+        sponsor_rewards.setdefault(reward.sponsor, []).append(reward)
     heat = None
     if top.has("heat"):
         with errors.collecting():
@@ -172,16 +172,18 @@ def parse_fleet(
             hint='add a [[process]] table with a name and a module = "x.wasm"',
         )
     drafts = [draft for drafts in copies for draft in drafts]
-    accounts = tables.read("account", _ACCOUNT, read_account)
+    accounts = tables.read("account", _ACCOUNT_KEYS, read_account)
     funded = resolve_funds(accounts, drafts, share_uj_max=funds_uj_max)
-    sponsors = tables.read("sponsor", _SPONSOR, lambda table: _sponsor(table, own))
+    sponsors = tables.read(
+        "sponsor", _SPONSOR_KEYS, lambda table: _read_sponsor(table, sponsor_rewards)
+    )
     fleet = FleetConfig(
         node=node,
         accounts=funded.accounts,
         sponsors=tuple(sponsors),
         rewards=tuple(rewards),
-        requests=tuple(tables.read("request", _REQUEST, read_request)),
-        models=tuple(tables.read("model", _MODEL, read_model)),
+        requests=tuple(tables.read("request", _REQUEST_KEYS, read_request)),
+        models=tuple(tables.read("model", _MODEL_KEYS, read_model)),
         heat=heat,
         processes=funded.processes,
         base_dir=base_dir,
@@ -192,26 +194,30 @@ def parse_fleet(
     if use == "node":
         # Drop the derived budget: a daemon without a budget mints credits over time.
         fleet = msgspec.structs.replace(fleet, node=node)
-    check = FleetValidator(
-        fleet, errors, where=where.name, tables=tables.by_name, unread=tables.unread, use=use
+    validator = FleetValidator(
+        fleet, errors, where=origin.name, tables=tables.by_name, unread=tables.unread, use=use
     )
-    check.references()
+    validator.references()
     # After a parse error, totals would be computed from placeholder values.
     errors.raise_if_any()
-    check.rules(processors)
+    validator.rules(cpu_count)
     return fleet
 
 
-def _sponsor(table: Table, rewards: Mapping[str, Sequence[RewardConfig]]) -> SponsorConfig:
+def _read_sponsor(table: Table, rewards: Mapping[str, Sequence[RewardConfig]]) -> SponsorConfig:
     name = table.name()
-    own = rewards.get(name)
-    if not table.has("escrow") and own and all(reward.results for reward in own):
+    sponsor_rewards = rewards.get(name)
+    if (
+        not table.has("escrow")
+        and sponsor_rewards
+        and all(reward.results for reward in sponsor_rewards)
+    ):
         return SponsorConfig(name=name, escrow_uj=0, covers_results=True)
     table.required("escrow", example='"30 J", or say how many results each reward expects')
     return SponsorConfig(name=name, escrow_uj=table.energy_uj("escrow", default=None) or 0)
 
 
-def _reward(table: Table) -> RewardConfig:
+def _read_reward(table: Table) -> RewardConfig:
     name = table.name()
     table.required("resolver", example='"prime"')
     pay = read_pay(table)

@@ -28,7 +28,7 @@ PPM: Final = 1_000_000
 _RATIO: Final = re.compile(r"\s*([0-9]{1,9}(?:\.[0-9]{1,9})?)\s*[x×]\s*", re.IGNORECASE)
 
 
-class Pay(TypedDict):
+class RewardPricing(TypedDict):
     """The pricing fields of a `RewardConfig`."""
 
     pays_credits: int
@@ -37,7 +37,7 @@ class Pay(TypedDict):
     results: int | None
 
 
-def read_pay(table: Table) -> Pay:
+def read_pay(table: Table) -> RewardPricing:
     """Parses a reward's pricing keys.
 
     Raises:
@@ -48,9 +48,9 @@ def read_pay(table: Table) -> Pay:
     trial = table.name("trial") if table.has("trial") else ""
     results = None
     if table.has("results"):
-        results = table.integer("results", default=0, least=1, most=RESULTS_MAX)
-    given = table.raw("pays") if table.has("pays") else None
-    ratio = _RATIO.fullmatch(given) if isinstance(given, str) else None
+        results = table.integer("results", default=0, minimum=1, maximum=RESULTS_MAX)
+    value = table.raw("pays") if table.has("pays") else None
+    ratio = _RATIO.fullmatch(value) if isinstance(value, str) else None
     if ratio is None:
         if trial:
             table.report_error(
@@ -59,18 +59,20 @@ def read_pay(table: Table) -> Pay:
                 code="MX1009",
                 hint='write pays = "2x", or leave out trial',
             )
-        pays = table.energy_uj("pays", default=None, least=1)
-        return Pay(pays_credits=pays or 1, pays_over_cost_ppm=None, trial="", results=results)
+        pays = table.energy_uj("pays", default=None, minimum=1)
+        return RewardPricing(
+            pays_credits=pays or 1, pays_over_cost_ppm=None, trial="", results=results
+        )
     ppm = Decimal(ratio[1]) * PPM
     if not 1 <= ppm <= RATIO_MAX * PPM or ppm != int(ppm):
         table.report_error(
             "pays",
-            f"pays: out of range: {given!r}",
+            f"pays: out of range: {value!r}",
             code="MX1006",
             hint=f'from "0.000001x" to "{RATIO_MAX}x"; "2x" is twice what a result costs',
         )
         ppm = Decimal(PPM)
-    return Pay(pays_credits=0, pays_over_cost_ppm=int(ppm), trial=trial, results=results)
+    return RewardPricing(pays_credits=0, pays_over_cost_ppm=int(ppm), trial=trial, results=results)
 
 
 def settle_prices(fleet: FleetConfig, costs: Mapping[str, int]) -> FleetConfig:
@@ -82,7 +84,9 @@ def settle_prices(fleet: FleetConfig, costs: Mapping[str, int]) -> FleetConfig:
         fleet: a fleet, which need not be validated.
         costs: µJ per result, by reward name. Missing rewards stay unpriced.
     """
-    rewards = tuple(_settled(reward, costs.get(reward.name)) for reward in fleet.rewards)
+    rewards = tuple(
+        _with_measured_price(reward, costs.get(reward.name)) for reward in fleet.rewards
+    )
     expected: Counter[str] = Counter()
     for reward in rewards:
         expected[reward.sponsor] += reward.pays_credits * (reward.results or 0)
@@ -100,7 +104,7 @@ def settle_prices(fleet: FleetConfig, costs: Mapping[str, int]) -> FleetConfig:
     return fleet
 
 
-def _settled(reward: RewardConfig, cost_uj: int | None) -> RewardConfig:
+def _with_measured_price(reward: RewardConfig, cost_uj: int | None) -> RewardConfig:
     if reward.pays_over_cost_ppm is None or cost_uj is None:
         return reward
     # Round up so that a result never pays less than the configured multiple.

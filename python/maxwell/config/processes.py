@@ -90,35 +90,35 @@ def read_process(table: Table, base_dir: Path, *, funds_uj_default: int) -> list
         module=module,
         command=table.texts("command"),
         confine=confine,
-        folder=_read_folder(table, base_dir),
+        folder=_read_working_directory(table, base_dir),
         env_only=table.boolean("env_only", default=False),
         spend_max_microusd=table.cost_microusd("spend_max"),
-        energy_max_uj=table.energy_uj("energy_max", default=None, least=1),
+        energy_max_uj=table.energy_uj("energy_max", default=None, minimum=1),
         restart=cast("Restart", table.choice("restart", RESTARTS, default="never")),
         args=table.texts("args"),
         env=env,
         env_files=env_files,
         funds_uj=funds,
         urgency_millis=table.ratio("urgency", default=URGENCY_MILLIS_DEFAULT, scale=1_000),
-        bid_ppm=table.integer("bid_ppm", default=0, least=1, most=2**53)
+        bid_ppm=table.integer("bid_ppm", default=0, minimum=1, maximum=2**53)
         if table.has("bid_ppm")
         else None,
-        horizon_uj=table.energy_uj("horizon", default=None, least=1),
+        horizon_uj=table.energy_uj("horizon", default=None, minimum=1),
         rewards=table.texts("rewards"),
         requests=table.texts("requests"),
         models=table.texts("models"),
         memory_max_bytes=_read_memory_max(table, confine=confine),
         start_after_ns=start_after,
-        deadline_ns=table.duration_ns("deadline", default=None, least=1),
+        deadline_ns=table.duration_ns("deadline", default=None, minimum=1),
         top_up=table.boolean("top_up", default=False),
     )
-    count = table.integer("count", default=1, least=1, most=COUNT_MAX)
+    count = table.integer("count", default=1, minimum=1, maximum=COUNT_MAX)
     with table.collecting():
         config = msgspec.structs.replace(config, dirs=read_dirs(table, base_dir))
     with table.collecting():
-        given = read_stdin(table, base_dir)
-        key = "stdin_data" if isinstance(given, bytes) else "stdin"
-        config = msgspec.structs.replace(config, **{key: given})
+        stdin = read_stdin(table, base_dir)
+        key = "stdin_data" if isinstance(stdin, bytes) else "stdin"
+        config = msgspec.structs.replace(config, **{key: stdin})
     funds_given = table.has("funds")
     if not (funds_given or config.top_up):
         config = _with_default_budget(config)
@@ -190,8 +190,8 @@ def _read_environment(
         return (), table.pairs("env")
     from maxwell.config.env_file import read_env_file
 
-    is_one = isinstance(table.raw("env_file"), str)
-    names = (table.text("env_file", default=""),) if is_one else table.texts("env_file")
+    is_single = isinstance(table.raw("env_file"), str)
+    names = (table.text("env_file", default=""),) if is_single else table.texts("env_file")
     paths = [(base_dir / os.path.expanduser(name)).absolute() for name in names]
     variables: dict[str, str] = {}
     for path in paths:
@@ -206,18 +206,18 @@ def _read_environment(
 
 def _read_memory_max(table: Table, *, confine: bool) -> int:
     if table.has("command"):
-        most = COMMAND_MEMORY_MAX_BYTES
-        default = CONFINED_MEMORY_MAX_BYTES if confine else most
-        return table.memory_bytes("memory_max", default=default, least=1 << 20, most=most)
+        maximum = COMMAND_MEMORY_MAX_BYTES
+        default = CONFINED_MEMORY_MAX_BYTES if confine else maximum
+        return table.memory_bytes("memory_max", default=default, minimum=1 << 20, maximum=maximum)
     default = MEMORY_MAX_BYTES_DEFAULT
-    return table.memory_bytes("memory_max", default=default, least=64 << 10, most=4 << 30)
+    return table.memory_bytes("memory_max", default=default, minimum=64 << 10, maximum=4 << 30)
 
 
-def _read_folder(table: Table, base_dir: Path) -> Path | None:
+def _read_working_directory(table: Table, base_dir: Path) -> Path | None:
     if not table.has("folder"):
         # Set explicitly, because a daemon accepts fleets from many directories.
         return base_dir if table.has("command") else None
-    folder = base_dir / Path(table.text("folder", default="")).expanduser()
-    if not folder.is_dir():
-        table.report_error("folder", f"folder: no such folder: {folder}", code="MX1015")
-    return folder
+    directory = base_dir / Path(table.text("folder", default="")).expanduser()
+    if not directory.is_dir():
+        table.report_error("folder", f"folder: no such folder: {directory}", code="MX1015")
+    return directory

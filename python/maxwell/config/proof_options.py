@@ -20,7 +20,7 @@ TIERS: Final = ("T0", "T1", "T3", "T4")
 BATCH_MAX: Final = 1_024
 """Maximum number of inputs per order and per guest call."""
 ROUNDS_MAX: Final = 1 << 20
-_KNOWN: Final = ("model", "inputs", "array", "tier", "batch", "rounds", "expires")
+_OPTION_KEYS: Final = ("model", "inputs", "array", "tier", "batch", "rounds", "expires")
 _EXPIRES_NS: Final = 30_000_000_000
 
 
@@ -62,25 +62,31 @@ def parse_proof(options: Mapping[str, object], *, what: str) -> ProofOptions:
             "(`maxwell prove --hide-input` is for proofs that others see)",
         )
     for key in options:
-        if key not in _KNOWN:
+        if key not in _OPTION_KEYS:
             raise ConfigError(
-                f"{what}: unknown option {key!r}", code="MX1001", hint=choices_hint(key, _KNOWN)
+                f"{what}: unknown option {key!r}",
+                code="MX1001",
+                hint=choices_hint(key, _OPTION_KEYS),
             )
     tier = options.get("tier", "T0")
     if tier not in TIERS:
-        raise _bad(what, "tier", tier, f"one of {', '.join(TIERS)}")
+        raise _invalid_option(what, "tier", tier, f"one of {', '.join(TIERS)}")
     expires = options.get("expires")
     expires_ns = _EXPIRES_NS
     if expires is not None:
         if not isinstance(expires, str | int | float):
-            raise _bad(what, "expires", expires, 'such as expires = "10 s"')
+            raise _invalid_option(what, "expires", expires, 'such as expires = "10 s"')
         expires_ns = parse_duration_ns(expires, what=f"{what}: expires")
         if expires_ns < 1_000_000_000:
-            raise _bad(what, "expires", expires, 'at least "1 s": an answer takes an epoch')
+            raise _invalid_option(
+                what, "expires", expires, 'at least "1 s": an answer takes an epoch'
+            )
     rounds = _integer(options, "rounds", 1, ROUNDS_MAX, what)
     if rounds > 1 and tier == "T1":
         # T1 sums do not depend on the nonce, so later rounds could replay the first.
-        raise _bad(what, "rounds", rounds, "1 at tier T1, which cannot tell a replay; or T0 or T3")
+        raise _invalid_option(
+            what, "rounds", rounds, "1 at tier T1, which cannot tell a replay; or T0 or T3"
+        )
     return ProofOptions(
         model=_text(options, "model", 'the name of a [[model]], such as model = "digits"', what),
         inputs=_text(options, "inputs", 'a file of inputs, such as inputs = "x.npy"', what),
@@ -99,12 +105,12 @@ def _text(options: Mapping[str, object], key: str, hint: str, what: str) -> str:
     return value
 
 
-def _integer(options: Mapping[str, object], key: str, default: int, most: int, what: str) -> int:
+def _integer(options: Mapping[str, object], key: str, default: int, maximum: int, what: str) -> int:
     value = options.get(key, default)
-    if not isinstance(value, int) or isinstance(value, bool) or not 1 <= value <= most:
-        raise _bad(what, key, value, f"an integer from 1 to {most:,}")
+    if not isinstance(value, int) or isinstance(value, bool) or not 1 <= value <= maximum:
+        raise _invalid_option(what, key, value, f"an integer from 1 to {maximum:,}")
     return value
 
 
-def _bad(what: str, key: str, value: object, hint: str | None) -> ConfigError:
+def _invalid_option(what: str, key: str, value: object, hint: str | None) -> ConfigError:
     return ConfigError(f"{what}: {key}: {str(value)[:64]!r}", code="MX1012", hint=hint)

@@ -74,18 +74,18 @@ def parse_question(resolver: str, options: Mapping[str, object], *, what: str) -
     deadline_ns = None
     if deadline is not None:
         if not isinstance(deadline, str | int | float):
-            raise _bad(what, "deadline", deadline, 'such as deadline = "30 s"')
+            raise _invalid_option(what, "deadline", deadline, 'such as deadline = "30 s"')
         deadline_ns = parse_duration_ns(deadline, what=f"{what}: deadline")
     if resolver == "stream":
         return _stream(options, deadline_ns, what)
     test = options.get("test", "prime")
     if test not in TESTS:
-        raise _bad(what, "test", test, choices_hint(str(test), TESTS))
-    least = _integer(options, "from", 2, (2, PRIME_BOUND - 1), what)
+        raise _invalid_option(what, "test", test, choices_hint(str(test), TESTS))
+    minimum = _integer(options, "from", 2, (2, PRIME_BOUND - 1), what)
     return PredicateOptions(
         test=str(test),
-        least=least,
-        most=_integer(options, "to", PRIME_BOUND - 1, (least, PRIME_BOUND - 1), what),
+        least=minimum,
+        most=_integer(options, "to", PRIME_BOUND - 1, (minimum, PRIME_BOUND - 1), what),
         deadline_ns=deadline_ns,
     )
 
@@ -115,7 +115,7 @@ def _alphabet(value: object, what: str) -> bytes:
         return b""
     if isinstance(value, str) and value.isascii() and len(set(value)) == len(value) >= 2:
         return value.encode()
-    raise _bad(
+    raise _invalid_option(
         what,
         "alphabet",
         value,
@@ -131,9 +131,9 @@ def _integer(
         value = int(value)
     low, high = bounds
     if not isinstance(value, int) or isinstance(value, bool) or not low <= value <= high:
-        raise _bad(what, key, value, f"an integer from {low} to {high}")
+        raise _invalid_option(what, key, value, f"an integer from {low} to {high}")
     return value
 
 
-def _bad(what: str, key: str, value: object, hint: str) -> ConfigError:
+def _invalid_option(what: str, key: str, value: object, hint: str) -> ConfigError:
     return ConfigError(f"{what}: {key}: {str(value)[:64]!r}", code="MX1012", hint=hint)

@@ -41,7 +41,7 @@ def read_request(table: Table) -> RequestConfig:
             )
     price = table.energy_uj("price", default=0)
     per_kib = table.energy_uj("price_per_kib", default=0)
-    timeout = table.duration_ns("timeout", default=default.timeout_ns, least=1_000_000)
+    timeout = table.duration_ns("timeout", default=default.timeout_ns, minimum=1_000_000)
     assert price is not None
     assert per_kib is not None
     assert timeout is not None
@@ -55,10 +55,10 @@ def read_request(table: Table) -> RequestConfig:
         price_per_kib_credits=per_kib,
         timeout_ns=timeout,
         request_bytes_max=table.memory_bytes(
-            "request_max", default=default.request_bytes_max, least=1, most=REQUEST_BYTES_MAX
+            "request_max", default=default.request_bytes_max, minimum=1, maximum=REQUEST_BYTES_MAX
         ),
         answer_bytes_max=table.memory_bytes(
-            "answer_max", default=default.answer_bytes_max, least=1, most=ANSWER_BYTES_MAX
+            "answer_max", default=default.answer_bytes_max, minimum=1, maximum=ANSWER_BYTES_MAX
         ),
         local=table.boolean("local", default=False),
         secret_headers=table.pairs("secret_headers"),

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from maxwell.config.toml_locations import KeyPath
 
 NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
-HOST_FILES = frozenset({"module", "dirs", "stdin"})
+HOST_PATH_KEYS = frozenset({"module", "dirs", "stdin"})
 """Keys that hold host paths, which may be arbitrary bytes. Other strings must be UTF-8."""
 TEXT_LENGTH_MAX = 65_536
 LIST_LENGTH_MAX = 4_096
@@ -54,7 +54,7 @@ class Source:
         self._text = text
 
     @cached_property
-    def _places(self) -> dict[KeyPath, int]:
+    def _key_lines(self) -> dict[KeyPath, int]:
         """Line numbers, computed on the first error so that valid files are scanned once."""
         return {} if self._text is None else find_key_lines(self._text)
 
@@ -69,9 +69,9 @@ class Source:
             table, key = key or "", None
         if not table:
             return self.name
-        for place in ((table, index or 0, key or ""), (table, index or 0, ""), (table, 0, "")):
-            if place in self._places:
-                return f"{self.name}:{self._places[place]}"
+        for location in ((table, index or 0, key or ""), (table, index or 0, ""), (table, 0, "")):
+            if location in self._key_lines:
+                return f"{self.name}:{self._key_lines[location]}"
         return self.name
 
 
@@ -84,7 +84,7 @@ class Table:
         known: the allowed keys.
         open_keys: whether unknown keys are allowed and returned by `rest`.
         overridden: keys set on the command line, for error messages.
-        mistakes: the error collector; None raises on the first error.
+        errors: the error collector; None raises on the first error.
     """
 
     def __init__(
@@ -97,7 +97,7 @@ class Table:
         known: Sequence[str],
         open_keys: bool = False,
         overridden: Collection[str] = (),
-        mistakes: ErrorCollector | None = None,
+        errors: ErrorCollector | None = None,
     ) -> None:
         self._data = data
         self._source = source
@@ -105,7 +105,7 @@ class Table:
         self._index = index
         self._known = known
         self.overridden = overridden
-        self._errors = mistakes
+        self._errors = errors
         self._open_keys = open_keys
         self.label = f"[{path}]" if index is None else f"[[{path}]] {index + 1}"
         name = data.get("name")
@@ -116,7 +116,7 @@ class Table:
                 if key not in known:
                     self.report_error(
                         key,
-                        f"unknown key {_short(key)}",
+                        f"unknown key {_short_repr(key)}",
                         code="MX1001",
                         hint=choices_hint(key, known),
                     )
@@ -213,16 +213,16 @@ class Table:
         if not isinstance(value, str):
             self._wrong_type(key, value, expected="a text")
             return default
-        self._check_plain(key, value)
+        self._check_string(key, value)
         return value
 
-    def choice(self, key: str, words: Sequence[str], *, default: str) -> str:
-        """Returns a string that must be one of `words`."""
-        word = self.text(key, default=default)
-        if word in words:
-            return word
-        hint = choices_hint(word, words)
-        self.report_error(key, f"{key}: not known: {_short(word)}", code="MX1008", hint=hint)
+    def choice(self, key: str, choices: Sequence[str], *, default: str) -> str:
+        """Returns a string that must be one of `choices`."""
+        value = self.text(key, default=default)
+        if value in choices:
+            return value
+        hint = choices_hint(value, choices)
+        self.report_error(key, f"{key}: not known: {_short_repr(value)}", code="MX1008", hint=hint)
         return default
 
     def boolean(self, key: str, *, default: bool) -> bool:
@@ -232,18 +232,18 @@ class Table:
             return default
         return value
 
-    def integer(self, key: str, *, default: int, least: int, most: int) -> int:
+    def integer(self, key: str, *, default: int, minimum: int, maximum: int) -> int:
         """Returns an integer within inclusive bounds."""
         value = self._data.get(key, default)
         if not isinstance(value, int) or isinstance(value, bool):
             self._wrong_type(key, value, expected="an integer")
             return default
-        if not least <= value <= most:
+        if not minimum <= value <= maximum:
             self.report_error(
                 key,
-                f"{key}: out of range: {_short(value)}",
+                f"{key}: out of range: {_short_repr(value)}",
                 code="MX1006",
-                hint=f"from {least} to {most}",
+                hint=f"from {minimum} to {maximum}",
             )
             return default
         return value
@@ -259,46 +259,50 @@ class Table:
         exact = Decimal(repr(value)) if isinstance(value, float) else Decimal(value)
         if not exact.is_finite() or not 0 <= exact <= 1:
             self.report_error(
-                key, f"{key}: out of range: {_short(value)}", code="MX1006", hint="from 0 to 1"
+                key, f"{key}: out of range: {_short_repr(value)}", code="MX1006", hint="from 0 to 1"
             )
             return default
         scaled = exact * scale
         if scaled != int(scaled):
             self.report_error(
                 key,
-                f"{key}: finer than 1/{scale}: {_short(value)}",
+                f"{key}: finer than 1/{scale}: {_short_repr(value)}",
                 code="MX1006",
                 hint=f"Maxwell counts it in units of 1/{scale}",
             )
             return default
         return int(scaled)
 
-    def energy_uj(self, key: str, *, default: int | None, least: int = 0) -> int | None:
+    def energy_uj(self, key: str, *, default: int | None, minimum: int = 0) -> int | None:
         """Returns an energy in microjoules, or the default."""
-        return self._quantity(key, parse_energy_uj, _energy, default=default, least=least)
+        return self._quantity(
+            key, parse_energy_uj, _format_energy_ascii, default=default, minimum=minimum
+        )
 
     def cost_microusd(self, key: str) -> int | None:
         """Returns an amount of money in millionths of a dollar, or None."""
-        return self._quantity(key, parse_cost_microusd, format_cost, default=None, least=0)
+        return self._quantity(key, parse_cost_microusd, format_cost, default=None, minimum=0)
 
-    def power_mw(self, key: str, *, default: int | None, least: int = 0) -> int | None:
+    def power_mw(self, key: str, *, default: int | None, minimum: int = 0) -> int | None:
         """Returns a power in milliwatts, or the default."""
-        return self._quantity(key, parse_power_mw, format_power, default=default, least=least)
+        return self._quantity(key, parse_power_mw, format_power, default=default, minimum=minimum)
 
-    def duration_ns(self, key: str, *, default: int | None, least: int = 0) -> int | None:
+    def duration_ns(self, key: str, *, default: int | None, minimum: int = 0) -> int | None:
         """Returns a duration in nanoseconds, or the default."""
-        return self._quantity(key, parse_duration_ns, format_duration, default=default, least=least)
+        return self._quantity(
+            key, parse_duration_ns, format_duration, default=default, minimum=minimum
+        )
 
-    def memory_bytes(self, key: str, *, default: int, least: int, most: int) -> int:
+    def memory_bytes(self, key: str, *, default: int, minimum: int, maximum: int) -> int:
         """Returns a memory size within inclusive bounds."""
-        value = self._quantity(key, parse_bytes, format_bytes, default=default, least=least)
+        value = self._quantity(key, parse_bytes, format_bytes, default=default, minimum=minimum)
         assert value is not None
-        if value > most:
+        if value > maximum:
             self.report_error(
                 key,
-                f"{key}: out of range: {_short(self._data.get(key))}",
+                f"{key}: out of range: {_short_repr(self._data.get(key))}",
                 code="MX1006",
-                hint=f"at most {most >> 30} GiB, what a 32-bit guest can address",
+                hint=f"at most {maximum >> 30} GiB, what a 32-bit guest can address",
             )
             return default
         return value
@@ -312,14 +316,14 @@ class Table:
             self._wrong_type(key, value, expected="a list of texts")
             return ()
         items = cast(Sequence[object], value)
-        if not self._fits(key, len(items)):
+        if not self._check_length(key, len(items)):
             return ()
         texts: list[str] = []
         for item in items:
             if not isinstance(item, str):
                 self._wrong_type(key, item, expected="a list of texts, and this one is not a text")
                 return ()
-            self._check_plain(key, item)
+            self._check_string(key, item)
             texts.append(item)
         return tuple(texts)
 
@@ -331,20 +335,20 @@ class Table:
         if not isinstance(value, Mapping):
             self._wrong_type(key, value, expected='a table such as { NAME = "value" }')
             return ()
-        given = cast(Mapping[str, object], value)
-        if not self._fits(key, len(given)):
+        raw = cast(Mapping[str, object], value)
+        if not self._check_length(key, len(raw)):
             return ()
         pairs: list[tuple[str, str]] = []
-        for name, text in given.items():
+        for name, text in raw.items():
             if not name or "=" in name or "\0" in name:
                 self.report_error(
-                    key, f"{key}: not the name of a variable: {_short(name)}", code="MX1006"
+                    key, f"{key}: not the name of a variable: {_short_repr(name)}", code="MX1006"
                 )
             if not isinstance(text, str):
                 self._wrong_type(key, text, expected=f"a text for {name[:64]}")
                 continue
-            self._check_plain(key, name)
-            self._check_plain(key, text)
+            self._check_string(key, name)
+            self._check_string(key, text)
             pairs.append((name, text))
         return tuple(sorted(pairs))
 
@@ -356,39 +360,41 @@ class Table:
 
     def where(self, key: str | None) -> str:
         """Returns file, line and table, for messages about a key."""
-        place = self.location(key)
-        return f"{place}: {self.label}" if self._path and key not in self.overridden else place
+        location = self.location(key)
+        return (
+            f"{location}: {self.label}" if self._path and key not in self.overridden else location
+        )
 
     def _quantity(
         self,
         key: str,
         parse: Callable[..., int],
-        smallest: Callable[[int], str],
+        formatter: Callable[[int], str],
         *,
         default: int | None,
-        least: int,
+        minimum: int,
     ) -> int | None:
         if key not in self._data:
             return default
-        given = self._data[key]
+        raw = self._data[key]
         try:
-            value = parse(given, what=key)
+            value = parse(raw, what=key)
         except ConfigError as error:
             self._record_at(key, error)
             return default
-        if value < least:
+        if value < minimum:
             self.report_error(
                 key,
-                f"{key}: must be above zero: {_short(given)}"
-                if least == 1
-                else f"{key}: too small: {_short(given)}",
+                f"{key}: must be above zero: {_short_repr(raw)}"
+                if minimum == 1
+                else f"{key}: too small: {_short_repr(raw)}",
                 code="MX1006",
-                hint=f'at least "{smallest(least)}"',
+                hint=f'at least "{formatter(minimum)}"',
             )
             return default
         return value
 
-    def _fits(self, key: str, count: int) -> bool:
+    def _check_length(self, key: str, count: int) -> bool:
         """Returns whether a list is within the length limit, reporting an error if not."""
         if count > LIST_LENGTH_MAX:
             self.report_error(
@@ -399,7 +405,7 @@ class Table:
             )
         return count <= LIST_LENGTH_MAX
 
-    def _check_plain(self, key: str, text: str) -> None:
+    def _check_string(self, key: str, text: str) -> None:
         """Rejects a string that contains NUL, is too long or is not valid UTF-8."""
         if "\0" in text:
             self.report_error(key, f"{key}: contains a NUL character", code="MX1006")
@@ -407,12 +413,12 @@ class Table:
             self.report_error(
                 key, f"{key}: longer than {TEXT_LENGTH_MAX:,} characters", code="MX1006"
             )
-        elif key not in HOST_FILES and not is_unicode(text):
+        elif key not in HOST_PATH_KEYS and not is_unicode(text):
             # A command-line argument in another encoding.
             self.report_error(
                 key,
                 # Show the bytes in shell escape notation.
-                f"{key}: not UTF-8: {_short(text)}".replace("\\udc", "\\x"),
+                f"{key}: not UTF-8: {_short_repr(text)}".replace("\\udc", "\\x"),
                 code="MX1006",
                 hint="guests get texts in UTF-8, and this one came in another encoding: check the "
                 "terminal's, or the name of the file",
@@ -421,7 +427,7 @@ class Table:
     def _wrong_type(self, key: str, value: object, *, expected: str) -> None:
         self.report_error(
             key,
-            f"{key}: expected {expected}, got {type(value).__name__}: {_short(value)}",
+            f"{key}: expected {expected}, got {type(value).__name__}: {_short_repr(value)}",
             code="MX1004",
             hint="`maxwell docs fleet-file` lists each key with its form",
         )
@@ -436,12 +442,12 @@ def is_unicode(text: str) -> bool:
     return True
 
 
-def _energy(uj: int) -> str:
+def _format_energy_ascii(uj: int) -> str:
     """Formats an energy in ASCII, for use in a fleet file."""
     return format_energy(uj).replace("µ", "u")
 
 
-def _short(value: object) -> str:
+def _short_repr(value: object) -> str:
     try:
         text = repr(value) if not isinstance(value, Decimal) else str(value)
     except ValueError:  # exceeds Python's int-to-string digit limit

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 PROCESSES_MAX: Final = 4_096
 TABLES_MAX: Final = 4_096
 """Limit on each of accounts, sponsors, rewards, requests and models."""
-LISTS: Final = ("account", "sponsor", "reward", "request", "model", "process")
+TABLE_ARRAYS: Final = ("account", "sponsor", "reward", "request", "model", "process")
 
 Record = TypeVar("Record")
 
@@ -29,15 +29,15 @@ class Tables:
         ConfigError: MX1006 if there are too many tables, before any is parsed.
     """
 
-    def __init__(self, top: Table, source: Source, mistakes: ErrorCollector) -> None:
+    def __init__(self, top: Table, source: Source, errors: ErrorCollector) -> None:
         self._top = top
         self._source = source
-        self._mistakes = mistakes
+        self._errors = errors
         self.unread: set[str] = set()
         """Names of the skipped tables. References to them are not reported as errors."""
         self.by_name: dict[tuple[str, str], Table] = {}
         """Tables by their kind and name."""
-        for key in LISTS:
+        for key in TABLE_ARRAYS:
             count = len(_items(top, key))
             if key != "process" and count > TABLES_MAX:
                 top.fail(
@@ -46,7 +46,7 @@ class Tables:
                     code="MX1006",
                     hint=f"at most {TABLES_MAX:,}",
                 )
-        processes = sum(map(_copies, _items(top, "process")))
+        processes = sum(map(_replica_count, _items(top, "process")))
         if processes > PROCESSES_MAX:
             top.fail(
                 None,
@@ -71,16 +71,16 @@ class Tables:
             )
             value = {}
         data = dict(cast(Mapping[str, object], value))
-        for name, given in (overrides or {}).items():
+        for name, override in (overrides or {}).items():
             data.pop({"power": "budget", "budget": "power"}.get(name, ""), None)
-            data[name] = given
+            data[name] = override
         table = Table(
             data,
             source=self._source,
             path=key,
             known=known,
             overridden=frozenset(overrides or ()),
-            mistakes=self._mistakes,
+            errors=self._errors,
         )
         self.by_name[key, ""] = table
         return table
@@ -114,7 +114,7 @@ class Tables:
                 index=index,
                 known=known,
                 open_keys=open_keys,
-                mistakes=self._mistakes,
+                errors=self._errors,
             )
             name = data.get("name")
             if isinstance(name, str):
@@ -122,7 +122,7 @@ class Tables:
             try:
                 records.append(read(table))
             except ConfigError as error:
-                self._mistakes.add(error)
+                self._errors.add(error)
                 self.unread.add(str(name))
         return records
 
@@ -133,7 +133,7 @@ def _items(top: Table, key: str) -> Sequence[object]:
     return cast(Sequence[object], value) if isinstance(value, (list, tuple)) else (None,)
 
 
-def _copies(process: object) -> int:
+def _replica_count(process: object) -> int:
     """Returns a process table's `count`, clamped. Range errors are reported separately."""
     count = cast(Mapping[str, object], process).get("count") if isinstance(process, Mapping) else 1
     return min(count, COUNT_MAX) if isinstance(count, int) and count > 0 else 1

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 FILE_BYTES_MAX: Final = 4 << 20
 """4 MiB: a fleet of 4,096 processes with a kilobyte each."""
 
-_MARKS: Final = (
+_BOMS: Final = (
     (codecs.BOM_UTF8, "utf-8"),
     (codecs.BOM_UTF32_LE, "utf-32-le"),
     (codecs.BOM_UTF32_BE, "utf-32-be"),
@@ -54,14 +54,15 @@ def decode_text(data: bytes, *, name: str) -> str:
     Raises:
         ConfigError: MX1002 for any other encoding; the message names the line.
     """
-    mark, encoding = next((m for m in _MARKS if data.startswith(m[0])), (b"", "utf-8"))
+    bom, encoding = next((m for m in _BOMS if data.startswith(m[0])), (b"", "utf-8"))
     try:
-        text = data[len(mark) :].decode(encoding)
+        text = data[len(bom) :].decode(encoding)
     except UnicodeDecodeError as error:
-        at = error.start + len(mark)
-        line = data.count(b"\n", 0, at) + 1
+        offset = error.start + len(bom)
+        line = data.count(b"\n", 0, offset) + 1
         raise ConfigError(
-            f"{name}:{line}: not {encoding.upper()} at byte {at}: {data[at : at + 1]!r}",
+            f"{name}:{line}: not {encoding.upper()} at byte {offset}: "
+            f"{data[offset : offset + 1]!r}",
             code="MX1002",
             hint="save it as UTF-8; many editors of Windows save in a code page of their own",
         ) from error

@@ -10,13 +10,13 @@ from maxwell.config.toml_locations import unterminated_string_line
 
 _POSITION: Final = re.compile(r" \(at (?:line (\d+), column (\d+)|end of document)\)$")
 _QUOTES: Final = "“”„‟‘’‚‛«»‹›″′´`"
-_TRUTHS: Final = {"true": "true", "yes": "true", "on": "true"} | dict.fromkeys(
+_BOOLEAN_WORDS: Final = {"true": "true", "yes": "true", "on": "true"} | dict.fromkeys(
     ("false", "no", "off"), "false"
 )
 _SHOWN_MAX: Final = 64
 
 
-class Cause(NamedTuple):
+class Diagnosis(NamedTuple):
     """A syntax error's line number, description and suggested fix."""
 
     line: int | None
@@ -24,51 +24,56 @@ class Cause(NamedTuple):
     hint: str | None
 
 
-def find_cause(text: str, error: Exception) -> Cause:
+def find_cause(text: str, error: Exception) -> Diagnosis:
     """Diagnoses the error that `tomllib` raised for `text`."""
     if isinstance(error, RecursionError):
-        return Cause(None, "lists or tables nested too deeply", None)
+        return Diagnosis(None, "lists or tables nested too deeply", None)
     position = _POSITION.search(str(error))
     if position is None:
-        return Cause(None, str(error), None)
+        return Diagnosis(None, str(error), None)
     parser_message = str(error)[: position.start()]
     lines = text.split("\n")
     if position[1] is None:
-        return _at_the_end(text, lines, parser_message)
+        return _diagnose_eof(text, lines, parser_message)
     number, column = int(position[1]), int(position[2])
     line = lines[number - 1]
-    why, hint = _in_line(line, column - 1, parser_message)
-    return Cause(number, f"{why}: {_short(line)}", hint)
+    reason, hint = _diagnose_line(line, column - 1, parser_message)
+    return Diagnosis(number, f"{reason}: {_truncate(line)}", hint)
 
 
-def _at_the_end(text: str, lines: list[str], parser_message: str) -> Cause:
+def _diagnose_eof(text: str, lines: list[str], parser_message: str) -> Diagnosis:
     """Diagnoses an error at end of input: an unterminated string or a bad last line."""
     opened = unterminated_string_line(text)
     if opened is not None:
-        return Cause(opened, f"a text has no closing quote: {_short(lines[opened - 1])}", None)
+        return Diagnosis(
+            opened, f"a text has no closing quote: {_truncate(lines[opened - 1])}", None
+        )
     last = max((n for n, line in enumerate(lines, start=1) if line.strip()), default=1)
-    why, hint = _in_line(lines[last - 1], len(lines[last - 1]), parser_message)
-    return Cause(last, f"{why}: {_short(lines[last - 1])}", hint)
+    reason, hint = _diagnose_line(lines[last - 1], len(lines[last - 1]), parser_message)
+    return Diagnosis(last, f"{reason}: {_truncate(lines[last - 1])}", hint)
 
 
-def _in_line(line: str, at: int, parser_message: str) -> tuple[str, str | None]:
-    """Returns a description and a hint for the syntax error at offset `at` of a line."""
+def _diagnose_line(line: str, offset: int, parser_message: str) -> tuple[str, str | None]:
+    """Returns a description and a hint for the syntax error at offset `offset` of a line."""
     if line.lstrip().startswith(("```", "~~~")):
         return "a Markdown fence", "delete this line and the one that ends the block"
-    char, rest = line[at : at + 1], line[at:].strip()
+    char, rest = line[offset : offset + 1], line[offset:].strip()
     key = line.partition("=")[0].strip()
     if char in _QUOTES and char:
         return f"a typographic quote, {char}", 'texts stand between plain quotes: "text"'
     if char and not char.isascii() and unicodedata.category(char) in {"Zs", "Zl", "Zp", "Cf"}:
         name = unicodedata.name(char, "a character that cannot be seen").lower()
-        return f"{name} (U+{ord(char):04X}) in column {at + 1}", "put a plain blank in its place"
+        return (
+            f"{name} (U+{ord(char):04X}) in column {offset + 1}",
+            "put a plain blank in its place",
+        )
     if "'\\n'" in parser_message:
         return "a text has no closing quote", None
     if "after a key" in parser_message and char == ":":
-        value = line[at + 1 :].strip()
+        value = line[offset + 1 :].strip()
         return (
             "a colon after a key",
-            f"write {_short(line[:at])} = {_short(value)}" if value else None,
+            f"write {_truncate(line[:offset])} = {_truncate(value)}" if value else None,
         )
     if parser_message.startswith("Cannot "):
         return "a key or a table that is there already", None
@@ -77,8 +82,8 @@ def _in_line(line: str, at: int, parser_message: str) -> tuple[str, str | None]:
     if "Invalid value" in parser_message:
         return _invalid_value(key, rest.partition("#")[0].strip())
     if "newline or end" in parser_message:
-        return _trailing_text(line, at, key)
-    return f"{parser_message} in column {at + 1}", None
+        return _trailing_text(line, offset, key)
+    return f"{parser_message} in column {offset + 1}", None
 
 
 def _invalid_value(key: str, value: str) -> tuple[str, str | None]:
@@ -87,21 +92,21 @@ def _invalid_value(key: str, value: str) -> tuple[str, str | None]:
         return "a key without a value", None
     if value[-1] in "\"'":
         return "a text has no opening quote", None
-    if value.lower() in _TRUTHS:
-        return "not a value", f"write {key} = {_TRUTHS[value.lower()]}"
-    return "a text without quotes", f'write {_short(key)} = "{_short(value)}"'
+    if value.lower() in _BOOLEAN_WORDS:
+        return "not a value", f"write {key} = {_BOOLEAN_WORDS[value.lower()]}"
+    return "a text without quotes", f'write {_truncate(key)} = "{_truncate(value)}"'
 
 
-def _trailing_text(line: str, at: int, key: str) -> tuple[str, str | None]:
+def _trailing_text(line: str, offset: int, key: str) -> tuple[str, str | None]:
     """Diagnoses trailing characters after a value."""
     value = line.partition("=")[2].partition("#")[0].strip()
     if re.fullmatch(r"[+-]?[0-9]+,[0-9]+", value):
         return "a comma in a number", f"write {key} = {value.replace(',', '.')}"
     if re.fullmatch(r"[+-]?[0-9][0-9., _]*[^\W\d_]+", value):
         return "a quantity without quotes", f'write {key} = "{value}"'
-    return f"more after a value, in column {at + 1}", None
+    return f"more after a value, in column {offset + 1}", None
 
 
-def _short(text: str) -> str:
+def _truncate(text: str) -> str:
     flat = text.strip()
     return flat if len(flat) <= _SHOWN_MAX else flat[:_SHOWN_MAX] + "…"

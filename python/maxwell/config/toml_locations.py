@@ -18,7 +18,7 @@ _BASIC: Final = r'"(?:[^"\\\n]|\\.)*+"'
 _LITERAL: Final = r"'[^'\n]*+'"
 _PART: Final = rf"(?:[A-Za-z0-9_-]++|{_BASIC}|{_LITERAL})"
 _KEY: Final = rf"{_PART}(?:[ \t]*+\.[ \t]*+{_PART})*+"
-_TEXT: Final = (
+_STRING: Final = (
     r'"""(?:[^"\\]|\\[\s\S]|"{1,2}+(?!"))*+"{3,5}+'
     r"|'''(?:[^']|'{1,2}+(?!'))*+'{3,5}+"
     rf"|{_BASIC}|{_LITERAL}"
@@ -27,12 +27,12 @@ _PARTS: Final = re.compile(_PART)
 _STATEMENT: Final = re.compile(
     rf"[ \t]*+(?:(\[\[?+)[ \t]*+({_KEY})|({_KEY})[ \t]*+=|(?:#[^\n]*+)?)"
 )
-_REST: Final = re.compile(rf"(?:[^\"'#\[\]{{}}\n]++|{_TEXT}|#[^\n]*+)*+")
+_REST: Final = re.compile(rf"(?:[^\"'#\[\]{{}}\n]++|{_STRING}|#[^\n]*+)*+")
 """Matches a value up to the next bracket or newline."""
 _UNCLOSED: Final = r"""(?:\"{3}|'{3})[\s\S]*+|["'][^\n]*+"""
-_WORDS: Final = re.compile(
+_TOKENS: Final = re.compile(
     rf"((?:{_PART}[ \t]*+\.[ \t]*+){{{KEY_PARTS_MAX}}}+)"
-    rf"|{_TEXT}|({_UNCLOSED})|#[^\n]*+|[A-Za-z0-9_-]++"
+    rf"|{_STRING}|({_UNCLOSED})|#[^\n]*+|[A-Za-z0-9_-]++"
 )
 """Matches overly deep keys, strings, unterminated strings, comments and bare words, even in invalid
 TOML.
@@ -55,7 +55,7 @@ def unterminated_string_line(text: str) -> int | None:
 
 
 def _line_of(text: str, group: int) -> int | None:
-    found = next((match for match in _WORDS.finditer(text) if match[group]), None)
+    found = next((match for match in _TOKENS.finditer(text) if match[group]), None)
     return None if found is None else text.count("\n", 0, found.start()) + 1
 
 
@@ -65,12 +65,12 @@ def find_key_lines(text: str) -> dict[KeyPath, int]:
     >>> find_key_lines('[node]\nseed = 7\n[[process]]\nname = "p"\n')["process", 0, "name"]
     4
     """
-    places: dict[KeyPath, int] = {}
+    key_lines: dict[KeyPath, int] = {}
     counts: dict[str, int] = {}
     header: list[str] = []
-    at, line = 0, 1
-    while at < len(text):
-        statement = _STATEMENT.match(text, at)
+    offset, line = 0, 1
+    while offset < len(text):
+        statement = _STATEMENT.match(text, offset)
         assert statement is not None, "BUG: it matches nothing too; please report"
         opening, table, key = statement.groups()
         if table is not None:
@@ -80,29 +80,29 @@ def find_key_lines(text: str) -> dict[KeyPath, int]:
         path = header if key is None else [*header, *_parts(key)]
         if table is not None or key is not None:
             name, index = path[0], counts.get(path[0], 0)
-            places.setdefault((name, index, ""), line)
+            key_lines.setdefault((name, index, ""), line)
             if len(path) > 1:
-                places.setdefault((name, index, path[1]), line)
+                key_lines.setdefault((name, index, path[1]), line)
         end = _end_of_value(text, statement.end())
-        line += text.count("\n", at, end)
-        at = end
-    return places
+        line += text.count("\n", offset, end)
+        offset = end
+    return key_lines
 
 
-def _end_of_value(text: str, at: int) -> int:
+def _end_of_value(text: str, offset: int) -> int:
     """Returns the offset of the first line after a possibly multi-line value."""
     depth = 0
     while True:
-        rest = _REST.match(text, at)
+        rest = _REST.match(text, offset)
         assert rest is not None, "BUG: it matches nothing too; please report"
-        at = rest.end() + 1
-        found = text[at - 1 : at]
+        offset = rest.end() + 1
+        found = text[offset - 1 : offset]
         if found in ("[", "{"):
             depth += 1
         elif found in ("]", "}"):
             depth -= 1
         elif not found or (found == "\n" and depth <= 0):
-            return at
+            return offset
 
 
 def _parts(key: str) -> list[str]:

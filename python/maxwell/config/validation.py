@@ -36,9 +36,9 @@ def check_fleet(fleet: FleetConfig, *, cpus: int | None = None, where: str = "fl
     Raises:
         ConfigError: MX1006 to MX1011 and MX1014; the first error, with the others attached.
     """
-    check = FleetValidator(fleet, ErrorCollector(), where=where)
-    check.references()
-    check.rules(cpus)
+    validator = FleetValidator(fleet, ErrorCollector(), where=where)
+    validator.references()
+    validator.rules(cpus)
 
 
 class FleetValidator:
@@ -61,7 +61,7 @@ class FleetValidator:
         use: Use = "run",
     ) -> None:
         self._fleet = fleet
-        self._mistakes = errors
+        self._errors = errors
         self._where = where
         self._tables = tables or {}
         self._unread = frozenset(unread)
@@ -69,7 +69,7 @@ class FleetValidator:
 
     def references(self) -> None:
         """Checks that names are unique and that all references resolve."""
-        self._names()
+        self._check_unique_names()
         fleet = self._fleet
         accounts = {account.name for account in fleet.accounts}
         sponsors = {sponsor.name for sponsor in fleet.sponsors}
@@ -77,15 +77,21 @@ class FleetValidator:
         requests = {rule.name for rule in fleet.requests}
         models = {model.name for model in fleet.models}
         for reward in fleet.rewards:
-            self._exist("reward", reward.name, "sponsor", "sponsor", [reward.sponsor], sponsors)
+            self._check_references_exist(
+                "reward", reward.name, "sponsor", "sponsor", [reward.sponsor], sponsors
+            )
             if is_proof(reward.resolver):
                 model = str(reward.options.get("model"))
-                self._exist("reward", reward.name, "model", "model", [model], models)
+                self._check_references_exist(
+                    "reward", reward.name, "model", "model", [model], models
+                )
         # Copies of a process share their lists, which may be long.
         seen: set[tuple[str, int]] = set()
         for process in fleet.processes:
             name = process.name
-            self._exist("process", name, "account", "account", [process.account], accounts)
+            self._check_references_exist(
+                "process", name, "account", "account", [process.account], accounts
+            )
             for key, noun, named, known in (
                 ("rewards", "reward", process.rewards, rewards),
                 ("requests", "request rule", process.requests, requests),
@@ -95,11 +101,11 @@ class FleetValidator:
                     continue
                 seen.add((key, id(named)))
                 if self._use != "submission":
-                    self._exist("process", name, key, noun, named, known)
-                twice = [word for word, count in Counter(named).items() if count > 1]
-                if twice and key == "rewards":
-                    text = f"a reward is listed twice: {twice[0]!r}"
-                    self._add("process", name, key, text, "MX1007")
+                    self._check_references_exist("process", name, key, noun, named, known)
+                duplicates = [reference for reference, count in Counter(named).items() if count > 1]
+                if duplicates and key == "rewards":
+                    text = f"a reward is listed twice: {duplicates[0]!r}"
+                    self._add_error("process", name, key, text, "MX1007")
 
     def rules(self, cpus: int | None) -> None:
         """Checks limits and totals. The fleet must have parsed without errors.
@@ -110,13 +116,13 @@ class FleetValidator:
         Raises:
             ConfigError: this step or an earlier one recorded an error.
         """
-        self._deterministic()
-        self._cells(cpus)
-        self._money()
+        self._check_deterministic()
+        self._check_cells(cpus)
+        self._check_funds()
         bid_ppm_max = BID_CAP_FACTOR * self._fleet.node.reserve_ppm
         for process in self._fleet.processes:
             if process.bid_ppm is not None and process.bid_ppm > bid_ppm_max:
-                self._add(
+                self._add_error(
                     "process",
                     process.name,
                     "bid_ppm",
@@ -124,33 +130,33 @@ class FleetValidator:
                     "MX1006",
                     f"at most {BID_CAP_FACTOR} times the reserve, {bid_ppm_max}",
                 )
-        self._mistakes.raise_if_any()
+        self._errors.raise_if_any()
 
-    def _add(
+    def _add_error(
         self, kind: str, name: str, key: str, text: str, code: str, hint: str | None = None
     ) -> None:
         """Records an error for a table, with its line number if known."""
         table = self._tables.get((kind, name))
-        place = self._where if table is None else table.location(key)
+        location = self._where if table is None else table.location(key)
         label = f"{kind} {name!r}" if name else f"[{kind}]"
-        self._mistakes.add(ConfigError(f"{place}: {label}: {text}", code=code, hint=hint))
+        self._errors.add(ConfigError(f"{location}: {label}: {text}", code=code, hint=hint))
 
-    def _exist(
+    def _check_references_exist(
         self,
         kind: str,
         name: str,
         key: str,
         noun: str,
-        named: Iterable[str],
+        references: Iterable[str],
         known: Collection[str],
     ) -> None:
-        for word in named:
+        for reference in references:
             # A table that failed to parse has already been reported.
-            if word not in known and word not in self._unread:
-                hint = choices_hint(word, known)
-                self._add(kind, name, key, f"no {noun} {word!r}", "MX1008", hint)
+            if reference not in known and reference not in self._unread:
+                hint = choices_hint(reference, known)
+                self._add_error(kind, name, key, f"no {noun} {reference!r}", "MX1008", hint)
 
-    def _names(self) -> None:
+    def _check_unique_names(self) -> None:
         fleet = self._fleet
         payers = [("account", account.name) for account in fleet.accounts]
         payers += [("sponsor", sponsor.name) for sponsor in fleet.sponsors]
@@ -165,21 +171,21 @@ class FleetValidator:
             for name, count in Counter(name for _, name in names).items():
                 if count > 1 and name not in self._unread:
                     table = self._tables.get((last[name], name))
-                    place = self._where if table is None else table.location("name")
-                    self._mistakes.add(
+                    location = self._where if table is None else table.location("name")
+                    self._errors.add(
                         ConfigError(
-                            f"{place}: two {kinds} are named {name!r}",
+                            f"{location}: two {kinds} are named {name!r}",
                             code="MX1007",
                             hint="rename one; for copies of a process use count",
                         )
                     )
 
-    def _deterministic(self) -> None:
+    def _check_deterministic(self) -> None:
         fleet = self._fleet
         if not fleet.node.deterministic:
             return
         if fleet.heat is not None and not fleet.heat.simulated:
-            self._add(
+            self._add_error(
                 "heat",
                 "",
                 "sensor",
@@ -190,7 +196,7 @@ class FleetValidator:
             )
         for process in fleet.processes:
             if process.command:
-                self._add(
+                self._add_error(
                     "process",
                     process.name,
                     "command",
@@ -199,7 +205,7 @@ class FleetValidator:
                     "what a Linux program does is no function of the seed; drop one of the two",
                 )
             if process.requests:
-                self._add(
+                self._add_error(
                     "process",
                     process.name,
                     "requests",
@@ -209,7 +215,7 @@ class FleetValidator:
                 )
         for model in fleet.models:
             if model.hiding:
-                self._add(
+                self._add_error(
                     "model",
                     model.name,
                     "hiding",
@@ -218,10 +224,10 @@ class FleetValidator:
                     "what hides is random, and no function of the seed; drop one of the two",
                 )
 
-    def _cells(self, cpus: int | None) -> None:
+    def _check_cells(self, cpus: int | None) -> None:
         cells = self._fleet.node.cells
         if not 1 <= cells <= CELLS_MAX:
-            self._add(
+            self._add_error(
                 "node",
                 "",
                 "cells",
@@ -231,7 +237,7 @@ class FleetValidator:
             )
         # Cells sharing a core would be charged for each other's slices. Virtual time is unaffected.
         elif cpus is not None and cells > cpus and not self._fleet.node.deterministic:
-            self._add(
+            self._add_error(
                 "node",
                 "",
                 "cells",
@@ -241,10 +247,10 @@ class FleetValidator:
                 f"cells = {cpus} (--cells {cpus}); each cell is pinned to a core of its own",
             )
 
-    def _money(self) -> None:
+    def _check_funds(self) -> None:
         fleet, node = self._fleet, self._fleet.node
         if node.power_mw is not None and node.budget_uj is not None:
-            self._add(
+            self._add_error(
                 "node",
                 "",
                 "power",
@@ -254,7 +260,7 @@ class FleetValidator:
             )
         shares_ppm = sum(account.income_share_ppm for account in fleet.accounts)
         if shares_ppm > INCOME_SHARES_PPM_MAX:
-            self._mistakes.add(
+            self._errors.add(
                 ConfigError(
                     f"{self._where}: income shares sum to {shares_ppm / 1_000_000:g}",
                     code="MX1014",
@@ -266,7 +272,7 @@ class FleetValidator:
             requested[process.account] += process.funds_uj
         for account in fleet.accounts:
             if requested[account.name] > account.funds_uj and account.income_share_ppm == 0:
-                self._add(
+                self._add_error(
                     "account",
                     account.name,
                     "funds",
@@ -275,13 +281,13 @@ class FleetValidator:
                     "MX1011",
                     "raise the account's funds, or leave them out",
                 )
-        self._budget()
+        self._check_budget()
 
-    def _budget(self) -> None:
+    def _check_budget(self) -> None:
         fleet, budget = self._fleet, self._fleet.node.budget_uj
         needed = fleet.opening_uj + fleet.escrows_uj
         if budget is not None and budget < needed:
-            self._add(
+            self._add_error(
                 "node",
                 "",
                 "budget",

@@ -96,20 +96,20 @@ def unattributed_warning(split: EnergySplit, *, provenance: str) -> str | None:
     if split.unattributed_ppm <= UNATTRIBUTED_PPM_MAX:
         return None
     percent = split.unattributed_ppm / 10_000
-    figure = f"{format_energy(split.unattributed)} ({percent:.1f} % of active energy)"
+    value = f"{format_energy(split.unattributed)} ({percent:.1f} % of active energy)"
     if split.unattributed < 0:
         return (
-            f"{figure} was charged beyond what the meter saw: slices are timed by the clock on the "
+            f"{value} was charged beyond what the meter saw: slices are timed by the clock on the "
             "wall, so that time which other work on this machine takes in pieces of less than a "
             "millisecond counts as theirs"
         )
     if provenance == "silicon":
         return (
-            f"{figure} is unattributed: the counter covers the whole machine, other programs "
+            f"{value} is unattributed: the counter covers the whole machine, other programs "
             "included, or the calibration no longer fits"
         )
     return (
-        f"{figure} is unattributed: CPU time of the cells outside slices (decisions, "
+        f"{value} is unattributed: CPU time of the cells outside slices (decisions, "
         "settlement, messages) and the tick of the operating system's accounting"
     )
 

@@ -54,7 +54,7 @@ TARGET_NS: Final = 30_000_000
 FUEL_MAX: Final = 8_000_000_000
 IDLE_NS: Final = 50_000_000
 """Length of the idle measurement with RAPL."""
-IDLE_PAUSES: Final = 6
+IDLE_SAMPLES: Final = 6
 """Number of samples when re-measuring idle power: 0.3 s in total."""
 _INTERVAL_PPM_MAX: Final = 1_000_000
 _LOADS: Final = (Fraction(1, 2), Fraction(1))
@@ -119,7 +119,7 @@ class Calibration(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-class _Row(msgspec.Struct, frozen=True):
+class _BenchmarkRun(msgspec.Struct, frozen=True):
     kernel: str
     measurement: Measurement
     energy_uj: int | None
@@ -156,10 +156,10 @@ def calibrate(
     Raises:
         EnergyError: MX1401 if a kernel reports zero fuel or time.
     """
-    found = measure_machine(
+    calibration = measure_machine(
         measure, counters=core_power_mw is None, host=host, clock_ns=clock_ns, pause_ns=pause_ns
     )
-    return found.model(core_power_mw, idle_power_mw, cells=cells)
+    return calibration.model(core_power_mw, idle_power_mw, cells=cells)
 
 
 def measure_machine(
@@ -180,7 +180,7 @@ def measure_machine(
     Raises:
         EnergyError: MX1401 if a kernel reports zero fuel or time.
     """
-    rapl = _counters(host, clock_ns) if counters else None
+    rapl = _open_counters(host, clock_ns) if counters else None
     idle_pj_per_ns = Fraction(0)
     if rapl is not None:
         idle_pj_per_ns = _idle_power(rapl, clock_ns, pause_ns or _sleep)
@@ -191,7 +191,7 @@ def measure_machine(
     fitted = None
     # The fit needs a counter reading for every kernel; otherwise use the default model.
     if rapl is not None and {row.kernel for row in measured} == set(KERNELS):
-        fitted = _fitted(measured, idle_pj_per_ns, switch_ns, picoseconds, rapl)
+        fitted = _fit_model(measured, idle_pj_per_ns, switch_ns, picoseconds, rapl)
     return Calibration(switch_ns=switch_ns, picoseconds_per_fuel=picoseconds, fitted=fitted)
 
 
@@ -202,14 +202,14 @@ def measure_idle_mw(
     pause_ns: Callable[[int], None] | None = None,
 ) -> int | None:
     """Returns the minimum of several idle power samples, or None without energy counters."""
-    rapl = _counters(host, clock_ns)
+    rapl = _open_counters(host, clock_ns)
     if rapl is None:
         return None
-    powers = [_idle_power(rapl, clock_ns, pause_ns or _sleep) for _ in range(IDLE_PAUSES)]
+    powers = [_idle_power(rapl, clock_ns, pause_ns or _sleep) for _ in range(IDLE_SAMPLES)]
     return min((round(power) for power in powers if power > 0), default=None)
 
 
-def _counters(host: HostPaths | None, clock_ns: Callable[[], int]) -> RaplSource | None:
+def _open_counters(host: HostPaths | None, clock_ns: Callable[[], int]) -> RaplSource | None:
     try:
         return RaplSource(HostPaths() if host is None else host, clock_ns)
     except EnergyError:
@@ -218,9 +218,9 @@ def _counters(host: HostPaths | None, clock_ns: Callable[[], int]) -> RaplSource
 
 def _run_kernels(
     measure: Measure, rapl: RaplSource | None, clock_ns: Callable[[], int]
-) -> tuple[list[_Row], list[Fraction]]:
+) -> tuple[list[_BenchmarkRun], list[Fraction]]:
     """Runs all kernels; returns the runs, and picoseconds per fuel of the speed kernels."""
-    rows: list[_Row] = []
+    rows: list[_BenchmarkRun] = []
     speeds: list[Fraction] = []
     for kernel in KERNELS:
         probe = _checked(kernel, measure(kernel, PROBE_FUEL))
@@ -233,7 +233,7 @@ def _run_kernels(
             start_ns = clock_ns()
             measurement = _checked(kernel, measure(kernel, fuel))
             energy_uj = rapl.read().energy_uj if rapl is not None else None
-            rows.append(_Row(kernel, measurement, energy_uj, clock_ns() - start_ns))
+            rows.append(_BenchmarkRun(kernel, measurement, energy_uj, clock_ns() - start_ns))
         if kernel in SPEED_KERNELS:
             speeds.append(_speed(probe, rows[-1].measurement))
     return rows, speeds
@@ -284,8 +284,8 @@ def _idle_power(
     return Fraction(energy * 1_000_000, elapsed)
 
 
-def _fitted(
-    rows: Sequence[_Row],
+def _fit_model(
+    rows: Sequence[_BenchmarkRun],
     idle_pj_per_ns: Fraction,
     switch_ns: int,
     picoseconds: int,
@@ -329,30 +329,30 @@ def _fitted(
     )
 
 
-def _active_pj(row: _Row, idle_pj_per_ns: Fraction) -> int:
+def _active_pj(row: _BenchmarkRun, idle_pj_per_ns: Fraction) -> int:
     assert row.energy_uj is not None
     return max(0, round(row.energy_uj * 1_000_000 - idle_pj_per_ns * row.elapsed_ns))
 
 
-def _inputs(row: _Row) -> tuple[int, int, int, int]:
+def _inputs(row: _BenchmarkRun) -> tuple[int, int, int, int]:
     m = row.measurement
     return (m.fuel, row.busy_ns, m.bytes, m.calls)
 
 
 def _leave_one_out_ppm(
-    rows: Sequence[_Row], inputs: Sequence[Sequence[int]], active: Sequence[int]
+    rows: Sequence[_BenchmarkRun], inputs: Sequence[Sequence[int]], active: Sequence[int]
 ) -> int:
     """Returns the worst relative error of predicting a kernel from a fit to the others, in ppm."""
     worst = 0
     for kernel in KERNELS:
-        kept = [i for i, row in enumerate(rows) if row.kernel != kernel]
+        training = [i for i, row in enumerate(rows) if row.kernel != kernel]
         held_out = [i for i, row in enumerate(rows) if row.kernel == kernel]
-        fit = nnls([inputs[i] for i in kept], [active[i] for i in kept])
+        fit = nnls([inputs[i] for i in training], [active[i] for i in training])
         predicted = sum(sum(c * x for c, x in zip(fit, inputs[i], strict=True)) for i in held_out)
-        truth = sum(active[i] for i in held_out)
-        if truth == 0:
+        actual = sum(active[i] for i in held_out)
+        if actual == 0:
             return _INTERVAL_PPM_MAX
-        worst = max(worst, int(abs(predicted - truth) * 1_000_000 / truth))
+        worst = max(worst, int(abs(predicted - actual) * 1_000_000 / actual))
     return worst
 
 

@@ -23,18 +23,18 @@ class HourlyGapTracker:
     """
 
     def __init__(self, *, each: bool) -> None:
-        self._each = each
+        self._hourly = each
         self._last_gap: int | None = None
         self.started = 1
         self.modelled = 0
 
     def record(self, since_ns: int, now_ns: int, *, has_gap: bool) -> None:
         """Records the interval between two readings, in nanoseconds since the start."""
-        if self._each:
+        if self._hourly:
             self.started = 1 + now_ns // HOUR_NS
         if not has_gap:
             return
-        first = since_ns // HOUR_NS if self._each else 0
+        first = since_ns // HOUR_NS if self._hourly else 0
         if self._last_gap is not None:
             first = max(first, self._last_gap + 1)
         self._last_gap = self.started - 1

@@ -108,7 +108,7 @@ class CpuMeter:
         self._cells: dict[int, ProcessCpuClock] = {}
         self._removed_ns = 0
         self._helpers_ns = 0
-        self._living_ns: Callable[[], int] | None = None
+        self._running_helper_ns: Callable[[], int] | None = None
         self._trees_ns: Callable[[], int] = int
 
     def watch_helper(self, living_ns: Callable[[], int]) -> None:
@@ -118,7 +118,7 @@ class CpuMeter:
             living_ns: returns the helper's CPU time, or 0 once it is reaped and therefore included
                 in `RUSAGE_CHILDREN`.
         """
-        self._living_ns = living_ns
+        self._running_helper_ns = living_ns
 
     def watch_trees(self, trees_ns: Callable[[], int]) -> None:
         """Includes the CPU time of the cells' command process trees, even after they exit."""
@@ -144,8 +144,8 @@ class CpuMeter:
 
     def __call__(self) -> CpuTimes:
         """Returns CPU time since construction."""
-        living_ns = 0 if self._living_ns is None else self._living_ns()
-        children = self._children_ns() - self._children_start_ns - self._removed_ns + living_ns
+        running_ns = 0 if self._running_helper_ns is None else self._running_helper_ns()
+        children = self._children_ns() - self._children_start_ns - self._removed_ns + running_ns
         # An exited cell's clock may differ from rusage by a tick, so enforce monotonicity.
         self._helpers_ns = max(self._helpers_ns, children)
         return CpuTimes(

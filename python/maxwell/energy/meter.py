@@ -93,12 +93,12 @@ class NodeMeter:
         self._window = (0, 0, 0, 0)
         self._clock_ns = clock_ns
         self._cpu_ns = cpu_ns
-        self._rapl = _rapl(HostPaths() if host is None else host, model, clock_ns)
+        self._rapl = _open_rapl(HostPaths() if host is None else host, model, clock_ns)
         self._start_ns = clock_ns()
         self._model_pj = 0
         self._counted_uj = 0
         self._filled_pj = 0
-        self._unseen_pj = 0
+        self._unmeasured_pj = 0
         self._gaps = 0
         self._hours = HourlyGapTracker(each=by_hour)
         self._read_ns = 0
@@ -144,7 +144,7 @@ class NodeMeter:
         step_pj = model_pj - self._model_pj
         self._model_pj = model_pj
         gaps = self._gaps
-        metered_uj = self._count(step_pj)
+        metered_uj = self._accumulate(step_pj)
         has_gap = self._rapl is None or self._gaps != gaps
         self._hours.record(self._read_ns, elapsed_ns, has_gap=has_gap)
         self._read_ns = elapsed_ns
@@ -186,22 +186,22 @@ class NodeMeter:
             self._model_pj -= idle_pj - past_pj
             self._idle_mw, self._idle_since_ns, self._idle_past_pj = idle_mw, elapsed_ns, past_pj
 
-    def _count(self, step_pj: int) -> int:
+    def _accumulate(self, step_pj: int) -> int:
         """Accumulates energy since the previous reading and returns the total in µJ."""
         if self._rapl is None:
             return self._model_pj // _PJ_PER_UJ
         reading = self._rapl.read()
         # Accumulate modelled energy since the counters last advanced, in case they are stuck.
-        self._unseen_pj += step_pj
+        self._unmeasured_pj += step_pj
         if reading.energy_uj is None:
             self._gaps += 1
-            self._filled_pj += self._unseen_pj
+            self._filled_pj += self._unmeasured_pj
             for reason in reading.gaps:
                 self._gap_reasons[reason] = self._gap_reasons.get(reason, 0) + 1
         else:
             self._counted_uj += reading.energy_uj
         if reading.energy_uj != 0:
-            self._unseen_pj = 0
+            self._unmeasured_pj = 0
         return self._counted_uj + self._filled_pj // _PJ_PER_UJ
 
     def _interval_uj(self, metered_uj: int) -> int:
@@ -216,7 +216,9 @@ class NodeMeter:
         return "silicon" if self._rapl is not None and self._hours.is_measured else "modelled"
 
 
-def _rapl(host: HostPaths, model: EnergyModel, clock_ns: Callable[[], int]) -> RaplSource | None:
+def _open_rapl(
+    host: HostPaths, model: EnergyModel, clock_ns: Callable[[], int]
+) -> RaplSource | None:
     if model.provenance == "simulated":
         return None
     try:

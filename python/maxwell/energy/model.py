@@ -175,7 +175,7 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
         """
         core = CORE_POWER_MW_DEFAULT if core_power_mw is None else core_power_mw
         idle = IDLE_POWER_PER_CELL_MW_DEFAULT * cells if idle_power_mw is None else idle_power_mw
-        figures = "given" if core_power_mw is not None else "assumed, not measured"
+        origin = "given" if core_power_mw is not None else "assumed, not measured"
         return cls(
             alpha_pj_per_fuel=0,
             beta_pj_per_ns=core,
@@ -193,7 +193,7 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
             relative_interval_ppm=MODELLED_INTERVAL_PPM,
             provenance="modelled",
             source=(
-                f"no energy counter readable: {core} mW per busy core ({figures}) times CPU time, "
+                f"no energy counter readable: {core} mW per busy core ({origin}) times CPU time, "
                 f"{idle} mW idle"
             ),
         )

@@ -26,11 +26,13 @@ if TYPE_CHECKING:
 
 _INPUT_TOKENS: Final = 64
 _OUTPUT_TOKENS: Final = 16
-_HIGHEST: Final = TariffEntry(
+_HIGHEST_PRICES: Final = TariffEntry(
     input_microusd=75_000_000, output_microusd=150_000_000, source="upper bound"
 )
 """The highest list prices of a chat model, GPT-4.5's."""
-_TERMS: Final = Terms(own_prices("probe", _HIGHEST, {}), Joules(0, 50_000_000, _HIGHEST.source))
+_PROBE_RATES: Final = Terms(
+    own_prices("probe", _HIGHEST_PRICES, {}), Joules(0, 50_000_000, _HIGHEST_PRICES.source)
+)
 
 
 async def identify_deployment(
@@ -38,7 +40,7 @@ async def identify_deployment(
     route: Route,
     name: str,
     upstream: Upstream,
-    till: BudgetClient,
+    budget_client: BudgetClient,
     purse: int,
 ) -> web.StreamResponse | None:
     """Probes an unknown deployment once; returns a provider error that the client should see."""
@@ -54,10 +56,12 @@ async def identify_deployment(
                 prefix += f"/deployments/{quote(name, safe='').lstrip('.')}"
             route = route._replace(api=CHAT, path=f"{prefix}/chat/completions")
             body = {"model": name, "messages": [{"role": "user", "content": "."}]}
-        asked = ModelRequest(
+        parsed = ModelRequest(
             body=body, model=name, input_tokens=_INPUT_TOKENS, output_tokens=_OUTPUT_TOKENS
         )
-        response = await Call(request, route, asked, upstream, till, probe_terms=_TERMS).run(purse)
+        response = await Call(
+            request, route, parsed, upstream, budget_client, probe_terms=_PROBE_RATES
+        ).run(purse)
         if response.status > 400:
             return response
         # Nothing was sent if the client had already disconnected.

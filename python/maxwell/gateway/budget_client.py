@@ -34,7 +34,7 @@ class BudgetClient:
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
         self._writer = writer
-        self._numbers = count(1)
+        self._request_ids = count(1)
         self._pending: dict[int, asyncio.Future[Granted]] = {}
 
     @classmethod
@@ -50,21 +50,21 @@ class BudgetClient:
         while line := await self._reader.readline():
             granted = read_by_gateway(line)
             assert isinstance(granted, Granted)
-            asked = self._pending.pop(granted.id)
-            if not asked.done():
-                asked.set_result(granted)
+            future = self._pending.pop(granted.id)
+            if not future.done():
+                future.set_result(granted)
 
     async def reserve(
         self, purse: int, most: Amount, least: Amount, call: CallRecord, mode: ReserveMode
     ) -> Granted:
         """Requests a reservation, possibly waiting for other calls to release funds."""
-        number = next(self._numbers)
-        return await self._request(Reserve(number, purse, most, least, call, mode), number)
+        request_id = next(self._request_ids)
+        return await self._request(Reserve(request_id, purse, most, least, call, mode), request_id)
 
     async def split(self, purse: int, energy_uj: int | None, cost_microusd: int | None) -> Granted:
         """Requests a sub-budget."""
-        number = next(self._numbers)
-        return await self._request(Split(number, purse, energy_uj, cost_microusd), number)
+        request_id = next(self._request_ids)
+        return await self._request(Split(request_id, purse, energy_uj, cost_microusd), request_id)
 
     def settle(self, number: int, call: CallRecord) -> None:
         """Reports a reserved call's actual cost."""
@@ -84,11 +84,11 @@ class BudgetClient:
         self._writer.close()
         await self._writer.wait_closed()
 
-    async def _request(self, message: ToOwner, number: int) -> Granted:
-        answer = asyncio.get_running_loop().create_future()
-        self._pending[number] = answer
+    async def _request(self, message: ToOwner, request_id: int) -> Granted:
+        future = asyncio.get_running_loop().create_future()
+        self._pending[request_id] = future
         self._send(message)
-        return await answer
+        return await future
 
     def _send(self, message: ToOwner) -> None:
         self._writer.write(write(message))

@@ -42,7 +42,7 @@ class Call:
 
     Args:
         request: the client's HTTP request.
-        asked: the parsed request body.
+        parsed: the parsed request body.
         probe_terms: rates to use for the reservation if the gateway itself initiates the call.
     """
 
@@ -53,9 +53,9 @@ class Call:
         self,
         request: web.BaseRequest,
         route: Route,
-        asked: ModelRequest,
+        parsed: ModelRequest,
         upstream: Upstream,
-        till: BudgetClient,
+        budget_client: BudgetClient,
         *,
         probe_terms: Terms | None = None,
     ) -> None:
@@ -63,20 +63,20 @@ class Call:
         self._request = request
         self._api = route.api
         self._path = route.path
-        self._asked = asked
+        self._parsed = parsed
         self._upstream = upstream
-        self._till = till
+        self._budget_client = budget_client
         self._is_probe = probe_terms is not None
         self._is_settled = False
 
         def terms_of(model: str | None) -> Terms:
             return probe_terms or upstream.terms(model)
 
-        self._reserver = Reserver(request, route, asked, upstream, terms_of)
-        terms = terms_of(asked.model)
+        self._reserver = Reserver(request, route, parsed, upstream, terms_of)
+        terms = terms_of(parsed.model)
         self._record = CallRecord(
             provider=upstream.name,
-            model=asked.model,
+            model=parsed.model,
             energy_source=terms.energy_source,
             cost_source=terms.cost_source,
         )
@@ -87,8 +87,8 @@ class Call:
         Raises:
             Refusal: funds are insufficient, or the provider is unreachable or times out.
         """
-        self._reserved = await self._reserver.reserve(self._till, purse, self._record)
-        self._body = OutgoingBody(self._api, self._asked, self._upstream, self._reserved)
+        self._reserved = await self._reserver.reserve(self._budget_client, purse, self._record)
+        self._body = OutgoingBody(self._api, self._parsed, self._upstream, self._reserved)
         address = self._upstream.address
         try:
             if _is_disconnected(self._request):
@@ -117,53 +117,53 @@ class Call:
         while True:
             async with await self._upstream.send(
                 self._request, self._path, self._body.encode(), is_extra=self._is_probe
-            ) as answer:
-                if answer.status == 200:
+            ) as reply:
+                if reply.status == 200:
                     self._body.accept()
-                    if answer.content_type in {_SSE, _NDJSON}:
-                        return await self._stream(answer)
-                body = await read_answer(answer)
-                if not self._body.adjust(answer.status, body):
-                    return self._respond(answer, body)
+                    if reply.content_type in {_SSE, _NDJSON}:
+                        return await self._stream(reply)
+                body = await read_answer(reply)
+                if not self._body.adjust(reply.status, body):
+                    return self._respond(reply, body)
 
-    def _respond(self, answer: aiohttp.ClientResponse, body: bytes) -> web.Response:
-        if answer.status < 300:
+    def _respond(self, reply: aiohttp.ClientResponse, body: bytes) -> web.Response:
+        if reply.status < 300:
             value = decode(body)
-            whole = as_object(value)
-            state = StreamState(whole, finished=True, failed=bool(whole.get("error")))
-            if not whole:
+            payload = as_object(value)
+            state = StreamState(payload, finished=True, failed=bool(payload.get("error")))
+            if not payload:
                 # Without `alt=sse`, Gemini streams one JSON array.
                 for event in as_objects(value):
                     self._api.read_event(state, event)
             self._settle_reported(state, len(body))
         else:
             self._settle_unbilled()
-            if answer.status < 400:
-                where = answer.headers.get("location", "nowhere")[:200]
-                raise Refusal("unreachable", f"{self._upstream.address} redirects to {where}")
-        return web.Response(status=answer.status, body=body, headers=to_client(answer))
+            if reply.status < 400:
+                location = reply.headers.get("location", "nowhere")[:200]
+                raise Refusal("unreachable", f"{self._upstream.address} redirects to {location}")
+        return web.Response(status=reply.status, body=body, headers=to_client(reply))
 
-    async def _stream(self, answer: aiohttp.ClientResponse) -> web.StreamResponse:
+    async def _stream(self, reply: aiohttp.ClientResponse) -> web.StreamResponse:
         """Forwards events as they arrive, and settles before the client sees the stream end."""
-        response = web.StreamResponse(status=answer.status, headers=to_client(answer))
-        events = Events(is_ndjson=answer.content_type == _NDJSON)
-        watch = UsageWatch(self._api, hides=self._asked.hides_usage)
-        client = _Client(self._request, response)
+        response = web.StreamResponse(status=reply.status, headers=to_client(reply))
+        events = Events(is_ndjson=reply.content_type == _NDJSON)
+        watch = UsageWatch(self._api, hides=self._parsed.hides_usage)
+        client = _ClientStream(self._request, response)
         try:
             await client.open()
-            async for chunk in answer.content.iter_any():
-                passed = b"".join([watch.take(event) for event in events.feed(chunk)])
+            async for chunk in reply.content.iter_any():
+                forwarded = b"".join([watch.take(event) for event in events.feed(chunk)])
                 if watch.state.complete:
-                    self._settle_reported(watch.state, answer.content.total_bytes)
-                await client.write(passed)
-                if client.gone_s > DRAIN_TIMEOUT_S:
+                    self._settle_reported(watch.state, reply.content.total_bytes)
+                await client.write(forwarded)
+                if client.disconnected_s > DRAIN_TIMEOUT_S:
                     break
             else:
                 await client.write(watch.take(events.rest()))
         except (aiohttp.ClientError, TimeoutError, TooLong):
-            client.cut()
+            client.abort()
         finally:
-            self._settle_reported(watch.state, answer.content.total_bytes)
+            self._settle_reported(watch.state, reply.content.total_bytes)
         await client.close()
         return response
 
@@ -171,24 +171,24 @@ class Call:
         """Settles by the reported usage if it is final, and otherwise by the upper bound."""
         if self._is_settled:
             return
-        usage = self._api.read_usage(self._asked, state.answer)
+        usage = self._api.read_usage(self._parsed, state.answer)
         if usage is not None and (state.finished or (state.failed and not state.unreported_bytes)):
-            remember(self._upstream, self._asked, usage, self._reserver.digest)
+            remember(self._upstream, self._parsed, usage, self._reserver.digest)
             with suppress(ValueError):
-                record = price_usage(self._upstream, self._asked, usage, self._reserver.at)
+                record = price_usage(self._upstream, self._parsed, usage, self._reserver.at)
                 truncated = usage.hit_limit and self._body.is_lowered
                 # A probe of a model without a price must not appear to be free.
                 if record.cost_source or not self._is_probe:
                     self._settle(replace(record, failed=state.failed, truncated=truncated))
                     return
         # The provider stops generating after an error, so the bytes received bound the output.
-        written = state.unreported_bytes or received_bytes
-        self._settle_unknown(failed=state.failed, written=written if state.failed else None)
+        output_count = state.unreported_bytes or received_bytes
+        self._settle_unknown(failed=state.failed, written=output_count if state.failed else None)
 
     def _settle_unknown(self, *, failed: bool, written: int | None = None) -> None:
         """Charges the maximum possible cost of a forwarded request whose usage is unknown."""
-        self._upstream.history.forget(self._asked.conversation)
-        bounds = (self._body.limit or self._asked.output_tokens, written)
+        self._upstream.history.forget(self._parsed.conversation)
+        bounds = (self._body.limit or self._parsed.output_tokens, written)
         used = self._reserved.bound.amount(min((n for n in bounds if n is not None), default=0))
         self._settle(replace(self._record, used=used, counted=False, failed=failed))
 
@@ -197,47 +197,47 @@ class Call:
 
     def _settle(self, record: CallRecord) -> None:
         self._is_settled = True
-        self._till.settle(self._reserved.number, record)
+        self._budget_client.settle(self._reserved.number, record)
 
 
-class _Client:
+class _ClientStream:
     """Streams a response to a client that may disconnect or stall."""
 
     def __init__(self, request: web.BaseRequest, response: web.StreamResponse) -> None:
         self._request = request
         self._response = response
-        self._gone_at: float | None = None
+        self._disconnected_at: float | None = None
 
     @property
-    def gone_s(self) -> float:
+    def disconnected_s(self) -> float:
         """Seconds since the client disconnected, or 0."""
         now = asyncio.get_running_loop().time()
-        return 0.0 if self._gone_at is None else now - self._gone_at
+        return 0.0 if self._disconnected_at is None else now - self._disconnected_at
 
     async def open(self) -> None:
-        await self._try(self._response.prepare(self._request))
+        await self._run_or_abort(self._response.prepare(self._request))
 
     async def write(self, data: bytes) -> None:
-        if data and self._gone_at is None:
-            await self._try(self._response.write(data))
+        if data and self._disconnected_at is None:
+            await self._run_or_abort(self._response.write(data))
 
     async def close(self) -> None:
-        if self._gone_at is None:
-            await self._try(self._response.write_eof())
+        if self._disconnected_at is None:
+            await self._run_or_abort(self._response.write_eof())
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """Aborts the connection so that a truncated response does not look complete."""
-        if self._gone_at is None:
-            self._gone_at = asyncio.get_running_loop().time()
+        if self._disconnected_at is None:
+            self._disconnected_at = asyncio.get_running_loop().time()
         if self._request.transport is not None:
             self._request.transport.abort()
 
-    async def _try(self, step: Awaitable[object]) -> None:
+    async def _run_or_abort(self, step: Awaitable[object]) -> None:
         try:
             async with asyncio.timeout(CLIENT_WRITE_TIMEOUT_S):
                 await step
         except (ConnectionError, aiohttp.ClientError, TimeoutError):
-            self.cut()
+            self.abort()
 
 
 def _is_disconnected(request: web.BaseRequest) -> bool:

@@ -48,7 +48,7 @@ class CostBound:
 
     def __init__(
         self,
-        asked: ModelRequest,
+        request: ModelRequest,
         terms_of: Callable[[str | None], Terms],
         input_tokens: int,
         contexts: Sequence[dict[str, str]],
@@ -56,34 +56,41 @@ class CostBound:
         *,
         has_limit: bool,
     ) -> None:
-        self._choices = asked.choices
+        self._choices = request.choices
         self._passes: list[_Pass] = []
-        stated = asked.output_tokens if has_limit else 0
-        if stated is None:
-            stated = terms_of(asked.model).output_max or DEFAULT_OUTPUT_MAX
-        kinds = asked.input_kinds, asked.output_kinds
-        for attempt in (Attempt(asked.model, output_floor=asked.output_floor), *asked.attempts):
+        requested = request.output_tokens if has_limit else 0
+        if requested is None:
+            requested = terms_of(request.model).output_max or DEFAULT_OUTPUT_MAX
+        kinds = request.input_kinds, request.output_kinds
+        for attempt in (
+            Attempt(request.model, output_floor=request.output_floor),
+            *request.attempts,
+        ):
             terms = terms_of(attempt.model)
             # Providers reject input beyond the context window free of charge.
-            window = None if asked.is_batch else terms.context_window
-            read = min(input_tokens, window or input_tokens)
+            window = None if request.is_batch else terms.context_window
+            input_count = min(input_tokens, window or input_tokens)
             rates = [(Decimal(0), Decimal(0))]
             if terms.prices is not None:
                 speed = {"speed": attempt.speed} if attempt.speed else {}
-                rates = [terms.prices.rates_microusd(kinds, read, c | speed, at) for c in contexts]
-            output = attempt.output_floor, attempt.output_tokens or stated
+                rates = [
+                    terms.prices.rates_microusd(kinds, input_count, c | speed, at) for c in contexts
+                ]
+            output = attempt.output_floor, attempt.output_tokens or requested
             highest = max(rate[0] for rate in rates), max(rate[1] for rate in rates)
-            self._passes.append(_Pass(terms, read, *output, *highest))
+            self._passes.append(_Pass(terms, input_count, *output, *highest))
         self.longest = max(entry.output_max for entry in self._passes)
-        self.shortest = min(self.longest, asked.thinking_tokens + SHORTEST_TOKENS)
+        self.shortest = min(self.longest, request.thinking_tokens + SHORTEST_TOKENS)
 
     def amount(self, output_tokens: int) -> Amount:
         """Returns the worst-case cost of the call for an output token limit."""
         energy_uj, cost = 0, Decimal(0)
         for entry in self._passes:
-            written = max(entry.output_floor, min(output_tokens, entry.output_max)) * self._choices
-            energy_uj += entry.terms.energy_uj(entry.input_tokens, written, self._choices)
-            cost += entry.input_microusd + written * entry.token_microusd
+            output_count = (
+                max(entry.output_floor, min(output_tokens, entry.output_max)) * self._choices
+            )
+            energy_uj += entry.terms.energy_uj(entry.input_tokens, output_count, self._choices)
+            cost += entry.input_microusd + output_count * entry.token_microusd
         return Amount(energy_uj, ceil(cost))
 
     def affordable(self, funds: Amount) -> int:

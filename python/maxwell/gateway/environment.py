@@ -63,7 +63,7 @@ def without_keys(environ: Mapping[str, str]) -> dict[str, str]:
     removed = {
         variable
         for spec in _routed(environ).values()
-        if not _keeps_key(spec, environ)
+        if not _needs_real_key(spec, environ)
         for variable in (*spec.credentials, *spec.addresses)
     }
     skipped = _skipped(environ)
@@ -72,25 +72,25 @@ def without_keys(environ: Mapping[str, str]) -> dict[str, str]:
     return {name: value for name, value in environ.items() if name not in removed}
 
 
-def with_providers(environ: Mapping[str, str], of: Mapping[str, str]) -> dict[str, str]:
-    """Replaces the provider settings in `environ` with those in `of`.
+def with_providers(environ: Mapping[str, str], source: Mapping[str, str]) -> dict[str, str]:
+    """Replaces the provider settings in `environ` with those in `source`.
 
     `without_keys` removes every API key that this adds, so none is exposed to the workload.
     """
     result = without_keys(environ)
-    visible = without_keys(of)
-    for spec in _routed(of).values():
+    visible = without_keys(source)
+    for spec in _routed(source).values():
         for variable in (*spec.credentials, *spec.addresses):
             result.pop(variable, None)
-        keys = {name: of[name] for name in _set(spec.credentials, of)}
+        keys = {name: source[name] for name in _nonempty(spec.credentials, source)}
         result |= keys
-        if _keeps_key(spec, of) and any(environ.get(name) != keys[name] for name in keys):
+        if _needs_real_key(spec, source) and any(environ.get(name) != keys[name] for name in keys):
             variable, suffix = next(iter(spec.addresses.items()))
             result[variable] = spec.address + suffix
     for switch in (SKIP_VARIABLE, *_VERTEX_SWITCHES):
         result.pop(switch, None)
         visible.pop(switch, None)
-    return result | {name: value for name, value in of.items() if name not in visible}
+    return result | {name: value for name, value in source.items() if name not in visible}
 
 
 def new_key() -> str:
@@ -102,8 +102,8 @@ def key_variables(key: str, environ: Mapping[str, str], names: Iterable[str]) ->
     """Returns `key` as the replacement for every credential of the named providers."""
     found: dict[str, str] = {}
     for spec in (PROVIDERS[name] for name in names):
-        found |= dict.fromkeys(_set(spec.credentials, environ), key)
-        if not spec.key_optional and not _set(spec.keys, environ):
+        found |= dict.fromkeys(_nonempty(spec.credentials, environ), key)
+        if not spec.key_optional and not _nonempty(spec.keys, environ):
             found[spec.keys[0]] = key
     return found
 
@@ -126,11 +126,11 @@ def variables(
     found = {GATEWAY_VARIABLE: address}
     for name in names:
         spec = PROVIDERS[name]
-        keeps_key = _keeps_key(spec, environ)
-        if not keeps_key:
+        needs_real_key = _needs_real_key(spec, environ)
+        if not needs_real_key:
             found |= key_variables(key, environ, [name])
         # Clients that will not send the gateway key in a header get it as part of the URL.
-        base = f"{address}/{key}" if keeps_key or spec.key_optional else address
+        base = f"{address}/{key}" if needs_real_key or spec.key_optional else address
         for variable, suffix in spec.addresses.items():
             path = _azure_path(environ.get(variable, "")) if name == AZURE else suffix
             found[variable] = f"{base}/{name}{spec.mount}{path}"
@@ -142,7 +142,7 @@ def variables(
     return found
 
 
-def _set(names: Iterable[str], environ: Mapping[str, str]) -> list[str]:
+def _nonempty(names: Iterable[str], environ: Mapping[str, str]) -> list[str]:
     """Selects the variables that have a value."""
     return [name for name in names if environ.get(name, "").strip()]
 
@@ -163,26 +163,26 @@ def _routed(environ: Mapping[str, str]) -> dict[str, ProviderSpec]:
         name: spec
         for name, spec in PROVIDERS.items()
         if name not in skipped
-        if (spec.address and _set(spec.credentials, environ))
+        if (spec.address and _nonempty(spec.credentials, environ))
         or any(
             environ[variable].strip().rstrip("/") != spec.address + spec.addresses[variable]
-            for variable in _set(spec.addresses, environ)
+            for variable in _nonempty(spec.addresses, environ)
         )
     }
 
 
-def _keeps_key(spec: ProviderSpec, environ: Mapping[str, str]) -> bool:
+def _needs_real_key(spec: ProviderSpec, environ: Mapping[str, str]) -> bool:
     """Returns whether the program needs the real key because its base URL may be hard-coded."""
-    return spec.url_in_code and not _set(spec.addresses, environ)
+    return spec.url_in_code and not _nonempty(spec.addresses, environ)
 
 
 def _provider(name: str, environ: Mapping[str, str]) -> Provider:
     spec = PROVIDERS[name]
     headers = _headers(name, environ)
-    given = _set(spec.addresses, environ)
-    if not given:
+    configured = _nonempty(spec.addresses, environ)
+    if not configured:
         return Provider(spec.address, headers, ready=True)
-    variable = given[0]
+    variable = configured[0]
     url, suffix = environ[variable].strip().rstrip("/"), spec.addresses[variable]
     if name == AZURE:
         url = url.removesuffix(_azure_path(url))
@@ -219,9 +219,9 @@ def _headers(name: str, environ: Mapping[str, str]) -> dict[str, str]:
     lines = environ.get(f"{name.upper()}_CUSTOM_HEADERS", "").splitlines()
     headers = {m[1]: m[2] for line in lines if (m := re.fullmatch(_HEADER, line.strip()))}
     sources = dict(spec.headers)
-    for variable in _set(spec.credentials, environ)[:1]:
+    for variable in _nonempty(spec.credentials, environ)[:1]:
         sources[variable] = spec.key_header if variable in spec.keys else "Authorization"
-    for variable in _set(sources, environ):
+    for variable in _nonempty(sources, environ):
         header, value = sources[variable], environ[variable].strip()
         if not (value.isascii() and value.isprintable()):
             raise ConfigError(

@@ -50,14 +50,14 @@ async def _send(
     request: web.BaseRequest, route: Route, upstream: Upstream, data: bytes
 ) -> tuple[web.Response, bytes]:
     try:
-        async with await upstream.send(request, route.path, data or None) as answer:
-            body = await read_answer(answer)
-            headers = to_client(answer)
+        async with await upstream.send(request, route.path, data or None) as response:
+            body = await read_answer(response)
+            headers = to_client(response)
             if _UPLOAD_URL in headers:
                 # Gemini clients continue a resumable upload at this URL, without a key header.
                 url = f"http://{request.host}/{route.key}/{route.provider}{route.path}"
                 headers[_UPLOAD_URL] = f"{url}?{headers[_UPLOAD_URL].partition('?')[2]}"
-            return web.Response(status=answer.status, body=body, headers=headers), body
+            return web.Response(status=response.status, body=body, headers=headers), body
     except (aiohttp.ClientError, TimeoutError) as error:
         text = f"{upstream.address}: {str(error) or type(error).__name__}"
         raise Refusal("unreachable", text) from error

@@ -99,17 +99,17 @@ class Gateway:
         self._owner = owner or PurseOwner()
         self._epoll = select.epoll()
         self._listeners: list[socket.socket] = []
-        self._folder: Path | None = None
+        self._socket_directory: Path | None = None
         self._control: socket.socket | None = None
         self._process: subprocess.Popen[bytes] | None = None
         self._buffer = bytearray()
-        self._held: dict[int, _Held] = {}
+        self._held: dict[int, _InFlightCall] = {}
         self._waiting: dict[int, Reserve] = {}
         self._uncommitted: dict[int, Granted] = {}
         """Replies that are held back until the owner has committed their reservations."""
         self._bill = Bill()
-        self._parts = 0
-        self._ended_cpu_ns = 0
+        self._last_purse_id = 0
+        self._exited_cpu_ns = 0
         self.port = 0
         self.socket_path = Path()
         self.key = new_key()
@@ -125,7 +125,7 @@ class Gateway:
             ConfigError: MX1050 for an invalid variable, MX1001 to MX1006 for the tariff file.
         """
         path = tariff_file(environ) if self._tariff is None else self._tariff
-        own = read_tariff_file(path, wanted=self._tariff is not None)
+        user_tariff = read_tariff_file(path, wanted=self._tariff is not None)
         granted = self._purses[0]
         known = providers(environ)
         limits_energy, limits_cost = (b.ceiling is not None for b in (granted.energy, granted.cost))
@@ -135,14 +135,14 @@ class Gateway:
         tcp.bind(("127.0.0.1", 0))
         self.port = tcp.getsockname()[1]
         if self._has_socket:
-            self._folder = Path(tempfile.mkdtemp(prefix="maxwell-gateway-"))
-            self.socket_path = self._folder / "socket"
+            self._socket_directory = Path(tempfile.mkdtemp(prefix="maxwell-gateway-"))
+            self.socket_path = self._socket_directory / "socket"
             unix = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
             self._listeners.append(unix)
             unix.bind(str(self.socket_path))
         for listener in self._listeners:
             listener.listen(_BACKLOG)
-        self._await_first()
+        self._watch_listeners()
         self.providers = tuple(name for name, provider in known.items() if provider.ready)
         found = variables(self.port, self.key, environ, self.providers)
         if self._has_socket:
@@ -153,7 +153,7 @@ class Gateway:
             is_confined=self._has_socket,
             requires=(requires_energy, limits_cost),
             providers=known,
-            own=own,
+            own=user_tariff,
             tariff_file=str(path),
             silence_s_max=self._silence_s_max,
         )
@@ -172,11 +172,11 @@ class Gateway:
     def cpu_ns(self) -> int:
         """CPU time of the gateway process, which counts as system overhead."""
         if self._process is None:
-            return self._ended_cpu_ns
+            return self._exited_cpu_ns
         # Derive the process's CPU clock ID; see clock_getcpuclockid(3).
         with suppress(OSError):
-            return self._ended_cpu_ns + time.clock_gettime_ns((~self._process.pid << 3) | 2)
-        return self._ended_cpu_ns
+            return self._exited_cpu_ns + time.clock_gettime_ns((~self._process.pid << 3) | 2)
+        return self._exited_cpu_ns
 
     @property
     def in_flight(self) -> int:
@@ -220,9 +220,9 @@ class Gateway:
         for number in [number for number in self._purses if number]:
             # Return unspent sub-budgets to the run.
             self._purses.pop(number).close()
-        if self._folder is not None:
-            shutil.rmtree(self._folder, ignore_errors=True)
-            self._folder = None
+        if self._socket_directory is not None:
+            shutil.rmtree(self._socket_directory, ignore_errors=True)
+            self._socket_directory = None
         return self._bill.models()
 
     def _close_listeners(self) -> None:
@@ -236,7 +236,7 @@ class Gateway:
 
     # Process lifecycle.
 
-    def _await_first(self) -> None:
+    def _watch_listeners(self) -> None:
         for listener in self._listeners:
             self._epoll.register(listener, select.EPOLLIN)
 
@@ -246,11 +246,11 @@ class Gateway:
         for listener in self._listeners:
             with suppress(OSError):
                 self._epoll.unregister(listener)
-        control, theirs = socket.socketpair()
+        control, child_end = socket.socketpair()
         control.settimeout(_SEND_S_MAX)
-        descriptors = [theirs.fileno(), *(listener.fileno() for listener in self._listeners)]
+        descriptors = [child_end.fileno(), *(listener.fileno() for listener in self._listeners)]
         try:
-            with theirs:
+            with child_end:
                 self._process = self._spawn(descriptors)
         except OSError as error:
             control.close()
@@ -282,7 +282,7 @@ class Gateway:
         self._control.close()
         self._control = None
         with suppress(OSError):
-            self._ended_cpu_ns = self.cpu_ns
+            self._exited_cpu_ns = self.cpu_ns
         self._process.kill()
         self._process.wait()
         self._process = None
@@ -303,7 +303,9 @@ class Gateway:
     def _settle(self, number: int, call: CallRecord) -> None:
         held = self._held.pop(number)
         overrun = held.purse.pay(held.funds, call.used)
-        self._book(CallStep("settled", number, held.number, call, call.used, overrun=overrun))
+        self._record_step(
+            CallStep("settled", number, held.number, call, call.used, overrun=overrun)
+        )
 
     # Control messages.
 
@@ -322,7 +324,7 @@ class Gateway:
         if not data or len(self._buffer) > LINE_BYTES_MAX:
             self._reap_process()
             if self._listeners:
-                self._await_first()
+                self._watch_listeners()
             return
         self._buffer += data
         *lines, rest = self._buffer.split(b"\n")
@@ -333,61 +335,63 @@ class Gateway:
 
     def _handle_message(self, line: bytes) -> None:
         match read_by_owner(line):
-            case Reserve() as asked:
-                self._waiting[asked.id] = asked
+            case Reserve() as request:
+                self._waiting[request.id] = request
             case Settle(id=number, call=call):
                 self._settle(number, call)
             case Refused(call=call):
-                self._book(CallStep("refused", 0, 0, call, NOTHING))
-            case Split() as asked:
-                self._split(asked)
+                self._record_step(CallStep("refused", 0, 0, call, NOTHING))
+            case Split() as request:
+                self._create_sub_budget(request)
             case Join(purse=number):
                 # Its calls in flight can still be settled.
                 self._purses.pop(number).close()
 
-    def _split(self, asked: Split) -> None:
-        whole = self._purses.get(asked.purse)
-        part = None
-        if whole is not None and len(self._purses) <= PARTS_MAX:
-            part = whole.part(asked.energy_uj, asked.cost_microusd)
-        if whole is None or part is None:
-            self._send(Granted(asked.id, None, _left(whole)))
+    def _create_sub_budget(self, request: Split) -> None:
+        parent = self._purses.get(request.purse)
+        sub_budget = None
+        if parent is not None and len(self._purses) <= PARTS_MAX:
+            sub_budget = parent.part(request.energy_uj, request.cost_microusd)
+        if parent is None or sub_budget is None:
+            self._send(Granted(request.id, None, _available(parent)))
             return
-        self._parts += 1
-        self._purses[self._parts] = part
-        self._send(Granted(asked.id, NOTHING, _left(part), self._parts))
+        self._last_purse_id += 1
+        self._purses[self._last_purse_id] = sub_budget
+        self._send(Granted(request.id, NOTHING, _available(sub_budget), self._last_purse_id))
 
     def _serve_waiting(self) -> None:
         """Grants pending reservations in FIFO order and rejects unaffordable ones."""
         if not self._listeners or not self._release_committed():
             return
         blocked: set[int] = set()
-        for asked in list(self._waiting.values()):
-            purse = self._purses.get(asked.purse)
+        for request in list(self._waiting.values()):
+            purse = self._purses.get(request.purse)
             # Small requests do not overtake a waiting one, which could otherwise starve.
-            must_wait, funds = asked.purse in blocked, None
+            must_wait, funds = request.purse in blocked, None
             if purse is not None and not must_wait:
-                funds = purse.reserve(asked.most)
+                funds = purse.reserve(request.most)
                 # Lower the output limit only if no other call may release funds.
-                must_wait = funds is None and self._will_fit(purse, asked)
+                must_wait = funds is None and self._will_fit(purse, request)
                 if funds is None and not must_wait:
-                    funds = purse.reserve(_scaled_down(asked, purse), least=asked.least)
-            if must_wait and asked.mode != "immediate":
-                blocked.add(asked.purse)
+                    funds = purse.reserve(_scaled_down(request, purse), least=request.least)
+            if must_wait and request.mode != "immediate":
+                blocked.add(request.purse)
                 continue
-            del self._waiting[asked.id]
-            left = _left(purse)
+            del self._waiting[request.id]
+            left = _available(purse)
             if purse is not None and funds is not None:
-                self._held[asked.id] = _Held(asked.purse, purse, funds, asked.call)
-                self._book(CallStep("reserved", asked.id, asked.purse, asked.call, funds.amount))
-                self._uncommitted[asked.id] = Granted(asked.id, funds.amount, left)
-            elif asked.mode != "final":
-                self._send(Granted(asked.id, None, left))
+                self._held[request.id] = _InFlightCall(request.purse, purse, funds, request.call)
+                self._record_step(
+                    CallStep("reserved", request.id, request.purse, request.call, funds.amount)
+                )
+                self._uncommitted[request.id] = Granted(request.id, funds.amount, left)
+            elif request.mode != "final":
+                self._send(Granted(request.id, None, left))
             else:
-                call = msgspec.structs.replace(asked.call, refused=True)
-                step = CallStep("refused", asked.id, asked.purse, call, asked.least, left)
-                self._book(step)
-                self._send(Granted(asked.id, None, left, reason=self._owner.explain(step)))
+                call = msgspec.structs.replace(request.call, refused=True)
+                step = CallStep("refused", request.id, request.purse, call, request.least, left)
+                self._record_step(step)
+                self._send(Granted(request.id, None, left, reason=self._owner.explain(step)))
         self._release_committed()
 
     def _release_committed(self) -> bool:
@@ -398,7 +402,7 @@ class Gateway:
             self._uncommitted.clear()
         return not self._uncommitted
 
-    def _book(self, step: CallStep) -> None:
+    def _record_step(self, step: CallStep) -> None:
         """Updates the bill and invokes the `on_step` callback."""
         if step.step != "reserved":
             cost = NOTHING if step.step == "refused" else step.amount
@@ -406,10 +410,10 @@ class Gateway:
         if self._on_step is not None:
             self._on_step(step)
 
-    def _will_fit(self, purse: Purse, asked: Reserve) -> bool:
+    def _will_fit(self, purse: Purse, request: Reserve) -> bool:
         """Returns whether a reservation could succeed once in-flight calls release their funds."""
-        others, least = self._held.values(), asked.least
-        elsewhere = _worth_waiting_for(self._owner.held_elsewhere(), asked, purse)
+        others, minimum = self._held.values(), request.least
+        elsewhere = _worth_waiting_for(self._owner.held_elsewhere(), request, purse)
         energy_uj = elsewhere.energy_uj + sum(
             held.funds.amount.energy_uj
             for held in others
@@ -420,14 +424,14 @@ class Gateway:
             for held in others
             if held.purse.cost.source is purse.cost.source
         )
-        energy, cost = _left(purse)
+        energy, cost = _available(purse)
         return (energy_uj > 0 or cost_microusd > 0) and (
-            (energy is None or least.energy_uj <= energy + energy_uj)
-            and (cost is None or least.cost_microusd <= cost + cost_microusd)
+            (energy is None or minimum.energy_uj <= energy + energy_uj)
+            and (cost is None or minimum.cost_microusd <= cost + cost_microusd)
         )
 
 
-class _Held(NamedTuple):
+class _InFlightCall(NamedTuple):
     """The reservation and provisional record of an in-flight call."""
 
     number: int
@@ -437,34 +441,36 @@ class _Held(NamedTuple):
     call: CallRecord
 
 
-def _worth_waiting_for(elsewhere: Amount, asked: Reserve, purse: Purse) -> Amount:
+def _worth_waiting_for(elsewhere: Amount, request: Reserve, purse: Purse) -> Amount:
     """Returns the funds reserved by other processes that a call should wait for.
 
     Other processes may always have calls in flight. To avoid starvation, a call waits only if it
     cannot run without their funds, or if it cannot be fully funded and they hold more than is free.
     """
-    columns = astuple(elsewhere), _left(purse), astuple(asked.least), astuple(asked.most)
+    columns = astuple(elsewhere), _available(purse), astuple(request.least), astuple(request.most)
     return Amount(
         *(
-            held if room is not None and room < max(least, min(most, held)) else 0
-            for held, room, least, most in zip(*columns, strict=True)
+            held if available is not None and available < max(minimum, min(maximum, held)) else 0
+            for held, available, minimum, maximum in zip(*columns, strict=True)
         )
     )
 
 
-def _scaled_down(asked: Reserve, purse: Purse) -> Amount:
+def _scaled_down(request: Reserve, purse: Purse) -> Amount:
     """Scales a reservation's energy and dollars by the same factor to fit available funds."""
-    least, spans = astuple(asked.least), astuple(asked.most - asked.least)
-    energy_uj, cost_microusd = _left(purse)
+    minimum, spans = astuple(request.least), astuple(request.most - request.least)
+    energy_uj, cost_microusd = _available(purse)
     # Leave 1 % of the energy so that the program can process the response.
-    rooms = energy_uj and energy_uj * 99 // 100, cost_microusd
-    fits, whole = 1, 1
-    for room, floor, span in zip(rooms, least, spans, strict=True):
-        if room is not None and span and (room - floor) * whole < fits * span:
-            fits, whole = max(0, room - floor), span
+    available_funds = energy_uj and energy_uj * 99 // 100, cost_microusd
+    numerator, denominator = 1, 1
+    for available, floor, span in zip(available_funds, minimum, spans, strict=True):
+        if available is not None and span and (available - floor) * denominator < numerator * span:
+            numerator, denominator = max(0, available - floor), span
     # The extra units make up for rounding in both bounds.
-    return asked.least + Amount(*(min(span, span * fits // whole + 2) for span in spans))
+    return request.least + Amount(
+        *(min(span, span * numerator // denominator + 2) for span in spans)
+    )
 
 
-def _left(purse: Purse | None) -> tuple[int | None, int | None]:
+def _available(purse: Purse | None) -> tuple[int | None, int | None]:
     return (0, 0) if purse is None else (purse.energy.room, purse.cost.room)

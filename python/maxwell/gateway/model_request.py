@@ -106,15 +106,15 @@ def parse_request(api: Api, data: bytes, model: str | None = None) -> ModelReque
     name = model or body.get("model")
     if not isinstance(name, str) or not name or not name.isprintable():
         raise Refusal("request", "the request names no model")
-    asked = ModelRequest(body=body, model=name, input_tokens=len(text) + HIDDEN_TOKENS)
+    request = ModelRequest(body=body, model=name, input_tokens=len(text) + HIDDEN_TOKENS)
     if b'"cache_control"' in text or b'"prompt_cache_options"' in text:
-        asked.input_kinds += ("cache_write_mtok", "cache_write_5m_mtok")
+        request.input_kinds += ("cache_write_mtok", "cache_write_5m_mtok")
         for ttl in ("1h", "12h"):
             if f'"ttl":"{ttl}"'.encode() in text:
-                asked.input_kinds += (f"cache_write_{ttl}_mtok",)
-    api.inspect(asked)
-    if len(asked.attempts) > _ATTEMPTS_MAX:
+                request.input_kinds += (f"cache_write_{ttl}_mtok",)
+    api.inspect(request)
+    if len(request.attempts) > _ATTEMPTS_MAX:
         raise Refusal("request", f"the request has more than {_ATTEMPTS_MAX} fallback models")
-    if any(len(name) > NAME_LENGTH_MAX for name in asked.models):
+    if any(len(name) > NAME_LENGTH_MAX for name in request.models):
         raise Refusal("request", f"a model name is longer than {NAME_LENGTH_MAX} characters")
-    return asked
+    return request

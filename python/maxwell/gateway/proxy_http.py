@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 BODY_BYTES_MAX: Final = 64 << 20
 """Body size limit. Providers accept 32 to 50 MB."""
-_HOP: Final = frozenset(
+_HOP_BY_HOP: Final = frozenset(
     {
         "connection",
         "content-encoding",
@@ -37,8 +37,10 @@ _HOP: Final = frozenset(
 )
 """Headers that are hop-by-hop or that the gateway regenerates."""
 KEY_HEADERS: Final = ("x-api-key", "api-key", "x-goog-api-key", "authorization")
-_OURS: Final = frozenset({"accept-encoding", "cookie", "expect"})
-_THEIRS: Final = frozenset({"alt-svc", "date", "server", "set-cookie", "strict-transport-security"})
+_STRIPPED_REQUEST_HEADERS: Final = frozenset({"accept-encoding", "cookie", "expect"})
+_STRIPPED_RESPONSE_HEADERS: Final = frozenset(
+    {"alt-svc", "date", "server", "set-cookie", "strict-transport-security"}
+)
 
 
 def find_proxy(address: str) -> str | None:
@@ -51,31 +53,31 @@ def find_proxy(address: str) -> str | None:
 
 
 def to_provider(
-    headers: Mapping[str, str], own: Mapping[str, str], *, forwards_credentials: bool
+    headers: Mapping[str, str], provider_headers: Mapping[str, str], *, forwards_credentials: bool
 ) -> CIMultiDict[str]:
     """Returns a client's headers with the provider's key in place of the gateway's.
 
     With `forwards_credentials`, a credential that the client obtained itself is forwarded.
     """
-    left_out = _HOP | _OURS | {name.lower() for name in own}
+    excluded = _HOP_BY_HOP | _STRIPPED_REQUEST_HEADERS | {name.lower() for name in provider_headers}
     if not forwards_credentials:
-        left_out |= set(KEY_HEADERS)
-    kept = CIMultiDict(
+        excluded |= set(KEY_HEADERS)
+    forwarded = CIMultiDict(
         (name, value)
         for name, value in headers.items()
-        if name.lower() not in left_out and KEY_PREFIX not in value
+        if name.lower() not in excluded and KEY_PREFIX not in value
     )
-    kept.update(own)
+    forwarded.update(provider_headers)
     # Disable compression so that usage can be parsed directly.
-    kept["Accept-Encoding"] = "identity"
-    return kept
+    forwarded["Accept-Encoding"] = "identity"
+    return forwarded
 
 
-def to_client(answer: ClientResponse) -> CIMultiDict[str]:
+def to_client(response: ClientResponse) -> CIMultiDict[str]:
     """Returns a provider's response headers without connection-specific ones."""
-    left_out = _HOP | _THEIRS
+    excluded = _HOP_BY_HOP | _STRIPPED_RESPONSE_HEADERS
     return CIMultiDict(
-        (name, value) for name, value in answer.headers.items() if name.lower() not in left_out
+        (name, value) for name, value in response.headers.items() if name.lower() not in excluded
     )
 
 
@@ -93,14 +95,14 @@ async def read_request(request: web.BaseRequest) -> bytes:
     return bytes(body)
 
 
-async def read_answer(answer: ClientResponse) -> bytes:
+async def read_answer(response: ClientResponse) -> bytes:
     """Reads the provider's response body into memory.
 
     Raises:
         Refusal: the body exceeds 64 MiB.
     """
     body = bytearray()
-    async for chunk in answer.content.iter_any():
+    async for chunk in response.content.iter_any():
         body += chunk
         if len(body) > BODY_BYTES_MAX:
             raise Refusal(

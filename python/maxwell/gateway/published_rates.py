@@ -68,10 +68,10 @@ def find_prices(model: str, address: str, provider: str) -> Prices | None:
     if len(model) > NAME_LENGTH_MAX:
         return None
     vendor, _, name = model.partition("/")
-    places = [(model, None, address), (model, provider, None)]
+    candidates = [(model, None, address), (model, provider, None)]
     if name:
-        places += [(name, vendor, None), (model.rpartition("/")[2], None, None)]
-    for reference, provider_id, url in (*places, (model, None, None)):
+        candidates += [(name, vendor, None), (model.rpartition("/")[2], None, None)]
+    for reference, provider_id, url in (*candidates, (model, None, None)):
         with suppress(LookupError):
             _, found = get_snapshot().find_provider_model(reference, None, provider_id, url)
             return Prices(found, _price_source())
@@ -148,14 +148,14 @@ def _kwh(impacts: Any) -> tuple[float, float]:  # noqa: ANN401 - ecologits is un
     return cast("tuple[float, float]", (getattr(value, "min", value), getattr(value, "max", value)))
 
 
-def read_usage(provider: str, flavor: str, answer: Mapping[str, object]) -> dict[str, int] | None:
+def read_usage(provider: str, flavor: str, response: Mapping[str, object]) -> dict[str, int] | None:
     """Extracts token counts from a response; returns None if missing or invalid.
 
     `provider`, `flavor` and the result's keys use the names of `genai_prices`.
     """
     try:
         found = get_snapshot().find_provider(None, provider, None)
-        _, usage = found.extract_usage(answer, api_flavor=flavor)
+        _, usage = found.extract_usage(response, api_flavor=flavor)
     except (ValueError, TypeError, LookupError, ArithmeticError):
         return None
     counts = {key: value for key, value in vars(usage).items() if isinstance(value, int)}

@@ -71,7 +71,16 @@ class Balance:
         lacking: Usage that could not be paid; excluded from `spent`.
     """
 
-    __slots__ = ("_closed", "_free", "_kept", "_parent", "granted", "lacking", "reserved", "spent")
+    __slots__ = (
+        "_closed",
+        "_free",
+        "_headroom",
+        "_parent",
+        "granted",
+        "lacking",
+        "reserved",
+        "spent",
+    )
 
     def __init__(self, granted: int | None, parent: Funds | None = None, *, kept: int = 0) -> None:
         self.granted = granted
@@ -79,7 +88,7 @@ class Balance:
         self.reserved = 0
         self.lacking = 0
         self._free = granted or 0
-        self._kept = kept
+        self._headroom = kept
         self._parent = parent
         self._closed = False
         self._check()
@@ -111,7 +120,7 @@ class Balance:
     def room(self) -> int | None:
         """Free funds minus the headroom for `charge`, or None if unlimited."""
         if self.granted is not None:
-            return max(0, self._free - self._kept)
+            return max(0, self._free - self._headroom)
         return None if self._parent is None else self._parent.room
 
     @property
@@ -159,8 +168,10 @@ class Balance:
             self._check()
 
     def _check(self) -> None:
-        whole = self.granted is None or self.granted == self.spent + self.reserved + self._free
-        if not whole or min(self.spent, self.reserved, self._free) < 0:
+        is_balanced = (
+            self.granted is None or self.granted == self.spent + self.reserved + self._free
+        )
+        if not is_balanced or min(self.spent, self.reserved, self._free) < 0:
             raise InternalError(
                 f"a purse of {self.granted} has {self.spent} spent, {self.reserved} reserved and "
                 f"{self._free} free",
@@ -201,20 +212,20 @@ class Purse:
         kept_uj: int = 0,
         energy_from: Funds | None = None,
         cost_from: Funds | None = None,
-        _of: Purse | None = None,
+        _parent: Purse | None = None,
     ) -> None:
-        self.energy = Balance(energy_uj, _of.energy if _of else energy_from, kept=kept_uj)
-        self.cost = Balance(cost_microusd, _of.cost if _of else cost_from)
+        self.energy = Balance(energy_uj, _parent.energy if _parent else energy_from, kept=kept_uj)
+        self.cost = Balance(cost_microusd, _parent.cost if _parent else cost_from)
         self.overrun = NOTHING
-        self._of = _of
+        self._parent = _parent
         self._debt = NOTHING
         """Cost that open reservations may still cover when they are released."""
 
     @property
     def is_blocked(self) -> bool:
         """Whether an unpaid cost, here or in the parent purse, prevents reservations."""
-        if self._of is not None:
-            return self._of.is_blocked
+        if self._parent is not None:
+            return self._parent.is_blocked
         return self.overrun != NOTHING or self._debt != NOTHING
 
     @property
@@ -272,8 +283,8 @@ class Purse:
         unpaid += self._debt
         if unpaid != NOTHING:
             unpaid = self.charge(unpaid)
-        if self._of is not None:
-            return self._of.collect(unpaid)
+        if self._parent is not None:
+            return self._parent.collect(unpaid)
         self._debt = Amount(
             min(unpaid.energy_uj, self.energy.reserved),
             min(unpaid.cost_microusd, self.cost.reserved),
@@ -293,7 +304,7 @@ class Purse:
         for balance, wanted in ((self.energy, energy_uj), (self.cost, cost_microusd)):
             if wanted is not None and _fit(balance, wanted, wanted) is None:
                 return None
-        return Purse(energy_uj, cost_microusd, _of=self)
+        return Purse(energy_uj, cost_microusd, _parent=self)
 
     def close(self) -> None:
         """Returns a sub-budget's free funds to its parent."""
@@ -306,9 +317,9 @@ def _fit(balance: Balance, least: int, most: int) -> int | None:
     """Returns the available funds capped at `most`, or None if they are below `least`."""
     if not 0 <= least <= most:
         raise InternalError(f"a reservation of {least} to {most}")
-    room = balance.room
-    fits = most if room is None else min(most, room)
-    return fits if fits >= least else None
+    available = balance.room
+    amount = most if available is None else min(most, available)
+    return amount if amount >= least else None
 
 
 def _pay(balance: Balance, held: int, used: int) -> int:
@@ -320,9 +331,9 @@ def _pay(balance: Balance, held: int, used: int) -> int:
         balance.spend(used)
         return 0
     free = balance.free
-    more = used - held if free is None else min(free, used - held)
-    balance.hold(more)
-    balance.spend(held + more)
-    lacking = used - held - more
-    balance.lacking += lacking
-    return lacking
+    extra = used - held if free is None else min(free, used - held)
+    balance.hold(extra)
+    balance.spend(held + extra)
+    shortfall = used - held - extra
+    balance.lacking += shortfall
+    return shortfall

@@ -73,7 +73,7 @@ class Reserver:
         self,
         request: web.BaseRequest,
         route: Route,
-        asked: ModelRequest,
+        parsed: ModelRequest,
         upstream: Upstream,
         terms_of: Callable[[str | None], Terms],
     ) -> None:
@@ -81,23 +81,25 @@ class Reserver:
         self._request = request
         self._api = route.api
         self._prefix = route.prefix
-        self._asked = asked
+        self._parsed = parsed
         self._upstream = upstream
         self._terms_of = terms_of
         self._stored_tokens = sum(
-            upstream.history.get(name) or assumed for name, assumed in asked.references
+            upstream.history.get(name) or assumed for name, assumed in parsed.references
         )
-        self._input_tokens = asked.input_tokens + self._stored_tokens
+        self._input_tokens = parsed.input_tokens + self._stored_tokens
         # Reported input describes the request only if the provider neither adds nor drops any.
-        is_edited = asked.body.get("context_management") or asked.body.get("truncation") == "auto"
+        is_edited = parsed.body.get("context_management") or parsed.body.get("truncation") == "auto"
         self._digests: list[tuple[str, list[object]]] = []
-        if asked.input_tokens > _COUNT_FROM_TOKENS and not (asked.attempts or is_edited):
-            self._digests = prefix_digests(asked, self._api.history_key)
+        if parsed.input_tokens > _COUNT_FROM_TOKENS and not (parsed.attempts or is_edited):
+            self._digests = prefix_digests(parsed, self._api.history_key)
         self._bounds: dict[tuple[int | str, ...], CostBound] = {}
         self.at = datetime.now(UTC)
         self.digest = self._digests[0][0] if self._digests else ""
 
-    async def reserve(self, till: BudgetClient, purse: int, record: CallRecord) -> Reserved:
+    async def reserve(
+        self, budget_client: BudgetClient, purse: int, record: CallRecord
+    ) -> Reserved:
         """Reserves funds for the call, waiting for in-flight calls to settle if necessary.
 
         Raises:
@@ -106,13 +108,13 @@ class Reserver:
         reason = ""
         async for bound, shortest, mode, tier in self._offers():
             most = bound.amount(bound.longest)
-            granted = await till.reserve(purse, most, bound.amount(shortest), record, mode)
+            granted = await budget_client.reserve(purse, most, bound.amount(shortest), record, mode)
             if granted.amount is None:
                 reason = granted.reason
                 continue
             if tier:
-                self._asked.body["service_tier"] = tier
-                self._asked.added.append("service_tier")
+                self._parsed.body["service_tier"] = tier
+                self._parsed.added.append("service_tier")
             base, (energy_left, cost_left) = bound.amount(0), granted.left
             needs_limit = (energy_left is not None and most.energy_uj > base.energy_uj) or (
                 cost_left is not None and most.cost_microusd > base.cost_microusd
@@ -132,17 +134,17 @@ class Reserver:
             yield offer._replace(shortest=offer.bound.affordable(ample))
             tighter = await self._count_input() or self._recall_input()
             self._input_tokens = min(self._input_tokens, tighter or self._input_tokens)
-        if self._asked.open_setting and self._account_default() is None:
+        if self._parsed.open_setting and self._account_default() is None:
             # A call that finishes in the meantime may reveal the default.
             yield self._offer("tentative")
         yield self._offer("final")
 
     def _account_default(self) -> str | None:
-        return self._upstream.facts(self._asked.model).defaults.get(self._asked.open_setting)
+        return self._upstream.facts(self._parsed.model).defaults.get(self._parsed.open_setting)
 
     def _offer(self, mode: ReserveMode) -> _Offer:
         value = self._account_default()
-        is_tier = self._asked.open_setting == "service_tier"
+        is_tier = self._parsed.open_setting == "service_tier"
         if value is None and is_tier and mode == "final":
             value = "default"  # the standard tier is better than a refusal
         bound = self._bound(value)
@@ -151,28 +153,28 @@ class Reserver:
 
     def _bound(self, value: str | None) -> CostBound:
         """Returns the cost bound for a value of `open_setting`; None assumes the worst case."""
-        asked, setting = self._asked, self._asked.open_setting
+        parsed, setting = self._parsed, self._parsed.open_setting
         values = [value or self._account_default() or ""]
         if value is None:
             values += _PREMIUM_DEFAULTS.get(setting, ())
         tokens, has_limit = self._input_tokens, self._api.has_limit
         key = (tokens, *values)
         if key not in self._bounds:
-            contexts = [asked.context | {setting: name} for name in values]
+            contexts = [parsed.context | {setting: name} for name in values]
             self._bounds[key] = CostBound(
-                asked, self._terms_of, tokens, contexts, self.at, has_limit=has_limit
+                parsed, self._terms_of, tokens, contexts, self.at, has_limit=has_limit
             )
         return self._bounds[key]
 
     async def _count_input(self) -> int | None:
         """Bounds the input with the provider's token-count endpoint."""
-        count = self._api.count_request(self._asked)
+        count = self._api.count_request(self._parsed)
         if count is None:
             return None
         tokens = await self._upstream.count_tokens(self._request, self._prefix + count[0], count[1])
         if tokens is None:
             return None
-        percent = _FALLBACK_MARGIN_PERCENT if self._asked.has_fallbacks else _MARGIN_PERCENT
+        percent = _FALLBACK_MARGIN_PERCENT if self._parsed.has_fallbacks else _MARGIN_PERCENT
         tokens += tokens * percent // 100 + _MARGIN_TOKENS
         return tokens if self._api.counts_references else tokens + self._stored_tokens
 
@@ -182,6 +184,6 @@ class Reserver:
             if known := self._upstream.history.get(digest):
                 with suppress(Refusal):
                     data = msgspec.json.encode({self._api.history_key: added})
-                    new = parse_request(self._api, data, self._asked.model).input_tokens
+                    new = parse_request(self._api, data, self._parsed.model).input_tokens
                     return known + new - HIDDEN_TOKENS + _MARGIN_TOKENS + self._stored_tokens
         return None

@@ -33,18 +33,20 @@ class OutgoingBody:
     """
 
     def __init__(
-        self, api: Api, asked: ModelRequest, upstream: Upstream, reserved: Reserved
+        self, api: Api, request: ModelRequest, upstream: Upstream, reserved: Reserved
     ) -> None:
         self._api = api
-        self._asked = asked
-        self._facts = upstream.facts(asked.model)
-        self._keys = upstream.chat_keys(asked.model)
+        self._request = request
+        self._facts = upstream.facts(request.model)
+        self._keys = upstream.chat_keys(request.model)
         self._changed_keys = False
         self._shortest = reserved.bound.shortest
         self._output_max: int | None = None
         self._lowerings = 0
         self.limit = reserved.limit
-        is_guess = asked.output_tokens is None and upstream.terms(asked.model).output_max is None
+        is_guess = (
+            request.output_tokens is None and upstream.terms(request.model).output_max is None
+        )
         self.is_lowered = self.limit is not None and (
             is_guess or self.limit < reserved.bound.longest
         )
@@ -52,8 +54,8 @@ class OutgoingBody:
     def encode(self) -> bytes:
         """Returns the body with the current parameters."""
         if self.limit is None:
-            return msgspec.json.encode(self._asked.body)
-        return msgspec.json.encode(self._api.with_limit(self._asked, self.limit, self._keys[0]))
+            return msgspec.json.encode(self._request.body)
+        return msgspec.json.encode(self._api.with_limit(self._request, self.limit, self._keys[0]))
 
     def accept(self) -> None:
         """Remembers the adjustments with which the provider accepted the request."""
@@ -66,10 +68,10 @@ class OutgoingBody:
         if status not in _REJECTED:
             return False
         text = error[:_ERROR_BYTES_MAX].decode(errors="replace").lower()
-        for key in self._asked.added:
+        for key in self._request.added:
             if key in text:
-                self._asked.added.remove(key)
-                del self._asked.body[key]
+                self._request.added.remove(key)
+                del self._request.body[key]
                 return True
         if self.limit is None:
             return False
@@ -77,7 +79,7 @@ class OutgoingBody:
         named = _HIGHEST.search(text)
         if names_limit and not named and _BAD_KEY.search(text):
             return self._try_next_key()
-        if self._asked.output_tokens is not None or not (names_limit or names_context):
+        if self._request.output_tokens is not None or not (names_limit or names_context):
             return False
         self._lowerings += 1
         if named and self._shortest <= int(named[1]) < self.limit:

@@ -32,21 +32,23 @@ if TYPE_CHECKING:
     from maxwell.gateway.control_protocol import Setup
 
 _REASON_LENGTH_MAX: Final = 500
-_CONNECT_S_MAX: Final = 30.0
+_CONNECT_TIMEOUT_S: Final = 30.0
 _KEEPALIVE_S: Final = 4.0
 """Idle timeout for upstream connections. Many servers close them after 5 s, and a call that races
 with the close has unknown usage.
 """
-_END_S_MAX: Final = 0.5
+_SHUTDOWN_TIMEOUT_S: Final = 0.5
 
 
 class Server:
     """Handles the model API requests of one run's clients."""
 
-    def __init__(self, setup: Setup, till: BudgetClient, session: aiohttp.ClientSession) -> None:
-        self._till = till
+    def __init__(
+        self, setup: Setup, budget_client: BudgetClient, session: aiohttp.ClientSession
+    ) -> None:
+        self._budget_client = budget_client
         self._is_confined = setup.is_confined
-        self._parts = SubBudgets(setup, till)
+        self._sub_budgets = SubBudgets(setup, budget_client)
         self._tariff = Tariff(setup.own, setup.tariff_file)
         self._upstreams = {
             name: Upstream(name, provider, session, self._tariff)
@@ -62,7 +64,7 @@ class Server:
         route = find_route(request.method, request.path, is_confined=self._is_confined)
         self._tasks.add(task)
         try:
-            return await self._answer(request, route)
+            return await self._dispatch(request, route)
         except Refusal as refusal:
             return refusal_response(refusal, route.protocol)
         finally:
@@ -74,9 +76,9 @@ class Server:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    async def _answer(self, request: web.BaseRequest, route: Route) -> web.StreamResponse:
-        key = _key(request) or route.key
-        account = self._parts.find(key)
+    async def _dispatch(self, request: web.BaseRequest, route: Route) -> web.StreamResponse:
+        key = _gateway_key(request) or route.key
+        account = self._sub_budgets.find(key)
         if account is None:
             raise Refusal(
                 "key",
@@ -84,9 +86,11 @@ class Server:
                 "key in the program's environment, such as OPENAI_API_KEY",
             )
         if request.path == PATH and request.method == "POST":
-            return web.json_response(await self._parts.split(key, await read_request(request)))
+            return web.json_response(
+                await self._sub_budgets.split(key, await read_request(request))
+            )
         if request.path == PATH and request.method == "DELETE":
-            self._parts.join(key)
+            self._sub_budgets.join(key)
             return web.Response(status=204)
         if route.is_free:
             return await forward_free(request, route._replace(key=key), self._upstream(route))
@@ -97,7 +101,7 @@ class Server:
         except Refusal as refusal:
             # Budget denials and provider failures are already recorded.
             if refusal.kind != "purse" and not refusal.may_retry:
-                self._report(route, data, refusal)
+                self._record_rejection(route, data, refusal)
             raise
 
     async def _call(
@@ -107,19 +111,21 @@ class Server:
             endpoint = f"{request.method} {route.path[:200]}"
             raise Refusal("unknown", f"{endpoint} is not served by Maxwell's gateway: {SERVED}")
         upstream = self._upstream(route)
-        asked = parse_request(route.api, data, route.model)
+        parsed = parse_request(route.api, data, route.model)
         if upstream.has_deployments and any(account.requires):
             error = await identify_deployment(
-                request, route, asked.model, upstream, self._till, account.purse
+                request, route, parsed.model, upstream, self._budget_client, account.purse
             )
             if error is not None:
                 return error
-        for model in asked.models:
-            terms, writes = upstream.terms(model), not asked.is_batch
+        for model in parsed.models:
+            terms, writes = upstream.terms(model), not parsed.is_batch
             self._tariff.check(terms, model, upstream.name, account.requires, writes=writes)
         # A stored conversation must not grow between a call's reservation and its answer.
-        async with upstream.lock(asked.conversation) if asked.conversation else nullcontext():
-            return await Call(request, route, asked, upstream, self._till).run(account.purse)
+        async with upstream.lock(parsed.conversation) if parsed.conversation else nullcontext():
+            return await Call(request, route, parsed, upstream, self._budget_client).run(
+                account.purse
+            )
 
     def _upstream(self, route: Route) -> Upstream:
         if route.provider not in self._upstreams:
@@ -130,10 +136,10 @@ class Server:
             )
         return self._upstreams[route.provider]
 
-    def _report(self, route: Route, data: bytes, refusal: Refusal) -> None:
+    def _record_rejection(self, route: Route, data: bytes, refusal: Refusal) -> None:
         """Records on the bill a request that was rejected before funds were reserved."""
         model = route.model or as_text(as_object(decode(data)).get("model")) or route.path
-        self._till.refused(
+        self._budget_client.refused(
             CallRecord(
                 provider=route.provider or "unknown",
                 model=_printable(model[:NAME_LENGTH_MAX]),
@@ -147,7 +153,7 @@ def _printable(text: str) -> str:
     return "".join(char if char.isprintable() else "?" for char in text)
 
 
-def _key(request: web.BaseRequest) -> str:
+def _gateway_key(request: web.BaseRequest) -> str:
     """Extracts the gateway key from a request's authentication headers or query string."""
     values = [request.headers.get(name, "") for name in KEY_HEADERS]
     words = " ".join([*values, request.query.get("key", "")]).split()
@@ -160,25 +166,25 @@ def run(control: socket.socket, listeners: list[socket.socket]) -> None:
 
 
 async def _serve(control: socket.socket, listeners: list[socket.socket]) -> None:
-    till, setup = await BudgetClient.open(control)
+    budget_client, setup = await BudgetClient.open(control)
     timeout = aiohttp.ClientTimeout(
-        total=None, sock_connect=_CONNECT_S_MAX, sock_read=setup.silence_s_max
+        total=None, sock_connect=_CONNECT_TIMEOUT_S, sock_read=setup.silence_s_max
     )
     connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=_KEEPALIVE_S)
     async with aiohttp.ClientSession(
         connector=connector, timeout=timeout, cookie_jar=aiohttp.DummyCookieJar()
     ) as session:
-        server = Server(setup, till, session)
+        server = Server(setup, budget_client, session)
         runner = web.ServerRunner(
-            web.Server(server.handle, access_log=None), shutdown_timeout=_END_S_MAX
+            web.Server(server.handle, access_log=None), shutdown_timeout=_SHUTDOWN_TIMEOUT_S
         )
         await runner.setup()
         for listener in listeners:
             await web.SockSite(runner, listener).start()
         loading = asyncio.get_running_loop().run_in_executor(None, load)
-        await till.run()
+        await budget_client.run()
         await loading
         await server.close()
         with suppress(OSError):
-            await till.close()
+            await budget_client.close()
         await runner.cleanup()

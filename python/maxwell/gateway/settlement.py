@@ -19,46 +19,48 @@ if TYPE_CHECKING:
     from maxwell.gateway.upstream import Upstream
 
 
-def remember(upstream: Upstream, asked: ModelRequest, usage: Usage, digest: str) -> None:
+def remember(upstream: Upstream, request: ModelRequest, usage: Usage, digest: str) -> None:
     """Records what a response reveals about stored input, account defaults and deployments."""
-    upstream.history.forget(asked.conversation)
+    upstream.history.forget(request.conversation)
     for name, tokens in usage.stored.items():
         upstream.history.add(name, tokens)
     upstream.history.add(digest, usage.total("input_tokens"))
-    facts, setting = upstream.facts(asked.model), asked.open_setting
+    facts, setting = upstream.facts(request.model), request.open_setting
     reported = usage.context.get(setting, "")
     # A response that merely confirms the gateway's own choice says nothing about the account.
-    if setting and not (setting in asked.added and asked.body[setting] == reported):
+    if setting and not (setting in request.added and request.body[setting] == reported):
         facts.defaults[setting] = reported
-    if upstream.has_deployments and not upstream.listed(asked.model).is_user_priced:
-        is_model = usage.model != asked.model and _is_name(usage.model)
+    if upstream.has_deployments and not upstream.listed(request.model).is_user_priced:
+        is_model = usage.model != request.model and _is_name(usage.model)
         if is_model and upstream.listed(usage.model).prices is not None:
             facts.deployed = usage.model
 
 
-def price_usage(upstream: Upstream, asked: ModelRequest, usage: Usage, at: datetime) -> CallRecord:
+def price_usage(
+    upstream: Upstream, request: ModelRequest, usage: Usage, at: datetime
+) -> CallRecord:
     """Returns the record of a call, with its cost rounded up once.
 
     Raises:
         ValueError: the counts contradict each other, or a fallback model has no price.
     """
-    model, terms = _resolve(upstream, asked, usage.model)
+    model, terms = _resolve(upstream, request, usage.model)
     energy_uj, cost = 0, Decimal(0)
-    speeds = {entry.model: {"speed": entry.speed} for entry in asked.attempts if entry.speed}
+    speeds = {entry.model: {"speed": entry.speed} for entry in request.attempts if entry.speed}
     for name, counts in usage.passes:
-        pass_model, rates = _resolve(upstream, asked, name) if name else (model, terms)
-        context = asked.context | speeds.get(pass_model, {})
+        pass_model, rates = _resolve(upstream, request, name) if name else (model, terms)
+        context = request.context | speeds.get(pass_model, {})
         # The reported speed is that of the attempt that answered.
         context |= {k: v for k, v in usage.context.items() if k != "speed" or pass_model == model}
         tokens = counts["input_tokens"], counts.get("output_tokens", 0)
-        energy_uj += rates.energy_uj(*tokens, asked.choices)
+        energy_uj += rates.energy_uj(*tokens, request.choices)
         if rates.prices is not None:
             cost += rates.prices.cost_microusd(counts, context, at)
     cost_source = terms.cost_source
     if upstream.reports_cost and usage.cost_usd is not None and not terms.is_user_priced:
         # Rounding removes binary floating-point noise, which would add a micro-dollar.
         cost, cost_source = round(Decimal(usage.cost_usd) * 1_000_000, 6), "reported by provider"
-    elif terms.prices is None and upstream.terms(asked.model).prices is not None:
+    elif terms.prices is None and upstream.terms(request.model).prices is not None:
         raise ValueError(f"no price for {model}")
     return CallRecord(
         provider=upstream.name,
@@ -72,16 +74,16 @@ def price_usage(upstream: Upstream, asked: ModelRequest, usage: Usage, at: datet
     )
 
 
-def _resolve(upstream: Upstream, asked: ModelRequest, reported: str) -> tuple[str, Terms]:
+def _resolve(upstream: Upstream, request: ModelRequest, reported: str) -> tuple[str, Terms]:
     """Returns the model name and rates to bill, given the model reported in a response."""
-    requested = upstream.terms(asked.model)
-    if reported != asked.model and _is_name(reported):
+    requested = upstream.terms(request.model)
+    if reported != request.model and _is_name(reported):
         answered = upstream.listed(reported)
         ids = [terms.prices and terms.prices.model_id for terms in (requested, answered)]
         is_unlisted = requested.prices is None and requested.joules is None
-        if ids[0] != ids[1] and (asked.has_fallbacks or is_unlisted):
+        if ids[0] != ids[1] and (request.has_fallbacks or is_unlisted):
             return reported, answered
-    return asked.model, requested
+    return request.model, requested
 
 
 def _is_name(text: str) -> bool:

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from maxwell.records.amount import Amount
 
 
-def lacking(least: Amount, left: tuple[int | None, int | None]) -> str:
+def lacking(required: Amount, left: tuple[int | None, int | None]) -> str:
     """Compares the cost of a call with the amount left, for each limit that it exceeds.
 
     >>> from maxwell.gateway.purse import Amount
@@ -18,11 +18,11 @@ def lacking(least: Amount, left: tuple[int | None, int | None]) -> str:
     'up to 264 J, and 9 J are left'
     """
     texts = [
-        f"{write(wanted)}, and {write(there)} are left"
-        for wanted, there, write in (
-            (least.energy_uj, left[0], format_energy),
-            (least.cost_microusd, left[1], format_cost),
+        f"{formatter(needed)}, and {formatter(available)} are left"
+        for needed, available, formatter in (
+            (required.energy_uj, left[0], format_energy),
+            (required.cost_microusd, left[1], format_cost),
         )
-        if there is not None and wanted > there
+        if available is not None and needed > available
     ]
     return f"up to {'; and up to '.join(texts)}" if texts else "more than there is"

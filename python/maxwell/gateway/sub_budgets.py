@@ -41,8 +41,8 @@ class SubBudgetRequest(msgspec.Struct, forbid_unknown_fields=True):
 class SubBudgets:
     """Maps gateway keys to purses."""
 
-    def __init__(self, setup: Setup, till: BudgetClient) -> None:
-        self._till = till
+    def __init__(self, setup: Setup, budget_client: BudgetClient) -> None:
+        self._budget_client = budget_client
         self._variables = setup.variables
         self._root_key = setup.key
         self._accounts = {setup.key: Account(0, setup.requires)}
@@ -58,9 +58,9 @@ class SubBudgets:
             Refusal: The request is invalid or funds are insufficient.
         """
         try:
-            wish = msgspec.json.decode(data or b"{}", type=SubBudgetRequest)
-            energy = wish.budget and parse_energy_uj(wish.budget, what="budget")
-            cost = wish.spend_max and parse_cost_microusd(wish.spend_max, what="spend_max")
+            request = msgspec.json.decode(data or b"{}", type=SubBudgetRequest)
+            energy = request.budget and parse_energy_uj(request.budget, what="budget")
+            cost = request.spend_max and parse_cost_microusd(request.spend_max, what="spend_max")
         except msgspec.DecodeError as error:
             form = '{"budget": "10 kJ", "spend_max": "0.10 USD"}'
             raise Refusal("request", f"a part is asked for as {form}: {error}") from error
@@ -68,16 +68,18 @@ class SubBudgets:
             raise Refusal("request", f"{error.message}; {error.hint}") from error
         number, (needs_energy, needs_price) = self._accounts[key]
         ceilings = (energy or None, cost or None)
-        answer = await self._till.split(number, *ceilings)
-        if answer.amount is None:
-            left = zip((format_energy, format_cost), answer.left, strict=True)
-            texts = [write(units) for write, units in left if units is not None]
+        response = await self._budget_client.split(number, *ceilings)
+        if response.amount is None:
+            left = zip((format_energy, format_cost), response.left, strict=True)
+            texts = [formatter(units) for formatter, units in left if units is not None]
             raise Refusal("purse", f"a part of that size is not there: {', '.join(texts)} are left")
-        part = new_key()
+        child_key = new_key()
         needs_price |= bool(cost)
         needs_energy |= bool(energy) and not needs_price
-        self._accounts[part] = Account(answer.purse, (needs_energy, needs_price))
-        return {name: text.replace(self._root_key, part) for name, text in self._variables.items()}
+        self._accounts[child_key] = Account(response.purse, (needs_energy, needs_price))
+        return {
+            name: text.replace(self._root_key, child_key) for name, text in self._variables.items()
+        }
 
     def join(self, key: str) -> None:
         """Releases a sub-budget and revokes its key.
@@ -87,4 +89,4 @@ class SubBudgets:
         """
         if key == self._root_key:
             raise Refusal("request", "this is the key of the whole run, not of a part")
-        self._till.join(self._accounts.pop(key).purse)
+        self._budget_client.join(self._accounts.pop(key).purse)

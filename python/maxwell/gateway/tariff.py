@@ -68,15 +68,15 @@ class Tariff:
     """Looks up and caches model prices and energy rates.
 
     Args:
-        own: entries of the user's tariff file, by lower-case model name.
+        entries: entries of the user's tariff file, by lower-case model name.
         file: the tariff file's path, for error messages.
 
     Attributes:
         terms: returns a model's rates, given its name, provider and provider URL.
     """
 
-    def __init__(self, own: Mapping[str, TariffEntry], file: str) -> None:
-        self._own = own
+    def __init__(self, entries: Mapping[str, TariffEntry], file: str) -> None:
+        self._entries = entries
         self._file = file
         self.terms = lru_cache(_CACHED_MODELS)(self._look_up)
 
@@ -96,22 +96,22 @@ class Tariff:
         joules = ENERGY_EXAMPLE if writes else ENERGY_EXAMPLE.replace("output", "input")
         missing = " or ".join(["price"] * no_cost + ["energy figure"] * no_energy)
         keys = [MONEY_EXAMPLE] * (terms.prices is None) + [joules] * (terms.joules is None)
-        more = ""
+        hint = ""
         if provider == AZURE and terms.prices is None:
-            keys, more = ['model = "…"'], ", naming the deployment's model"
+            keys, hint = ['model = "…"'], ", naming the deployment's model"
         elif no_energy and not has_joules():
-            more = f"; published estimates come with: {extra_command('models')}"
+            hint = f"; published estimates come with: {extra_command('models')}"
         elif no_energy and writes and (near := nearest_joules(shown)) is not None:
-            more = f'; "{near[0]}" is estimated at {format_energy(near[1].token_uj)} a token'
+            hint = f'; "{near[0]}" is estimated at {format_energy(near[1].token_uj)} a token'
         raise Refusal(
             "request",
             f'no {missing} is known for "{shown}", so the limit cannot be enforced. '
-            f'Add this line to {self._file}: "{shown}" = {{ {", ".join(keys)} }}{more}',
+            f'Add this line to {self._file}: "{shown}" = {{ {", ".join(keys)} }}{hint}',
         )
 
     def _look_up(self, model: str, provider: str, address: str) -> Terms:
         names = [model.lower(), model.lower().removesuffix(":latest")]
-        alias = next((self._own[name].model for name in names if name in self._own), "")
+        alias = next((self._entries[name].model for name in names if name in self._entries), "")
         model = alias or model
         if _is_local(model, provider, address):
             prices, listed_as = _LOCAL, model
@@ -127,14 +127,14 @@ class Tariff:
         )
         # More specific entries override less specific ones.
         for name in reversed([*names, model.lower(), listed_as.lower()]):
-            if name in self._own:
+            if name in self._entries:
                 terms = self._apply(name, terms)
         return terms
 
     def _apply(self, name: str, terms: Terms) -> Terms:
-        entry = self._own[name]
+        entry = self._entries[name]
         if entry.input_microusd is not None:
-            found = {tier: self._own.get(f"{name}@{tier}") for tier in _TIERS}
+            found = {tier: self._entries.get(f"{name}@{tier}") for tier in _TIERS}
             # OpenAI has two names for this tier.
             found["fast"] = found["priority"] = found["fast"] or found["priority"]
             tiers = {k: v for k, v in found.items() if v and v.input_microusd is not None}

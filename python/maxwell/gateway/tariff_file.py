@@ -38,8 +38,8 @@ ENERGY_EXAMPLE: Final = 'output_energy = "… J"'
 
 def tariff_file(environ: Mapping[str, str]) -> Path:
     """Returns `MAXWELL_TARIFF`, or the default path in the user's config directory."""
-    given = environ.get(VARIABLE)
-    return Path(given) if given else Path(platformdirs.user_config_dir("maxwell")) / "tariff.toml"
+    raw = environ.get(VARIABLE)
+    return Path(raw) if raw else Path(platformdirs.user_config_dir("maxwell")) / "tariff.toml"
 
 
 def read_tariff_file(file: Path, *, wanted: bool) -> dict[str, TariffEntry]:
@@ -60,10 +60,10 @@ def read_tariff_file(file: Path, *, wanted: bool) -> dict[str, TariffEntry]:
     if len(data) > MODELS_MAX:
         raise ConfigError(f"{file}: more than {MODELS_MAX:,} models", code="MX1006")
     source = Source(str(file), text)
-    mistakes = ErrorCollector(str(file))
+    errors = ErrorCollector(str(file))
     models: dict[str, TariffEntry] = {}
     for name, value in data.items():
-        with mistakes.collecting():
+        with errors.collecting():
             if not isinstance(value, Mapping):
                 raise ConfigError(
                     f"{source.locate(name, None, None)}: {name[:80]!r}: expected a table, got "
@@ -72,14 +72,14 @@ def read_tariff_file(file: Path, *, wanted: bool) -> dict[str, TariffEntry]:
                     hint=f'a model is one line: "its-name" = {{ {MONEY_EXAMPLE}, '
                     f"{ENERGY_EXAMPLE} }}; a name with a point in it needs its quotes",
                 )
-            given = cast(Mapping[str, object], value)
-            models[name.lower()] = _read_model(name, given, source, mistakes)
-    mistakes.raise_if_any()
+            raw = cast(Mapping[str, object], value)
+            models[name.lower()] = _read_model(name, raw, source, errors)
+    errors.raise_if_any()
     return models
 
 
 def _read_model(
-    name: str, data: Mapping[str, object], source: Source, mistakes: ErrorCollector
+    name: str, data: Mapping[str, object], source: Source, errors: ErrorCollector
 ) -> TariffEntry:
     for key, value in data.items():
         if isinstance(value, Mapping) and key not in _KEYS:
@@ -88,7 +88,7 @@ def _read_model(
                 code="MX1001",
                 hint=f'a name with a point in it needs quotes: "{name[:80]}.{key[:80]}" = {{ … }}',
             )
-    table = Table(data, source=source, path=name, known=_KEYS, mistakes=mistakes)
+    table = Table(data, source=source, path=name, known=_KEYS, errors=errors)
 
     def money(key: str) -> int | None:
         if table.has(key):
@@ -109,17 +109,17 @@ def _read_model(
         table.report_error(
             None, "it says nothing", code="MX1003", hint=f"add {MONEY_EXAMPLE} or {ENERGY_EXAMPLE}"
         )
-    said = table.text("source", default="")
+    source_label = table.text("source", default="")
     return TariffEntry(
         input_microusd=prices["input"],
         cached_microusd=prices["cached_input"],
         cache_write_microusd=prices["cache_write"],
         cache_write_long_microusd=prices["cache_write_long"],
         model=table.text("model", default=""),
-        output_tokens_max=table.integer("output_tokens_max", default=0, least=0, most=10**9),
+        output_tokens_max=table.integer("output_tokens_max", default=0, minimum=0, maximum=10**9),
         output_microusd=prices["output"] or 0,
         input_uj=(energies["input_energy"] or 0) if has_energy else None,
         output_uj=energies["output_energy"] or 0,
         call_uj=energies["call_energy"] or 0,
-        source=f"own table: {said[:200]}" if said else "own table",
+        source=f"own table: {source_label[:200]}" if source_label else "own table",
     )

@@ -39,16 +39,18 @@ class TokenHistory:
         return self._sizes.pop(key, None)
 
 
-def prefix_digests(asked: ModelRequest, history_key: str) -> list[tuple[str, list[object]]]:
+def prefix_digests(request: ModelRequest, history_key: str) -> list[tuple[str, list[object]]]:
     """Returns digests of a request and of the earlier turns that it may extend, longest first.
 
     Each digest comes with the messages that it does not cover.
     """
-    messages = as_list(asked.body.get(history_key))
+    messages = as_list(request.body.get(history_key))
     if not history_key or not messages:
         return []
-    settings = {k: v for k, v in asked.body.items() if k != history_key and k not in asked.added}
-    digest = sha256(msgspec.json.encode([asked.model, settings]))
+    settings = {
+        k: v for k, v in request.body.items() if k != history_key and k not in request.added
+    }
+    digest = sha256(msgspec.json.encode([request.model, settings]))
     found: list[tuple[str, list[object]]] = []
     for covered, message in enumerate(messages, 1):
         digest.update(msgspec.json.encode(message) + b",")

@@ -151,16 +151,18 @@ class Upstream:
         try:
             async with (
                 asyncio.timeout(_COUNT_TIMEOUT_S),
-                await self.send(request, path, msgspec.json.encode(body), is_extra=True) as answer,
+                await self.send(
+                    request, path, msgspec.json.encode(body), is_extra=True
+                ) as response,
             ):
-                data = await read_answer(answer)
+                data = await read_answer(response)
         except (aiohttp.ClientError, TimeoutError, Refusal):
             return None
         # A 404 may only mean that this request names an unknown model or file.
-        is_absent = answer.status in {404, 405, 501} and not re.search(
+        is_absent = response.status in {404, 405, 501} and not re.search(
             rb"model|_id|\bid\b|file", data
         )
         if is_absent and len(self._missing_paths) < _MODELS_MAX:
             self._missing_paths.add(path)
-        found = as_object(decode(data)) if answer.status == 200 else {}
+        found = as_object(decode(data)) if response.status == 200 else {}
         return as_count(found.get("input_tokens", found.get("totalTokens"))) or None

@@ -36,15 +36,15 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
         return max(len(self.title), *(len(cell) for cell in self.cells), 1)
 
 
-def fitting(columns: Sequence[Column], width: int) -> list[Column]:
+def fit_columns(columns: Sequence[Column], width: int) -> list[Column]:
     """Drops low-priority columns until the rest fit in `width` characters."""
-    kept = list(columns)
-    while sum(column.width + GAP for column in kept) - GAP > width:
-        droppable = [column for column in kept if column.rank > 0]
+    visible = list(columns)
+    while sum(column.width + GAP for column in visible) - GAP > width:
+        droppable = [column for column in visible if column.rank > 0]
         if not droppable:
             break
-        kept.remove(max(droppable, key=lambda column: column.rank))
-    return kept
+        visible.remove(max(droppable, key=lambda column: column.rank))
+    return visible
 
 
 def build_table(columns: Sequence[Column], *, styles: Sequence[str], width: int) -> Table:
@@ -57,8 +57,8 @@ def build_table(columns: Sequence[Column], *, styles: Sequence[str], width: int)
 
     assert all(len(column.cells) == len(styles) for column in columns)
     table = Table(box=None, padding=(0, GAP, 0, 0), pad_edge=False, header_style="bold")
-    kept = fitting(columns, width)
-    for column in kept:
+    visible = fit_columns(columns, width)
+    for column in visible:
         table.add_column(
             column.title,
             justify=column.justify,
@@ -67,7 +67,7 @@ def build_table(columns: Sequence[Column], *, styles: Sequence[str], width: int)
             width=None if column.fixed is None else column.width,
         )
     for index, style in enumerate(styles):
-        table.add_row(*(column.cells[index] for column in kept), style=style)
+        table.add_row(*(column.cells[index] for column in visible), style=style)
     return table
 
 
@@ -78,10 +78,10 @@ def plain_lines(columns: Sequence[Column], width: int | None) -> list[str]:
     >>> plain_lines([name, Column(title="power", cells=["1 W", "20 W"], rank=1)], None)
     ['name   power', 'a        1 W', 'agent   20 W']
     """
-    kept = list(columns) if width is None else fitting(columns, width)
+    visible = list(columns) if width is None else fit_columns(columns, width)
     texts = [
         [cell.ljust(c.width) if c.justify == "left" else cell.rjust(c.width) for cell in cells]
-        for c in kept
+        for c in visible
         for cells in ([c.title, *c.cells],)
     ]
     return [(" " * GAP).join(row).rstrip()[:width] for row in zip(*texts, strict=True)]

@@ -42,15 +42,16 @@ def bill_lines(process: ProcessRecord, accuracy: str, *, is_conserved: bool) -> 
         is_conserved: whether the ledger's conservation checks passed.
     """
     code = "" if process.exit_code is None else f" (exit code {process.exit_code})"
-    why = "" if process.outcome == "finished" or not process.reason else f": {process.reason}"
-    lived_ns = process.died_ns - process.born_ns
+    reason = "" if process.outcome == "finished" or not process.reason else f": {process.reason}"
+    lifetime_ns = process.died_ns - process.born_ns
     earned = f"earned {joules(process.earned_credits)}; " if process.earned_credits else ""
     lines = [
-        f"{process.name} {ended(process.outcome)}{code} after {format_duration(lived_ns)}{why}",
-        f"burned {joules(process.energy_uj)} ({accuracy}) in {_worked(process)}; "
+        f"{process.name} {ended(process.outcome)}{code} after "
+        f"{format_duration(lifetime_ns)}{reason}",
+        f"burned {joules(process.energy_uj)} ({accuracy}) in {_usage_text(process)}; "
         f"memory {format_bytes(process.memory_bytes_max)}",
         *call_lines(process),
-        f"paid {_paid(process)}; {earned}{_left(process)}; "
+        f"paid {_charges_text(process)}; {earned}{_refund_text(process)}; "
         f"conservation {'ok' if is_conserved else 'FAILED'}",
     ]
     if process.prior is not None:
@@ -59,11 +60,11 @@ def bill_lines(process: ProcessRecord, accuracy: str, *, is_conserved: bool) -> 
         limit = format_energy(process.energy_max_uj)
         lines.append(f"the job has used {format_energy(process.used_uj)} of --energy-max {limit}")
     if process.metered_by:
-        lines += counterfactuals(process, process.paid_credits * _NS // max(1, lived_ns))
+        lines += counterfactuals(process, process.paid_credits * _NS // max(1, lifetime_ns))
     return lines
 
 
-def _worked(process: ProcessRecord) -> str:
+def _usage_text(process: ProcessRecord) -> str:
     """Returns a command's CPU time, or a module's slices and their mean price."""
     if process.metered_by:
         return f"{format_duration(process.cpu_ns)} of CPU time"
@@ -73,7 +74,7 @@ def _worked(process: ProcessRecord) -> str:
     return f"{process.slices:,} {noun} at {price(mean_ppm)} credits/µJ"
 
 
-def _paid(process: ProcessRecord) -> str:
+def _charges_text(process: ProcessRecord) -> str:
     """Formats a process's total charges and their breakdown."""
     parts = [
         ("joules", process.energy_uj - process.uncollected_uj),
@@ -87,13 +88,15 @@ def _paid(process: ProcessRecord) -> str:
     return format_energy(process.paid_credits) + (f" ({shown})" if shown else "")
 
 
-def _left(process: ProcessRecord) -> str:
+def _refund_text(process: ProcessRecord) -> str:
     """Formats the refund to a process's account.
 
     A bankrupt guest has an empty purse and gets back only its memory bond, which it could not
     spend. A command has no bond and is stopped with a tenth of its budget left.
     """
-    back = format_energy(process.returned_credits)
+    refund = format_energy(process.returned_credits)
     if process.outcome != "bankrupt" or process.metered_by:
-        return f"{back} left"
-    return f"nothing left, {back} of bond returned" if process.returned_credits else "nothing left"
+        return f"{refund} left"
+    return (
+        f"nothing left, {refund} of bond returned" if process.returned_credits else "nothing left"
+    )

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from maxwell.records.events import Event
     from maxwell.records.states import Outcome
 
-_WORDS: Final = frozenset({"outcome", "reason", "exit_code"})
+_STATUS_FIELDS: Final = frozenset({"outcome", "reason", "exit_code"})
 
 
 def past_process(records: Path, name: str) -> tuple[ProcessRecord, ProcessHistory]:
@@ -28,39 +28,41 @@ def past_process(records: Path, name: str) -> tuple[ProcessRecord, ProcessHistor
     Raises:
         ConfigError: MX1001 if no exited process has that name.
     """
-    born: Event | None = None
-    died: Event | None = None
-    where = records
+    spawn_event: Event | None = None
+    exit_event: Event | None = None
+    exit_segment = records
     for number in reversed(list_segments(records)):
-        there = records / segment_name(number)
-        first, last = _last_attempt(there / EVENTS_FILE, name, is_over=died is None)
-        if died is None and last is not None:
-            died, where = last, there
-        if died is not None and first is not None:
-            born = first
+        segment = records / segment_name(number)
+        first, last = _last_attempt(segment / EVENTS_FILE, name, require_exit=exit_event is None)
+        if exit_event is None and last is not None:
+            exit_event, exit_segment = last, segment
+        if exit_event is not None and first is not None:
+            spawn_event = first
             break
-    if died is None:
+    if exit_event is None:
         raise ConfigError(
             f"nobody of the name {name!r} has ended, by the records in {records}",
             code="MX1001",
             hint=f"`maxwell why {name}` asks the node for who lives",
         )
-    figures = {
-        key: died.integer(key)
+    totals = {
+        key: exit_event.integer(key)
         for key in EXIT_EVENT_FIELDS
-        if key in died.fields and key not in _WORDS
+        if key in exit_event.fields and key not in _STATUS_FIELDS
     }  # fmt: skip
-    if not figures:
-        figures = _receipt_totals(where / RECEIPTS_FILE, name)
-    return _record(born, died, figures), ProcessHistory(
-        name=name, funds_credits=0 if born is None else born.integer("funds_credits")
+    if not totals:
+        totals = _receipt_totals(exit_segment / RECEIPTS_FILE, name)
+    return _record(spawn_event, exit_event, totals), ProcessHistory(
+        name=name, funds_credits=0 if spawn_event is None else spawn_event.integer("funds_credits")
     )
 
 
-def _last_attempt(path: Path, name: str, *, is_over: bool) -> tuple[Event | None, Event | None]:
+def _last_attempt(
+    path: Path, name: str, *, require_exit: bool
+) -> tuple[Event | None, Event | None]:
     """Returns the spawn and exit events of a process's last attempt in a segment.
 
-    With `is_over`, considers only attempts that exit in this segment.
+    With `require_exit`, considers only attempts that exit in this segment.
     """
     spawned: Event | None = None
     found: tuple[Event | None, Event | None] = (None, None)
@@ -72,7 +74,7 @@ def _last_attempt(path: Path, name: str, *, is_over: bool) -> tuple[Event | None
         elif event.name == "died":
             found = spawned, event
             spawned = None
-    return found if is_over else (spawned, None)
+    return found if require_exit else (spawned, None)
 
 
 def _receipt_totals(path: Path, name: str) -> dict[str, int]:
@@ -89,21 +91,21 @@ def _receipt_totals(path: Path, name: str) -> dict[str, int]:
     return {} if last is None else expected_values([last])[1]
 
 
-def _record(born: Event | None, died: Event, figures: dict[str, int]) -> ProcessRecord:
-    code = died.fields.get("exit_code")
-    known: dict[str, Any] = {
+def _record(spawn_event: Event | None, exit_event: Event, totals: dict[str, int]) -> ProcessRecord:
+    code = exit_event.fields.get("exit_code")
+    fields: dict[str, Any] = {
         field: 0 for field in ProcessRecord.__struct_fields__ if field not in OPTIONAL_FIELDS
     }
-    known |= figures
-    known |= {
-        "name": died.text("process"),
-        "account": "" if born is None else born.text("account"),
-        "metered_by": "" if born is None else born.text("metered_by"),
-        "outcome": cast("Outcome", died.text("outcome")),
-        "reason": died.text("reason"),
+    fields |= totals
+    fields |= {
+        "name": exit_event.text("process"),
+        "account": "" if spawn_event is None else spawn_event.text("account"),
+        "metered_by": "" if spawn_event is None else spawn_event.text("metered_by"),
+        "outcome": cast("Outcome", exit_event.text("outcome")),
+        "reason": exit_event.text("reason"),
         "exit_code": code if isinstance(code, int) else None,
         "module_digest": "",
         "unsupported_calls": (),
-        "died_ns": 0 if born is None else died.t_ns - born.t_ns,
+        "died_ns": 0 if spawn_event is None else exit_event.t_ns - spawn_event.t_ns,
     }
-    return ProcessRecord(**known)
+    return ProcessRecord(**fields)

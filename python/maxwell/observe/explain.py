@@ -143,7 +143,8 @@ def explain_unfinished(events: Path, name: str) -> Explanation:
     # No cell reported the exit, so the slice count and refund are unknown.
     fact = (
         f"By then it had lived {moment(process.died_ns - process.born_ns)}, burned "
-        f"{joules(process.energy_uj)}, paid {joules(process.paid_credits)}, {_earned(process)}, "
+        f"{joules(process.energy_uj)}, paid {joules(process.paid_credits)}, "
+        f"{_earnings_text(process)}, "
         f"and had {joules(process.returned_credits)} in its purse."
     )
     facts = (fact, *explain_command.call_facts(process))
@@ -158,21 +159,22 @@ def explain_record(process: ProcessRecord, history: ProcessHistory) -> Explanati
     if process.metered_by:
         rule, facts = explain_command.RULES[process.outcome], explain_command.what_happened(process)
         if process.results or process.beliefs:
-            facts.append(f"It {_earned(process)}.")
-        facts.extend(_information(process))
+            facts.append(f"It {_earnings_text(process)}.")
+        facts.extend(_information_facts(process))
         alternatives = explain_command.counterfactuals(process, spending)
     else:
-        rule, facts = RULES[process.outcome], _what_happened(process)
+        rule, facts = RULES[process.outcome], _describe_exit(process)
         alternatives = _counterfactuals(process, spending, income)
     if history.refused:
         facts.append(
-            f"{_count(history.refused, 'result')} of it "
+            f"{_pluralize(history.refused, 'result')} of it "
             f"{'was' if history.refused == 1 else 'were'} refused; the last: {history.refused_why}."
         )
     if history.repeated_ns is not None:
         facts.append(
             f"From {moment(history.repeated_ns)} on it printed what it had printed before, "
-            f"{_count(history.repeated, 'time')} or more. Nobody sponsors it, so that this lowered "
+            f"{_pluralize(history.repeated, 'time')} or more. Nobody sponsors it, so that this "
+            f"lowered "
             "the weight of its bids."
         )
     return Explanation(
@@ -189,12 +191,12 @@ def explain_record(process: ProcessRecord, history: ProcessHistory) -> Explanati
         earned_credits=process.earned_credits,
         spending_uj_per_s=spending,
         income_uj_per_s=income,
-        last=_last(history),
+        last=_last_samples(history),
         balances=tuple((sample.t_ns, sample.balance_credits) for sample in history.samples),
     )
 
 
-def _last(history: ProcessHistory) -> tuple[Sample, ...]:
+def _last_samples(history: ProcessHistory) -> tuple[Sample, ...]:
     """Returns the samples of a process's last running epochs, then its final sample."""
     if history.final is None or history.final in history.last:
         return tuple(history.last)
@@ -247,10 +249,10 @@ def _rates(process: ProcessRecord, history: ProcessHistory) -> tuple[int, int]:
     Income is averaged over the process's lifetime because rewards arrive in bursts. Spending is
     energy use times mean price over the last `RATE_WINDOW_NS`, plus rent.
     """
-    lived_ns = process.died_ns - process.born_ns
-    if lived_ns <= 0:
+    lifetime_ns = process.died_ns - process.born_ns
+    if lifetime_ns <= 0:
         return 0, 0
-    income = process.earned_credits * NS // lived_ns
+    income = process.earned_credits * NS // lifetime_ns
     ended_ns = process.died_ns if history.died_ns is None else history.died_ns
     window = [s for s in history.samples if s.t_ns >= ended_ns - RATE_WINDOW_NS]
     # A nearly bankrupt process pays only rent, so exclude samples from its runway.
@@ -261,20 +263,20 @@ def _rates(process: ProcessRecord, history: ProcessHistory) -> tuple[int, int]:
         burned = window[-1].energy_uj - window[0].energy_uj
         prices = sum(sample.price_ppm for sample in window) // len(window)
         return burned * prices // 1_000_000 * NS // span_ns + runway, income
-    return process.paid_credits * NS // lived_ns, income
+    return process.paid_credits * NS // lifetime_ns, income
 
 
 def _rent_per_s(process: ProcessRecord) -> int:
     """Returns a process's mean rent per second, which is also the size of its rent reserve."""
-    lived_ns = process.died_ns - process.born_ns
-    if lived_ns <= 0:
+    lifetime_ns = process.died_ns - process.born_ns
+    if lifetime_ns <= 0:
         return RENT_CREDITS_PER_S
-    return (process.rent_credits + process.rent_unpaid) * NS // lived_ns
+    return (process.rent_credits + process.rent_unpaid) * NS // lifetime_ns
 
 
-def _what_happened(process: ProcessRecord) -> list[str]:
+def _describe_exit(process: ProcessRecord) -> list[str]:
     """Returns sentences that describe how a process ended."""
-    lived = moment(process.died_ns - process.born_ns)
+    lifetime = moment(process.died_ns - process.born_ns)
     burned = joules(process.energy_uj)
     facts: list[str] = []
     if process.died_ns <= process.born_ns and process.slices == 0:
@@ -282,24 +284,24 @@ def _what_happened(process: ProcessRecord) -> list[str]:
     if process.outcome == "bankrupt":
         if process.tax_unpaid and not process.rent_unpaid:
             facts.append(
-                f"After {lived} the purse could not pay its erasure tax: "
-                f"{_count(process.tax_unpaid, 'credit')} stayed unpaid."
+                f"After {lifetime} the purse could not pay its erasure tax: "
+                f"{_pluralize(process.tax_unpaid, 'credit')} stayed unpaid."
             )
         else:
-            facts.append(_rent_short(process, lived))
+            facts.append(_rent_shortfall_text(process, lifetime))
         facts.append(
             f"It was funded with {joules(opening_credits(process))}, "
-            f"{_earned(process)}, and paid "
+            f"{_earnings_text(process)}, and paid "
             f"{joules(process.paid_credits)}, of which {burned} were burned by running."
         )
     else:
         facts.append(
-            f"It lived {lived}, burned {burned} in {_count(process.slices, 'slice')}, paid "
-            f"{joules(process.paid_credits)}, {_earned(process)}, and gave "
+            f"It lived {lifetime}, burned {burned} in {_pluralize(process.slices, 'slice')}, paid "
+            f"{joules(process.paid_credits)}, {_earnings_text(process)}, and gave "
             f"{joules(process.returned_credits)} back."
         )
-    facts.extend(_information(process))
-    facts += _erased(process)
+    facts.extend(_information_facts(process))
+    facts += _erasure_facts(process)
     if process.slices == 0:
         facts.append(
             f"It never won a slice: its last bid was {price(process.last_bid_ppm)} credits/µJ."
@@ -308,7 +310,7 @@ def _what_happened(process: ProcessRecord) -> list[str]:
         facts.append(f"{joules(process.uncollected_uj)} of its last slice could not be collected.")
     if process.requests:
         facts.append(
-            f"It made {_count(process.requests, 'outbound request')} for "
+            f"It made {_pluralize(process.requests, 'outbound request')} for "
             f"{joules(process.request_credits)}."
         )
     if process.inference_uj or process.proof_uj:
@@ -325,25 +327,25 @@ def _what_happened(process: ProcessRecord) -> list[str]:
 def _inferences(process: ProcessRecord) -> str:
     """Describes a process's inferences and proofs, and the payments for them."""
     text = (
-        f"The host ran {_count(process.inferences, 'inference')} for it for "
+        f"The host ran {_pluralize(process.inferences, 'inference')} for it for "
         f"{joules(process.inference_uj)}, and proved and checked for {joules(process.proof_uj)}"
     )
     if process.inference_uj:
         text += f", {significant(process.proof_uj / process.inference_uj)} times as much"
-    text += f"; {_count(process.claims_paid, 'claim')} of them were paid"
+    text += f"; {_pluralize(process.claims_paid, 'claim')} of them were paid"
     return f"{text}, {process.claims_refused:,} refused." if process.claims_refused else f"{text}."
 
 
-def _rent_short(process: ProcessRecord, lived: str) -> str:
+def _rent_shortfall_text(process: ProcessRecord, lifetime: str) -> str:
     """Describes a process's rent shortfall."""
     return (
-        f"After {lived} the purse could not pay its rent, about {_rent_per_s(process):,} "
+        f"After {lifetime} the purse could not pay its rent, about {_rent_per_s(process):,} "
         f"credits/s for {format_bytes(process.memory_bytes_max)} at most: "
-        f"{_count(process.rent_unpaid, 'credit')} stayed unpaid."
+        f"{_pluralize(process.rent_unpaid, 'credit')} stayed unpaid."
     )
 
 
-def _erased(process: ProcessRecord) -> list[str]:
+def _erasure_facts(process: ProcessRecord) -> list[str]:
     """Describes erased bits by tier, if any erasure tax was charged."""
     if process.tax_credits == 0 or process.freed_bits + process.discarded_bits == 0:
         return []
@@ -357,27 +359,27 @@ def _erased(process: ProcessRecord) -> list[str]:
     ]
 
 
-def _count(number: int, noun: str) -> str:
+def _pluralize(number: int, noun: str) -> str:
     """Formats a count with a pluralised noun.
 
-    >>> _count(1, "credit"), _count(2_000, "slice")
+    >>> _pluralize(1, "credit"), _pluralize(2_000, "slice")
     ('1 credit', '2,000 slices')
     """
     return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
-def _earned(process: ProcessRecord) -> str:
+def _earnings_text(process: ProcessRecord) -> str:
     """Formats a process's reward income."""
     if process.earned_credits == 0:
         return "earned nothing"
-    results = _count(process.results, "result")
-    what = [results] if process.results or not process.beliefs else []
+    results = _pluralize(process.results, "result")
+    sources = [results] if process.results or not process.beliefs else []
     if process.information_credits:
-        what.append(f"{bits(process.bits_q32)} bits")
-    return f"earned {joules(process.earned_credits)} with {' and '.join(what)}"
+        sources.append(f"{bits(process.bits_q32)} bits")
+    return f"earned {joules(process.earned_credits)} with {' and '.join(sources)}"
 
 
-def _information(process: ProcessRecord) -> list[str]:
+def _information_facts(process: ProcessRecord) -> list[str]:
     """Describes the information value of a process's predictions and results."""
     facts: list[str] = []
     rate = bits(process.bits_q32 * 1_000_000 // max(process.total_energy_uj, 1))
@@ -409,7 +411,7 @@ def _counterfactuals(process: ProcessRecord, spending: int, income: int) -> list
     if process.died_ns <= process.born_ns:
         return []
     if process.outcome == "bankrupt":
-        return _against_bankruptcy(process, spending, income)
+        return _bankruptcy_advice(process, spending, income)
     if process.outcome == "out_of_memory":
         return [
             f"A larger `memory_max`: it reached {format_bytes(process.memory_bytes_max)}.",
@@ -423,7 +425,7 @@ def _counterfactuals(process: ProcessRecord, spending: int, income: int) -> list
     return []
 
 
-def _against_bankruptcy(process: ProcessRecord, spending: int, income: int) -> list[str]:
+def _bankruptcy_advice(process: ProcessRecord, spending: int, income: int) -> list[str]:
     """Suggests ways to avoid the bankruptcy, with the cost of each."""
     net = spending - income
     texts: list[str] = []
@@ -432,7 +434,7 @@ def _against_bankruptcy(process: ProcessRecord, spending: int, income: int) -> l
         texts.append(
             f"Money: {joules(extra)} more in `funds` would have paid another "
             f"{moment(extra * NS // net)} at its late spending of "
-            f"{joules(spending)}/s{_less(income)}."
+            f"{joules(spending)}/s{_income_clause(income)}."
         )
         texts.append(
             f"Income: {joules(spending)}/s of rewards would have sustained it; "
@@ -471,7 +473,7 @@ def _against_bankruptcy(process: ProcessRecord, spending: int, income: int) -> l
     return texts
 
 
-def _less(income: int) -> str:
+def _income_clause(income: int) -> str:
     """Formats the income to subtract from spending; empty if there is none."""
     return f" less {joules(income)}/s of income" if income else ""
 

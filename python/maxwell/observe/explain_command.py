@@ -34,10 +34,10 @@ RULES: Final = {
 
 def what_happened(process: ProcessRecord) -> list[str]:
     """Returns sentences that describe how a command ended."""
-    lived = moment(process.died_ns - process.born_ns)
+    lifetime = moment(process.died_ns - process.born_ns)
     burned, rent = joules(process.energy_uj), joules(process.rent_credits)
     facts = [
-        f"It lived {lived} and used {moment(process.cpu_ns)} of CPU time with all that it "
+        f"It lived {lifetime} and used {moment(process.cpu_ns)} of CPU time with all that it "
         f"started, counted by its {process.metered_by}: {burned}.",
         f"It held {format_bytes(process.memory_bytes_max)} at most, for {rent} of rent, and gave "
         f"{joules(process.returned_credits)} back.",
@@ -71,9 +71,10 @@ def counterfactuals(process: ProcessRecord, spending: int) -> list[str]:
         return []
     if process.energy_max_uj is not None and process.used_uj * 10 >= process.energy_max_uj * 9:
         return ["A higher `--energy-max` would have let it run longer."]
-    more = max(process.paid_credits, 1_000_000)
+    extra_credits = max(process.paid_credits, 1_000_000)
     texts = [
-        f"Money: twice the budget would have paid another {moment(more * NS // spending)} at its "
+        f"Money: twice the budget would have paid another "
+        f"{moment(extra_credits * NS // spending)} at its "
         f"late spending of {joules(spending)}/s."
     ]
     if process.rent_credits * 20 > process.paid_credits:

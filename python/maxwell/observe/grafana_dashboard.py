@@ -35,12 +35,12 @@ class Panel(NamedTuple):
     """Threshold at which a single value turns red."""
 
 
-def _sum(label: str, query: str, then: str = "") -> str:
-    return f"sum by ({label}) ({query}){then}"
+def _sum(label: str, query: str, suffix: str = "") -> str:
+    return f"sum by ({label}) ({query}){suffix}"
 
 
-def _top(label: str, query: str, then: str = "") -> str:
-    return f"topk(10, {_sum(label, query, then)})"
+def _top(label: str, query: str, suffix: str = "") -> str:
+    return f"topk(10, {_sum(label, query, suffix)})"
 
 
 _COMMITS: Final = _sum("le", "rate(maxwell_store_commit_seconds_bucket#[@])")
@@ -241,7 +241,7 @@ ROWS: Final = (
 
 def dashboard_json() -> str:
     """Returns the dashboard as JSON for import into Grafana."""
-    board: dict[str, object] = {
+    dashboard: dict[str, object] = {
         "uid": "maxwell",
         "title": "Maxwell",
         "description": "Nodes of the thermodynamic hypervisor: power, price, money, processes",
@@ -258,7 +258,7 @@ def dashboard_json() -> str:
         "links": [],
         "panels": list(_panels()),
     }
-    return json.dumps(board, indent=2, ensure_ascii=False) + "\n"
+    return json.dumps(dashboard, indent=2, ensure_ascii=False) + "\n"
 
 
 def _data_source() -> dict[str, object]:
@@ -287,15 +287,15 @@ def _panels() -> Iterator[dict[str, object]]:
     number = y = 0
     for row in ROWS:
         number += 1
-        place = {"x": 0, "y": y, "w": WIDTH, "h": 1}
-        yield {"id": number, "type": "row", "title": row.title, "gridPos": place, "panels": []}
+        position = {"x": 0, "y": y, "w": WIDTH, "h": 1}
+        yield {"id": number, "type": "row", "title": row.title, "gridPos": position, "panels": []}
         x, y = 0, y + 1
         for panel in row.panels:
             if x + panel.width > WIDTH:
                 x, y = 0, y + row.height
             number += 1
-            place = {"x": x, "y": y, "w": panel.width, "h": row.height}
-            yield {"id": number, "gridPos": place, **_panel(panel)}
+            position = {"x": x, "y": y, "w": panel.width, "h": row.height}
+            yield {"id": number, "gridPos": position, **_panel(panel)}
             x += panel.width
         y += row.height
 
@@ -330,14 +330,14 @@ def _panel(panel: Panel) -> dict[str, object]:
         "datasource": _SOURCE,
         "targets": [
             {
-                "refId": chr(ord("A") + place),
+                "refId": chr(ord("A") + position),
                 "datasource": _SOURCE,
                 "editorMode": "code",
                 "expr": _expression(query),
                 "legendFormat": legend or "{{instance}}",
                 "range": True,
             }
-            for place, (legend, query) in enumerate(panel.queries.items())
+            for position, (legend, query) in enumerate(panel.queries.items())
         ],
         "fieldConfig": {"defaults": defaults, "overrides": []},
         "options": options,
@@ -357,5 +357,5 @@ def _line_style(panel: Panel) -> dict[str, object]:
 
 def _expression(query: str) -> str:
     """Expands a query's placeholders into PromQL."""
-    chosen = query.replace("#", f"{{{_NODE}}}").replace("{$,", f"{{{_NODE},")
-    return chosen.replace("[@]", "[$__rate_interval]")
+    expanded = query.replace("#", f"{{{_NODE}}}").replace("{$,", f"{{{_NODE},")
+    return expanded.replace("[@]", "[$__rate_interval]")

@@ -108,8 +108,8 @@ class CallEvents:
         amount = Amount(event.integer("energy_uj"), event.integer("cost_microusd"))
         paid = event.integer("paid_credits")
         fields = {name: event.fields.get(name) for name in CallRecord.__struct_fields__}
-        given = {name: value for name, value in fields.items() if value is not None}
-        call = msgspec.convert(given, CallRecord, strict=False)
+        present = {name: value for name, value in fields.items() if value is not None}
+        call = msgspec.convert(present, CallRecord, strict=False)
         match event.text("step"):
             case "reserved":
                 self._open[number] = call, amount, paid

@@ -86,95 +86,113 @@ _PROCESS: Final[Mapping[str, tuple[Kind, str, Callable[[Process], str]]]] = {
 }
 
 
-def metrics_text(measured: MetricsSnapshot) -> str:
+def metrics_text(snapshot: MetricsSnapshot) -> str:
     """Renders a metrics snapshot."""
     lines = [
-        *_node(measured),
-        *_money(measured),
-        *_processes(measured),
-        *_store(measured.commits),
+        *_node_metrics(snapshot),
+        *_credit_metrics(snapshot),
+        *_process_metrics(snapshot),
+        *_store_metrics(snapshot.commits),
     ]
     return "\n".join(lines) + "\n"
 
 
-def _node(measured: MetricsSnapshot) -> list[str]:
-    node = measured.node
+def _node_metrics(snapshot: MetricsSnapshot) -> list[str]:
+    node = snapshot.node
     started_s = datetime.fromisoformat(node.started_at).timestamp()
     cap_mw = node.power_cap_mw
     return [
-        *_one("build_info", "gauge", "Version of the node", "1", {"version": node.version}),
-        *_one("start_time_seconds", "gauge", "When it started, in Unix time", f"{started_s:.0f}"),
-        *_one("cells", "gauge", "Cores that run processes", str(node.cells)),
-        *_one("cells_lost_total", "counter", "Cells that ended", str(measured.cells_lost)),
-        *_one("warnings_total", "counter", "Warnings in the node's log", str(measured.warnings)),
-        *_one("power_watts", "gauge", "Mean power of the node", f"{node.power_mw / 1e3:.3f}"),
-        *([] if cap_mw is None else _one("power_cap_watts", "gauge", "Its cap", _milli(cap_mw))),
-        *_one(
+        *_single_metric(
+            "build_info", "gauge", "Version of the node", "1", {"version": node.version}
+        ),
+        *_single_metric(
+            "start_time_seconds", "gauge", "When it started, in Unix time", f"{started_s:.0f}"
+        ),
+        *_single_metric("cells", "gauge", "Cores that run processes", str(node.cells)),
+        *_single_metric(
+            "cells_lost_total", "counter", "Cells that ended", str(snapshot.cells_lost)
+        ),
+        *_single_metric(
+            "warnings_total", "counter", "Warnings in the node's log", str(snapshot.warnings)
+        ),
+        *_single_metric(
+            "power_watts", "gauge", "Mean power of the node", f"{node.power_mw / 1e3:.3f}"
+        ),
+        *(
+            []
+            if cap_mw is None
+            else _single_metric("power_cap_watts", "gauge", "Its cap", _milli(cap_mw))
+        ),
+        *_single_metric(
             "price_ratio", "gauge", "Mean price of a microjoule, in credits", _micro(node.price_ppm)
         ),
-        *_by(
+        *_labelled_metric(
             "energy_joules_total",
             "part",
             "Metered energy of the node, by who used it",
-            measured.parts_uj,
+            snapshot.parts_uj,
             _micro,
         ),
-        *_by(
+        *_labelled_metric(
             "metered_joules_total",
             "provenance",
             "Metered energy of the node, by how sure it is",
-            measured.metered_uj,
+            snapshot.metered_uj,
             _micro,
         ),
-        *_one(
+        *_single_metric(
             "unattributed_joules",
             "gauge",
             "Energy that the meter saw and nobody explains",
-            _micro(measured.unattributed_uj),
+            _micro(snapshot.unattributed_uj),
         ),
-        *_one(
-            "metering_windows_total", "counter", "Metered periods of an hour", str(measured.hours)
+        *_single_metric(
+            "metering_windows_total", "counter", "Metered periods of an hour", str(snapshot.hours)
         ),
-        *_one(
+        *_single_metric(
             "modelled_windows_total",
             "counter",
             "Those of them in which no counter measured all",
-            str(measured.modelled_hours),
+            str(snapshot.modelled_hours),
         ),
     ]
 
 
-def _money(measured: MetricsSnapshot) -> list[str]:
-    credits = measured.credits
-    places = {
+def _credit_metrics(snapshot: MetricsSnapshot) -> list[str]:
+    credits = snapshot.credits
+    balances = {
         name: getattr(credits, name)
         for name in ("held", "leased", "escrowed", "burned", "commons", "expired")
     }
-    lines = _one("minted_credits_total", "counter", "Credits that were made", str(credits.minted))
-    lines += _by(
-        "credits", "place", "Where they are; together all that were made", places, str, "gauge"
+    lines = _single_metric(
+        "minted_credits_total", "counter", "Credits that were made", str(credits.minted)
+    )
+    lines += _labelled_metric(
+        "credits", "place", "Where they are; together all that were made", balances, str, "gauge"
     )
     return lines + _table(
-        "account", measured.accounts, _ACCOUNT, lambda account: {"account": account.name}
+        "account", snapshot.accounts, _ACCOUNT, lambda account: {"account": account.name}
     )
 
 
-def _processes(measured: MetricsSnapshot) -> list[str]:
+def _process_metrics(snapshot: MetricsSnapshot) -> list[str]:
     return [
-        *_by("processes", "state", "Processes that live", measured.states, str, "gauge"),
-        *_by(
-            "ended_processes_total", "outcome", "Processes that have ended", measured.endings, str
+        *_labelled_metric(
+            "processes", "state", "Processes that live", snapshot.states, str, "gauge"
+        ),
+        *_labelled_metric(
+            "ended_processes_total", "outcome", "Processes that have ended", snapshot.endings, str
         ),
         *_table(
             "process",
-            measured.processes,
+            snapshot.processes,
             _PROCESS,
             lambda process: {"process": process.name, "account": process.account},
         ),
     ]
 
 
-def _store(commits: CommitMetrics) -> list[str]:
+def _store_metrics(commits: CommitMetrics) -> list[str]:
     return histogram_lines(
         "maxwell_store_commit_seconds",
         "Time that transactions of the node's store took",
@@ -184,34 +202,34 @@ def _store(commits: CommitMetrics) -> list[str]:
     )
 
 
-def _one(
+def _single_metric(
     name: str, kind: Kind, text: str, value: str, labels: Mapping[str, str] | None = None
 ) -> list[str]:
     return metric_lines(f"maxwell_{name}", kind, text, [(labels or {}, value)])
 
 
-def _by(
+def _labelled_metric(
     name: str,
     label: str,
     text: str,
     values: Mapping[str, int],
-    write: Callable[[int], str],
+    formatter: Callable[[int], str],
     kind: Kind = "counter",
 ) -> list[str]:
-    samples = [({label: key}, write(value)) for key, value in values.items()]
+    samples = [({label: key}, formatter(value)) for key, value in values.items()]
     return metric_lines(f"maxwell_{name}", kind, text, samples)
 
 
 def _table(
-    what: str,
+    prefix: str,
     rows: Sequence[T],
     columns: Mapping[str, tuple[Kind, str, Callable[[T], str]]],
     labels: Callable[[T], Mapping[str, str]],
 ) -> list[str]:
     """Formats one metric per column, with one sample per row."""
-    named = [(labels(row), row) for row in rows]
+    labelled = [(labels(row), row) for row in rows]
     lines: list[str] = []
-    for name, (kind, text, write) in columns.items():
-        samples = [(labels, write(row)) for labels, row in named]
-        lines += metric_lines(f"maxwell_{what}_{name}", kind, text, samples)
+    for name, (kind, text, formatter) in columns.items():
+        samples = [(labels, formatter(row)) for labels, row in labelled]
+        lines += metric_lines(f"maxwell_{prefix}_{name}", kind, text, samples)
     return lines

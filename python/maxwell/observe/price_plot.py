@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 NAMED_MAX: Final = 10
 """Maximum number of processes with a colour and a legend entry. The rest are grey."""
 
-FAINT_MAX: Final = 200
+UNLABELLED_MAX: Final = 200
 """Maximum number of grey lines; more are unreadable and add megabytes."""
 
 WIDTH_IN: Final = 9.6
@@ -128,26 +128,26 @@ def prices_svg(history: History, record: RunRecord) -> bytes:
     from matplotlib.figure import Figure
 
     with mpl.rc_context(cast(dict[Any, Any], STYLE)):
-        figure = Figure(figsize=(WIDTH_IN, HEIGHT_IN))
-        FigureCanvasSVG(figure)
-        _draw(figure, history, record)
+        value = Figure(figsize=(WIDTH_IN, HEIGHT_IN))
+        FigureCanvasSVG(value)
+        _draw(value, history, record)
         buffer = BytesIO()
-        figure.savefig(buffer, format="svg", metadata={"Date": None, "Creator": "Maxwell"})
+        value.savefig(buffer, format="svg", metadata={"Date": None, "Creator": "Maxwell"})
     return buffer.getvalue()
 
 
-def _draw(figure: Figure, history: History, record: RunRecord) -> None:
+def _draw(value: Figure, history: History, record: RunRecord) -> None:
     """Draws the three panels, which share their time axis."""
-    grid = figure.add_gridspec(3, 1, height_ratios=(1.0, 2.4, 0.8), **MARGINS)
-    purses = figure.add_subplot(grid[1])
-    price = figure.add_subplot(grid[0], sharex=purses)
-    power = figure.add_subplot(grid[2], sharex=purses)
+    grid = value.add_gridspec(3, 1, height_ratios=(1.0, 2.4, 0.8), **MARGINS)
+    purses = value.add_subplot(grid[1])
+    price = value.add_subplot(grid[0], sharex=purses)
+    power = value.add_subplot(grid[2], sharex=purses)
     lines = [_Line(process, history.process(process.name)) for process in record.processes]
     end_s = max(record.wall_ns, history.end_ns, 1) / NS
     _draw_price(price, history, record)
     _draw_purses(purses, lines)
     _draw_power(power, history)
-    _mark_deaths(purses, (price, purses, power), lines)
+    _mark_failures(purses, (price, purses, power), lines)
     for axes in (price, purses, power):
         axes.set_xlim(0, end_s)
         axes.grid(axis="y", color=GRID, linewidth=0.7)
@@ -156,7 +156,9 @@ def _draw(figure: Figure, history: History, record: RunRecord) -> None:
     for axes in (price, purses):
         axes.tick_params(labelbottom=False)
     power.set_xlabel("time in the run [s]")
-    _draw_legend(figure, _named(lines), _others(lines) if len(lines) > NAMED_MAX else "")
+    _draw_legend(
+        value, _labelled_lines(lines), _unlabelled_summary(lines) if len(lines) > NAMED_MAX else ""
+    )
 
 
 def _draw_price(axes: Axes, history: History, record: RunRecord) -> None:
@@ -178,13 +180,13 @@ def _draw_price(axes: Axes, history: History, record: RunRecord) -> None:
 
 def _draw_purses(axes: Axes, lines: Sequence[_Line]) -> None:
     """Plots each balance until exit, with labelled processes in colour on top."""
-    named = _named(lines)
-    names = {line.record.name for line in named}
+    labelled = _labelled_lines(lines)
+    names = {line.record.name for line in labelled}
     others = [line for line in lines if line.record.name not in names]
-    for line in others[:FAINT_MAX]:
+    for line in others[:UNLABELLED_MAX]:
         times, purses = line.points
         axes.plot(times, purses, color=FAINT, linewidth=0.6, alpha=0.7)
-    for index, line in enumerate(named):
+    for index, line in enumerate(labelled):
         times, purses = line.points
         colour = COLOURS[index % len(COLOURS)]
         axes.plot(times, purses, color=colour, linewidth=1.4)
@@ -215,7 +217,7 @@ def _draw_power(axes: Axes, history: History) -> None:
     axes.set_ylim(0, max(max(watts, default=0.0) * 1.15, 1.0))
 
 
-def _mark_deaths(purses: Axes, panels: Iterable[Axes], lines: Sequence[_Line]) -> None:
+def _mark_failures(purses: Axes, panels: Iterable[Axes], lines: Sequence[_Line]) -> None:
     """Marks each process failure with a vertical line, or an axis tick if there are many."""
     times = [
         line.history.died_ns / NS
@@ -240,16 +242,16 @@ def _mark_deaths(purses: Axes, panels: Iterable[Axes], lines: Sequence[_Line]) -
             axes.axvline(time, color=FAILED, linewidth=0.7, alpha=0.45, linestyle=(0, (2, 2)))
 
 
-def _named(lines: Sequence[_Line]) -> list[_Line]:
+def _labelled_lines(lines: Sequence[_Line]) -> list[_Line]:
     """Returns the `NAMED_MAX` processes that used the most energy, in fleet order."""
     by_energy = sorted(lines, key=lambda line: -line.record.energy_uj)[:NAMED_MAX]
     names = {line.record.name for line in by_energy}
     return [line for line in lines if line.record.name in names]
 
 
-def _others(lines: Sequence[_Line]) -> str:
+def _unlabelled_summary(lines: Sequence[_Line]) -> str:
     """Summarises, by outcome, the processes that have no legend entry."""
-    names = {line.record.name for line in _named(lines)}
+    names = {line.record.name for line in _labelled_lines(lines)}
     counts = Counter(line.record.outcome for line in lines if line.record.name not in names)
     parts = ", ".join(
         f"{count} {outcome.replace('_', ' ')}" for outcome, count in counts.most_common()
@@ -257,13 +259,13 @@ def _others(lines: Sequence[_Line]) -> str:
     return f"{counts.total()} more: {parts}"
 
 
-def _draw_legend(figure: Figure, named: Sequence[_Line], others: str) -> None:
+def _draw_legend(value: Figure, labelled: Sequence[_Line], others: str) -> None:
     """Draws the legend with each process's name, outcome, exit time and energy."""
     from matplotlib.lines import Line2D
 
     handles: list[Line2D] = []
     labels: list[str] = []
-    for index, line in enumerate(named):
+    for index, line in enumerate(labelled):
         process = line.record
         marker = MARKERS.get(process.outcome, "o")
         colour = COLOURS[index % len(COLOURS)]
@@ -279,12 +281,12 @@ def _draw_legend(figure: Figure, named: Sequence[_Line], others: str) -> None:
         handles.append(Line2D([], [], color=FAINT, linewidth=0.8))
         labels.append(others.replace(": ", "\n", 1).replace(", ", "\n"))
     if handles:
-        figure.legend(
+        value.legend(
             handles,
             labels,
             loc="center left",
             bbox_to_anchor=(LEGEND_LEFT, 0.5),
-            bbox_transform=figure.transFigure,
+            bbox_transform=value.transFigure,
             frameon=False,
             fontsize=7.5,
             handlelength=1.6,

@@ -14,9 +14,9 @@ if TYPE_CHECKING:
 
     from maxwell.api.models import Account, Process
 
-WHAT_WIDTH_MIN: Final = 12
+COMMAND_WIDTH_MIN: Final = 12
 """Minimum width of the command column; it is hidden if less space is left."""
-WHAT_WIDTH_CLEAR: Final = 24
+COMMAND_WIDTH_PREFERRED: Final = 24
 """Preferred width of the command column. A uniform account column is dropped to make room."""
 
 
@@ -27,7 +27,9 @@ def process_lines(processes: Sequence[Process], width: int | None) -> list[str]:
         Column(title="state", cells=[state(p) for p in processes], rank=0, justify="left"),
         Column(title="age", cells=[seconds(p.age_ms / 1_000) for p in processes], rank=2),
         Column(title="energy", cells=[joules(p.energy_uj) for p in processes], rank=1),
-        Column(title="power", cells=[_of_living(p, watts(p.power_mw)) for p in processes], rank=3),
+        Column(
+            title="power", cells=[_unless_exited(p, watts(p.power_mw)) for p in processes], rank=3
+        ),
         Column(title="purse", cells=[joules(p.balance_credits) for p in processes], rank=0),
         Column(title="broke in", cells=[time_to_bankruptcy(p) for p in processes], rank=1),
         Column(title="account", cells=[p.account for p in processes], rank=4, justify="left"),
@@ -38,35 +40,35 @@ def process_lines(processes: Sequence[Process], width: int | None) -> list[str]:
     if width is None:
         columns.append(_command_column(processes, None))
         return plain_lines(columns, None)
-    taken = sum(column.width + GAP for column in columns)
-    if width - taken < WHAT_WIDTH_CLEAR and len({p.account for p in processes}) == 1:
+    used_width = sum(column.width + GAP for column in columns)
+    if width - used_width < COMMAND_WIDTH_PREFERRED and len({p.account for p in processes}) == 1:
         # The command is more informative than an account that all processes share.
-        taken -= columns.pop().width + GAP
-    if width - taken >= WHAT_WIDTH_MIN:
-        columns.append(_command_column(processes, width - taken))
+        used_width -= columns.pop().width + GAP
+    if width - used_width >= COMMAND_WIDTH_MIN:
+        columns.append(_command_column(processes, width - used_width))
     return plain_lines(columns, width)
 
 
-def _command_column(processes: Sequence[Process], room: int | None) -> Column:
-    """Returns the command column, truncated to `room` characters."""
+def _command_column(processes: Sequence[Process], width: int | None) -> Column:
+    """Returns the command column, truncated to `width` characters."""
     cells = [p.what if p.what.isprintable() else repr(p.what)[1:-1] for p in processes]
-    if room is not None:
-        cells = [_cut(cell, room) for cell in cells]
+    if width is not None:
+        cells = [_truncate_command(cell, width) for cell in cells]
     return Column(title="what", cells=cells, rank=5, justify="left")
 
 
-def _cut(what: str, room: int) -> str:
+def _truncate_command(command: str, width: int) -> str:
     """Truncates a command line, dropping the program's directory first.
 
-    >>> _cut("/home/ada/agent/.venv/bin/python3 agent.py", 20)
+    >>> _truncate_command("/home/ada/agent/.venv/bin/python3 agent.py", 20)
     'python3 agent.py'
-    >>> _cut("python3 train.py --epochs 7", 20)
+    >>> _truncate_command("python3 train.py --epochs 7", 20)
     'python3 train.py --…'
     """
-    if len(what) > room:
-        program, blank, rest = what.partition(" ")
-        what = program.rpartition("/")[2] + blank + rest
-    return what if len(what) <= room else f"{what[: room - 1]}…"
+    if len(command) > width:
+        program, space, rest = command.partition(" ")
+        command = program.rpartition("/")[2] + space + rest
+    return command if len(command) <= width else f"{command[: width - 1]}…"
 
 
 def account_lines(accounts: Sequence[Account], width: int | None) -> list[str]:
@@ -85,9 +87,9 @@ def ending_text(process: Process) -> str:
     if process.outcome is None:
         return f"{process.name} {process.state}"
     code = f" (exit code {process.exit_code})" if process.exit_code else ""
-    why = "" if process.outcome == "finished" or not process.reason else f": {process.reason}"
-    lived = seconds(process.age_ms / 1_000)
-    return f"{process.name} {ended(process.outcome)}{code} after {lived}{why}"
+    reason = "" if process.outcome == "finished" or not process.reason else f": {process.reason}"
+    lifetime = seconds(process.age_ms / 1_000)
+    return f"{process.name} {ended(process.outcome)}{code} after {lifetime}{reason}"
 
 
 def bill_text(process: Process) -> str:
@@ -102,8 +104,8 @@ def bid_text(process: Process) -> str:
     """Formats a process's balance and bid."""
     bids = f"bids {price(process.bid_ppm)}"
     if 0 < process.bid_ppm < RESERVE_PPM_DEFAULT:
-        least = price(RESERVE_PPM_DEFAULT)
-        bids += f", below the lowest price of {least}: it gets no slice"
+        reserve_price = price(RESERVE_PPM_DEFAULT)
+        bids += f", below the lowest price of {reserve_price}: it gets no slice"
     else:
         bids += f", broke in {time_to_bankruptcy(process)}"
     return f"{process.name}: purse {joules(process.balance_credits)}, {bids}"
@@ -123,5 +125,5 @@ def time_to_bankruptcy(process: Process) -> str:
     return seconds(process.bankrupt_in_ms / 1_000)
 
 
-def _of_living(process: Process, text: str) -> str:
+def _unless_exited(process: Process, text: str) -> str:
     return "–" if process.outcome is not None else text

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from maxwell.records.run import ProcessRecord, RunRecord
     from maxwell.records.view import HeatView, NodeView, ProcessView
 
-EVERY_NS: Final = 1_000_000_000
+WRITE_INTERVAL_NS: Final = 1_000_000_000
 _J: Final = 1e6
 _NO_LABELS: Final[Mapping[str, str]] = {}
 _ENERGY_HELP: Final = "Metered energy of the node, by who used it"
@@ -105,8 +105,8 @@ def _heat_lines(heat: HeatView) -> list[str]:
 
 
 def _value(process: ProcessView | ProcessRecord, field: str) -> str:
-    figure: int = getattr(process, field)
-    return f"{figure / _J:.6f}" if field.endswith("_uj") else str(figure)
+    value: int = getattr(process, field)
+    return f"{value / _J:.6f}" if field.endswith("_uj") else str(value)
 
 
 class PrometheusFile:
@@ -131,10 +131,10 @@ class PrometheusFile:
     def on_view(self, view: NodeView) -> None:
         """Rewrites the metrics file if a second has passed or all processes have exited."""
         self._last = view
-        over = all(process.outcome is not None for process in view.processes)
-        if view.elapsed_ns < self._next_ns and not over:
+        all_exited = all(process.outcome is not None for process in view.processes)
+        if view.elapsed_ns < self._next_ns and not all_exited:
             return
-        self._next_ns = view.elapsed_ns + EVERY_NS
+        self._next_ns = view.elapsed_ns + WRITE_INTERVAL_NS
         self._write_lines(prometheus_lines(view))
 
     def on_end(self, record: RunRecord) -> None:

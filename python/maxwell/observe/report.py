@@ -50,7 +50,7 @@ class Report:
         self._seal = seal
         self._record = record
         self._run_dir = run_dir
-        self._later_warnings = warnings
+        self._extra_warnings = warnings
 
     @property
     def record(self) -> RunRecord:
@@ -88,7 +88,7 @@ class Report:
     @property
     def warnings(self) -> tuple[str, ...]:
         """Warnings about the accuracy or completeness of the report."""
-        return (*self._record.warnings, *self._later_warnings)
+        return (*self._record.warnings, *self._extra_warnings)
 
     @cached_property
     def history(self) -> History:
@@ -138,43 +138,43 @@ class Report:
         """
         from maxwell.records.overwrite_check import check_files
 
-        folder = RunDirectory(run_dir)
+        directory = RunDirectory(run_dir)
         self._run_dir = run_dir if self._run_dir is None else self._run_dir
-        names = (folder.report.name, folder.processes.name, folder.prices.name)
+        names = (directory.report.name, directory.processes.name, directory.prices.name)
         check_files(run_dir, names, what="cannot save a report")
         try:
             run_dir.mkdir(parents=True, exist_ok=True)
             text = self.to_text().encode()
-            write_file(folder.report, text)
+            write_file(directory.report, text)
         except OSError as error:
             raise ConfigError(
-                f"cannot write the report: {folder.report}: {error.strerror}",
+                f"cannot write the report: {directory.report}: {error.strerror}",
                 hint="free some space, or choose another folder with `--out`",
             ) from error
         if self._seal is not None and self._run_dir == run_dir:
             warning = self._seal(text)
-            self._later_warnings += (warning,) if warning is not None else ()
-        self._save_sheet(folder)
-        self._save_picture(folder)
+            self._extra_warnings += (warning,) if warning is not None else ()
+        self._save_csv(directory)
+        self._save_plot(directory)
 
-    def _save_sheet(self, folder: RunDirectory) -> None:
+    def _save_csv(self, directory: RunDirectory) -> None:
         """Writes `processes.csv`, or warns that it could not."""
         from maxwell.observe.process_csv import sheet
 
         try:
-            write_file(folder.processes, sheet(self._record))
+            write_file(directory.processes, sheet(self._record))
         except OSError as error:
-            self._later_warnings += (f"{folder.processes.name} was not written: {error}",)
+            self._extra_warnings += (f"{directory.processes.name} was not written: {error}",)
 
-    def _save_picture(self, folder: RunDirectory) -> None:
+    def _save_plot(self, directory: RunDirectory) -> None:
         """Draws `prices.svg`, or warns that it could not."""
         from maxwell.observe.price_plot import save_prices
 
         try:
             if self.history.node:
-                save_prices(folder.prices, self.history, self._record)
+                save_prices(directory.prices, self.history, self._record)
         except (OSError, ConfigError) as error:
-            self._later_warnings += (f"{folder.prices.name} was not drawn: {error}",)
+            self._extra_warnings += (f"{directory.prices.name} was not drawn: {error}",)
 
     @classmethod
     def load(cls, run_dir: Path | str) -> Report:
@@ -197,14 +197,14 @@ class Report:
 
     def with_warnings(self, texts: tuple[str, ...]) -> Report:
         """Returns a copy of the report with additional warnings."""
-        warnings = (*self._later_warnings, *texts)
+        warnings = (*self._extra_warnings, *texts)
         return Report(self._record, run_dir=self._run_dir, warnings=warnings, seal=self._seal)
 
     def _with_warnings(self) -> RunRecord:
         """Returns the run record, including warnings added after it was created."""
         import msgspec
 
-        if not self._later_warnings:
+        if not self._extra_warnings:
             return self._record
         return msgspec.structs.replace(self._record, warnings=self.warnings)
 

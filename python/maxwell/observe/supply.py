@@ -29,8 +29,8 @@ def supply_lines(supply: Supply) -> list[str]:
         ("  expired", supply.expired_credits, "income that nobody spent in an hour"),
     ]
     lines: list[str] = []
-    for name, credits, why in rows:
+    for name, credits, note in rows:
         amount = "" if credits is None else format_energy(credits)
         if credits != 0:
-            lines.append(f"{name:<11} {amount:>8}  {why}".rstrip())
+            lines.append(f"{name:<11} {amount:>8}  {note}".rstrip())
     return lines

@@ -80,18 +80,18 @@ def live_table(
     """
     from rich.console import Group
 
-    shown, hidden = _pick(view.processes, rows_max)
+    shown, hidden = _select_rows(view.processes, rows_max)
     styles = [
         OUTCOME_STYLES.get(p.outcome, "") + " dim" if p.outcome else STATE_STYLES.get(p.state, "")
         for p in shown
     ]
     parts: list[RenderableType] = [
-        _head(view, prices_ppm, width=width),
+        _header(view, prices_ppm, width=width),
         "",
         build_table(live_columns(shown, view.processes), styles=styles, width=width),
     ]
     if hidden:
-        parts.append(_dim(_hidden(hidden)))
+        parts.append(_dim(_hidden_summary(hidden)))
     parts += ["", energy_line(view.energy, view.setup, view.setup_ns, width=width)]
     return Group(*parts)
 
@@ -129,16 +129,16 @@ def energy_text(
         energy.unattributed - setup.unattributed,
     )
     assert sum(run) + setup.metered == energy.metered
-    before = f"set-up {joules(setup.metered)} ({seconds(setup_ns / NS)} before the start)"
+    setup_text = f"set-up {joules(setup.metered)} ({seconds(setup_ns / NS)} before the start)"
     text = ""
     for index, names in enumerate(ENERGY_NAMES):
         parts = [f"{name} {joules(uj)}" for name, uj in zip(names, run, strict=True)]
         if setup.metered and index == 0:
-            parts.insert(3, before)
+            parts.insert(3, setup_text)
         text = f"{joules(energy.metered)} = {' + '.join(parts)}"
         if width is None or len(text) <= width:
-            return text if index == 0 or not setup.metered else f"{text}\n+ {before}"
-    return f"{text}\n+ {before}" if setup.metered else text
+            return text if index == 0 or not setup.metered else f"{text}\n+ {setup_text}"
+    return f"{text}\n+ {setup_text}" if setup.metered else text
 
 
 def energy_line(energy: EnergySplit, setup: EnergySplit, setup_ns: int, *, width: int) -> Text:
@@ -201,7 +201,7 @@ def summary(
     return grid
 
 
-def _head(view: NodeView, prices_ppm: Sequence[int], *, width: int) -> Text:
+def _header(view: NodeView, prices_ppm: Sequence[int], *, width: int) -> Text:
     """Renders the header: time, price with sparkline, power and process count."""
     limit = "" if view.duration_ns is None else f" of {seconds(view.duration_ns / NS)}"
     alive = sum(process.outcome is None for process in view.processes)
@@ -216,11 +216,11 @@ def _head(view: NodeView, prices_ppm: Sequence[int], *, width: int) -> Text:
     return head_line(parts, width=width)
 
 
-def price_parts(ppm: int, course_ppm: Sequence[int], *, width: int) -> list[tuple[str, str]]:
+def price_parts(ppm: int, history_ppm: Sequence[int], *, width: int) -> list[tuple[str, str]]:
     """Returns the header's price field, with a sparkline if it fits."""
     parts = [("price", f"{price(ppm):<6}")]
     if width >= SPARK_TERMINAL_WIDTH_MIN:
-        spark = sparkline(course_ppm, width=SPARK_WIDTH, floor=min(course_ppm, default=0))
+        spark = sparkline(history_ppm, width=SPARK_WIDTH, floor=min(history_ppm, default=0))
         parts.append(("", f"{spark:<{SPARK_WIDTH}}"))
     return parts
 
@@ -243,13 +243,15 @@ def heat_text(heat: HeatView) -> str:
     return f"{shown} simulated" if heat.simulated else shown
 
 
-def live_columns(shown: Sequence[ProcessView], everyone: Sequence[ProcessView]) -> list[Column]:
+def live_columns(
+    shown: Sequence[ProcessView], all_processes: Sequence[ProcessView]
+) -> list[Column]:
     """Builds the columns of the live table.
 
     Widths depend only on process names, so the layout is stable during a run. `joules` and `watts`
     produce at most 7 characters, as does `price` up to 9,999.9.
     """
-    names = max((len(short_name(p.name)) for p in everyone), default=0)
+    names = max((len(short_name(p.name)) for p in all_processes), default=0)
     return [
         Column(
             title="process",
@@ -259,13 +261,18 @@ def live_columns(shown: Sequence[ProcessView], everyone: Sequence[ProcessView]) 
             fixed=max(NAME_WIDTH_MIN, names),
         ),
         Column(title="state", cells=[_state(p) for p in shown], rank=0, justify="left", fixed=9),
-        Column(title="bid", cells=[_if_lives(p, price(p.bid_ppm)) for p in shown], rank=5, fixed=7),
+        Column(
+            title="bid", cells=[_unless_exited(p, price(p.bid_ppm)) for p in shown], rank=5, fixed=7
+        ),
         Column(
             title="paid", cells=[_if_ran(p, price(p.price_ppm)) for p in shown], rank=2, fixed=7
         ),
         Column(title="energy", cells=[joules(p.energy_uj) for p in shown], rank=1, fixed=7),
         Column(
-            title="power", cells=[_if_lives(p, watts(p.power_mw)) for p in shown], rank=3, fixed=7
+            title="power",
+            cells=[_unless_exited(p, watts(p.power_mw)) for p in shown],
+            rank=3,
+            fixed=7,
         ),
         Column(title="results", cells=[f"{p.results:,}" for p in shown], rank=6, fixed=7),
         Column(
@@ -277,7 +284,7 @@ def live_columns(shown: Sequence[ProcessView], everyone: Sequence[ProcessView]) 
         *_information_columns(shown),
         *_proof_columns(shown),
         Column(title="purse", cells=[joules(_purse(p)) for p in shown], rank=0, fixed=7),
-        Column(title="broke in", cells=[_broke_in(p) for p in shown], rank=1, fixed=8),
+        Column(title="broke in", cells=[_time_to_bankruptcy(p) for p in shown], rank=1, fixed=8),
     ]
 
 
@@ -361,7 +368,7 @@ def proof_ratio(process: ProcessView | ProcessRecord) -> str:
     return significant(process.proof_uj / process.inference_uj)
 
 
-def _pick(
+def _select_rows(
     processes: Sequence[ProcessView], rows_max: int
 ) -> tuple[Sequence[ProcessView], Sequence[ProcessView]]:
     """Splits processes into shown and hidden, favouring live ones that use most energy."""
@@ -384,7 +391,7 @@ def _pick(
     )
 
 
-def _hidden(hidden: Sequence[ProcessView]) -> str:
+def _hidden_summary(hidden: Sequence[ProcessView]) -> str:
     """Summarises the hidden processes by state."""
     counts = Counter((p.outcome or p.state).replace("_", " ") for p in hidden)
     return f"… {len(hidden)} more: " + ", ".join(
@@ -399,14 +406,14 @@ def _per_joule(results: float, energy_uj: int) -> str:
     return significant(results / (energy_uj / 1e6))
 
 
-def _broke_in(process: ProcessView) -> str:
+def _time_to_bankruptcy(process: ProcessView) -> str:
     """Formats the time to bankruptcy; a dash after exit or if the balance is not falling."""
     if process.outcome is not None or process.bankrupt_in_s is None:
         return "–"
     return seconds(process.bankrupt_in_s)
 
 
-def _if_lives(process: ProcessView, text: str) -> str:
+def _unless_exited(process: ProcessView, text: str) -> str:
     """Returns `text`, or a dash if the process has exited."""
     return "–" if process.outcome is not None else text
 
@@ -427,5 +434,5 @@ def run_line(record: RunRecord) -> str:
     counts = Counter(process.outcome.replace("_", " ") for process in record.processes)
     listed = ", ".join(f"{count} {outcome}" for outcome, count in counts.most_common())
     noun = "process" if len(record.processes) == 1 else "processes"
-    how = ", interrupted by Ctrl-C or SIGTERM" if record.interrupted else ""
-    return f"{len(record.processes)} {noun} in {seconds(record.wall_ns / NS)}{how}: {listed}"
+    suffix = ", interrupted by Ctrl-C or SIGTERM" if record.interrupted else ""
+    return f"{len(record.processes)} {noun} in {seconds(record.wall_ns / NS)}{suffix}: {listed}"

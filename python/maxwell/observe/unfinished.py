@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 REASON: Final = "the run was ended from outside before it wrote its report"
 
-FIGURES: Final = tuple(
+COUNTER_FIELDS: Final = tuple(
     name for name in EXIT_EVENT_FIELDS if name not in {"outcome", "reason", "exit_code"}
 )
 """Record fields that the `died` event carries."""
@@ -31,7 +31,7 @@ class _ProcessReplay:
 
     def __init__(self) -> None:
         self.texts: dict[str, str] = {"outcome": "lost", "reason": REASON}
-        self.figures: dict[str, int] = dict.fromkeys(FIGURES, 0)
+        self.counters: dict[str, int] = dict.fromkeys(COUNTER_FIELDS, 0)
         self.admission_credits = 0
         self.funds_credits = 0
         self.times_ns = [0, 0]
@@ -39,7 +39,7 @@ class _ProcessReplay:
         self.last_bid_ppm = 0
         self.last_price_ppm = 0
         self.exit_code: int | None = None
-        self.dead = False
+        self.has_exited = False
         self.calls = CallEvents()
 
     def apply_event(self, event: Event) -> None:
@@ -54,49 +54,51 @@ class _ProcessReplay:
                 self.cell = event.integer("cell")
                 self.funds_credits = event.integer("funds_credits")
                 self.times_ns = [event.t_ns, event.t_ns]
-                self.figures["paid_credits"] = self.admission_credits
-                self.figures["returned_credits"] = self.funds_credits
+                self.counters["paid_credits"] = self.admission_credits
+                self.counters["returned_credits"] = self.funds_credits
             case "result":
-                self.figures["results"] += 1
-                self.figures["earned_credits"] += event.integer("paid_credits")
+                self.counters["results"] += 1
+                self.counters["earned_credits"] += event.integer("paid_credits")
                 if "bits_q32" in event.fields:
-                    self.figures["bits_q32"] += event.integer("bits_q32")
+                    self.counters["bits_q32"] += event.integer("bits_q32")
             case "inference":
-                self.figures["inference_uj"] += event.integer("run_uj")
-                self.figures["proof_uj"] += event.integer("proof_uj")
+                self.counters["inference_uj"] += event.integer("run_uj")
+                self.counters["proof_uj"] += event.integer("proof_uj")
                 if event.text("call") == "infer" and event.integer("errno") == 0:
-                    self.figures["inferences"] += event.integer("batch")
-                    self.figures["macs"] += event.integer("macs")
+                    self.counters["inferences"] += event.integer("batch")
+                    self.counters["macs"] += event.integer("macs")
             case "inference_paid":
-                self.figures["results"] += 1
-                self.figures["claims_paid"] += 1
-                self.figures["earned_credits"] += event.integer("paid_credits")
+                self.counters["results"] += 1
+                self.counters["claims_paid"] += 1
+                self.counters["earned_credits"] += event.integer("paid_credits")
             case "refused_claim":
                 # Older logs have one event per claim and no `count` field.
-                self.figures["claims_refused"] += (
+                self.counters["claims_refused"] += (
                     event.integer("count") if "count" in event.fields else 1
                 )
             case "belief" | "claim":
                 paid = event.integer("paid_credits")
-                self.figures["bits_q32"] += event.integer("bits_q32")
-                self.figures["beliefs"] += 1 if event.name == "claim" else event.integer("believed")
-                self.figures["information_credits"] += paid
-                self.figures["earned_credits"] += paid
-                self.figures["stake_lost_credits"] += event.integer("lost_credits")
+                self.counters["bits_q32"] += event.integer("bits_q32")
+                self.counters["beliefs"] += (
+                    1 if event.name == "claim" else event.integer("believed")
+                )
+                self.counters["information_credits"] += paid
+                self.counters["earned_credits"] += paid
+                self.counters["stake_lost_credits"] += event.integer("lost_credits")
             case "model_call":
                 self.calls.take(event)
             case "refused_belief":
-                self.figures["beliefs_refused"] += event.integer("count")
+                self.counters["beliefs_refused"] += event.integer("count")
             case "died":
-                self.dead = True
+                self.has_exited = True
                 self.texts["outcome"], self.texts["reason"] = (
                     event.text("outcome"),
                     event.text("reason"),
                 )
                 self.times_ns[1] = max(event.t_ns, self.times_ns[0])
-                for key in FIGURES:
+                for key in COUNTER_FIELDS:
                     if key in event.fields:
-                        self.figures[key] = event.integer(key)
+                        self.counters[key] = event.integer(key)
                 if event.fields.get("exit_code") is not None:
                     self.exit_code = event.integer("exit_code")
             case _:
@@ -104,18 +106,18 @@ class _ProcessReplay:
 
     def apply_sample(self, t_ns: int, row: list[object]) -> None:
         """Applies this process's row of a sample event."""
-        if self.dead:
+        if self.has_exited:
             return
         bid_ppm, price_ppm, balance, energy_uj = (
             as_integer(value, what="sample") for value in row[2:6]
         )
         self.last_bid_ppm, self.last_price_ppm = bid_ppm, price_ppm
         self.times_ns[1] = t_ns
-        self.figures["energy_uj"] = energy_uj
-        self.figures["returned_credits"] = balance
-        gained = self.figures["earned_credits"] - self.figures["stake_lost_credits"]
+        self.counters["energy_uj"] = energy_uj
+        self.counters["returned_credits"] = balance
+        gained = self.counters["earned_credits"] - self.counters["stake_lost_credits"]
         spent = self.funds_credits + gained - balance
-        self.figures["paid_credits"] = self.admission_credits + max(0, spent)
+        self.counters["paid_credits"] = self.admission_credits + max(0, spent)
 
 
 def unfinished_process(events: Path, name: str) -> ProcessRecord:
@@ -124,7 +126,7 @@ def unfinished_process(events: Path, name: str) -> ProcessRecord:
     Raises:
         ConfigError: MX1001 if the run had no such process; MX1000 if the file is corrupt.
     """
-    life = _ProcessReplay()
+    replay = _ProcessReplay()
     fleet: list[str] = []
     for event in read_events(events):
         if event.name == "run_started":
@@ -134,9 +136,9 @@ def unfinished_process(events: Path, name: str) -> ProcessRecord:
             for row in cast("list[object]", rows) if isinstance(rows, list) else []:
                 columns = cast("list[object]", row) if isinstance(row, list) else []
                 if len(columns) == 6 and columns[0] == name:
-                    life.apply_sample(event.t_ns, columns)
+                    replay.apply_sample(event.t_ns, columns)
         elif event.text("process") == name:
-            life.apply_event(event)
+            replay.apply_event(event)
     if not fleet:
         raise ConfigError(
             f"no events yet: {events}: the run was killed, or is looked at, before it had started",
@@ -149,32 +151,32 @@ def unfinished_process(events: Path, name: str) -> ProcessRecord:
             code="MX1001",
             hint=choices_hint(name, fleet),
         )
-    models = life.calls.models()
+    models = replay.calls.models()
     return ProcessRecord(
         name=name,
-        account=life.texts.get("account", name),
-        outcome=cast("Outcome", life.texts["outcome"]),
-        reason=life.texts["reason"],
-        exit_code=life.exit_code,
-        module_digest=life.texts.get("digest", ""),
-        metered_by=life.texts.get("metered_by", ""),
+        account=replay.texts.get("account", name),
+        outcome=cast("Outcome", replay.texts["outcome"]),
+        reason=replay.texts["reason"],
+        exit_code=replay.exit_code,
+        module_digest=replay.texts.get("digest", ""),
+        metered_by=replay.texts.get("metered_by", ""),
         models=models,
         prior=None,
         warnings=(),
         requests=sum(model.calls for model in models),
-        request_credits=life.calls.paid_credits,
+        request_credits=replay.calls.paid_credits,
         larger_purse="",
-        **life.figures,
-        admission_credits=life.admission_credits,
+        **replay.counters,
+        admission_credits=replay.admission_credits,
         cpu_ns=0,
         host_calls=0,
         host_bytes=0,
         stdout_bytes=0,
         stdout_lost_bytes=0,
         unsupported_calls=(),
-        born_ns=life.times_ns[0],
-        died_ns=life.times_ns[1],
-        cell=life.cell,
-        last_bid_ppm=life.last_bid_ppm,
-        last_price_ppm=life.last_price_ppm,
+        born_ns=replay.times_ns[0],
+        died_ns=replay.times_ns[1],
+        cell=replay.cell,
+        last_bid_ppm=replay.last_bid_ppm,
+        last_price_ppm=replay.last_price_ppm,
     )

@@ -13,7 +13,7 @@ from maxwell.observe.number_format import joules, seconds
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-TITLES: Final = (
+CSV_HEADER: Final = (
     "day",
     "account",
     "energy_joules",
@@ -38,12 +38,12 @@ def csv_text(days: Sequence[AccountDay]) -> str:
     """
     text = StringIO()
     writer = csv.writer(text)
-    writer.writerow(TITLES)
+    writer.writerow(CSV_HEADER)
     for day in days:
         writer.writerow(
             (
                 day.day,
-                _harmless(day.account),
+                _escape_formula(day.account),
                 _decimal(day.energy_uj, 6),
                 day.paid_credits,
                 day.earned_credits,
@@ -58,7 +58,7 @@ def csv_text(days: Sequence[AccountDay]) -> str:
     return written if written.isascii() else _BYTE_ORDER_MARK + written
 
 
-def _harmless(name: str) -> str:
+def _escape_formula(name: str) -> str:
     return f"'{name}" if name.startswith(_FORMULA) else name
 
 

@@ -24,15 +24,17 @@ class OutputFiles:
     `close` appends the number of dropped bytes to each truncated file.
 
     Args:
-        folder: The run directory, whose `output` subdirectory must exist.
+        directory: The run directory, whose `output` subdirectory must exist.
         stream_bytes_max: Size limit per stream.
     """
 
-    def __init__(self, folder: RunDirectory, *, stream_bytes_max: int = STREAM_BYTES_MAX) -> None:
+    def __init__(
+        self, directory: RunDirectory, *, stream_bytes_max: int = STREAM_BYTES_MAX
+    ) -> None:
         assert stream_bytes_max > 0
-        self._folder = folder
+        self._directory = directory
         self._bytes_max = stream_bytes_max
-        self._kept: dict[tuple[str, str], int] = {}
+        self._written_bytes: dict[tuple[str, str], int] = {}
         self._lost: dict[tuple[str, str], int] = {}
         self._open: dict[tuple[str, str], int] = {}
 
@@ -41,10 +43,10 @@ class OutputFiles:
         assert stream in {"stdout", "stderr"}, f"BUG: no stream {stream!r}; please report"
         assert lost_bytes >= 0
         key = (process, stream)
-        kept = self._kept.setdefault(key, 0)
-        part = data[: self._bytes_max - kept]
+        size = self._written_bytes.setdefault(key, 0)
+        part = data[: self._bytes_max - size]
         written = self._append(key, part) if part else 0
-        self._kept[key] = kept + written
+        self._written_bytes[key] = size + written
         missing = lost_bytes + len(data) - written
         if missing:
             self._lost[key] = self._lost.get(key, 0) + missing
@@ -72,22 +74,22 @@ class OutputFiles:
 
     def _append(self, key: tuple[str, str], data: bytes) -> int:
         """Appends as much of `data` as possible and returns the number of bytes written."""
-        done = 0
+        written = 0
         try:
             descriptor = self._descriptor(key)
-            while done < len(data):
-                done += os.write(descriptor, data[done:])
+            while written < len(data):
+                written += os.write(descriptor, data[written:])
         except OSError:
             # Counted by the caller as lost, and shown in the file and the report.
             pass
-        return done
+        return written
 
     def _descriptor(self, key: tuple[str, str]) -> int:
         """Opens a stream's file, closing the oldest one if too many are open."""
         if key not in self._open:
             if len(self._open) >= OPEN_FILES_MAX:
                 os.close(self._open.pop(next(iter(self._open))))
-            path = self._folder.output_file(*key)
+            path = self._directory.output_file(*key)
             flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
             self._open[key] = os.open(path, flags, 0o644)
         return self._open[key]

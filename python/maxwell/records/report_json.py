@@ -38,16 +38,16 @@ def report_to_json(record: RunRecord) -> dict[str, JsonValue]:
     data = {RENAMED.get(key, key): value for key, value in plain.items()}
     data["wall_s"] = record.wall_ns / NS
     processes = cast("list[dict[str, object]]", data["processes"])
-    for process, figures in zip(record.processes, processes, strict=True):
+    for process, fields in zip(record.processes, processes, strict=True):
         for key in OPTIONAL_FIELDS:
-            if figures[key] in (None, "", [], ()):
-                del figures[key]
-        figures["lived_s"] = (process.died_ns - process.born_ns) / NS
-        figures["memory_byte_seconds"] = process.memory_byte_ns // NS
-        figures["erased_bits_by_tier"] = erased_bits_by_tier(process)
-        figures["burned_credits"] = process.energy_uj - process.uncollected_uj
-        figures["bits"] = f"{Decimal(process.bits_q32) / ONE:.6f}"
-        figures["bits_per_joule"] = per_joule(process.bits_q32 / ONE, process.total_energy_uj)
+            if fields[key] in (None, "", [], ()):
+                del fields[key]
+        fields["lived_s"] = (process.died_ns - process.born_ns) / NS
+        fields["memory_byte_seconds"] = process.memory_byte_ns // NS
+        fields["erased_bits_by_tier"] = erased_bits_by_tier(process)
+        fields["burned_credits"] = process.energy_uj - process.uncollected_uj
+        fields["bits"] = f"{Decimal(process.bits_q32) / ONE:.6f}"
+        fields["bits_per_joule"] = per_joule(process.bits_q32 / ONE, process.total_energy_uj)
     encoded = to_json(data)
     assert isinstance(encoded, dict)
     return encoded

@@ -135,20 +135,20 @@ def copy_content(source: Path, target: Path, *, give_up: Callable[[], bool]) -> 
         KeyboardInterrupt: `give_up`, which is polled before each MiB, returned True.
         OSError: a read or write failed.
     """
-    with source.open("rb") as given, target.open("xb") as made:
-        if os.fstat(given.fileno()).st_size:
-            _copy_data(given.fileno(), made.fileno(), give_up=give_up)
+    with source.open("rb") as src, target.open("xb") as dst:
+        if os.fstat(src.fileno()).st_size:
+            _copy_data(src.fileno(), dst.fileno(), give_up=give_up)
         else:  # procfs files report a size of zero regardless of content
-            shutil.copyfileobj(given, made)
+            shutil.copyfileobj(src, dst)
 
 
 def _replace(
     target: Path, source: Source, existing: os.stat_result | None, *, mode: int, secret: bool
 ) -> None:
     """Atomically replaces a file, preserving its metadata."""
-    made = target.parent / f".maxwell-{os.getpid()}-{secrets.token_hex(4)}"
+    dst = target.parent / f".maxwell-{os.getpid()}-{secrets.token_hex(4)}"
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
-    descriptor = os.open(made, flags, mode)
+    descriptor = os.open(dst, flags, mode)
     try:
         try:
             if existing is not None:
@@ -160,9 +160,9 @@ def _replace(
                 os.fsync(descriptor)
         finally:
             os.close(descriptor)
-        made.replace(target)
+        dst.replace(target)
     except BaseException:
-        made.unlink(missing_ok=True)
+        dst.unlink(missing_ok=True)
         raise
 
 
@@ -187,18 +187,18 @@ def _overwrite(target: Path, source: Source) -> None:
         os.close(descriptor)
 
 
-def _copy_metadata(descriptor: int, target: Path, like: os.stat_result) -> None:
+def _copy_metadata(descriptor: int, target: Path, original: os.stat_result) -> None:
     """Copies the owner, extended attributes and permissions of `target` to a new file."""
-    made = os.fstat(descriptor)
-    if (made.st_uid, made.st_gid) != (like.st_uid, like.st_gid):
-        os.fchown(descriptor, like.st_uid, like.st_gid)
+    dst = os.fstat(descriptor)
+    if (dst.st_uid, dst.st_gid) != (original.st_uid, original.st_gid):
+        os.fchown(descriptor, original.st_uid, original.st_gid)
     names: list[str] = []
     # Not every file system has attributes.
     with suppress(OSError):
         names = os.listxattr(target)
     for name in names:
         os.setxattr(descriptor, name, os.getxattr(target, name))
-    os.fchmod(descriptor, stat.S_IMODE(like.st_mode) & 0o777)
+    os.fchmod(descriptor, stat.S_IMODE(original.st_mode) & 0o777)
 
 
 def _write_through(path: Path, data: bytes, *, wait: bool) -> None:
@@ -227,29 +227,29 @@ def _write_content(source: Source, descriptor: int) -> None:
         _copy_data(content.fileno(), descriptor)
 
 
-def _copy_data(given: int, made: int, *, give_up: Callable[[], bool] = lambda: False) -> None:
+def _copy_data(src: int, dst: int, *, give_up: Callable[[], bool] = lambda: False) -> None:
     """Copies data between two file descriptors, preserving sparse regions."""
-    size = os.fstat(given).st_size
-    at = 0
-    for start, end in _data_extents(given, 0, size):
-        _clear(made, at, start)
-        at = start
-        while at < end:
+    size = os.fstat(src).st_size
+    offset = 0
+    for start, end in _data_extents(src, 0, size):
+        _clear(dst, offset, start)
+        offset = start
+        while offset < end:
             if give_up():
                 raise KeyboardInterrupt
-            data = os.pread(given, min(CHUNK_BYTES, end - at), at)
+            data = os.pread(src, min(CHUNK_BYTES, end - offset), offset)
             if not data:
                 break  # The source was truncated during the copy.
-            at += os.pwrite(made, data, at)
-    _clear(made, at, size)
-    os.ftruncate(made, min(size, os.fstat(given).st_size))
+            offset += os.pwrite(dst, data, offset)
+    _clear(dst, offset, size)
+    os.ftruncate(dst, min(size, os.fstat(src).st_size))
 
 
 def _clear(descriptor: int, start: int, end: int) -> None:
     """Zeroes any existing data in a byte range."""
-    for at, stop in _data_extents(descriptor, start, end):
-        while at < stop:
-            at += os.pwrite(descriptor, bytes(min(CHUNK_BYTES, stop - at)), at)
+    for offset, stop in _data_extents(descriptor, start, end):
+        while offset < stop:
+            offset += os.pwrite(descriptor, bytes(min(CHUNK_BYTES, stop - offset)), offset)
 
 
 def _source_extents(source: Source) -> list[tuple[int, int]]:
@@ -282,9 +282,9 @@ def _write_all(descriptor: int, data: bytes) -> None:
 
 def _own_descriptor(path: Path) -> int | None:
     """Returns the file descriptor that a path such as `/dev/stdout` refers to, or None."""
-    folder = f"/proc/{os.getpid()}/fd"
+    directory = f"/proc/{os.getpid()}/fd"
     for _ in range(LINKS_MAX):
-        if path.name.isdecimal() and os.path.realpath(path.parent) == folder:
+        if path.name.isdecimal() and os.path.realpath(path.parent) == directory:
             return int(path.name)
         if not path.is_symlink():
             return None

@@ -10,27 +10,27 @@ if TYPE_CHECKING:
 
 
 def lazy_names(
-    package: str, homes: Mapping[str, Iterable[str]], *, also: Iterable[str] = ()
+    package: str, exports: Mapping[str, Iterable[str]], *, also: Iterable[str] = ()
 ) -> tuple[Callable[[str], object], Callable[[], list[str]]]:
     """Returns `__getattr__` and `__dir__` functions that import a package's names lazily.
 
     Args:
         package: the package's `__name__`.
-        homes: the public names, grouped by defining module.
+        exports: the public names, grouped by defining module.
         also: public names that the package defines directly.
     """
-    home_of = {name: home for home, names in homes.items() for name in names}
-    shown = sorted({*home_of, *also})
+    module_of = {name: module for module, names in exports.items() for name in names}
+    public_names = sorted({*module_of, *also})
 
     def load(name: str) -> object:
         """Loads a public name when it is first used."""
-        home = home_of.get(name)
-        if home is None:
+        module = module_of.get(name)
+        if module is None:
             raise AttributeError(f"module {package!r} has no attribute {name!r}")
-        return getattr(import_module(home), name)
+        return getattr(import_module(module), name)
 
     def names() -> list[str]:
         """Returns the public names, in alphabetical order."""
-        return list(shown)
+        return list(public_names)
 
     return load, names

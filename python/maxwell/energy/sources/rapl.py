@@ -40,8 +40,8 @@ STUCK_TIMEOUT_NS: Final = 50_000_000
 WINDOW_NS: Final = 1_000_000_000
 """Window for comparing `psys` with the packages: 1,000 ticks."""
 
-_Cover: TypeAlias = Literal["psys", "package"]
-_COVERS: Final[tuple[_Cover, ...]] = ("psys", "package")
+_Scope: TypeAlias = Literal["psys", "package"]
+_SCOPES: Final[tuple[_Scope, ...]] = ("psys", "package")
 
 
 class RaplReading(msgspec.Struct, frozen=True):
@@ -56,7 +56,7 @@ class _Counter:
 
     def __init__(self, zone: Zone) -> None:
         self.zone = zone
-        self.cover: _Cover = "psys" if zone.kind == "psys" else "package"
+        self.scope: _Scope = "psys" if zone.kind == "psys" else "package"
         self.owner = zone.domain.partition("/")[0]
         self.last: Sample | None = None
         self.window_uj = 0
@@ -76,11 +76,11 @@ class _Counter:
         """Whether both values could come from one counter read twice within `late_ns`."""
         if self.last is None or other.last is None or self.zone.kind != other.zone.kind:
             return False
-        apart = abs(self.last.counter_uj - other.last.counter_uj)
+        difference = abs(self.last.counter_uj - other.last.counter_uj)
         modulus = self.zone.modulus_uj
         if modulus is not None and modulus == other.zone.modulus_uj:
-            apart = min(apart, abs(modulus - apart))
-        return apart * 1_000_000 <= self.zone.power_max_mw * late_ns
+            difference = min(difference, abs(modulus - difference))
+        return difference * 1_000_000 <= self.zone.power_max_mw * late_ns
 
 
 class RaplSource:
@@ -101,9 +101,9 @@ class RaplSource:
                 hint="run as root on bare metal for measured energy; modelled energy needs nothing",
             )
         self._duplicates: set[str] = set()
-        self._moved_ns = self._window_ns = self._hour_ns = clock_ns()
-        self._shown_uj = 0
-        self._cover: _Cover | None = None
+        self._last_change_ns = self._window_ns = self._hour_ns = clock_ns()
+        self._reported_uj = 0
+        self._scope: _Scope | None = None
         samples, late_ns = self._samples()
         for counter, sample in zip(self._counters, samples, strict=True):
             counter.last = sample
@@ -113,41 +113,43 @@ class RaplSource:
     @property
     def zones(self) -> tuple[Zone, ...]:
         """The non-overlapping zones currently summed to give the machine's energy."""
-        cover: _Cover = self._cover or next(
-            c.cover for c in self._of("psys") or self._of("package")
+        scope: _Scope = self._scope or next(
+            c.scope for c in self._counters_in("psys") or self._counters_in("package")
         )
-        return tuple(counter.zone for counter in self._of(cover))
+        return tuple(counter.zone for counter in self._counters_in(scope))
 
     def read(self) -> RaplReading:
         """Returns the energy since the last call (or since construction)."""
         samples, late_ns = self._samples()
         now_ns = self._clock_ns()
-        gaps: dict[_Cover, list[str]] = {"psys": [], "package": []}
+        gaps: dict[_Scope, list[str]] = {"psys": [], "package": []}
         for counter, sample in zip(self._counters, samples, strict=True):
             reason = counter.record_sample(sample, late_ns)
             if reason is not None and counter.owner not in self._duplicates:
-                gaps[counter.cover].append(f"{counter.zone.domain}: {reason}")
-        usable: list[_Cover] = [cover for cover in _COVERS if self._of(cover) and not gaps[cover]]
-        if not usable or (self._cover and gaps[self._cover]):
+                gaps[counter.scope].append(f"{counter.zone.domain}: {reason}")
+        usable: list[_Scope] = [
+            cover for cover in _SCOPES if self._counters_in(cover) and not gaps[cover]
+        ]
+        if not usable or (self._scope and gaps[self._scope]):
             self._open_window(now_ns)
-            self._cover = None
+            self._scope = None
             return RaplReading(None, tuple(gaps["psys"] + gaps["package"]))
-        owed_uj = self._split_duplicates(late_ns)
-        drawn_uj = {cover: sum(c.window_uj for c in self._of(cover)) for cover in usable}
-        cover: _Cover = max(usable, key=lambda cover: drawn_uj[cover])
-        energy_uj = drawn_uj[cover] - self._shown_uj + owed_uj
+        backfill_uj = self._split_duplicates(late_ns)
+        drawn_uj = {cover: sum(c.window_uj for c in self._counters_in(cover)) for cover in usable}
+        cover: _Scope = max(usable, key=lambda cover: drawn_uj[cover])
+        energy_uj = drawn_uj[cover] - self._reported_uj + backfill_uj
         assert energy_uj >= 0, "BUG: what was drawn within a window only grows"
-        self._shown_uj = drawn_uj[cover]
+        self._reported_uj = drawn_uj[cover]
         if energy_uj:
-            self._cover, self._moved_ns = cover, now_ns
-        elif now_ns - self._moved_ns >= STUCK_TIMEOUT_NS:
+            self._scope, self._last_change_ns = cover, now_ns
+        elif now_ns - self._last_change_ns >= STUCK_TIMEOUT_NS:
             return RaplReading(None, tuple(f"{zone.domain}: still" for zone in self.zones))
         if now_ns - self._window_ns >= WINDOW_NS:
             self._open_window(now_ns)
         return RaplReading(energy_uj)
 
-    def _of(self, cover: _Cover) -> list[_Counter]:
-        return [c for c in self._counters if c.cover == cover and c.owner not in self._duplicates]
+    def _counters_in(self, scope: _Scope) -> list[_Counter]:
+        return [c for c in self._counters if c.scope == scope and c.owner not in self._duplicates]
 
     def _open_window(self, now_ns: int) -> None:
         if now_ns - self._hour_ns >= HOUR_NS:
@@ -155,10 +157,10 @@ class RaplSource:
             for counter in self._counters:
                 counter.past_uj = 0
         for counter in self._counters:
-            if self._cover == "package":
+            if self._scope == "package":
                 counter.past_uj += counter.window_uj
             counter.window_uj = 0
-        self._shown_uj, self._window_ns = 0, now_ns
+        self._reported_uj, self._window_ns = 0, now_ns
 
     def _is_duplicate(self, counter: _Counter, late_ns: int) -> bool:
         """Whether the counter duplicates that of an earlier package."""
@@ -173,29 +175,29 @@ class RaplSource:
 
     def _split_duplicates(self, late_ns: int) -> int:
         """Separates diverged duplicates; returns their omitted µJ from earlier windows."""
-        owed_uj = 0
+        backfill_uj = 0
         if any(counter.last is None for counter in self._counters):
-            return owed_uj
+            return backfill_uj
         for counter in self._counters:
             if counter.zone.domain in self._duplicates and not self._is_duplicate(counter, late_ns):
                 self._duplicates.remove(counter.owner)
-                owed_uj += sum(c.past_uj for c in self._counters if c.owner == counter.owner)
-        return owed_uj
+                backfill_uj += sum(c.past_uj for c in self._counters if c.owner == counter.owner)
+        return backfill_uj
 
     def _samples(self) -> tuple[list[Sample | None], int]:
         """Returns a sample per counter (None if unreadable) and their maximum skew in ns."""
         start_ns, boot_id = self._clock_ns(), self._host.boot_id()
-        figures = [counter.zone.read() for counter in self._counters]
+        values = [counter.zone.read() for counter in self._counters]
         samples = [
             None
-            if figure is None
+            if value is None
             else Sample(
                 domain=counter.zone.domain,
                 time_ns=start_ns,
                 boot_id=boot_id,
-                counter_uj=figure,
+                counter_uj=value,
                 modulus_uj=counter.zone.modulus_uj,
             )
-            for counter, figure in zip(self._counters, figures, strict=True)
+            for counter, value in zip(self._counters, values, strict=True)
         ]
         return samples, TICK_NS + self._clock_ns() - start_ns

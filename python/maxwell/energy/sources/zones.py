@@ -52,22 +52,22 @@ class Zone(msgspec.Struct, frozen=True, kw_only=True):
 def find_zones(host: HostPaths) -> tuple[Zone, ...]:
     """Returns the readable psys, package and DRAM zones, sorted by domain."""
     try:
-        folders = sorted(host.powercap.iterdir())[:ZONES_MAX]
+        directories = sorted(host.powercap.iterdir())[:ZONES_MAX]
     except OSError:
         return ()
     found: dict[str, Zone] = {}
     # `intel-rapl:…` sorts after `intel-rapl-mmio:…`; reading it last lets it win.
-    for folder in folders:
-        zone = _zone(folder)
+    for directory in directories:
+        zone = _zone(directory)
         if zone is not None:
             found[zone.domain] = zone
     return tuple(sorted(found.values(), key=lambda zone: zone.domain))
 
 
-def _zone(folder: Path) -> Zone | None:
-    match = _ZONE.fullmatch(folder.name)
-    name = _read_text(folder / "name")
-    if match is None or name is None or _read_integer(folder / "energy_uj") is None:
+def _zone(directory: Path) -> Zone | None:
+    match = _ZONE.fullmatch(directory.name)
+    name = _read_text(directory / "name")
+    if match is None or name is None or _read_integer(directory / "energy_uj") is None:
         return None
     kind: Kind
     if name.startswith("psys"):
@@ -76,12 +76,14 @@ def _zone(folder: Path) -> Zone | None:
         kind, domain = "package", name
     elif name == "dram":
         parent = f"{match['driver']}:{match['package']}"
-        package = _read_text(folder.parent / parent / "name") or f"package-{match['package']}"
+        package = _read_text(directory.parent / parent / "name") or f"package-{match['package']}"
         kind, domain = "dram", f"{package}/dram"
     else:
         return None
-    modulus = _read_integer(folder / "max_energy_range_uj")
-    return Zone(domain=domain, kind=kind, counter=folder / "energy_uj", modulus_uj=modulus or None)
+    modulus = _read_integer(directory / "max_energy_range_uj")
+    return Zone(
+        domain=domain, kind=kind, counter=directory / "energy_uj", modulus_uj=modulus or None
+    )
 
 
 def _read_text(path: Path) -> str | None:

@@ -38,41 +38,45 @@ class Messages(Api):
     history_key = "messages"
     counts_references = False
 
-    def inspect(self, asked: ModelRequest) -> None:
+    def inspect(self, request: ModelRequest) -> None:
         """Computes token bounds, including threads, compaction and fallback models."""
-        body = asked.body
+        body = request.body
         if body.get("mcp_servers"):
             raise hosted("mcp_servers")
-        inspect_tools(asked, body.get("tools"))
-        inspect_content(asked, body.get("messages"))
-        inspect_content(asked, body.get("system"))
+        inspect_tools(request, body.get("tools"))
+        inspect_content(request, body.get("messages"))
+        inspect_content(request, body.get("system"))
         # A maximum of 0 only warms the prompt cache.
-        asked.output_tokens = read_whole(body, "max_tokens", least=0)
-        asked.context = texts_of(body, *_SETTINGS)
-        if "inference_geo" not in asked.context:
-            asked.open_setting = "inference_geo"
+        request.output_tokens = read_whole(body, "max_tokens", minimum=0)
+        request.context = texts_of(body, *_SETTINGS)
+        if "inference_geo" not in request.context:
+            request.open_setting = "inference_geo"
         thread = as_object(body.get("thread"))
         if thread and thread.get("type") != "create":
-            asked.references.append((as_text(thread.get("previous_message_id")), UNBOUNDED_TOKENS))
+            request.references.append(
+                (as_text(thread.get("previous_message_id")), UNBOUNDED_TOKENS)
+            )
         for edit in as_objects(as_object(body.get("context_management")).get("edits")):
             if as_text(edit.get("type")).startswith("compact"):
                 trigger = as_count(as_object(edit.get("trigger")).get("value"))
-                add_compaction(asked, trigger or _COMPACTION_TRIGGER_TOKENS)
+                add_compaction(request, trigger or _COMPACTION_TRIGGER_TOKENS)
         fallbacks = as_objects(body.get("fallbacks"))
         for fallback in fallbacks:
             model, speed = as_text(fallback.get("model")), as_text(fallback.get("speed"))
-            asked.attempts.append(Attempt(model, read_whole(fallback, "max_tokens"), speed=speed))
+            request.attempts.append(Attempt(model, read_whole(fallback, "max_tokens"), speed=speed))
         if body.get("fallbacks") == "default":
-            asked.attempts.append(Attempt(None))
-        asked.thinking_tokens = max(
+            request.attempts.append(Attempt(None))
+        request.thinking_tokens = max(
             as_count(as_object(attempt.get("thinking")).get("budget_tokens"))
             for attempt in (body, *fallbacks)
         )
 
-    def with_limit(self, asked: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
+    def with_limit(self, request: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
         """Lowers `max_tokens` of the request and of each fallback."""
-        stated = asked.output_tokens
-        body = asked.body | {"max_tokens": tokens if stated is None else min(stated, tokens)}
+        requested = request.output_tokens
+        body = request.body | {
+            "max_tokens": tokens if requested is None else min(requested, tokens)
+        }
         if fallbacks := as_objects(body.get("fallbacks")):
             body["fallbacks"] = [
                 entry | {"max_tokens": tokens} if (entry.get("max_tokens") or 0) > tokens else entry
@@ -80,21 +84,23 @@ class Messages(Api):
             ]
         return body
 
-    def count_request(self, asked: ModelRequest) -> tuple[str, Json] | None:
+    def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
         """Builds a token-count request for the new turn; the endpoint does not accept threads."""
-        return "/messages/count_tokens", {k: asked.body[k] for k in _COUNT_KEYS if k in asked.body}
+        return "/messages/count_tokens", {
+            k: request.body[k] for k in _COUNT_KEYS if k in request.body
+        }
 
     def read_event(self, state: StreamState, event: Json) -> None:
         """Merges a stream event into `state`. Usage is cumulative and omits unchanged fields."""
-        answer = state.answer
+        response = state.answer
         match event.get("type"):
             case "message_start":
-                answer |= as_object(event.get("message")) | {"content": []}
+                response |= as_object(event.get("message")) | {"content": []}
             case "content_block_start":
                 block = as_object(event.get("content_block"))
                 if block.get("type") == "fallback":
-                    answer["content"] = [*as_objects(answer.get("content")), block]
-                    answer |= texts_of(as_object(block.get("to")), "model")
+                    response["content"] = [*as_objects(response.get("content")), block]
+                    response |= texts_of(as_object(block.get("to")), "model")
             case "content_block_delta":
                 delta = as_object(event.get("delta"))
                 state.unreported_bytes += sum(
@@ -102,55 +108,59 @@ class Messages(Api):
                 )
             case "message_delta":
                 usage = {k: v for k, v in as_object(event.get("usage")).items() if v is not None}
-                answer |= as_object(event.get("delta"))
-                answer["usage"] = as_object(answer.get("usage")) | usage
+                response |= as_object(event.get("delta"))
+                response["usage"] = as_object(response.get("usage")) | usage
                 state.finished |= bool(usage)
             case "message_stop" | "error":
                 state.complete = True
             case _:
                 pass
 
-    def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
+    def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:
         """Extracts token usage from a Messages response.
 
         Top-level counts omit compaction and declined attempts, so `iterations` is used if present.
         """
-        top = _counts(asked, as_object(answer.get("usage")))
+        top = _counts(request, as_object(response.get("usage")))
         if top is None:
             return None
-        reported = answer["usage"]
-        usage = Usage([], as_text(answer.get("model")), texts_of(reported, *_SETTINGS))
-        usage.hit_limit = answer.get("stop_reason") == "max_tokens"
-        if asked.body.get("thread"):
+        reported = response["usage"]
+        usage = Usage([], as_text(response.get("model")), texts_of(reported, *_SETTINGS))
+        usage.hit_limit = response.get("stop_reason") == "max_tokens"
+        if request.body.get("thread"):
             size = top["input_tokens"] + top.get("output_tokens", 0)
-            usage.stored[as_text(answer.get("id"))] = size
+            usage.stored[as_text(response.get("id"))] = size
         iterations = as_objects(reported.get("iterations"))
         if not any(entry.get("type") in ("message", "fallback_message") for entry in iterations):
             iterations.append(reported)
         refusals = {
             as_text(as_object(block.get("from")).get("model")): block.get("trigger")
-            for block in as_objects(answer.get("content"))
+            for block in as_objects(response.get("content"))
             if block.get("type") == "fallback"
         }
         for entry in iterations:
-            counts = top if entry is reported else _counts(asked, entry)
+            counts = top if entry is reported else _counts(request, entry)
             if counts is None:
                 return None
             is_last = entry is iterations[-1]
-            model = as_text(entry.get("model")) or ("" if is_last else asked.model)
+            model = as_text(entry.get("model")) or ("" if is_last else request.model)
             if entry.get("type") == "fallback_message":
                 usage.model = model or usage.model
             refusal = refusals.get(model)
-            if is_last and answer.get("stop_reason") == "refusal":
-                refusal = answer.get("stop_details")
+            if is_last and response.get("stop_reason") == "refusal":
+                refusal = response.get("stop_details")
             is_free = as_object(refusal).get("category", "unreported") in _FREE_REFUSALS
             if counts.get("output_tokens") or not is_free:
                 usage.passes.append((model, counts))
         return usage
 
 
-def _counts(asked: ModelRequest, reported: Json) -> dict[str, int] | None:
+def _counts(request: ModelRequest, reported: Json) -> dict[str, int] | None:
     counts = read_usage("anthropic", "default", {"usage": reported})
-    if counts and "cache_write_1h_mtok" in asked.input_kinds and not reported.get("cache_creation"):
+    if (
+        counts
+        and "cache_write_1h_mtok" in request.input_kinds
+        and not reported.get("cache_creation")
+    ):
         counts["cache_write_1h_tokens"] = counts.get("cache_write_tokens", 0)
     return counts

@@ -103,7 +103,7 @@ class Api(ABC):
     counts_references: ClassVar[bool] = True
 
     @abstractmethod
-    def inspect(self, asked: ModelRequest) -> None:
+    def inspect(self, request: ModelRequest) -> None:
         """Sets a request's input and output token bounds from its body.
 
         Raises:
@@ -111,17 +111,17 @@ class Api(ABC):
         """
 
     @abstractmethod
-    def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
+    def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:
         """Extracts the usage from a response; returns None if it has none that is valid."""
 
-    def with_limit(self, asked: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
+    def with_limit(self, request: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
         """Returns the request body with an output token limit applied.
 
         `chat_keys` are the parameter names to use for the limit in chat completions.
         """
-        return asked.body
+        return request.body
 
-    def count_request(self, asked: ModelRequest) -> tuple[str, Json] | None:
+    def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
         """Returns the endpoint and body of a free request that counts the input tokens."""
         return None
 
@@ -130,7 +130,9 @@ class Api(ABC):
         state.answer |= event
 
 
-def read_whole(source: Json, key: str, *, least: int = 1, most: int = TOKENS_MAX) -> int | None:
+def read_whole(
+    source: Json, key: str, *, minimum: int = 1, maximum: int = TOKENS_MAX
+) -> int | None:
     """Returns an optional integer parameter.
 
     Raises:
@@ -139,10 +141,10 @@ def read_whole(source: Json, key: str, *, least: int = 1, most: int = TOKENS_MAX
     value = source.get(key)
     if isinstance(value, float) and value.is_integer():
         value = int(value)
-    if value is None or (type(value) is int and least <= value <= most):
+    if value is None or (type(value) is int and minimum <= value <= maximum):
         return value
     raise Refusal(
-        "request", f"{key}: expected a whole number above {least - 1}, got {str(value)[:40]!r}"
+        "request", f"{key}: expected a whole number above {minimum - 1}, got {str(value)[:40]!r}"
     )
 
 
@@ -155,7 +157,7 @@ def hosted(feature: str) -> Refusal:
     )
 
 
-def inspect_tools(asked: ModelRequest, tools: object) -> None:
+def inspect_tools(request: ModelRequest, tools: object) -> None:
     """Adds the hidden prompts of client-side tools to the input bound.
 
     Raises:
@@ -171,11 +173,11 @@ def inspect_tools(asked: ModelRequest, tools: object) -> None:
         prefix = next(filter(kind.startswith, _CLIENT_TOOLS), None)
         if prefix is None:
             raise hosted(f"the tool {kind[:80]!r}")
-        asked.input_tokens += _CLIENT_TOOLS[prefix]
+        request.input_tokens += _CLIENT_TOOLS[prefix]
         pending += as_objects(tool.get("tools"))
 
 
-def inspect_content(asked: ModelRequest, content: object) -> None:
+def inspect_content(request: ModelRequest, content: object) -> None:
     """Adjusts the input bound for the images and files in OpenAI or Anthropic content."""
     for block in _blocks(content, 0):
         kind, source = as_text(block.get("type")), as_object(block.get("source"))
@@ -183,25 +185,27 @@ def inspect_content(asked: ModelRequest, content: object) -> None:
         is_stored_audio = "id" in as_object(block.get("audio"))
         if kind in _IMAGES:
             url = block.get("image_url")
-            add_image(asked, source.get("data") or as_object(url).get("url", url))
+            add_image(request, source.get("data") or as_object(url).get("url", url))
         elif is_file or is_stored_audio:
-            asked.input_tokens += UNBOUNDED_TOKENS
+            request.input_tokens += UNBOUNDED_TOKENS
         elif kind in {"additional_tools", "tool_search_output"}:
-            inspect_tools(asked, block.get("tools"))
-        if kind in _AUDIO and "input_audio_mtok" not in asked.input_kinds:
-            asked.input_kinds += ("input_audio_mtok",)
+            inspect_tools(request, block.get("tools"))
+        if kind in _AUDIO and "input_audio_mtok" not in request.input_kinds:
+            request.input_kinds += ("input_audio_mtok",)
 
 
-def add_image(asked: ModelRequest, encoded: object) -> None:
+def add_image(request: ModelRequest, encoded: object) -> None:
     """Counts an image as the model's maximum per image instead of its encoded length."""
-    sizes = (tokens for name, tokens in _IMAGE_TOKENS_BY_MODEL.items() if name in asked.model)
-    asked.input_tokens += next(sizes, IMAGE_TOKENS) - len(as_text(encoded))
+    sizes = (tokens for name, tokens in _IMAGE_TOKENS_BY_MODEL.items() if name in request.model)
+    request.input_tokens += next(sizes, IMAGE_TOKENS) - len(as_text(encoded))
 
 
-def add_compaction(asked: ModelRequest, trigger_tokens: int) -> None:
+def add_compaction(request: ModelRequest, trigger_tokens: int) -> None:
     """Reserves a pass in which the provider summarizes the input."""
-    may_trigger = asked.references or asked.input_tokens >= trigger_tokens
-    asked.attempts.append(Attempt(asked.model, output_floor=_SUMMARY_TOKENS if may_trigger else 0))
+    may_trigger = request.references or request.input_tokens >= trigger_tokens
+    request.attempts.append(
+        Attempt(request.model, output_floor=_SUMMARY_TOKENS if may_trigger else 0)
+    )
 
 
 def _blocks(value: object, depth: int) -> Iterator[Json]:

@@ -33,37 +33,39 @@ class Generate(Api):
     has_limit = True
     history_key = "contents"
 
-    def inspect(self, asked: ModelRequest) -> None:
+    def inspect(self, request: ModelRequest) -> None:
         """Computes a request's token bounds. `maxOutputTokens` includes thinking tokens."""
-        body = asked.body = _camel(asked.body)
+        body = request.body = _camel(request.body)
         for tool in map(_camel, as_objects(body.get("tools"))):
             for name in tool:
                 if name not in _CLIENT_TOOLS:
                     raise hosted(f"the tool {name[:80]!r}")
-                asked.input_tokens += _CLIENT_TOOLS[name]
+                request.input_tokens += _CLIENT_TOOLS[name]
         for key in ("contents", "systemInstruction"):
-            _inspect_contents(asked, body.get(key), UNBOUNDED_TOKENS)
+            _inspect_contents(request, body.get(key), UNBOUNDED_TOKENS)
         if cache := as_text(body.get("cachedContent")):
-            asked.references.append((cache, UNBOUNDED_TOKENS))
+            request.references.append((cache, UNBOUNDED_TOKENS))
         config = _camel(body.get("generationConfig"))
-        asked.output_tokens = read_whole(config, "maxOutputTokens")
-        asked.choices = read_whole(config, "candidateCount", most=CHOICES_MAX) or 1
-        asked.thinking_tokens = as_count(_camel(config.get("thinkingConfig")).get("thinkingBudget"))
-        asked.context = _tier(body)
+        request.output_tokens = read_whole(config, "maxOutputTokens")
+        request.choices = read_whole(config, "candidateCount", maximum=CHOICES_MAX) or 1
+        request.thinking_tokens = as_count(
+            _camel(config.get("thinkingConfig")).get("thinkingBudget")
+        )
+        request.context = _tier(body)
         modalities = [as_text(name).lower() for name in as_list(config.get("responseModalities"))]
         for medium in ("audio", "image", "video"):
-            if medium in modalities or medium in asked.model:
-                asked.output_kinds += (f"output_{medium}_mtok",)
+            if medium in modalities or medium in request.model:
+                request.output_kinds += (f"output_{medium}_mtok",)
 
-    def with_limit(self, asked: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
+    def with_limit(self, request: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
         """Sets `generationConfig.maxOutputTokens`."""
-        config = _camel(asked.body.get("generationConfig")) | {"maxOutputTokens": tokens}
-        return asked.body | {"generationConfig": config}
+        config = _camel(request.body.get("generationConfig")) | {"maxOutputTokens": tokens}
+        return request.body | {"generationConfig": config}
 
-    def count_request(self, asked: ModelRequest) -> tuple[str, Json] | None:
+    def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
         """Builds a `countTokens` request that includes tools and cached content."""
-        model = f"models/{asked.model}"
-        return f"/{model}:countTokens", {"generateContentRequest": asked.body | {"model": model}}
+        model = f"models/{request.model}"
+        return f"/{model}:countTokens", {"generateContentRequest": request.body | {"model": model}}
 
     def read_event(self, state: StreamState, event: Json) -> None:
         """Records a stream chunk's finish reason and cumulative usage."""
@@ -74,36 +76,38 @@ class Generate(Api):
             if candidate.get("finishReason") == "MAX_TOKENS":
                 state.answer["candidates"] = [candidate]
 
-    def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
+    def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:
         """Extracts token usage, counting thinking tokens as output."""
-        return _read_usage(answer)
+        return _read_usage(response)
 
 
 class Embed(Api):
     """Adapter for Gemini's `embedContent` and `batchEmbedContents`."""
 
-    def inspect(self, asked: ModelRequest) -> None:
+    def inspect(self, request: ModelRequest) -> None:
         """Computes an upper bound on the total input tokens of an embedding request."""
-        asked.is_batch = True
-        asked.input_tokens -= HIDDEN_TOKENS
-        for request in (asked.body, *as_objects(asked.body.get("requests"))):
-            _inspect_contents(asked, request.get("content"), _EMBEDDED_FILE_TOKENS)
+        request.is_batch = True
+        request.input_tokens -= HIDDEN_TOKENS
+        for item in (request.body, *as_objects(request.body.get("requests"))):
+            _inspect_contents(request, item.get("content"), _EMBEDDED_FILE_TOKENS)
 
-    def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
+    def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:
         """Reads `usageMetadata`, which older embedding models omit."""
-        return _read_usage(answer)
+        return _read_usage(response)
 
 
-def _read_usage(answer: Json) -> Usage | None:
-    counts = read_usage("google", "default", answer)
+def _read_usage(response: Json) -> Usage | None:
+    counts = read_usage("google", "default", response)
     if counts is None:
         return None
-    reasons = [candidate.get("finishReason") for candidate in as_objects(answer.get("candidates"))]
-    model, tier = as_text(answer.get("modelVersion")), _tier(answer["usageMetadata"])
+    reasons = [
+        candidate.get("finishReason") for candidate in as_objects(response.get("candidates"))
+    ]
+    model, tier = as_text(response.get("modelVersion")), _tier(response["usageMetadata"])
     return Usage([("", counts)], model, tier, hit_limit="MAX_TOKENS" in reasons)
 
 
-def _inspect_contents(asked: ModelRequest, contents: object, file_tokens: int) -> None:
+def _inspect_contents(request: ModelRequest, contents: object, file_tokens: int) -> None:
     pending = as_objects(contents)
     while pending:
         for part in map(_camel, as_objects(pending.pop().get("parts"))):
@@ -112,11 +116,11 @@ def _inspect_contents(asked: ModelRequest, contents: object, file_tokens: int) -
             kind = as_text(media.get("mimeType"))
             if not media or (kind.startswith("text/") and "data" in media):
                 continue
-            asked.input_kinds = tuple({*asked.input_kinds, *_MEDIA_KINDS})
+            request.input_kinds = tuple({*request.input_kinds, *_MEDIA_KINDS})
             if kind.startswith("image/"):
-                add_image(asked, media.get("data"))
+                add_image(request, media.get("data"))
             else:
-                asked.input_tokens += file_tokens - len(as_text(media.get("data")))
+                request.input_tokens += file_tokens - len(as_text(media.get("data")))
 
 
 def _tier(source: Json) -> dict[str, str]:

@@ -17,18 +17,18 @@ class Generate(Api):
 
     has_limit = True
 
-    def inspect(self, asked: ModelRequest) -> None:
+    def inspect(self, request: ModelRequest) -> None:
         """Computes a request's token bounds. A `num_predict` of 0, -1 or -2 means no limit."""
-        stated = read_whole(as_object(asked.body.get("options")), "num_predict", least=-2)
-        asked.output_tokens = as_count(stated) or None
-        for message in (asked.body, *as_objects(asked.body.get("messages"))):
+        requested = read_whole(as_object(request.body.get("options")), "num_predict", minimum=-2)
+        request.output_tokens = as_count(requested) or None
+        for message in (request.body, *as_objects(request.body.get("messages"))):
             for image in as_list(message.get("images")):
-                add_image(asked, image)
+                add_image(request, image)
 
-    def with_limit(self, asked: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
+    def with_limit(self, request: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
         """Sets `options.num_predict`."""
-        options = as_object(asked.body.get("options")) | {"num_predict": tokens}
-        return asked.body | {"options": options}
+        options = as_object(request.body.get("options")) | {"num_predict": tokens}
+        return request.body | {"options": options}
 
     def read_event(self, state: StreamState, event: Json) -> None:
         """Records the final stream event, which contains the token counts."""
@@ -36,28 +36,28 @@ class Generate(Api):
             state.answer = event
             state.finished = state.complete = True
 
-    def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
+    def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:
         """Extracts token usage. Ollama omits the counts when it only loads or unloads a model."""
-        return _read_usage(answer, allow_empty=answer.get("done_reason") in ("load", "unload"))
+        return _read_usage(response, allow_empty=response.get("done_reason") in ("load", "unload"))
 
 
 class Embed(Api):
     """Adapter for Ollama's `/api/embed` and legacy `/api/embeddings` (which reports no usage)."""
 
-    def inspect(self, asked: ModelRequest) -> None:
+    def inspect(self, request: ModelRequest) -> None:
         """Marks the request as a batch, so the context window does not cap its total input."""
-        asked.is_batch = True
+        request.is_batch = True
 
-    def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
+    def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:
         """Extracts the input token count from `prompt_eval_count`."""
-        return _read_usage(answer, allow_empty=False)
+        return _read_usage(response, allow_empty=False)
 
 
-def _read_usage(answer: Json, *, allow_empty: bool) -> Usage | None:
+def _read_usage(response: Json, *, allow_empty: bool) -> Usage | None:
     counts = {
-        "input_tokens": as_count(answer.get("prompt_eval_count")),
-        "output_tokens": as_count(answer.get("eval_count")),
+        "input_tokens": as_count(response.get("prompt_eval_count")),
+        "output_tokens": as_count(response.get("eval_count")),
     }
     if not allow_empty and not any(counts.values()):
         return None
-    return Usage([("", counts)], hit_limit=answer.get("done_reason") == "length")
+    return Usage([("", counts)], hit_limit=response.get("done_reason") == "length")

@@ -46,47 +46,47 @@ class Chat(Api):
     has_limit = True
     history_key = "messages"
 
-    def inspect(self, asked: ModelRequest) -> None:
+    def inspect(self, request: ModelRequest) -> None:
         """Computes a request's token bounds and enables usage reporting if it streams."""
-        body = asked.body
-        _inspect_generation(asked, body.get("messages"))
+        body = request.body
+        _inspect_generation(request, body.get("messages"))
         # Local servers take -1 for "no limit".
-        stated = [read_whole(body, key) for key in _CHAT_LIMITS if body.get(key) != -1]
-        asked.output_tokens = max(filter(None, stated), default=None)
-        asked.choices = read_whole(body, "n", most=CHOICES_MAX) or 1
+        requested = [read_whole(body, key) for key in _CHAT_LIMITS if body.get(key) != -1]
+        request.output_tokens = max(filter(None, requested), default=None)
+        request.choices = read_whole(body, "n", maximum=CHOICES_MAX) or 1
         options = as_object(body.get("stream_options"))
         if body.get("stream") is True and options.get("include_usage") is not True:
             body["stream_options"] = options | {"include_usage": True}
-            asked.hides_usage = True
-            asked.added.append("stream_options")
+            request.hides_usage = True
+            request.added.append("stream_options")
 
-    def with_limit(self, asked: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
+    def with_limit(self, request: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
         """Applies an output token limit, using `chat_keys` unless the client set `max_tokens`."""
-        body = dict(asked.body)
-        stated = {key: value for key in _CHAT_LIMITS if (value := body.pop(key, None))}
-        if "max_tokens" not in stated:
-            stated |= dict.fromkeys(chat_keys, stated.pop("max_completion_tokens", tokens))
+        body = dict(request.body)
+        requested = {key: value for key in _CHAT_LIMITS if (value := body.pop(key, None))}
+        if "max_tokens" not in requested:
+            requested |= dict.fromkeys(chat_keys, requested.pop("max_completion_tokens", tokens))
         return body | {
-            key: value if 0 < value < tokens else tokens for key, value in stated.items()
+            key: value if 0 < value < tokens else tokens for key, value in requested.items()
         }
 
-    def count_request(self, asked: ModelRequest) -> tuple[str, Json] | None:
+    def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
         """Builds a Responses API token-count request, since chat has no count endpoint."""
-        if "input_audio_mtok" in asked.input_kinds:
+        if "input_audio_mtok" in request.input_kinds:
             return None
         items: list[Json] = []
-        for message in as_objects(asked.body.get("messages")):
+        for message in as_objects(request.body.get("messages")):
             parts = [_response_part(part) for part in as_list(message.get("content"))]
             if rest := {k: v for k, v in message.items() if k not in {"role", "content"}}:
                 parts.append(_json_part(rest))
             if None in parts:
                 return None
             items.append({"role": "user", "content": parts or ""})
-        schemas = [asked.body.get(key) for key in ("tools", "functions", "response_format")]
+        schemas = [request.body.get(key) for key in ("tools", "functions", "response_format")]
         if any(schemas):
             # The padding approximates the provider's instructions for these schemas.
             items.append({"role": "user", "content": [_json_part([*schemas, "x " * 200])]})
-        return _COUNT_PATH, {"model": asked.model, "input": items}
+        return _COUNT_PATH, {"model": request.model, "input": items}
 
     def read_event(self, state: StreamState, event: Json) -> None:
         """Records a stream chunk's finish reason and usage."""
@@ -100,18 +100,18 @@ class Chat(Api):
             if state.finished and not event.get("choices"):
                 state.complete = True
 
-    def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
+    def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:
         """Extracts token usage, including non-standard fields of OpenAI-compatible providers."""
-        usage = _read_usage(asked, answer, "chat", "prompt_tokens_details")
+        usage = _read_usage(request, response, "chat", "prompt_tokens_details")
         if usage is None:
             return None
-        counts, reported = usage.passes[0][1], answer["usage"]
+        counts, reported = usage.passes[0][1], response["usage"]
         counts.setdefault("cache_read_tokens", as_count(reported.get("prompt_cache_hit_tokens")))
-        if "grok" in asked.model or "gemini" in asked.model:
+        if "grok" in request.model or "gemini" in request.model:
             # Their reasoning tokens are in the total but not in `completion_tokens`.
-            written = as_count(reported.get("total_tokens")) - counts["input_tokens"]
-            counts["output_tokens"] = max(counts.get("output_tokens", 0), written)
-        choices = as_objects(answer.get("choices"))
+            output_count = as_count(reported.get("total_tokens")) - counts["input_tokens"]
+            counts["output_tokens"] = max(counts.get("output_tokens", 0), output_count)
+        choices = as_objects(response.get("choices"))
         usage.hit_limit = any(choice.get("finish_reason") == "length" for choice in choices)
         return usage
 
@@ -122,35 +122,35 @@ class Responses(Api):
     has_limit = True
     history_key = "input"
 
-    def inspect(self, asked: ModelRequest) -> None:
+    def inspect(self, request: ModelRequest) -> None:
         """Computes a request's token bounds and collects its references to stored input."""
-        body = asked.body
-        _inspect_generation(asked, body.get("input"))
-        asked.output_tokens = read_whole(body, "max_output_tokens")
+        body = request.body
+        _inspect_generation(request, body.get("input"))
+        request.output_tokens = read_whole(body, "max_output_tokens")
         conversation = body.get("conversation")
-        asked.conversation = as_text(as_object(conversation).get("id", conversation))
-        stored = [asked.conversation, as_text(body.get("previous_response_id"))]
+        request.conversation = as_text(as_object(conversation).get("id", conversation))
+        stored = [request.conversation, as_text(body.get("previous_response_id"))]
         for item in as_objects(body.get("input")):
             kind, item_id = item.get("type"), as_text(item.get("id"))
             if kind == "item_reference" or (kind is None and "role" not in item):
                 stored.append(item_id)
             elif kind == "reasoning" and not (item.get("encrypted_content") or item.get("content")):
-                asked.references.append((item_id, _STORED_REASONING_TOKENS))
-        asked.references += [(name, UNBOUNDED_TOKENS) for name in stored if name]
+                request.references.append((item_id, _STORED_REASONING_TOKENS))
+        request.references += [(name, UNBOUNDED_TOKENS) for name in stored if name]
         if body.get("prompt"):
-            asked.references.append(("", UNBOUNDED_TOKENS))
+            request.references.append(("", UNBOUNDED_TOKENS))
         for entry in as_objects(body.get("context_management"))[:1]:
-            add_compaction(asked, as_count(entry.get("compact_threshold")))
+            add_compaction(request, as_count(entry.get("compact_threshold")))
 
-    def with_limit(self, asked: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
+    def with_limit(self, request: ModelRequest, tokens: int, chat_keys: tuple[str, ...]) -> Json:
         """Sets `max_output_tokens`."""
-        return asked.body | {"max_output_tokens": tokens}
+        return request.body | {"max_output_tokens": tokens}
 
-    def count_request(self, asked: ModelRequest) -> tuple[str, Json] | None:
+    def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
         """Builds a token-count request; returns None for stored prompts, which are unsupported."""
-        if asked.body.get("prompt"):
+        if request.body.get("prompt"):
             return None
-        return _COUNT_PATH, {key: asked.body[key] for key in _COUNT_KEYS if key in asked.body}
+        return _COUNT_PATH, {key: request.body[key] for key in _COUNT_KEYS if key in request.body}
 
     def read_event(self, state: StreamState, event: Json) -> None:
         """Records the terminal stream event, which contains the complete response."""
@@ -165,19 +165,19 @@ class Responses(Api):
             state.finished = state.complete = True
             state.failed |= kind == "response.failed"
 
-    def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
+    def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:
         """Extracts token usage and the sizes of the stored response, items and conversation."""
-        usage = _read_usage(asked, answer, "responses", "input_tokens_details")
+        usage = _read_usage(request, response, "responses", "input_tokens_details")
         if usage is None:
             return None
-        reason = as_object(answer.get("incomplete_details")).get("reason", "max_output_tokens")
-        usage.hit_limit = answer.get("status") == "incomplete" and reason == "max_output_tokens"
-        written = usage.total("output_tokens")
+        reason = as_object(response.get("incomplete_details")).get("reason", "max_output_tokens")
+        usage.hit_limit = response.get("status") == "incomplete" and reason == "max_output_tokens"
+        output_count = usage.total("output_tokens")
         usage.stored = {
-            as_text(item.get("id")): written for item in as_objects(answer.get("output"))
+            as_text(item.get("id")): output_count for item in as_objects(response.get("output"))
         }
-        for name in (as_text(answer.get("id")), asked.conversation):
-            usage.stored[name] = usage.total("input_tokens") + written
+        for name in (as_text(response.get("id")), request.conversation):
+            usage.stored[name] = usage.total("input_tokens") + output_count
         return usage
 
 
@@ -186,36 +186,36 @@ class Compaction(Responses):
 
     has_limit = False
 
-    def inspect(self, asked: ModelRequest) -> None:
+    def inspect(self, request: ModelRequest) -> None:
         """Computes token bounds, assuming that the summary is no longer than the input."""
-        super().inspect(asked)
-        longest = UNBOUNDED_TOKENS if asked.references else asked.input_tokens
-        asked.output_floor = min(longest, _COMPACTED_TOKENS_MAX)
+        super().inspect(request)
+        longest = UNBOUNDED_TOKENS if request.references else request.input_tokens
+        request.output_floor = min(longest, _COMPACTED_TOKENS_MAX)
 
 
 class Embeddings(Api):
     """Adapter for OpenAI's `POST /embeddings`."""
 
-    def inspect(self, asked: ModelRequest) -> None:
+    def inspect(self, request: ModelRequest) -> None:
         """Computes an upper bound on input tokens. Arrays of token IDs are counted exactly."""
-        if asked.body.get("stream"):
+        if request.body.get("stream"):
             raise Refusal("request", "embeddings cannot be streamed")
-        asked.is_batch = True
-        asked.input_tokens -= HIDDEN_TOKENS
-        inputs = as_list(asked.body.get("input"))
+        request.is_batch = True
+        request.input_tokens -= HIDDEN_TOKENS
+        inputs = as_list(request.body.get("input"))
         for tokens in (inputs, *map(as_list, inputs)):
             if set(map(type, tokens)) == {int}:
-                asked.input_tokens -= len(msgspec.json.encode(tokens)) - len(tokens)
-        if asked.model.startswith(("text-embedding-3", "text-embedding-ada")):
-            asked.input_tokens = min(asked.input_tokens, _EMBEDDING_REQUEST_TOKENS_MAX)
+                request.input_tokens -= len(msgspec.json.encode(tokens)) - len(tokens)
+        if request.model.startswith(("text-embedding-3", "text-embedding-ada")):
+            request.input_tokens = min(request.input_tokens, _EMBEDDING_REQUEST_TOKENS_MAX)
 
-    def read_usage(self, asked: ModelRequest, answer: Json) -> Usage | None:
+    def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:
         """Extracts the input token count from `usage.prompt_tokens`."""
-        return _read_usage(asked, answer, "embeddings", "prompt_tokens_details")
+        return _read_usage(request, response, "embeddings", "prompt_tokens_details")
 
 
-def _inspect_generation(asked: ModelRequest, content: object) -> None:
-    body = asked.body
+def _inspect_generation(request: ModelRequest, content: object) -> None:
+    body = request.body
     if body.get("background") is True:
         raise Refusal("request", "background responses are not served: their usage is not reported")
     plugins = [p.get("id") for p in as_objects(body.get("plugins")) if p.get("enabled", True)]
@@ -223,40 +223,44 @@ def _inspect_generation(asked: ModelRequest, content: object) -> None:
         "web_search_options": body.get("web_search_options") is not None,
         "multi_agent": as_object(body.get("multi_agent")).get("enabled"),
         "mcp_servers": body.get("mcp_servers"),
-        "web search": "web" in plugins or asked.model.endswith(":online"),
+        "web search": "web" in plugins or request.model.endswith(":online"),
     }.items():
         if is_used:
             raise hosted(feature)
-    inspect_tools(asked, body.get("tools"))
-    inspect_content(asked, content)
+    inspect_tools(request, body.get("tools"))
+    inspect_content(request, content)
     if as_text(body.get("service_tier")) in {"", "auto"}:
-        asked.open_setting = "service_tier"
+        request.open_setting = "service_tier"
     else:
-        asked.context = texts_of(body, "service_tier")
-    asked.input_kinds += ("implicit_cache_write_mtok",)
+        request.context = texts_of(body, "service_tier")
+    request.input_kinds += ("implicit_cache_write_mtok",)
     for medium in ("audio", "image"):
-        if medium in asked.model or medium in as_list(body.get("modalities")):
-            asked.input_kinds += (f"input_{medium}_mtok",)
-            asked.output_kinds += (f"output_{medium}_mtok",)
+        if medium in request.model or medium in as_list(body.get("modalities")):
+            request.input_kinds += (f"input_{medium}_mtok",)
+            request.output_kinds += (f"output_{medium}_mtok",)
     # OpenRouter and LiteLLM extensions.
-    asked.thinking_tokens = max(
+    request.thinking_tokens = max(
         as_count(as_object(body.get("reasoning")).get("max_tokens")),
         as_count(as_object(body.get("thinking")).get("budget_tokens")),
     )
     fallbacks = map(as_text, as_list(body.get("models")))
-    asked.attempts += [Attempt(model) for model in fallbacks if model != asked.model]
+    request.attempts += [Attempt(model) for model in fallbacks if model != request.model]
 
 
-def _read_usage(asked: ModelRequest, answer: Json, flavor: str, details_key: str) -> Usage | None:
-    counts = read_usage("openai", flavor, answer)
+def _read_usage(
+    request: ModelRequest, response: Json, flavor: str, details_key: str
+) -> Usage | None:
+    counts = read_usage("openai", flavor, response)
     if counts is None:
         return None
-    reported = answer["usage"]
+    reported = response["usage"]
     if by_ttl := as_object(as_object(reported.get(details_key)).get("cache_write_tokens_details")):
         counts["cache_write_12h_tokens"] = as_count(by_ttl.get("ttl_12h_tokens"))
-    elif "cache_write_12h_mtok" in asked.input_kinds:
+    elif "cache_write_12h_mtok" in request.input_kinds:
         counts["cache_write_12h_tokens"] = counts.get("cache_write_tokens", 0)
-    usage = Usage([("", counts)], as_text(answer.get("model")), texts_of(answer, "service_tier"))
+    usage = Usage(
+        [("", counts)], as_text(response.get("model")), texts_of(response, "service_tier")
+    )
     cost = reported.get("cost")
     # With a user-supplied upstream key (BYOK), OpenRouter's `cost` is only its fee.
     if type(cost) in {int, float} and 0 <= cost <= _COST_USD_MAX and not reported.get("is_byok"):
