@@ -13,12 +13,12 @@ import pytest
 from maxwell.config import ProcessConfig
 from maxwell.engine.core.job_limits import admit_credits
 from maxwell.engine.core.process import ProcessEntry
+from maxwell.engine.direct.slot import CommandSlot
 from maxwell.engine.drivers.process.call_funds import CallEnergy
 from maxwell.engine.subsystems.top_up import TopUps
 from maxwell.gateway.purse import Purse
 from maxwell.market.ledger import Ledger
 from maxwell.records.amount import NOTHING, Amount
-from maxwell.runner.command.slot import CommandSlot
 
 
 class Job:

@@ -9,10 +9,10 @@ from itertools import count
 import pytest
 
 from maxwell.config.schema import AccountConfig, FleetConfig, NodeConfig, ProcessConfig
+from maxwell.engine.cell_engine import CellEngine
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.driver import CAPABILITIES
 from maxwell.engine.core.journal import Journal
-from maxwell.engine.engine import Engine
 from maxwell.errors import MaxwellError
 from support.program import await_true
 
@@ -41,7 +41,9 @@ class Harness:
         fleet = FleetConfig(node=node, accounts=(account,), processes=(), base_dir=base)
         self.base, self.stdout, self._numbers = base, {}, count()
         journal = Journal(None, None, self._on_output)
-        self.engine = Engine(stack, fleet, journal, clock=RunClock(is_virtual=False), places=32)
+        self.engine = CellEngine(
+            stack, fleet, journal, clock=RunClock(is_virtual=False), processes_max=32
+        )
         self.engine.announce()
         self.driver = self.engine.drivers[driver]
 

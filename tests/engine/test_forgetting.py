@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from maxwell.config.schema import AccountConfig, FleetConfig, NodeConfig, ProcessConfig
+from maxwell.engine.cell_engine import CellEngine
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.journal import Journal
 from maxwell.engine.core.process import ProcessEntry
 from maxwell.engine.core.workdir import child_environment
 from maxwell.engine.drivers.wasm.admission import Admissions
-from maxwell.engine.engine import Engine
 from maxwell.errors import LedgerError
 from maxwell.modules import resolve_module
 from maxwell.util.cache_dir import cache_dir
@@ -35,7 +35,9 @@ class EngineHarness:
         account = AccountConfig(name="a", funds_uj=10**9)
         fleet = FleetConfig(node=node, accounts=(account,), processes=(), base_dir=directory)
         clock = RunClock(is_virtual=False)
-        self.engine = Engine(stack, fleet, Journal(None, None, None), clock=clock, places=4)
+        self.engine = CellEngine(
+            stack, fleet, Journal(None, None, None), clock=clock, processes_max=4
+        )
         self.engine.announce()
         environ = child_environment()
         admissions = Admissions(

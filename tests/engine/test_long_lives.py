@@ -18,11 +18,11 @@ import pytest
 from inference.fleet_helpers import MLP, guest, inputs
 from maxwell.config.parse import parse_fleet
 from maxwell.config.schema import AccountConfig, FleetConfig, ProcessConfig
+from maxwell.engine.cell_engine import CellEngine
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.journal import Journal
 from maxwell.engine.core.workdir import child_environment
 from maxwell.engine.drivers.wasm.admission import Admissions
-from maxwell.engine.engine import Engine
 from maxwell.util.cache_dir import cache_dir
 from outbound.conftest import Server, server
 from support.guests import write
@@ -57,7 +57,7 @@ class EngineHarness:
     def __init__(self, stack: ExitStack, directory: Path, fleet: FleetConfig, module: str) -> None:
         clock = RunClock(is_virtual=False)
         journal = Journal(None, None, None)
-        self.engine = Engine(stack, fleet, journal, clock=clock, places=CONCURRENCY)
+        self.engine = CellEngine(stack, fleet, journal, clock=clock, processes_max=CONCURRENCY)
         self.engine.announce()
         environ = child_environment()
         admissions = Admissions(

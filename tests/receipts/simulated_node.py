@@ -19,11 +19,11 @@ from maxwell.config.schema import ProcessConfig
 from maxwell.daemon.storage.audit_log import AuditLog
 from maxwell.energy import NodeReading
 from maxwell.engine.core.process import ExitStatus, ProcessEntry
+from maxwell.engine.direct.slot import CommandSlot
 from maxwell.engine.drivers.process.config import admitted_program
 from maxwell.market.ledger import Ledger
 from maxwell.records.run import exit_event_fields
 from maxwell.records.wall_clock import MonotonicWallClock
-from maxwell.runner.command.slot import CommandSlot
 from receipts.synthetic_run import signer
 
 S = 1_000_000_000

@@ -30,10 +30,10 @@ from maxwell.daemon.services.metrics import MetricsCollector, status_line
 from maxwell.daemon.services.sponsors import with_node_prefix
 from maxwell.daemon.startup import open_and_recover
 from maxwell.daemon.storage.usage import RETENTION_DAYS
-from maxwell.engine.core.clock import NS, RunClock
+from maxwell.engine.cell_engine import CellEngine, RecoveredState
+from maxwell.engine.core.clock import EPOCH_NS, NS, RunClock
 from maxwell.engine.core.workdir import MARK_VARIABLE
 from maxwell.engine.drivers.wasm.calibration import energy_model
-from maxwell.engine.engine import EPOCH_NS, Engine, RecoveredState
 from maxwell.errors import InternalError, NodeError
 
 if TYPE_CHECKING:
@@ -164,8 +164,8 @@ class Daemon:
                 startup.meters.path(boot_record.boot),
                 boot_record.last_pid,
             )
-            engine = Engine(
-                stack, fleet, journal, clock=clock, places=PROCESSES_MAX, past=recovered
+            engine = CellEngine(
+                stack, fleet, journal, clock=clock, processes_max=PROCESSES_MAX, recovered=recovered
             )
             persistent.track(engine.processes, engine.economy)
             compile_queue = stack.enter_context(
@@ -223,7 +223,7 @@ class Daemon:
 
     def _serve(
         self,
-        engine: Engine,
+        engine: CellEngine,
         dispatcher: RequestDispatcher,
         api_process: ApiProcess,
         persistent: PersistentState,
@@ -260,7 +260,7 @@ class Daemon:
                 dispatcher.on_api_restart()
                 cells.watch(api_process.channel.fileno())
 
-    def _is_drained(self, engine: Engine, drained_ns: int) -> bool:
+    def _is_drained(self, engine: CellEngine, drained_ns: int) -> bool:
         """Returns whether shutdown has drained all commands or timed out."""
         if not drained_ns or time.monotonic_ns() > drained_ns:
             return drained_ns > 0

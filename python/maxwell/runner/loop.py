@@ -13,9 +13,9 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from maxwell.config import check_fleet
-from maxwell.engine.core.clock import NS, RunClock
-from maxwell.engine.engine import EPOCH_NS, Engine
-from maxwell.runner.record import record_of
+from maxwell.engine.cell_engine import CellEngine
+from maxwell.engine.core.clock import EPOCH_NS, NS, RunClock
+from maxwell.runner.fleet_record import finish_fleet
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -56,7 +56,7 @@ class FleetRunner:
         self._resolvers = resolvers
         self._streams = streams
         self._clock = RunClock(is_virtual=fleet.node.deterministic)
-        self._engine: Engine | None = None
+        self._engine: CellEngine | None = None
         self._stop: tuple[Outcome, str] | None = None
         self._interrupted = False
 
@@ -103,14 +103,14 @@ class FleetRunner:
             MaxwellError: the fleet could not be started, or an invariant failed.
         """
         with ExitStack() as stack:
-            engine = self._engine = Engine(
+            engine = self._engine = CellEngine(
                 stack,
                 self._fleet,
                 self._journal,
                 clock=self._clock,
                 resolvers=self._resolvers,
                 streams=self._streams,
-                give_up=lambda: self._interrupted,
+                is_cancelled=lambda: self._interrupted,
             )
             started_at = datetime.now(UTC).isoformat(timespec="seconds")
             engine.announce()
@@ -121,14 +121,13 @@ class FleetRunner:
             assert self._stop is not None
             engine.stop(*self._stop)
             self._warn_of_input(engine)
-            return record_of(
+            return finish_fleet(
                 engine,
-                self._fleet.node,
                 started_at=None if self._clock.is_virtual else started_at,
                 interrupted=self._interrupted,
             )
 
-    def _run_wall(self, engine: Engine) -> None:
+    def _run_wall(self, engine: CellEngine) -> None:
         clock, cells = self._clock, engine.cell_pool
         next_epoch = clock.start_ns + EPOCH_NS
         engine.placement.on_epoch()
@@ -140,7 +139,7 @@ class FleetRunner:
                 engine.end_epoch()
             cells.flush()
 
-    def _run_virtual(self, engine: Engine) -> None:
+    def _run_virtual(self, engine: CellEngine) -> None:
         engine.placement.on_epoch()
         self._barrier(engine)
         while not self._is_over(engine):
@@ -154,13 +153,13 @@ class FleetRunner:
                 break
             self._barrier(engine)
 
-    def _barrier(self, engine: Engine) -> None:
+    def _barrier(self, engine: CellEngine) -> None:
         if self._streams is not None:
             self._streams.await_reader(give_up=lambda: self._interrupted)
         engine.broadcast({"op": "barrier"})
         engine.cell_pool.flush()
 
-    def _await_reports(self, engine: Engine) -> list[EpochReport]:
+    def _await_reports(self, engine: CellEngine) -> list[EpochReport]:
         """Waits for every cell's epoch reports and returns them in cell order."""
         cells = engine.cell_pool
         reports: dict[int, list[EpochReport]] = {cell.number: [] for cell in cells}
@@ -179,7 +178,7 @@ class FleetRunner:
                     engine.handle_cell_crash(cell)
         return [report for number in sorted(reports) for report in reports[number]]
 
-    def _is_over(self, engine: Engine) -> bool:
+    def _is_over(self, engine: CellEngine) -> bool:
         if self._stop is not None:
             return True
         duration = self._fleet.node.duration_ns
@@ -191,7 +190,7 @@ class FleetRunner:
             self._stop = ("lost", "no cell is left")
         return self._stop is not None
 
-    def _warn_of_input(self, engine: Engine) -> None:
+    def _warn_of_input(self, engine: CellEngine) -> None:
         failure = None if self._streams is None else self._streams.read_failure
         if failure is not None:
             text = f"its standard input could not be read to its end: {failure.strerror}"

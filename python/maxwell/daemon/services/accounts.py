@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import AccountConfig, ProcessConfig
     from maxwell.daemon.storage.state import PersistentState
-    from maxwell.engine.engine import Engine
+    from maxwell.engine.cell_engine import CellEngine
 
 INCOME_CAP_S: Final = 3_600
 """An account may accumulate this many seconds of income; the excess expires."""
@@ -31,7 +31,7 @@ _PPM: Final = 1_000_000
 class AccountManager:
     """Opens and closes accounts and tracks each account's share of the node's income."""
 
-    def __init__(self, engine: Engine, books: PersistentState) -> None:
+    def __init__(self, engine: CellEngine, books: PersistentState) -> None:
         self._engine = engine
         self._rows = books.accounts
         economy = engine.economy
@@ -252,7 +252,7 @@ class AccountManager:
                 economy.ledger.expire(name, surplus)
 
 
-def credit_supply(engine: Engine) -> Supply:
+def credit_supply(engine: CellEngine) -> Supply:
     """Returns the credit totals as of the last settlement."""
     economy = engine.economy
     ledger, totals = economy.ledger, economy.totals({})
@@ -273,7 +273,7 @@ def credit_supply(engine: Engine) -> Supply:
     )
 
 
-def log_mint_limits(engine: Engine) -> None:
+def log_mint_limits(engine: CellEngine) -> None:
     """Records the node's minting limits in the audit log."""
     ledger = engine.economy.ledger
     engine.journal.event(

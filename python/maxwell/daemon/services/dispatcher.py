@@ -45,8 +45,8 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.metrics import MetricsCollector
     from maxwell.daemon.storage.processes import ExitedProcess
     from maxwell.daemon.storage.state import PersistentState, ProcessRow
+    from maxwell.engine.cell_engine import CellEngine
     from maxwell.engine.core.process import ProcessEntry
-    from maxwell.engine.engine import Engine
 
 EXITED_HISTORY_MAX: Final = 1_000
 """Number of exited processes to retain."""
@@ -83,7 +83,7 @@ class RequestDispatcher:
 
     def __init__(
         self,
-        engine: Engine,
+        engine: CellEngine,
         journal: DaemonJournal,
         compile_queue: CompileQueue,
         channel: RpcChannel[messages.RpcRequest],

@@ -41,9 +41,9 @@ if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
     from maxwell.daemon.services.accounts import AccountManager
     from maxwell.daemon.storage.state import PersistentState
+    from maxwell.engine.cell_engine import CellEngine
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.core.workload import Admitted
-    from maxwell.engine.engine import Engine
 
 GRANTS_MAX: Final = 10_000
 SUB_GRANTS_MAX: Final = 10_000
@@ -72,7 +72,7 @@ class GrantManager:
 
     def __init__(
         self,
-        engine: Engine,
+        engine: CellEngine,
         persistent: PersistentState,
         accounts: AccountManager,
         *,

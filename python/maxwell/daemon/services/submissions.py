@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.grants import GrantManager
     from maxwell.daemon.services.sponsors import SponsorManager
     from maxwell.daemon.storage.state import PersistentState, ProcessRow
+    from maxwell.engine.cell_engine import CellEngine
     from maxwell.engine.core.process import ProcessEntry
-    from maxwell.engine.engine import Engine
 
 IDS_MAX: Final = 10_000
 """Number of idempotency keys to retain."""
@@ -73,7 +73,7 @@ class SubmissionManager:
 
     def __init__(
         self,
-        engine: Engine,
+        engine: CellEngine,
         compile_queue: CompileQueue,
         persistent: PersistentState,
         payers: Payers,

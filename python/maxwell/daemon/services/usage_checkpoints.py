@@ -16,8 +16,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.daemon.storage.state import PersistentState
+    from maxwell.engine.cell_engine import CellEngine
     from maxwell.engine.core.process import ProcessEntry
-    from maxwell.engine.engine import Engine
 
 INTERVAL_NS: Final = 4_000_000_000
 """Interval for retries, and for checkpoints of CPU usage under `energy_max`."""
@@ -47,7 +47,7 @@ class Checkpoints(UsageStore):
     """
 
     def __init__(
-        self, engine: Engine, persistent: PersistentState, send: Callable[[Checkpoint], None]
+        self, engine: CellEngine, persistent: PersistentState, send: Callable[[Checkpoint], None]
     ) -> None:
         self._engine = engine
         self._persistent = persistent

@@ -31,7 +31,7 @@ _log = logging.getLogger(__name__)
 
 
 class CellPool:
-    """Manages the node's pool of cells and multiplexes their control connections.
+    """Manages the cells and multiplexes their control connections. Implements `Scheduler`.
 
     Attributes:
         cells: the cells, indexed by cell number.
@@ -67,7 +67,7 @@ class CellPool:
         environ: Mapping[str, str],
         *,
         stdin: socket.socket | None,
-        news: Callable[[], list[Message]],
+        pending_messages: Callable[[], list[Message]],
     ) -> None:
         """Starts the cells and waits until all are ready.
 
@@ -75,12 +75,12 @@ class CellPool:
             configs: the initial configuration message for each cell.
             environ: the environment of the cell processes.
             stdin: the socket over which cells request a guest's standard input.
-            news: returns pending standard-stream notifications to broadcast to the cells.
+            pending_messages: returns standard-stream notifications to broadcast to the cells.
 
         Raises:
             MaxwellError: MX1901 if a cell fails to start.
         """
-        self._news = news
+        self._pending_messages = pending_messages
         for number, config in enumerate(configs):
             cell = Cell(number, config, environ, stdin=stdin)
             self.cells.append(cell)
@@ -106,7 +106,7 @@ class CellPool:
     def wait(self, timeout_s: float | None) -> None:
         """Waits until a watched descriptor is ready, then performs pending cell I/O."""
         events = self._selector.select(timeout_s)
-        for message in self._news():
+        for message in self._pending_messages():
             self.broadcast(message)
         for key, ready in events:
             cell = key.fileobj
@@ -116,6 +116,10 @@ class CellPool:
                 cell.receive()
             if ready & selectors.EVENT_WRITE:
                 cell.push()
+
+    def send(self, cell: int, message: Message) -> None:
+        """Queues a message for one cell."""
+        self.cells[cell].queue(message)
 
     def broadcast(self, message: Message) -> None:
         """Queues a message for all cells."""

@@ -10,6 +10,7 @@ import time
 from typing import Final
 
 NS: Final = 1_000_000_000
+EPOCH_NS: Final = 100_000_000
 
 
 class RunClock:

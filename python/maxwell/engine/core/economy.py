@@ -9,12 +9,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Protocol
 
-from maxwell.config.proof_options import is_proof
 from maxwell.errors import InsufficientEnergy
 from maxwell.market.ledger import Ledger
 from maxwell.market.mint import make_mint, open_books
-from maxwell.market.prediction_rewards import QuestionBook
-from maxwell.market.rewards import RewardBook
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -49,6 +46,8 @@ class Economy:
         idle_is_sure: whether the idle power is reliable enough to reject a power cap.
         resolvers: resolvers by reward name that override the configured ones.
         ledger: a recovered ledger in which the fleet's accounts are already open.
+        has_rewards: False skips loading `rewards` and `questions`, which is slow. Only the ledger,
+            the mint and income can then be used.
 
     Attributes:
         common_account: a shared account whose processes bid individually; empty for none.
@@ -67,6 +66,7 @@ class Economy:
         idle_is_sure: bool = False,
         resolvers: Mapping[str, Resolver] | None = None,
         ledger: Ledger | None = None,
+        has_rewards: bool = True,
     ) -> None:
         self.ledger: Final = Ledger() if ledger is None else ledger
         self.common_account = ""
@@ -79,6 +79,16 @@ class Economy:
             )
         else:
             self._mint = make_mint(fleet, idle_power_mw=idle_power_mw, idle_is_sure=idle_is_sure)
+        self._results: set[str] = set()
+        self._books: list[PayoutHistorySource] = []
+        if has_rewards:
+            self._open_rewards(fleet, resolvers)
+
+    def _open_rewards(self, fleet: FleetConfig, resolvers: Mapping[str, Resolver] | None) -> None:
+        from maxwell.config.proof_options import is_proof
+        from maxwell.market.prediction_rewards import QuestionBook
+        from maxwell.market.rewards import RewardBook
+
         self.questions = QuestionBook(fleet.rewards, self.ledger, base_dir=fleet.base_dir)
         results = [
             r
@@ -94,7 +104,7 @@ class Economy:
             deterministic=fleet.node.deterministic,
         )
 
-        self._books: list[PayoutHistorySource] = [self.rewards, self.questions]
+        self._books = [self.rewards, self.questions]
 
     def remember(self, book: PayoutHistorySource) -> None:
         """Registers a reward source whose payout history must survive restarts."""

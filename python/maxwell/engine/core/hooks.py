@@ -93,6 +93,10 @@ class EngineContext(Protocol):
         """Posts a live process's spending to the ledger and returns its meter slot."""
         ...
 
+    def end_epoch(self) -> None:
+        """Runs the epoch hooks and settles all leases."""
+        ...
+
     def close_lease(self, entry: ProcessEntry, ending: str, t_ns: int) -> int:
         """Closes a process's lease and returns the credits refunded to its account."""
         ...

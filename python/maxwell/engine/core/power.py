@@ -53,6 +53,7 @@ class NodeEnergy:
         virtual_ns: returns virtual time in deterministic mode; None for real time.
         learns_idle: whether the idle power was measured and may be revised downward.
         by_hour: whether provenance covers recent hours instead of the whole run.
+        read_cpu: returns CPU times; by default, those of this process and all its children.
     """
 
     def __init__(
@@ -62,6 +63,7 @@ class NodeEnergy:
         virtual_ns: Callable[[], int] | None = None,
         learns_idle: bool = False,
         by_hour: bool = False,
+        read_cpu: Callable[[], CpuTimes] | None = None,
     ) -> None:
         self._model = model
         self._cells: list[MeteredCell] = []
@@ -70,7 +72,9 @@ class NodeEnergy:
         self._charged_uj: Callable[[], int] = int
         clock = time.monotonic_ns if virtual_ns is None else virtual_ns
         read = self._cpu if virtual_ns is None else self._virtual_cpu
-        self._meter = NodeMeter(model, clock, read, learns_idle=learns_idle, by_hour=by_hour)
+        self._meter = NodeMeter(
+            model, clock, read_cpu or read, learns_idle=learns_idle, by_hour=by_hour
+        )
 
     @property
     def idle_power_mw(self) -> int:

@@ -1,26 +1,22 @@
-"""The node's process table and its shared-memory meter slots."""
+"""The node's process table and its meter slots."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell._native import KernelError, Slots
-from maxwell.errors import MaxwellError
-
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from pathlib import Path
 
     from maxwell._native import Slot
     from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.scheduler import MeterSlots
 
 
 class ProcessTable:
     """Indexes a node's processes and allocates their meter slots.
 
     Args:
-        path: the shared-memory file to create for the slots.
-        capacity: the number of slots.
+        slots: the scheduler's meter slots.
         last_pid: the highest pid allocated in previous boots.
 
     Attributes:
@@ -31,33 +27,23 @@ class ProcessTable:
         ended_uj: the total energy of exited processes.
         capacity: the maximum number of concurrent processes.
         last_pid: the highest pid allocated so far.
-
-    Raises:
-        MaxwellError: MX1901 if shared memory cannot be allocated.
     """
 
-    def __init__(self, path: Path, capacity: int, *, last_pid: int = 0) -> None:
+    def __init__(self, slots: MeterSlots, *, last_pid: int = 0) -> None:
         self.known: dict[int, ProcessEntry] = {}
         self.current: dict[int, ProcessEntry] = {}
         self.by_name: dict[str, ProcessEntry] = {}
         self.by_number: dict[int, ProcessEntry] = {}
         self.ended_uj = 0
-        self.capacity: Final = (capacity - 1) // 2
-        self._began: list[ProcessEntry] = []
-        self._departed: list[ProcessEntry] = []
+        self.capacity: Final = (slots.capacity - 1) // 2
+        self._started: list[ProcessEntry] = []
+        self._exited: list[ProcessEntry] = []
         self.last_pid = last_pid
         self._free: list[int] = []
         self._leased: set[int] = set()
         """Indexes of the slots whose current or last process is a cluster job."""
         self._next_slot = 1  # slot 0 stays empty
-        try:
-            self._slots: Final = Slots.create(str(path), capacity)
-        except KernelError as error:
-            raise MaxwellError(
-                f"cannot make the meters: {error.args[-1]}",
-                code="MX1901",
-                hint="free some shared memory (/dev/shm); each process takes 640 bytes",
-            ) from error
+        self._slots: Final = slots
         self._empty: Final = self._slots.read(0)
 
     def __iter__(self) -> Iterator[ProcessEntry]:
@@ -89,10 +75,10 @@ class ProcessTable:
     def move(self, entry: ProcessEntry) -> None:
         """Assigns a new pid and slot to a process that migrates before it has run."""
         del self.known[entry.pid], self.current[entry.pid]
-        place = entry.slot_index
+        old_index = entry.slot_index
         entry.pid = self.new_pid()
         self._allocate_slot(entry)
-        self._free.append(place)
+        self._free.append(old_index)
         self.known[entry.pid] = self.current[entry.pid] = entry
 
     def _allocate_slot(self, entry: ProcessEntry) -> None:
@@ -121,22 +107,22 @@ class ProcessTable:
         """Marks a process as exited."""
         del self.current[entry.pid]
         self.ended_uj += entry.energy_uj
-        self._departed.append(entry)
+        self._exited.append(entry)
 
     def begin(self, entry: ProcessEntry) -> None:
         """Marks a process as started. Repeated calls have no effect."""
         if not entry.started:
             entry.started = True
-            self._began.append(entry)
+            self._started.append(entry)
 
     def drain_started(self) -> list[ProcessEntry]:
         """Returns the processes that started since the last call."""
-        taken, self._began = self._began, []
+        taken, self._started = self._started, []
         return taken
 
     def drain_exited(self) -> list[ProcessEntry]:
         """Returns the processes that exited since the last call."""
-        taken, self._departed = self._departed, []
+        taken, self._exited = self._exited, []
         return taken
 
     def forget(self, entry: ProcessEntry) -> None:

@@ -29,28 +29,48 @@ class Income(Subsystem):
     reading: NodeReading
 
     def __init__(
-        self, host: EngineContext, living: ProcessTable, energy: NodeEnergy, *, accepts_jobs: bool
+        self,
+        engine: EngineContext,
+        processes: ProcessTable,
+        energy: NodeEnergy,
+        *,
+        accepts_jobs: bool,
     ) -> None:
-        self._host = host
-        self._living = living
+        self._engine = engine
+        self._processes = processes
         self._energy = energy
-        self._top_ups = TopUps(host.economy.ledger, accepts_jobs=accepts_jobs)
+        self._top_ups = TopUps(engine.economy.ledger, accepts_jobs=accepts_jobs)
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         """Mints new credits, pays the basic income and refills purses."""
         del slots
-        host, energy = self._host, self._energy
+        engine, energy = self._engine, self._energy
         self.reading = energy.read()
-        host.economy.set_idle(energy.idle_power_mw)
-        by_account = host.economy.income(
-            self._living,
-            elapsed_ns=host.clock.run_ns,
+        engine.economy.set_idle(energy.idle_power_mw)
+        by_account = engine.economy.income(
+            self._processes,
+            elapsed_ns=engine.clock.run_ns,
             system_uj=energy.system_uj(self.reading),
         )
         for account, credits in by_account.items():
-            host.journal.event("income", host.clock.elapsed_ns, account=account, credits=credits)
-        entries = self._living.current.values()
+            engine.journal.event(
+                "income", engine.clock.elapsed_ns, account=account, credits=credits
+            )
+        entries = self._processes.current.values()
         for pid, credits in self._top_ups.refill(
-            entries, by_account, host.clock.elapsed_ns
+            entries, by_account, engine.clock.elapsed_ns
         ).items():
-            host.fund(self._living.known[pid], credits)
+            engine.fund(self._processes.known[pid], credits)
+
+
+class DirectIncome(Income):
+    """Pays a standalone command the whole power cap, without deducting idle power or overhead."""
+
+    def on_settlement(self, slots: Mapping[int, Slot]) -> None:
+        del slots
+        engine, now_ns = self._engine, self._engine.clock.elapsed_ns
+        self.reading = self._energy.read()
+        by_account = engine.economy.income(self._processes, elapsed_ns=now_ns, system_uj=0)
+        entries = [entry for entry in self._processes if entry.config.top_up]
+        for pid, credits in self._top_ups.refill(entries, by_account, now_ns).items():
+            engine.fund(self._processes.known[pid], credits)

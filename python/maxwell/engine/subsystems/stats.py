@@ -27,8 +27,8 @@ class StatsSampler(Subsystem):
     """Publishes the node's metrics after each settlement.
 
     Args:
-        host: the engine.
-        living: the process table.
+        engine: the engine.
+        processes: the process table.
         energy: the node's energy meter.
         reserve_ppm: the price to report before the first slice.
         duration_ns: the run's time limit, if any.
@@ -44,16 +44,16 @@ class StatsSampler(Subsystem):
 
     def __init__(
         self,
-        host: EngineContext,
-        living: ProcessTable,
+        engine: EngineContext,
+        processes: ProcessTable,
         energy: NodeEnergy,
         *,
         reserve_ppm: int,
         duration_ns: int | None,
         heat: Callable[[], HeatView] | None,
     ) -> None:
-        self._host = host
-        self._living = living
+        self._engine = engine
+        self._processes = processes
         self._energy = energy
         self._duration_ns = duration_ns
         self._heat = heat
@@ -70,25 +70,25 @@ class StatsSampler(Subsystem):
         Startup energy counts toward the run's total, but not toward the first epoch's power.
         """
         self._last_power = (reading.metered_uj, 0)
-        if not self._host.clock.is_virtual:
+        if not self._engine.clock.is_virtual:
             self.setup = self._energy.split(reading, 0)
             self.setup_ns = reading.elapsed_ns
 
     def poll(self) -> None:
         """Keeps polling the energy meter while the node is idle and no epochs run."""
-        clock = self._host.clock
-        if self._living.current or clock.is_virtual:
+        clock = self._engine.clock
+        if self._processes.current or clock.is_virtual:
             return
         if clock.elapsed_ns - self._last_power[1] >= IDLE_POLL_NS:
             self._note_power(self._energy.read().metered_uj)
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         """Publishes a metrics snapshot and logs a `sample` event."""
-        host, clock = self._host, self._host.clock
-        split = self._energy.split(self._energy.read(), self._living.processes_uj)
+        engine, clock = self._engine, self._engine.clock
+        split = self._energy.split(self._energy.read(), self._processes.processes_uj)
         self._note_power(split.metered)
-        views = tuple(entry.view() for entry in self._living.by_name.values())
-        host.journal.view(
+        views = tuple(entry.view() for entry in self._processes.by_name.values())
+        engine.journal.view(
             NodeView(
                 elapsed_ns=clock.run_ns,
                 duration_ns=self._duration_ns,
@@ -97,13 +97,13 @@ class StatsSampler(Subsystem):
                 energy=split,
                 setup=self.setup,
                 setup_ns=self.setup_ns,
-                credits=host.economy.totals(slots),
+                credits=engine.economy.totals(slots),
                 processes=views,
                 heat=None if self._heat is None else self._heat(),
             )
         )
         self.is_shown = True
-        host.journal.event(
+        engine.journal.event(
             "sample",
             clock.elapsed_ns,
             price_ppm=self.price_ppm,
@@ -117,7 +117,7 @@ class StatsSampler(Subsystem):
 
     def _note_power(self, metered_uj: int) -> None:
         before_uj, before_ns = self._last_power
-        now_ns = self._host.clock.elapsed_ns
+        now_ns = self._engine.clock.elapsed_ns
         passed = now_ns - before_ns
         if passed > 0:
             self.power_mw = (metered_uj - before_uj) * 1_000_000 // passed

@@ -7,23 +7,24 @@ import signal
 import subprocess
 import threading
 from contextlib import ExitStack
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from maxwell.errors import MaxwellError
-from maxwell.executor.handle import Streams, SupervisorHandle, chosen_meter
+from maxwell.executor.handle import Streams, SupervisorHandle
 from maxwell.executor.program import cannot_start, check_program
 from maxwell.runner.receipts import enable_receipts
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable
 
     from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.direct_engine import DirectEngine
     from maxwell.executor.confine.policy import Confinement  # noqa: TC004 - this record is never decoded
     from maxwell.observe.report import Report
-    from maxwell.runner.command.account import CommandAccount
+    from maxwell.records.run import RunRecord
 
 OUTCOME_EXITS: Final = {"bankrupt": 120, "deadline": 124, "out_of_memory": 137, "lost": 125}
 """Return codes for commands that Maxwell terminated."""
@@ -104,16 +105,13 @@ def run_command(
         if pipes is not None:
             stack.callback(pipes.close)
         stack.callback(supervisor.close)
-        from maxwell.config.schema import COMMAND_MEMORY_MAX_BYTES
         from maxwell.engine.core.journal import Journal
+        from maxwell.engine.direct_engine import DirectEngine
         from maxwell.engine.drivers.process.config import (
-            admitted_program,
             command_fleet,
-            command_model,
         )
+        from maxwell.engine.drivers.process.direct_driver import DirectCommand
         from maxwell.observe.report import Report
-        from maxwell.runner.command.account import CommandAccount
-        from maxwell.runner.command.loop import CommandLoop
 
         fleet = command_fleet(
             command.argv,
@@ -128,41 +126,22 @@ def run_command(
         journal = Journal(command.out, None, None, on_start=on_start)
         enable_receipts(journal, command.out)
         stack.callback(journal.close)
-        program = admitted_program(command.argv[0], environ)
-        account = CommandAccount(fleet, journal, model=command_model(fleet.node), program=program)
-        entry = account.entry
-        given = _open_calls(account, environ)
-        if entry.calls is not None:
-            stack.callback(entry.calls.close)
-        argv = command.argv
-        if command.confinement is not None:
-            gateway_address = None if entry.calls is None else entry.calls.address
-            inherited = dict(environ) if given is None else given
-            argv, given = command.confinement.wrap(
-                argv, environ=inherited, cwd=command.cwd, door=gateway_address
-            )
-        memory_max = entry.config.memory_max_bytes
-        supervisor.prepare(
-            argv,
-            environ=given,
-            cores=fleet.node.cells if "cells" in command.node else None,
-            memory_max=memory_max if memory_max < COMMAND_MEMORY_MAX_BYTES else None,
-            meter=chosen_meter(),
-        )
-        pid, entry.metered_by = _await_ready(supervisor)
-        stop = None
+        cores = fleet.node.cells if "cells" in command.node else None
+        direct = DirectCommand(supervisor, environ, command.cwd, command.confinement, cores)
+        engine = DirectEngine(stack, fleet, journal, direct)
         if in_foreground:
             from maxwell.executor.terminal import Foreground
 
-            stop = stack.enter_context(Foreground(supervisor, pid)).stop
+            foreground = stack.enter_context(Foreground(supervisor, engine.main_pid))
+            engine.driver.on_suspend = foreground.stop
         if on_ready is not None:
-            on_ready(entry)
-        loop = CommandLoop(fleet, supervisor, account, on_stop=stop, cancelled=cancelled)
-        record = loop.run()
-        if loop.failed is not None:
-            raise cannot_start(command.argv[0], loop.failed, environ)
+            on_ready(engine.entry)
+        record = _run_to_exit(engine, cancelled)
+        monitor = engine.driver.monitor
+        if monitor.exec_errno is not None:
+            raise cannot_start(command.argv[0], monitor.exec_errno, environ)
         seal = None if journal.receipts is None else journal.receipts.write_summary
-        status = loop.status if loop.status is not None else -signal.SIGKILL
+        status = monitor.returncode if monitor.returncode is not None else -signal.SIGKILL
         return CommandResult(
             report=Report(record, run_dir=command.out, seal=seal),
             returncode=OUTCOME_EXITS.get(record.processes[0].outcome, status),
@@ -170,22 +149,25 @@ def run_command(
         )
 
 
-def _open_calls(account: CommandAccount, environ: Mapping[str, str]) -> dict[str, str] | None:
-    """Opens a gateway if the command can call models; returns its environment, None if unchanged.
+def _run_to_exit(engine: DirectEngine, cancelled: threading.Event | None) -> RunRecord:
+    """Starts the command, polls the engine until it exits, and returns the run record."""
+    from maxwell.runner.record import finish_run
 
-    Raises:
-        ConfigError: the command has a limit that could not be enforced.
-    """
-    from maxwell.engine.drivers.process.call_warnings import start_warnings
-    from maxwell.gateway.environment import is_set_up
-
-    entry = account.entry
-    entry.warnings = start_warnings(entry.config, environ)
-    if entry.config.spend_max_microusd is None and not is_set_up(environ):
-        return None
-    from maxwell.engine.drivers.process.call_billing import open_calls
-
-    return open_calls(account, entry, environ)
+    driver, entry = engine.driver, engine.entry
+    started_at = datetime.now(UTC).isoformat(timespec="seconds")
+    engine.start()
+    while entry.is_alive:
+        engine.poll(driver.timeout_s)
+        if cancelled is not None and cancelled.is_set():
+            driver.stop(entry, "it was cancelled")
+    engine.economy.check({})
+    if count := driver.monitor.leftovers:
+        noun = "process" if count == 1 else "processes"
+        engine.warn(f"{count} {noun} that it had left running ended with it")
+    cells = (engine.direct.cell_record(),)
+    return finish_run(
+        engine, cells, started_at=started_at, interrupted=driver.monitor.was_interrupted
+    )
 
 
 class _Pipes:
@@ -193,29 +175,15 @@ class _Pipes:
 
     def __init__(self, supervisor: SupervisorHandle, written: bytes | None) -> None:
         self._output: tuple[bytes | None, bytes | None] = (None, None)
-        self._thread = threading.Thread(target=self._carry, args=(supervisor, written), daemon=True)
+        self._thread = threading.Thread(
+            target=self._communicate, args=(supervisor, written), daemon=True
+        )
         self._thread.start()
 
-    def _carry(self, supervisor: SupervisorHandle, written: bytes | None) -> None:
+    def _communicate(self, supervisor: SupervisorHandle, written: bytes | None) -> None:
         self._output = supervisor.process.communicate(written)
 
     def close(self) -> tuple[bytes | None, bytes | None]:
         """Waits for EOF and returns the captured stdout and stderr."""
         self._thread.join()
         return self._output
-
-
-def _await_ready(supervisor: SupervisorHandle) -> tuple[int, str]:
-    """Waits until the command is ready; returns its PID and CPU accounting backend."""
-    while not supervisor.closed:
-        for report in supervisor.read():
-            match report:
-                case ("ready", int(pid), str(metered_by)):
-                    return pid, metered_by
-                case _:
-                    pass
-    raise MaxwellError(
-        "the process that watches the command did not start",
-        code="MX1901",
-        hint=f"`{' '.join(supervisor.argv)}` shows why",
-    )

@@ -39,7 +39,7 @@ REFUSED_NS: Final = 30_000_000_000
 
 
 class CallContext(PurseAccess, Protocol):
-    """The services that `ModelCalls` needs from the engine or from a lone command's account."""
+    """The services that `ModelCalls` needs from the engine."""
 
     ledger: Ledger
     journal: Journal

@@ -14,14 +14,12 @@ import subprocess
 from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Final
 
-from maxwell.engine.core.driver import Driver
 from maxwell.engine.core.job_limits import SHUTDOWN_DIVISOR, received_credits, stop_reason
 from maxwell.engine.core.process import ExitStatus
 from maxwell.engine.core.protocol import Output
 from maxwell.engine.core.workdir import MARK_VARIABLE
-from maxwell.engine.drivers.process.call_warnings import start_warnings
-from maxwell.engine.drivers.process.config import admitted_program
-from maxwell.engine.drivers.process.launch_spec import (
+from maxwell.engine.drivers.process.base import (
+    CommandDriver,
     LaunchSpec,
     command_environment,
     prepare_launch,
@@ -32,16 +30,14 @@ from maxwell.executor.handle import SupervisorHandle, chosen_meter
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Mapping
     from pathlib import Path
 
     from maxwell._native import Slot
-    from maxwell.config import ProcessConfig
     from maxwell.energy import EnergyModel
     from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.core.protocol import Message
-    from maxwell.engine.core.workload import Admitted
     from maxwell.engine.drivers.process.model_calls import CommandCalls
     from maxwell.engine.drivers.process.result_socket import Reports
     from maxwell.engine.subsystems.stdin import Inputs
@@ -71,7 +67,7 @@ class _Tree:
         """Whether the exit has been reported."""
 
 
-class ProcessDriver(Driver):
+class ProcessDriver(CommandDriver):
     """Starts, monitors and stops the node's Linux commands.
 
     Args:
@@ -82,8 +78,6 @@ class ProcessDriver(Driver):
         calls: meters the commands' model calls.
         reports: receives the results that commands report.
     """
-
-    name = "process"
 
     def __init__(
         self,
@@ -110,21 +104,6 @@ class ProcessDriver(Driver):
     def poll_fd(self) -> int | None:
         """Readable when a supervisor message or command output is available."""
         return self._selector.fileno()
-
-    def probe(self) -> None:
-        """Checks the configured CPU accounting backend."""
-        chosen_meter()
-
-    def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, Admitted]:
-        """Hashes each command's executable. A missing one fails when it starts."""
-        del base
-        return {
-            spec.name: admitted_program(spec.command[0], command_environment(spec))
-            for spec in specs
-        }
-
-    def start_warnings(self, spec: ProcessConfig) -> list[str]:
-        return start_warnings(spec, command_environment(spec))
 
     def start(
         self, entry: ProcessEntry, core: int | None, ready: Callable[[Message], None]

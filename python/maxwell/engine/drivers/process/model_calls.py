@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.engine.core.hooks import Subsystem
 from maxwell.engine.core.protocol import Withdrawn
 from maxwell.errors import InternalError
-from maxwell.gateway.environment import GATEWAY_VARIABLE, is_set_up
+from maxwell.gateway.environment import GATEWAY_VARIABLE
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -30,7 +30,7 @@ class CommandCalls(Subsystem):
     Args:
         engine: the engine.
         has_budget: whether credits are minted once, so that calls must be paid for.
-        mode: whether the engine runs a fleet or a node.
+        mode: whether the engine runs a standalone command, a fleet or a node.
     """
 
     event_types = (Withdrawn,)
@@ -55,13 +55,11 @@ class CommandCalls(Subsystem):
         return self._epoll.fileno()
 
     def start(self, entry: ProcessEntry, environ: Mapping[str, str]) -> dict[str, str]:
-        """Opens a gateway if the command can call models; returns the command's environment.
+        """Opens a gateway and returns the command's environment.
 
         Raises:
             ConfigError: the command has a limit that could not be enforced.
         """
-        if entry.config.spend_max_microusd is None and not is_set_up(environ):
-            return dict(environ)
         from maxwell.engine.drivers.process.call_billing import open_calls
 
         changed = open_calls(self, entry, environ)

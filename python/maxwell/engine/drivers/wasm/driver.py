@@ -9,7 +9,8 @@ from maxwell.engine.core.driver import Driver
 from maxwell.engine.core.workdir import child_environment
 from maxwell.engine.drivers.wasm.admission import Admissions
 from maxwell.engine.drivers.wasm.stdio import standard_input
-from maxwell.modules import cache_dir, resolve_module
+from maxwell.modules import resolve_module
+from maxwell.util.cache_dir import cache_dir
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -6,13 +6,15 @@ charged before rent, as in a cell. Shortfalls are recorded as uncollected or unp
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
 
+from maxwell.errors import InternalError
 from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS
 
 if TYPE_CHECKING:
+    from maxwell._native import Slot
     from maxwell.energy import EnergyModel
 
 RUNNING: Final = 3
@@ -98,3 +100,24 @@ class CommandSlot(msgspec.Struct, kw_only=True):
     def affordable_ns(self, model: EnergyModel, credits: int) -> int:
         """Returns the cumulative CPU time at which `credits` more will have been spent."""
         return self.cpu_ns + credits * 1_000_000 // max(1, model.core_power_mw)
+
+
+class LocalSlots:
+    """In-process `MeterSlots`: the reserved empty slot, followed by one command's slot."""
+
+    capacity = 2
+
+    def __init__(self, slot: CommandSlot) -> None:
+        self._slots = cast("list[Slot]", [CommandSlot(pid=0, state=0), slot])
+
+    def read(self, index: int) -> Slot:
+        return self._slots[index]
+
+    def read_many(self, indexes: list[int]) -> list[Slot]:
+        return [self._slots[index] for index in indexes]
+
+    def set_epoch(self, _index: int, _epoch: int, /) -> None:
+        raise InternalError("a standalone command has no cluster lease")
+
+    def set_lease(self, _epoch: int, _until_ms: int, /) -> None:
+        raise InternalError("a standalone command has no cluster lease")

@@ -1,4 +1,4 @@
-"""Builds a command's arguments, environment and sandbox, the same way in every mode."""
+"""Prepares a command's environment, model gateway and sandbox, the same way in every mode."""
 
 from __future__ import annotations
 
@@ -6,12 +6,19 @@ import os
 from typing import TYPE_CHECKING, NamedTuple
 
 from maxwell.config.schema import COMMAND_MEMORY_MAX_BYTES
+from maxwell.engine.core.driver import Driver
+from maxwell.engine.drivers.process.call_warnings import start_warnings
+from maxwell.engine.drivers.process.config import admitted_program
+from maxwell.executor.handle import chosen_meter
+from maxwell.gateway.environment import is_set_up
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
+    from pathlib import Path
 
     from maxwell.config import ProcessConfig
     from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.workload import Admitted
     from maxwell.engine.drivers.process.model_calls import CommandCalls
     from maxwell.executor.confine.policy import Confinement
 
@@ -31,9 +38,14 @@ def command_environment(spec: ProcessConfig) -> dict[str, str]:
     return dict(spec.env) if spec.env_only else {**os.environ, **dict(spec.env)}
 
 
+def needs_gateway(spec: ProcessConfig, environ: Mapping[str, str]) -> bool:
+    """Returns whether a command has a provider's settings or a dollar limit."""
+    return spec.spend_max_microusd is not None or is_set_up(environ)
+
+
 def prepare_launch(
     entry: ProcessEntry,
-    calls: CommandCalls,
+    calls: CommandCalls | None,
     environ: Mapping[str, str],
     *,
     cwd: str | None,
@@ -45,10 +57,35 @@ def prepare_launch(
         MaxwellError: the command cannot be sandboxed, or its limit cannot be enforced.
     """
     argv, limit = entry.config.command, entry.config.memory_max_bytes
-    environ = host_environ = calls.start(entry, environ)
+    if calls is not None and needs_gateway(entry.config, environ):
+        environ = calls.start(entry, environ)
+    host_environ = environ
     if confinement is not None:
         address = None if entry.calls is None else entry.calls.address
         argv, environ = confinement.wrap(argv, environ=environ, cwd=cwd, door=address)
     return LaunchSpec(
         argv, environ, host_environ, limit if limit < COMMAND_MEMORY_MAX_BYTES else None
     )
+
+
+class CommandDriver(Driver):
+    """The part of the process driver that does not depend on the scheduler."""
+
+    name = "process"
+
+    def probe(self) -> None:
+        """Checks the configured CPU accounting backend."""
+        chosen_meter()
+
+    def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, Admitted]:
+        """Hashes each command's executable. A missing one fails when it starts."""
+        del base
+        return {
+            spec.name: admitted_program(spec.command[0], self._environment(spec)) for spec in specs
+        }
+
+    def start_warnings(self, spec: ProcessConfig) -> list[str]:
+        return start_warnings(spec, self._environment(spec))
+
+    def _environment(self, spec: ProcessConfig) -> Mapping[str, str]:
+        return command_environment(spec)

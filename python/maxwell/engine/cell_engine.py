@@ -1,0 +1,395 @@
+"""Assembles the engine for fleets and the daemon, whose processes bid for time on cells.
+
+The order of the subsystems matters: thermal control sets prices before placement, requests are
+answered before results are evaluated, receipts are signed after settlement, and metrics come last.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from maxwell.config import fleet_warnings
+from maxwell.engine.cells.pool import GUESTS_PER_CELL_MAX, CellPool, cell_configs, derived_key
+from maxwell.engine.cells.slots import create_slots
+from maxwell.engine.core.clock import EPOCH_NS
+from maxwell.engine.core.driver import driver_name
+from maxwell.engine.core.economy import Economy
+from maxwell.engine.core.power import NodeEnergy
+from maxwell.engine.core.process import ExitStatus
+from maxwell.engine.core.process_table import ProcessTable
+from maxwell.engine.core.protocol import Died, Output, Unknown
+from maxwell.engine.core.workdir import WorkDir, child_environment
+from maxwell.engine.drivers.wasm.calibration import run_model
+from maxwell.engine.drivers.wasm.driver import WasmDriver
+from maxwell.engine.engine import Engine
+from maxwell.engine.placement import Placement
+from maxwell.engine.subsystems.income import Income
+from maxwell.engine.subsystems.information import Information
+from maxwell.engine.subsystems.outbound import Requests
+from maxwell.engine.subsystems.results import Results
+from maxwell.engine.subsystems.stats import StatsSampler
+from maxwell.errors import InternalError
+from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+    from contextlib import ExitStack
+    from pathlib import Path
+
+    from maxwell.config import FleetConfig
+    from maxwell.energy import NodeReading
+    from maxwell.engine.cells.handle import Cell
+    from maxwell.engine.core.clock import RunClock
+    from maxwell.engine.core.journal import Journal
+    from maxwell.engine.core.protocol import CellEvent, EpochReport
+    from maxwell.engine.drivers.process.driver import ProcessDriver
+    from maxwell.engine.drivers.process.model_calls import CommandCalls
+    from maxwell.engine.drivers.process.result_socket import Reports
+    from maxwell.engine.drivers.wasm.stdio import GuestStreams
+    from maxwell.engine.subsystems.inference import Inferences
+    from maxwell.engine.subsystems.stdin import Inputs
+    from maxwell.engine.subsystems.thermal import ThermalSubsystem
+    from maxwell.market.ledger import Ledger
+    from maxwell.market.resolvers import Resolver
+    from maxwell.records.states import Outcome
+
+
+class RecoveredState(NamedTuple):
+    """State recovered from the daemon's previous boot."""
+
+    ledger: Ledger
+    meters: Path
+    """Location of the shared meter slots, chosen so that they survive a daemon restart."""
+    last_pid: int
+
+
+class CellEngine(Engine):
+    """An engine whose scheduler is a pool of cells.
+
+    Args:
+        stack: receives the cleanup callbacks; the event loop decides when to close it.
+        fleet: the node configuration and the initial processes.
+        journal: receives events, warnings and process output.
+        resolvers: custom resolvers by reward name.
+        streams: standard streams for a single-process run; None provides no input.
+        is_cancelled: returns whether the user has cancelled, to abort blocking waits.
+        processes_max: the daemon's limit on concurrent processes; None for a fleet run.
+        recovered: recovered state; None for a fleet run or a ledger that is not persisted.
+
+    Raises:
+        MaxwellError: the fleet cannot be run. No process has started.
+    """
+
+    def __init__(
+        self,
+        stack: ExitStack,
+        fleet: FleetConfig,
+        journal: Journal,
+        *,
+        clock: RunClock,
+        resolvers: Mapping[str, Resolver] | None = None,
+        streams: GuestStreams | None = None,
+        is_cancelled: Callable[[], bool] = bool,
+        processes_max: int | None = None,
+        recovered: RecoveredState | None = None,
+    ) -> None:
+        super().__init__(fleet, journal, clock, is_run=processes_max is None)
+        config = fleet.node
+        self._config_warnings = fleet_warnings(fleet)
+        self.model, idle_is_sure, learns_idle = run_model(config, journal)
+        self.energy = NodeEnergy(
+            self.model,
+            virtual_ns=(lambda: clock.elapsed_ns) if clock.is_virtual else None,
+            learns_idle=learns_idle,
+            by_hour=not self._is_run,
+        )
+        self.economy = Economy(
+            fleet,
+            idle_power_mw=self.model.idle_power_mw,
+            idle_is_sure=idle_is_sure,
+            resolvers=resolvers,
+            ledger=None if recovered is None else recovered.ledger,
+        )
+        self.thermal = self._make_thermal()
+        requests = Requests(self, fleet)
+        self._workdir = stack.enter_context(
+            WorkDir(meters=None if recovered is None else recovered.meters)
+        )
+        self.inferences = self._open_inferences(stack, is_cancelled)
+        self.inputs = None if self._is_run else self._open_inputs(stack)
+        self.model_calls: CommandCalls | None = None
+        self._result_sockets: Reports | None = None
+        process_driver = self._open_process_driver(stack)
+        wasm = WasmDriver(
+            self,
+            fleet,
+            self._workdir,
+            streams=streams,
+            inputs=self.inputs,
+            is_cancelled=is_cancelled,
+        )
+        stack.callback(wasm.close)
+        self.drivers = {
+            driver.name: driver for driver in (wasm, process_driver) if driver is not None
+        }
+        for driver in self.drivers.values():
+            driver.probe()
+        admitted = self.prepare(fleet.processes, fleet.base_dir)
+        # A process that is placed again gets a new slot; slot 0 stays empty.
+        capacity = 1 + 2 * (len(fleet.processes) if processes_max is None else processes_max)
+        last_pid = 0 if recovered is None else recovered.last_pid
+        self.processes = ProcessTable(
+            create_slots(self._workdir.slots, capacity), last_pid=last_pid
+        )
+        self._results = Results(self, self.processes)
+        information = Information(
+            self,
+            self.processes,
+            self._results,
+            self._workdir.folder,
+            reference=config.quality_bits_per_joule,
+        )
+        for process in fleet.processes:
+            self.add(process, admitted[process.name])
+        self.scheduler = self.cell_pool = CellPool(clock, self.energy)
+        stack.callback(self.cell_pool.close)
+        self.placement = Placement(
+            self,
+            self.processes,
+            self.cell_pool,
+            config=config,
+            horizon_uj=fleet.horizon_default_uj if self._is_run else None,
+        )
+        self.stats = StatsSampler(
+            self,
+            self.processes,
+            self.energy,
+            reserve_ppm=config.reserve_ppm,
+            duration_ns=config.duration_ns,
+            heat=None if self.thermal is None else self.thermal.view,
+        )
+        self.income = Income(self, self.processes, self.energy, accepts_jobs=not self._is_run)
+        self._register(
+            self.thermal,
+            self.placement,
+            requests,
+            self.inferences,
+            *self.drivers.values(),
+            self.model_calls,
+            self._result_sockets,
+            self.inputs,
+            self._make_signing(),
+            information,
+            self.income,
+            self._results,
+            self.stats,
+        )
+        self._start_cells(streams)
+        clock.start()
+        self.income.reading = self.energy.read()
+        self.stats.begin(self.reading)
+
+    @property
+    def reading(self) -> NodeReading:
+        """The latest reading of the node's energy meter."""
+        return self.income.reading
+
+    @property
+    def compiled_folder(self) -> Path:
+        """The directory from which cells load compiled modules."""
+        return self._workdir.folder
+
+    # Initialization.
+
+    def _make_thermal(self) -> ThermalSubsystem | None:
+        config = self._fleet.heat
+        if config is None:
+            return None
+        from maxwell.engine.subsystems.thermal import ThermalSubsystem
+
+        return ThermalSubsystem(
+            self, config, self._fleet.node, self.model, power_mw=lambda: self.stats.power_mw
+        )
+
+    def _open_inferences(
+        self, stack: ExitStack, is_cancelled: Callable[[], bool]
+    ) -> Inferences | None:
+        """Loads the fleet's models. The inference code is imported only if there are any."""
+        if not self._fleet.models:
+            return None
+        from maxwell.engine.subsystems.inference import Inferences
+
+        seed = self._fleet.node.seed
+        inferences = Inferences(
+            self,
+            self._fleet,
+            self.model,
+            folder=self._workdir.folder / "models",
+            environ=child_environment(),
+            epoch_ns=EPOCH_NS,
+            secret=(lambda purpose: derived_key(seed, purpose)) if self.clock.is_virtual else None,
+            give_up=is_cancelled,
+        )
+        stack.callback(inferences.close)
+        self.energy.watch_prover(inferences.prover.cpu_ns, lambda: inferences.charged_uj)
+        return inferences
+
+    def _open_inputs(self, stack: ExitStack) -> Inputs:
+        from maxwell.engine.subsystems.stdin import Inputs
+
+        inputs = Inputs(self._workdir.folder)
+        stack.callback(inputs.close)
+        return inputs
+
+    def _open_process_driver(self, stack: ExitStack) -> ProcessDriver | None:
+        """Creates the process driver, unless this is a fleet run without commands."""
+        if self._is_run and "process" not in map(driver_name, self._fleet.processes):
+            return None
+        from maxwell.engine.drivers.process.driver import ProcessDriver
+        from maxwell.engine.drivers.process.model_calls import CommandCalls
+        from maxwell.engine.drivers.process.result_socket import Reports
+
+        self.model_calls = CommandCalls(
+            self,
+            has_budget=self.config.budget_uj is not None,
+            mode="fleet" if self._is_run else "node",
+        )
+        stack.callback(self.model_calls.close)
+        self._result_sockets = Reports(self, self._workdir.folder)
+        stack.callback(self._result_sockets.close)
+        commands = ProcessDriver(
+            self,
+            self.model,
+            self._fleet.base_dir,
+            inputs=self.inputs,
+            calls=self.model_calls,
+            reports=self._result_sockets,
+        )
+        stack.callback(commands.close)
+        self.energy.watch_trees(lambda: commands.cpu_ns)
+        return commands
+
+    def _start_cells(self, streams: GuestStreams | None) -> None:
+        if streams is not None:
+            self.cell_pool.watch(streams.fileno())
+        configs = cell_configs(
+            self._fleet.node,
+            self.model,
+            epoch_ns=EPOCH_NS,
+            guests_max=1 + (len(self.processes.known) if self._is_run else GUESTS_PER_CELL_MAX),
+            slots_path=self._workdir.slots,
+            rent=(RENT_PER_PROCESS, RENT_PER_MIB),
+            dozes=not self._is_run,
+        )
+        self.cell_pool.start(
+            configs,
+            child_environment(),
+            stdin=None if streams is None else streams.relay,
+            pending_messages=list if streams is None else streams.pending_messages,
+        )
+
+    # Cells.
+
+    def send_signal(self, number: int) -> None:
+        """Sends a signal to all cells and to the prover."""
+        self.cell_pool.send_signal(number)
+        if self.inferences is not None:
+            self.inferences.prover.send_signal(number)
+
+    def _handle_reports(self) -> None:
+        for cell in self.cell_pool:
+            for report in cell.take_reports():
+                self.handle_report(report)
+            if not (cell.is_open or cell.given_up):
+                self.handle_cell_crash(cell)
+
+    def handle_report(self, report: EpochReport) -> None:
+        """Processes a cell's epoch report and dispatches its events."""
+        if report.price_mean_ppm:
+            self.stats.price_ppm = report.price_mean_ppm
+        if report.slices:
+            self.cell_pool.loads[report.cell] = report.rate_sum
+        for event in report.events:
+            self._handle_event(event)
+        if report.runnable == 0 and not (self.clock.is_virtual or report.last or report.more):
+            self.placement.steal_work(self.cell_pool.cells[report.cell])
+
+    def _handle_event(self, event: CellEvent) -> None:
+        if isinstance(event, Unknown):
+            return  # the credits stayed in the lease and were refunded when it closed
+        entry = self.processes.known.get(event.pid)
+        if entry is None:
+            if self._is_run:
+                raise InternalError(f"a cell speaks of process {event.pid}")
+            return  # the process has since been removed
+        if entry.death is not None and not isinstance(event, Output):
+            # The cell crashed before this event was read. The process's lease is already closed and
+            # refunded.
+            return
+        if isinstance(event, Died):
+            outcome: Outcome = event.outcome  # type: ignore[assignment]
+            status = ExitStatus(
+                outcome=outcome,
+                reason=event.reason,
+                exit_code=event.exit_code,
+                unsupported=tuple(event.unsupported),
+            )
+            self.end(entry, status, event.t_ns)
+            return
+        self.dispatch(entry, event)
+
+    def handle_cell_crash(self, cell: Cell) -> None:
+        """Handles a cell crash: settles its started processes as `lost` and restarts it."""
+        how = self.cell_pool.reap(cell)
+        # Commands that are still starting will be sent to the replacement cell.
+        lost = [
+            entry for entry in self.processes if entry.cell == cell.number and entry.is_scheduled
+        ]
+        waiting = [
+            entry
+            for entry in lost
+            if self.processes.slot(entry).state == 0 and entry.capabilities.movable
+        ]
+        names = [entry.name for entry in lost if entry not in waiting]
+        now_ns = self.clock.elapsed_ns
+        self.journal.event("cell_lost", now_ns, cell=cell.number, how=how, processes=names)
+        self.warn(f"cell {cell.number} ended ({how}); its processes are lost")
+        for entry in lost:
+            if entry not in waiting:
+                reason = f"its cell {cell.number} ended: {how}"
+                self.end(entry, ExitStatus(outcome="lost", reason=reason), now_ns)
+        if not self.cell_pool.restart(cell):
+            self.warn(f"cell {cell.number} is given up")
+            for entry in [e for e in self.processes if e.cell == cell.number]:
+                reason = f"its cell {cell.number} is given up: {how}"
+                self.end(entry, ExitStatus(outcome="lost", reason=reason), now_ns)
+            return
+        if self.thermal is not None:
+            cell.queue({"op": "reserve", "ppm": self.thermal.reserve_ppm})
+        self.journal.event("cell_restarted", now_ns, cell=cell.number)
+        for entry in waiting:
+            # The lease balance already includes credits withheld during migration.
+            entry.revoking, entry.withheld_credits = False, 0
+            self.placement.send(
+                entry, self.economy.ledger.lease_balance(entry.pid) - entry.parked_credits, cell
+            )
+
+    def stop(self, outcome: Outcome, reason: str) -> None:
+        """Stops all processes and performs the final settlement."""
+        self.stopping = reason
+        self.broadcast({"op": "stop", "outcome": outcome, "reason": reason})
+        self.cell_pool.flush()
+        for report in self.cell_pool.await_last():
+            self.handle_report(report)
+        for entry in list(self.processes.current.values()):
+            if entry.is_alive:
+                why = "its cell did not report its end"
+                self.end(entry, ExitStatus(outcome="lost", reason=why), self.clock.elapsed_ns)
+            else:
+                entry.death = ExitStatus(outcome=outcome, reason=f"it had not started: {reason}")
+        self.income.on_settlement({})
+        self._results.on_settlement({})
+        self.economy.check({})
+        if not self.stats.is_shown:
+            # Publish metrics once even if the run ended before its first settlement.
+            self.stats.on_settlement({})

@@ -1,0 +1,27 @@
+"""Allocates the shared memory in which cells publish their processes' usage."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell._native import KernelError, Slots
+from maxwell.errors import MaxwellError
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+def create_slots(path: Path, capacity: int) -> Slots:
+    """Creates the memory-mapped file of meter slots.
+
+    Raises:
+        MaxwellError: MX1901 if shared memory cannot be allocated.
+    """
+    try:
+        return Slots.create(str(path), capacity)
+    except KernelError as error:
+        raise MaxwellError(
+            f"cannot make the meters: {error.args[-1]}",
+            code="MX1901",
+            hint="free some shared memory (/dev/shm); each process takes 640 bytes",
+        ) from error

@@ -1,0 +1,161 @@
+"""Schedules a standalone command: Linux runs it on all cores, up to a CPU time ceiling.
+
+The command is never placed on a cell, which would confine it to one core.
+"""
+
+from __future__ import annotations
+
+import select
+import time
+from typing import TYPE_CHECKING, Final
+
+from maxwell.energy import CpuTimes
+from maxwell.engine.core.clock import EPOCH_NS
+from maxwell.engine.core.job_limits import SHUTDOWN_DIVISOR
+from maxwell.engine.direct.slot import CommandSlot
+from maxwell.errors import InternalError
+from maxwell.records.run import CellRecord
+from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS
+
+if TYPE_CHECKING:
+    from maxwell.energy import EnergyModel
+    from maxwell.engine.core.hooks import EngineContext
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.protocol import Message
+
+PID: Final = 1
+
+
+class DirectScheduler:
+    """Holds one command's purse and charges its usage. Implements `Scheduler` as cell 0.
+
+    Attributes:
+        entry: the command, set when it is placed.
+        readable: the descriptors that ended the last `wait`.
+    """
+
+    entry: ProcessEntry
+
+    def __init__(self, engine: EngineContext, model: EnergyModel, *, has_power_cap: bool) -> None:
+        self._engine = engine
+        self._ledger = engine.economy.ledger
+        self._model = model
+        self.has_power_cap: Final = has_power_cap
+        self.slot: Final = CommandSlot(pid=PID)
+        self.readable: list[int] = []
+        self._poller = select.poll()
+        self._supervisor_ns = 0
+        self._epoch_ns = 0
+        self._forgiven = 0
+
+    def place(self, entry: ProcessEntry) -> None:
+        """Leases the command's funds and puts them into its purse."""
+        self.entry = entry
+        self._ledger.lease(entry.pid, entry.config.account, entry.funds_credits)
+        self.slot.fund(self._ledger.lease_balance(entry.pid))
+        entry.placed, entry.cell = True, 0
+
+    # Scheduler.
+
+    def watch(self, source: int) -> None:
+        self._poller.register(source, select.POLLIN)
+
+    def wait(self, timeout_s: float | None) -> None:
+        events = self._poller.poll(None if timeout_s is None else timeout_s * 1_000)
+        self.readable = [descriptor for descriptor, _ in events]
+
+    def send(self, cell: int, message: Message) -> None:
+        """Applies a control message immediately."""
+        match message:
+            case {"op": "fund", "credits": int(credits)}:
+                self.slot.fund(credits)
+            case {"op": "withdraw", "credits": int(credits)} if self.entry.calls is not None:
+                taken = min(credits, self.slot.purse)
+                self.slot.purse -= taken
+                self.slot.sent += taken
+                self.entry.calls.energy.withdrawn(credits, taken)
+            case _:
+                raise InternalError(f"unsupported message for direct cell {cell}: {message!r}")
+
+    def broadcast(self, message: Message) -> None:
+        self.send(0, message)
+
+    # Balance.
+
+    @property
+    def balance(self) -> int:
+        """Unspent credits, including those reserved for model calls and sub-budgets."""
+        return (
+            self.slot.purse + self._ledger.statement(PID).balance - self._ledger.lease_balance(PID)
+        )
+
+    @property
+    def is_spent(self) -> bool:
+        """Whether the purse is empty and no refund is expected.
+
+        While calls are in flight, an empty purse only pauses the command until one settles.
+        Sub-budgets are not waited for, because they may never be settled.
+        """
+        return not self.slot.purse and not (self.entry.calls and self.entry.calls.gateway.in_flight)
+
+    def owes_rent(self) -> bool:
+        """Returns whether a power-capped command's income cannot cover its rent.
+
+        A brief shortfall between samples is forgiven once the balance recovers.
+        """
+        if self.slot.purse > self._rent_per_second():
+            self._forgiven = self.slot.rent_unpaid
+            return False
+        return self.slot.rent_unpaid - self._forgiven > self._rent_per_second()
+
+    def ceilings_ns(self) -> tuple[int, int]:
+        """Returns the affordable CPU time and the threshold for a shutdown warning."""
+        slot, model = self.slot, self._model
+        if self.has_power_cap:
+            # Reserve one second of rent, so that the command survives until its next income.
+            return slot.affordable_ns(model, max(0, slot.purse - self._rent_per_second())), 0
+        before_warning = max(0, self.balance - self.entry.funds_credits // SHUTDOWN_DIVISOR)
+        return (
+            slot.affordable_ns(model, slot.purse),
+            slot.affordable_ns(model, min(slot.purse, before_warning + 1)),
+        )
+
+    def _rent_per_second(self) -> int:
+        return RENT_PER_PROCESS + RENT_PER_MIB * -(-self.slot.memory_bytes // (1 << 20))
+
+    # Usage.
+
+    def charge(self, cpu_ns: int, memory_bytes: int, supervisor_ns: int) -> None:
+        """Charges for new usage, up to the purse's balance. CPU times are cumulative.
+
+        Usage reports also end the epochs, so that an idle command causes no extra wake-ups.
+        """
+        now_ns = self._engine.clock.elapsed_ns
+        self._supervisor_ns = max(self._supervisor_ns, supervisor_ns)
+        self.slot.charge(self._model, cpu_ns, memory_bytes, now_ns)
+        if now_ns - self._epoch_ns >= EPOCH_NS:
+            self._epoch_ns = now_ns
+            self._engine.end_epoch()
+
+    def cpu_times(self) -> CpuTimes:
+        """Returns the run's CPU times, excluding other children of an embedding program."""
+        gateway_ns = 0 if self.entry.calls is None else self.entry.calls.gateway.cpu_ns
+        return CpuTimes(
+            cells_ns=self.slot.cpu_ns,
+            parent_ns=time.process_time_ns(),
+            helpers_ns=self._supervisor_ns + gateway_ns,
+        )
+
+    def cell_record(self) -> CellRecord:
+        """Returns the command's CPU time as the report's only cell."""
+        cpu_ns = self.slot.cpu_ns
+        return CellRecord(
+            cell=0,
+            cpu_ns=cpu_ns,
+            slice_ns=cpu_ns,
+            overhead_ns=0,
+            idle_ns=max(0, self._engine.clock.elapsed_ns - cpu_ns),
+            slices=0,
+            decisions_digest=f"{0:016x}",
+            restarts=0,
+        )

@@ -1,0 +1,109 @@
+"""Assembles the engine for a standalone command, without cells or the native extension."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, cast
+
+from maxwell.engine.core.clock import RunClock
+from maxwell.engine.core.economy import Economy
+from maxwell.engine.core.power import NodeEnergy
+from maxwell.engine.core.process_table import ProcessTable
+from maxwell.engine.direct.scheduler import DirectScheduler
+from maxwell.engine.direct.slot import PRICE_PPM, LocalSlots
+from maxwell.engine.drivers.process.base import needs_gateway
+from maxwell.engine.drivers.process.config import command_model
+from maxwell.engine.drivers.process.direct_driver import DirectDriver
+from maxwell.engine.engine import Engine
+from maxwell.engine.subsystems.income import DirectIncome
+from maxwell.engine.subsystems.stats import StatsSampler
+
+if TYPE_CHECKING:
+    from contextlib import ExitStack
+
+    from maxwell.config import FleetConfig
+    from maxwell.energy import NodeReading
+    from maxwell.engine.core.journal import Journal
+    from maxwell.engine.core.protocol import Message
+    from maxwell.engine.drivers.process.direct_driver import DirectCommand
+
+
+class DirectEngine(Engine):
+    """An engine with the direct scheduler and one command, which waits for `start`.
+
+    Args:
+        stack: receives the cleanup callbacks.
+        fleet: the result of `command_fleet`.
+        journal: receives events and warnings.
+        command: the command's supervisor and environment.
+
+    Attributes:
+        entry: the command.
+        main_pid: the Linux PID of the command's main process.
+
+    Raises:
+        MaxwellError: the command cannot be run. It has not executed.
+    """
+
+    def __init__(
+        self, stack: ExitStack, fleet: FleetConfig, journal: Journal, command: DirectCommand
+    ) -> None:
+        super().__init__(fleet, journal, RunClock(is_virtual=False), is_run=True)
+        node, (spec,) = fleet.node, fleet.processes
+        self.model = command_model(node)
+        self.economy = Economy(fleet, idle_power_mw=0, has_rewards=False)
+        self.direct: Final = DirectScheduler(
+            self, self.model, has_power_cap=node.power_mw is not None
+        )
+        self.scheduler = self.direct
+        self.processes = ProcessTable(LocalSlots(self.direct.slot))
+        calls = None
+        if needs_gateway(spec, command.environ):
+            from maxwell.engine.drivers.process.model_calls import CommandCalls
+
+            calls = CommandCalls(self, has_budget=node.budget_uj is not None, mode="command")
+            stack.callback(calls.close)
+        self.driver: Final = DirectDriver(self, fleet, self.direct, command, calls)
+        self.drivers = {self.driver.name: self.driver}
+        self.entry: Final = self.add(spec, self.prepare([spec], fleet.base_dir)[spec.name])
+        self.direct.place(self.entry)
+        self.energy = NodeEnergy(self.model, read_cpu=self.direct.cpu_times)
+        self._income = DirectIncome(self, self.processes, self.energy, accepts_jobs=False)
+        self._income.reading = self.energy.read()
+        self.stats = StatsSampler(
+            self,
+            self.processes,
+            self.energy,
+            reserve_ppm=PRICE_PPM,
+            duration_ns=node.duration_ns,
+            heat=None,
+        )
+        # The gateway comes first: the driver's ceiling and final settlement depend on its charges.
+        self._register(calls, self.driver, self._income, self._make_signing(), self.stats)
+        fields: Message = {}
+        self.driver.start(self.entry, None, fields.update)
+        self.main_pid: Final = cast("int", fields["main"])
+
+    @property
+    def reading(self) -> NodeReading:
+        return self._income.reading
+
+    def start(self) -> None:
+        """Logs the startup events and lets the command execute."""
+        entry = self.entry
+        self.clock.start()
+        self.announce()
+        self.journal.event(
+            "spawned",
+            0,
+            process=entry.name,
+            account=entry.config.account,
+            cell=entry.cell,
+            funds_credits=entry.funds_credits,
+            metered_by=entry.metered_by,
+        )
+        self.journal.event("started", 0, process=entry.name)
+        self.journal.flush()
+        self.driver.send_ceiling()
+
+    def _handle_reports(self) -> None:
+        """Does nothing: the supervisor's reports arrive through the driver."""

@@ -1,0 +1,195 @@
+"""The process driver for a standalone command, which keeps its caller's streams and terminal.
+
+It passes the supervisor's usage reports to the direct scheduler and returns the CPU time ceiling.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from maxwell.engine.core.job_limits import SHUTDOWN_DIVISOR, stop_reason
+from maxwell.engine.drivers.process.base import CommandDriver, prepare_launch
+from maxwell.engine.drivers.process.monitor import CommandMonitor
+from maxwell.errors import MaxwellError
+from maxwell.executor.handle import chosen_meter
+from maxwell.units import format_energy
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from maxwell.config import FleetConfig, ProcessConfig
+    from maxwell.engine.core.hooks import EngineContext
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.protocol import Message
+    from maxwell.engine.direct.scheduler import DirectScheduler
+    from maxwell.engine.drivers.process.model_calls import CommandCalls
+    from maxwell.executor.confine.policy import Confinement
+    from maxwell.executor.handle import SupervisorHandle
+
+
+class DirectCommand(NamedTuple):
+    """A standalone command's running supervisor and the settings that are not in its fleet."""
+
+    supervisor: SupervisorHandle
+    environ: Mapping[str, str]
+    """The environment that the supervisor was started with."""
+    cwd: str | None
+    confinement: Confinement | None
+    cores: int | None
+    """The number of cores to use; None for all."""
+
+
+class DirectDriver(CommandDriver):
+    """Runs one command under the direct scheduler and enforces its limits.
+
+    Attributes:
+        on_suspend: called when the command is suspended, as by Ctrl-Z; returns on resume.
+    """
+
+    def __init__(
+        self,
+        engine: EngineContext,
+        fleet: FleetConfig,
+        scheduler: DirectScheduler,
+        command: DirectCommand,
+        calls: CommandCalls | None,
+    ) -> None:
+        self._engine = engine
+        self._duration_ns = fleet.node.duration_ns
+        self._scheduler = scheduler
+        self._command = command
+        self._supervisor = command.supervisor
+        self._calls = calls
+        self.monitor: Final = CommandMonitor(fleet.processes[0].memory_max_bytes, on_cell=False)
+        self.on_suspend: Callable[[], None] = lambda: None
+
+    def _environment(self, spec: ProcessConfig) -> Mapping[str, str]:
+        del spec
+        return self._command.environ
+
+    @property
+    def poll_fd(self) -> int:
+        return self._supervisor.fileno()
+
+    @property
+    def timeout_s(self) -> float | None:
+        """The time until the next deadline, if there is one."""
+        now_ns = self._engine.clock.elapsed_ns
+        deadlines = (self.monitor.kill_at_ns, self._duration_ns)
+        return min(((t - now_ns) / 1e9 for t in deadlines if t and t > now_ns), default=None)
+
+    def start(
+        self, entry: ProcessEntry, core: int | None, ready: Callable[[Message], None]
+    ) -> None:
+        """Waits until the command is forked; `send_ceiling` then lets it execute.
+
+        No other process shares the engine, so this blocks and raises startup errors.
+        """
+        command = self._command
+        launch = prepare_launch(
+            entry, self._calls, command.environ, cwd=command.cwd, confinement=command.confinement
+        )
+        self._supervisor.prepare(
+            launch.argv,
+            environ=None if launch.environ is command.environ else launch.environ,
+            cores=command.cores,
+            cell_core=core,
+            memory_max=launch.memory_max,
+            meter=chosen_meter(),
+        )
+        pid, entry.metered_by = _await_ready(self._supervisor)
+        ready({"main": pid})
+
+    def send_ceiling(self) -> None:
+        """Sends the affordable CPU time to the supervisor."""
+        self._supervisor.allow(*self._scheduler.ceilings_ns())
+
+    def stop(self, entry: ProcessEntry, reason: str) -> None:
+        """Kills the command without a grace period, as `subprocess.run` does when cancelled."""
+        if entry.is_alive and self.monitor.returncode is None:
+            self.monitor.kill("killed", reason)
+            self._send_signals()
+
+    def before_exit(self, entry: ProcessEntry) -> None:
+        """Logs the command's warnings and settles its last usage."""
+        for text in (*self.monitor.take_warnings(), *entry.warnings):
+            self._engine.warn(text)
+        self._engine.end_epoch()
+
+    def destroy(self, entry: ProcessEntry) -> None:
+        """Does nothing: the tree has exited, and the caller closes the supervisor it started."""
+
+    def poll(self) -> None:
+        """Handles the supervisor's reports, then checks the deadlines."""
+        engine, monitor, entry = self._engine, self.monitor, self._scheduler.entry
+        readable = self._scheduler.readable
+        if self._calls and self._calls.poll_fd in readable and monitor.returncode is None:
+            self.send_ceiling()  # A model call has changed the purse.
+        if self.poll_fd in readable:
+            for report in self._supervisor.read():
+                self._handle_report(entry, report)
+            if self._supervisor.closed:
+                monitor.on_disconnect()
+        engine.clock.read()
+        now_ns = engine.clock.elapsed_ns
+        if monitor.is_done:
+            engine.end(entry, monitor.exit_status(), now_ns)
+            return
+        if self._duration_ns is not None and now_ns >= self._duration_ns:
+            monitor.terminate("deadline", "the run's duration is over", now_ns)
+        if reason := stop_reason(entry, now_ns):
+            monitor.terminate("bankrupt", reason, now_ns)
+        monitor.tick(now_ns)
+        self._send_signals()
+
+    def _handle_report(self, entry: ProcessEntry, report: tuple[object, ...]) -> None:
+        self.monitor.on_report(report)
+        match report:
+            case ("used", int(cpu_ns), int(memory_bytes), int(), int(supervisor_ns)):
+                self._scheduler.charge(cpu_ns, memory_bytes, supervisor_ns)
+                self._check_funds(entry)
+                self._send_signals()
+                self.send_ceiling()
+                if entry.calls is not None:
+                    entry.calls.prepare(self._engine.clock.elapsed_ns)
+            case ("gone", int(), int(cpu_ns), int(), int(supervisor_ns)):
+                self._scheduler.charge(cpu_ns, 0, supervisor_ns)
+            case ("stopped",):
+                self.on_suspend()
+                self._engine.clock.read()
+            case _:
+                pass
+
+    def _check_funds(self, entry: ProcessEntry) -> None:
+        """Stops the command if it cannot pay."""
+        scheduler, monitor = self._scheduler, self.monitor
+        if scheduler.has_power_cap:
+            if scheduler.owes_rent():
+                monitor.kill("bankrupt", "the purse could not pay its rent")
+            return
+        budget, balance = entry.funds_credits, scheduler.balance
+        if balance <= budget // SHUTDOWN_DIVISOR:
+            reason = f"a tenth of its budget of {format_energy(budget)} was left"
+            monitor.terminate("bankrupt", reason, self._engine.clock.elapsed_ns)
+        if scheduler.is_spent:
+            held = f", but for {format_energy(balance)} of its helpers" if balance else ""
+            monitor.kill("bankrupt", f"its budget of {format_energy(budget)} is spent{held}")
+
+    def _send_signals(self) -> None:
+        self._supervisor.signal_tree(self.monitor.take_signals())
+
+
+def _await_ready(supervisor: SupervisorHandle) -> tuple[int, str]:
+    """Waits until the command is ready; returns its PID and CPU accounting backend."""
+    while not supervisor.closed:
+        for report in supervisor.read():
+            match report:
+                case ("ready", int(pid), str(metered_by)):
+                    return pid, metered_by
+                case _:
+                    pass
+    raise MaxwellError(
+        "the process that watches the command did not start",
+        code="MX1901",
+        hint=f"`{' '.join(supervisor.argv)}` shows why",
+    )
