@@ -2,7 +2,7 @@
 
 Targets: overhead is at most four times a direct call to an instant provider, and a stream's first
 event is not delayed. Lowering the output maximum, the slowest path without a token count, adds at
-most 5 ms.
+most three times a direct call.
 
 Client, purse owner, gateway and provider are separate local processes. Direct and proxied calls
 alternate on persistent connections; results are medians and p99. The first event is timed while the
