@@ -17,13 +17,16 @@ KEYS = {"bench", "value", "unit", "target", "peer", "peer_value", "ok", "what"}
 
 EXTENDED = {
     "cluster",
+    "metering",
     "node",
+    "onnx_agreement",
     "proofs",
     "proofs_vs_ezkl",
     "receipts",
     "scientist_vs_leech",
     "startup",
     "streams",
+    "wakeup",
 }
 """Benchmarks whose smoke runs are too slow for `make test`."""
 BENCHES_MARKED = [

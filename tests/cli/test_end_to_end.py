@@ -113,6 +113,7 @@ def test_the_demo(tmp_path: Path) -> None:
         assert f"{name} {outcome.replace('_', ' ')}" in result.stderr
 
 
+@pytest.mark.extended
 def test_deterministic_runs_are_equal_byte_by_byte(tmp_path: Path) -> None:
     (tmp_path / "fleet.toml").write_text(DETERMINISTIC)
     for name in ("a", "b"):
@@ -123,6 +124,7 @@ def test_deterministic_runs_are_equal_byte_by_byte(tmp_path: Path) -> None:
         assert (tmp_path / "a" / file).read_bytes() == (tmp_path / "b" / file).read_bytes(), file
 
 
+@pytest.mark.extended
 def test_different_seeds_give_different_schedules(tmp_path: Path) -> None:
     (tmp_path / "fleet.toml").write_text(DETERMINISTIC)
     digests: set[str] = set()
@@ -184,6 +186,7 @@ def test_rejected_fleet_leaves_no_run_directory(tmp_path: Path) -> None:
     assert list((tmp_path / "runs").iterdir()) == []
 
 
+@pytest.mark.extended
 def test_concurrent_runs_use_separate_directories(tmp_path: Path) -> None:
     """Concurrent runs get separate directories; a directory in use is rejected."""
     (tmp_path / "fleet.toml").write_text(DETERMINISTIC.replace('"3 s"', '"500 ms"'))

@@ -102,6 +102,7 @@ def test_a_terminal_gets_a_live_table_and_then_the_report(tmp_path: Path, column
     assert shown.rindex("\x1b[?25h") > shown.rindex("\x1b[?25l")
 
 
+@pytest.mark.extended
 def test_frames_are_atomic_and_overwrite_each_other(tmp_path: Path) -> None:
     """Each frame uses synchronised output and overwrites lines without clearing them."""
     _, shown = run_on_a_terminal(tmp_path, "demo")
@@ -114,6 +115,7 @@ def test_frames_are_atomic_and_overwrite_each_other(tmp_path: Path) -> None:
     assert len({frame.count("\n") for frame in drawn}) == 1
 
 
+@pytest.mark.extended
 def test_verbose_disables_live_table(tmp_path: Path) -> None:
     _, shown = run_on_a_terminal(tmp_path, "demo", "-v")
     assert "\x1b[?2026h" not in shown

@@ -45,6 +45,8 @@ GRANT_PAGE = "how-to/hand-over-energy.md"
 LONG_PAGES = {C_PAGE: "compiles the C library, the first time"}
 
 EXTENDED = {
+    GRANT_PAGE,
+    NODE_PAGE,
     "how-to/pay-for-inferences.md",
     "how-to/pay-for-information.md",
     "how-to/prove-an-inference.md",

@@ -69,6 +69,7 @@ def test_stdout_write_failure_is_reported(
     assert_no_traceback(error)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("encoding", ["ascii", "latin-1"])
 def test_unencodable_characters_are_transliterated(tmp_path: Path, encoding: str) -> None:
     (tmp_path / "fleet.toml").write_text('[[process]]\nname = "p"\nmodule = "samples:hello.wasm"\n')
@@ -92,6 +93,7 @@ def test_report_precedes_hints_in_merged_output(tmp_path: Path) -> None:
     assert result.stdout.decode().splitlines()[-1] == "run folder: runs/fleet-1"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("size", [6, 1_000_000])
 def test_nonblocking_stdio_loses_no_data(tmp_path: Path, size: int) -> None:
     """Another program that shares a pipe or terminal may have set `O_NONBLOCK` on it."""

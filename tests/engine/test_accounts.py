@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from support.fleets import Run, process, run
+from support.fleets import Run, exited, process, run
 from support.guests import SLEEP_FOREVER, program, write
 
 pytestmark = pytest.mark.native
@@ -38,6 +38,7 @@ def test_equal_funds_share_equally(seed: int) -> None:
     assert all(abs(share - mean) <= 0.05 * mean for share in shares), shares
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("count", [2, 5])
 def test_many_processes_of_one_account_bid_as_one(count: int) -> None:
     """Splitting funds across more processes buys no extra CPU time; they share it evenly."""
@@ -101,6 +102,7 @@ def test_bid_below_reserve_never_runs_and_goes_bankrupt_on_rent() -> None:
             process("loop", SPIN, funds="20 J"),
         ],
         duration="30 s",
+        until=exited("miser"),
     )
     miser = result["miser"]
     assert (miser.outcome, miser.slices, miser.energy_uj) == ("bankrupt", 0, 0)
@@ -134,6 +136,7 @@ def test_price_never_exceeds_the_bid() -> None:
         assert record.last_price_ppm <= bid_ppm
 
 
+@pytest.mark.extended
 def test_deadline_is_relative_to_process_start() -> None:
     result = run(
         [
@@ -203,6 +206,7 @@ def test_basic_income_is_paid_in_equal_parts(tmp_path: Path) -> None:
     assert result.report.credits.commons == inflow - sum(incomes.values())
 
 
+@pytest.mark.extended
 def test_income_refills_only_processes_with_top_up() -> None:
     fleet = [
         process("topped", SPIN, funds="200 mJ", horizon="20 mJ", top_up=True),

@@ -71,6 +71,7 @@ def test_an_empty_account_pays_for_no_call(provider: Provider) -> None:
     assert "may need" in poor.reason
 
 
+@pytest.mark.extended
 def test_under_a_power_cap_calls_are_counted_and_cost_dollars_alone(provider: Provider) -> None:
     with maxwell.local_node(cells=1, power="30 W") as node:
         process = node.submit(

@@ -62,6 +62,7 @@ def run_round(node: DaemonProcess, modules: dict[str, str], rng: random.Random) 
         assert PRIMES_BELOW_2_000_000 in "".join(process.logs())
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "seconds",
     [0, pytest.param(HOUR_S, marks=[pytest.mark.slow, pytest.mark.timeout(HOUR_S + 900)])],

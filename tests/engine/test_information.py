@@ -328,6 +328,7 @@ def test_claims_are_paid_and_staked_through_reports(tmp_path: Path) -> None:
     assert reasons == ["resolved already", "the probability is not finite"]
 
 
+@pytest.mark.extended
 def test_information_example_matches_documentation(tmp_path: Path) -> None:
     """Runs `examples/information.toml` through the CLI."""
     out = tmp_path / "out"

@@ -203,6 +203,7 @@ def test_nonblocking_pipes_lose_no_data(tmp_path: Path) -> None:
         assert child.wait(HANG_S) == 0
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("closed", "what"),
     [("<&-", "module"), (">&-", "module"), ("2>&-", "module"), ("<&- >&- 2>&-", "fleet")],
@@ -283,6 +284,7 @@ def test_output_events_do_not_split_multibyte_characters(tmp_path: Path) -> None
     assert "".join(event["text"] for event in events) == text + "\ufffd"
 
 
+@pytest.mark.extended
 def test_stalled_reader_loses_no_output(tmp_path: Path) -> None:
     """The guest blocks while the reader stalls, and all of its output is delivered."""
     module = str(REPOSITORY / "build/guests/chatty.wasm")
@@ -354,6 +356,7 @@ def test_stdout_and_stderr_order_is_preserved(tmp_path: Path, mode: list[str]) -
     assert result.stdout[: len(expected)] == expected
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "options", [("--budget", "0.2J"), ("--duration", "300ms"), ("--deterministic",)]
 )

@@ -191,6 +191,7 @@ def test_transfer_delays_bankruptcy(tmp_path: Path) -> None:
     assert saved["poor"].died_ns > alone["poor"].died_ns
 
 
+@pytest.mark.extended
 def test_bid_and_urgency_host_calls_change_shares(tmp_path: Path) -> None:
     """Of three equally funded guests, one sets an explicit bid and one lowers its urgency."""
     result = run(

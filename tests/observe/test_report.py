@@ -76,6 +76,7 @@ def test_report_round_trips_through_json(record: RunRecord) -> None:
     assert report_from_json(data, what="x") == record
 
 
+@pytest.mark.extended
 @given(record=records())
 @settings(max_examples=40, deadline=None)
 def test_generated_reports_match_schema(record: RunRecord) -> None:

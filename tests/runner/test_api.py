@@ -254,6 +254,7 @@ class Stop(Exception):
     """Raised by an observer."""
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("deterministic", [True, False])
 def test_an_observer_that_raises_ends_the_run_cleanly(deterministic: bool, tmp_path: Path) -> None:
     def on_epoch(view: NodeView) -> None:

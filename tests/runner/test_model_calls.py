@@ -75,6 +75,7 @@ def models(done: maxwell.CompletedCommand) -> dict[str, tuple[int, int]]:
     return {bill.model: (bill.calls, bill.cost_microusd) for bill in done.bill.models}
 
 
+@pytest.mark.extended
 def test_official_client_calls_are_billed(provider: Provider, tmp_path: Path) -> None:
     code = OPENAI + dedent("""
         import anthropic, os

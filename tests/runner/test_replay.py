@@ -211,6 +211,7 @@ GUESTS = {
 }
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("name", GUESTS)
 @settings(settings.get_profile("runs"), max_examples=12)
 @given(

@@ -289,6 +289,7 @@ def slow_starter_cost(tmp_path, start, results):
     return priced_fleet(fleet(tmp_path, [lines(results)], [worker])).rewards[0].cost_credits
 
 
+@pytest.mark.extended
 def test_startup_cost_is_amortised_over_results(tmp_path):
     at_once = slow_starter_cost(tmp_path, 1, 100_000)
     assert slow_starter_cost(tmp_path, 150_000_000, 100_000) < 1.15 * at_once
