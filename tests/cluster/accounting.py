@@ -15,33 +15,36 @@ from support.program import await_true, maxwell
 
 
 def check_accounting(
-    members: list[Member], folder: Path, homes: Mapping[str, Collection[str]]
+    members: list[Member], directory: Path, homes: Mapping[str, Collection[str]]
 ) -> None:
     """Stops all nodes and reconciles their signed receipts. All jobs must have ended.
 
     Args:
         members: all nodes. They must have no income, which would count as expired credits.
-        folder: any working directory.
+        directory: any working directory.
         homes: the names of the jobs submitted to each node, by node name.
     """
     supplies = {member.name: _settled(member) for member in members}
-    ends: dict[str, list[Receipt]] = {}
+    receipts: dict[str, list[Receipt]] = {}
     for member in members:
         member.stop()
-        done = maxwell("audit", str(member.state), cwd=folder)
-        assert done.code == 0, done.err
-        ends[member.name] = list(_ends(member.state))
+        result = maxwell("audit", str(member.state), cwd=directory)
+        assert result.code == 0, result.err
+        receipts[member.name] = list(_final_receipts(member.state))
     for name, (burned, expired) in supplies.items():
-        used = [end.energy("energy_uj") - end.energy("uncollected_uj") for end in ends[name]]
-        assert sum(used) == burned, f"{name} has burned other credits than its jobs joules"
-        away = [
-            _paid(end)
-            for other, found in ends.items()
-            if other != name
-            for end in found
-            if end.identity.name in homes.get(name, ())
+        used = [
+            receipt.energy("energy_uj") - receipt.energy("uncollected_uj")
+            for receipt in receipts[name]
         ]
-        assert sum(away) == expired, f"{name} has not paid what its jobs cost elsewhere"
+        assert sum(used) == burned, f"{name} has burned other credits than its jobs joules"
+        remote_costs = [
+            _paid(receipt)
+            for other, found in receipts.items()
+            if other != name
+            for receipt in found
+            if receipt.identity.name in homes.get(name, ())
+        ]
+        assert sum(remote_costs) == expired, f"{name} has not paid what its jobs cost elsewhere"
 
 
 def _settled(member: Member) -> tuple[int, int]:
@@ -54,7 +57,7 @@ def _settled(member: Member) -> tuple[int, int]:
     return supply.burned_credits, supply.expired_credits
 
 
-def _ends(state: Path) -> Iterator[Receipt]:
+def _final_receipts(state: Path) -> Iterator[Receipt]:
     """Yields the final receipt of each attempt that ran on a node."""
     records = find_records(state)
     assert records is not None
@@ -64,5 +67,5 @@ def _ends(state: Path) -> Iterator[Receipt]:
                 yield placed.receipt
 
 
-def _paid(end: Receipt) -> int:
-    return end.credits("leased") - end.credits("returned") - end.credits("balance")
+def _paid(receipt: Receipt) -> int:
+    return receipt.credits("leased") - receipt.credits("returned") - receipt.credits("balance")

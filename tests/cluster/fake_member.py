@@ -17,27 +17,27 @@ class FakeMember:
     """A fake cluster member for job submission tests.
 
     Attributes:
-        late: writes delayed until the store recovers.
-        returns_ms: when the store recovers.
-        living: names of pinned processes.
-        held: IDs of outstanding grants.
+        delayed_writes: writes delayed until the store recovers.
+        recovers_at_ms: when the store recovers.
+        pinned_names: names of pinned processes.
+        open_grants: IDs of outstanding grants.
     """
 
     name = "a"
 
-    def __init__(self, *, returns_ms: int = 0, keeps: bool = True) -> None:
-        self.engine = FakeStore()
+    def __init__(self, *, recovers_at_ms: int = 0, buffers_writes: bool = True) -> None:
+        self.store = FakeStore()
         self.core = Reconciler("a", "id-a", draw=Random(1))
         self.core.epoch = 1
         for name, room_mw in (("a", 0), ("b", 1_000_000)):
             row = NodeRow(name=name, id=f"id-{name}", epoch=1, headroom_mw=room_mw)
             self.core.on_node_update(row, 1, 0)
         self.clock_ms = 0
-        self.returns_ms, self.keeps = returns_ms, keeps
-        self.late: list[actions.WriteJob] = []
-        self.held: set[str] = set()
-        self.living: set[str] = set()
-        self.made = 0
+        self.recovers_at_ms, self.buffers_writes = recovers_at_ms, buffers_writes
+        self.delayed_writes: list[actions.WriteJob] = []
+        self.open_grants: set[str] = set()
+        self.pinned_names: set[str] = set()
+        self.grant_count = 0
 
     @property
     def member(self) -> Member:
@@ -55,38 +55,38 @@ class FakeMember:
         return self.clock_ms
 
     async def is_living(self, name: str) -> bool:
-        return name in self.living
+        return name in self.pinned_names
 
     async def reserve(self, account: str, credits: int) -> str:
         del account, credits
-        self.made += 1
-        self.held.add(f"grant-{self.made}")
-        return f"grant-{self.made}"
+        self.grant_count += 1
+        self.open_grants.add(f"grant-{self.grant_count}")
+        return f"grant-{self.grant_count}"
 
     async def release(self, grant: str) -> None:
-        self.held.discard(grant)
+        self.open_grants.discard(grant)
 
     async def write(self, action: actions.WriteJob) -> int | None:
         revision = None
-        if self.clock_ms < self.returns_ms:
-            self.late += [action] if self.keeps else []
+        if self.clock_ms < self.recovers_at_ms:
+            self.delayed_writes += [action] if self.buffers_writes else []
             self.clock_ms += 5_000
         else:
-            revision = self.engine.write("job", action.row, action.last)
+            revision = self.store.write("job", action.row, action.last)
         self.core.on_write_result(action, revision, self.clock_ms)
         return revision
 
     async def until(self, is_so: Callable[[], bool], *, within_s: float) -> bool:
         self.clock_ms += int(within_s * 1_000)
-        if self.clock_ms >= self.returns_ms:
-            self.arrive()
+        if self.clock_ms >= self.recovers_at_ms:
+            self.deliver_updates()
         return is_so()
 
-    def arrive(self) -> None:
+    def deliver_updates(self) -> None:
         """Applies delayed writes and delivers all rows to the reconciler."""
-        for action in self.late:
-            self.engine.write("job", action.row, action.last)
-        self.late.clear()
-        for (_, name), (row, revision) in self.engine.rows.items():
+        for action in self.delayed_writes:
+            self.store.write("job", action.row, action.last)
+        self.delayed_writes.clear()
+        for (_, name), (row, revision) in self.store.rows.items():
             assert isinstance(row, JobRow)
             self.core.on_job_update(name, row, revision, self.clock_ms)

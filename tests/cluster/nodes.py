@@ -39,15 +39,15 @@ class Member:
     ) -> None:
         self.state = state
         self.name = state.name
-        door = ["--port", "0"] if has_page else ["--no-page"]
-        self._words = [*inside, sys.executable, "-m", "maxwell"]
-        self._words += ["up", "--state", str(state), *door, "--cells", "1", "--join", url]
-        self._words += ["--as", state.name, *(options or ("--budget", "100kJ"))]
+        web_options = ["--port", "0"] if has_page else ["--no-page"]
+        self._argv = [*inside, sys.executable, "-m", "maxwell"]
+        self._argv += ["up", "--state", str(state), *web_options, "--cells", "1", "--join", url]
+        self._argv += ["--as", state.name, *(options or ("--budget", "100kJ"))]
         self._log = state.with_suffix(".log")
 
     def start(self) -> None:
         with self._log.open("ab") as log:
-            self.process = subprocess.Popen(self._words, stderr=log, process_group=0)
+            self.process = subprocess.Popen(self._argv, stderr=log, process_group=0)
         self.client: SyncNode = connect_sync(self.state)
 
     def await_joined(self) -> None:
@@ -55,8 +55,8 @@ class Member:
 
     def _has_joined(self) -> bool:
         assert self.process.poll() is None, self._log.read_text()
-        card = read_connection_info(self.state)
-        if card is None or card.pid != self.process.pid:
+        connection = read_connection_info(self.state)
+        if connection is None or connection.pid != self.process.pid:
             return False
         return any(node.is_here and node.state == "up" for node in self.nodes().values())
 
@@ -91,7 +91,7 @@ def tree(pid: int) -> list[int]:
 
 @contextmanager
 def cluster(
-    folder: Path,
+    directory: Path,
     *names: str,
     options: tuple[str, ...] = (),
     url: str = "",
@@ -100,9 +100,9 @@ def cluster(
 ) -> Iterator[list[Member]]:
     """Starts nodes, waits until they discover each other, and stops them on exit."""
     with ExitStack() as stack:
-        url = url or stack.enter_context(LocalServer(folder / "nats")).url
+        url = url or stack.enter_context(LocalServer(directory / "nats")).url
         members = [
-            Member(folder / name, url, *options, has_page=has_page, inside=inside.get(name, ()))
+            Member(directory / name, url, *options, has_page=has_page, inside=inside.get(name, ()))
             for name in names
         ]
         for member in members:

@@ -13,11 +13,11 @@ LOOP = 'id=$(cat /proc/sys/kernel/random/uuid); while :; do echo "$id" >> "$0"; 
 class ProbeJob:
     """A job whose attempts each append a unique ID to one shared file."""
 
-    def __init__(self, member: Member, folder: Path, name: str, *, restart: str) -> None:
+    def __init__(self, member: Member, directory: Path, name: str, *, restart: str) -> None:
         self.name = name
-        self._file = folder / f"{name}.lives"
+        self._file = directory / f"{name}.lives"
         self._file.touch()
-        work = folder / f"{name}.work"
+        work = directory / f"{name}.work"
         work.mkdir()
         member.client.submit(
             ["sh", "-c", LOOP, str(self._file)],
@@ -31,7 +31,7 @@ class ProbeJob:
     @property
     def attempts(self) -> list[str]:
         """Attempt IDs in write order. An ID repeats if attempts were interleaved."""
-        return [life for life, _ in groupby(self._file.read_text().split())]
+        return [attempt for attempt, _ in groupby(self._file.read_text().split())]
 
     @property
     def length(self) -> int:
@@ -40,5 +40,5 @@ class ProbeJob:
 
     def check(self) -> None:
         """Asserts that no two attempts overlapped."""
-        lives = self.attempts
-        assert len(lives) == len(set(lives)), f"{self.name} ran at two places: {lives}"
+        attempts = self.attempts
+        assert len(attempts) == len(set(attempts)), f"{self.name} ran at two places: {attempts}"

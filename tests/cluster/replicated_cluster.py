@@ -16,8 +16,8 @@ from maxwell.errors import MaxwellError
 
 
 class ReplicatedCluster:
-    def __init__(self, folder: Path) -> None:
-        self.servers = local_servers(folder, 3)
+    def __init__(self, directory: Path) -> None:
+        self.servers = local_servers(directory, 3)
         self.members: list[Member] = []
 
     @property
@@ -50,15 +50,17 @@ class ReplicatedCluster:
 
 
 @contextmanager
-def trio(folder: Path, *options: str) -> Iterator[ReplicatedCluster]:
+def replicated_cluster(directory: Path, *options: str) -> Iterator[ReplicatedCluster]:
     """Starts the servers and nodes `a`, `b` and `c`, and stops them on exit."""
-    found = ReplicatedCluster(folder)
+    replicated = ReplicatedCluster(directory)
     try:
-        found.start()
-        with cluster(folder, "a", "b", "c", url=found.url, options=options) as found.members:
-            yield found
+        replicated.start()
+        with cluster(
+            directory, "a", "b", "c", url=replicated.url, options=options
+        ) as replicated.members:
+            yield replicated
     finally:
-        found.close()
+        replicated.close()
 
 
 def accepts_job(member: Member, name: str) -> bool:

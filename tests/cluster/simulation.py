@@ -37,9 +37,9 @@ class FakeStore:
 class Process:
     """A simulated job process."""
 
-    def __init__(self, pid: int, lasts_ms: int, epoch: int) -> None:
+    def __init__(self, pid: int, duration_ms: int, epoch: int) -> None:
         self.pid = pid
-        self.left_ms = lasts_ms
+        self.remaining_ms = duration_ms
         self.epoch = epoch
         """The lease epoch under which the process may run."""
         self.has_ended = False
@@ -47,69 +47,69 @@ class Process:
 
 
 class Node:
-    def __init__(self, world: Simulation, name: str) -> None:
-        self.world, self.name = world, name
-        self.rate = world.draw.uniform(0.96, 1.04)
-        self.offset = world.draw.randrange(10**9)
+    def __init__(self, simulation: Simulation, name: str) -> None:
+        self.simulation, self.name = simulation, name
+        self.rate = simulation.rng.uniform(0.96, 1.04)
+        self.offset = simulation.rng.randrange(10**9)
         self.processes: dict[tuple[str, int], Process] = {}
         self.lease = actions.Lease(0, 0)
         """The last lease sent to the cells."""
-        self.is_stopped = self.is_dead = self.is_cut = self.needs_rows = False
-        self.begin()
+        self.is_stopped = self.is_dead = self.is_partitioned = self.needs_resync = False
+        self.boot()
 
-    def begin(self) -> None:
-        self.core = Reconciler(self.name, f"id-{self.name}", draw=self.world.draw)
+    def boot(self) -> None:
+        self.core = Reconciler(self.name, f"id-{self.name}", draw=self.simulation.rng)
         self.core.metrics = NodeRow(
             name=self.name,
             id=f"id-{self.name}",
             epoch=0,
-            headroom_mw=self.world.draw.randrange(9_000),
+            headroom_mw=self.simulation.rng.randrange(9_000),
         )
-        self.life = object()
-        self.told_ms = 0
+        self.boot_token = object()
+        self.sent_deadline_ms = 0
         for (name, fence), process in self.processes.items():
             if not process.has_ended:
                 self.core.adopt(name, name, fence)
                 self.core.on_started(name, fence, process.pid)
-        for (kind, name), (row, revision) in self.world.engine.rows.items():
-            self.hear(kind, name, row, revision)
+        for (kind, name), (row, revision) in self.simulation.store.rows.items():
+            self.on_update(kind, name, row, revision)
 
     @property
     def now(self) -> int:
-        return int(self.world.now * self.rate) + self.offset
+        return int(self.simulation.now * self.rate) + self.offset
 
-    def hear(self, kind: str, name: str, row: NodeRow | JobRow, revision: int) -> None:
+    def on_update(self, kind: str, name: str, row: NodeRow | JobRow, revision: int) -> None:
         if isinstance(row, NodeRow):
             self.core.on_node_update(row, revision, self.now)
         else:
             self.core.on_job_update(name, row, revision, self.now)
 
-    def turn(self) -> None:
+    def reconcile(self) -> None:
         if self.is_dead or self.is_stopped:
             return
         actions = self.core.reconcile(self.now)
-        if self.core.lease.until_ms != self.told_ms:
-            self.lease, self.told_ms = self.core.lease, self.core.lease.until_ms
+        if self.core.lease.until_ms != self.sent_deadline_ms:
+            self.lease, self.sent_deadline_ms = self.core.lease, self.core.lease.until_ms
         for action in actions:
-            self.do(action)
-        self.world.check()
+            self.execute(action)
+        self.simulation.check()
 
-    def do(self, action: actions.Action) -> None:
+    def execute(self, action: actions.Action) -> None:
         match action:
             case actions.WriteNode() | actions.WriteJob():
-                self.world.send(self, action)
+                self.simulation.send(self, action)
             case actions.Start(row):
                 key = (row.name, row.fence)
                 if key not in self.processes and row.state == "running":
                     self.core.on_exited(row.name, row.fence, "lost", is_lost=True)
                     return
                 if key not in self.processes:
-                    if self.world.draw.random() < self.world.refusals:
+                    if self.simulation.rng.random() < self.simulation.rejection_rate:
                         self.core.on_start_failed(row.name, row.fence, "full", is_final=False)
                         return
-                    pid, lasts_ms = next(self.world.pids), self.world.lasts_ms()
-                    self.processes[key] = Process(pid, lasts_ms, row.epoch)
-                    self.world.began.append((row.name, row.fence, self.name, row.restart))
+                    pid, duration_ms = next(self.simulation.pids), self.simulation.job_duration_ms()
+                    self.processes[key] = Process(pid, duration_ms, row.epoch)
+                    self.simulation.started.append((row.name, row.fence, self.name, row.restart))
                 process = self.processes[key]
                 self.core.on_started(row.name, row.fence, process.pid)
                 if process.has_ended:
@@ -138,8 +138,8 @@ class Node:
 
     def run(self, by_ms: int) -> None:
         for name, fence, process in [*self.running()]:
-            process.left_ms -= by_ms
-            if process.left_ms <= 0:
+            process.remaining_ms -= by_ms
+            if process.remaining_ms <= 0:
                 self.end(name, fence, process)
 
     def kill(self) -> None:
@@ -149,120 +149,124 @@ class Node:
             if not process.has_ended:
                 process.has_ended = process.was_killed = True
 
-    def revive(self) -> None:
+    def restart(self) -> None:
         self.is_dead = self.is_stopped = False
-        self.begin()
+        self.boot()
 
     def restart_api_process(self) -> None:
         """Restarts the API process while jobs keep running."""
         if not self.is_dead:
-            self.begin()
+            self.boot()
 
 
 class Simulation:
-    def __init__(self, seed: int, *, nodes: int = 4, jobs: int = 12, wild: bool = False) -> None:
-        self.draw = Random(seed)
-        self.wild = wild
+    def __init__(
+        self, seed: int, *, nodes: int = 4, jobs: int = 12, long_delays: bool = False
+    ) -> None:
+        self.rng = Random(seed)
+        self.long_delays = long_delays
         self.now = 0
-        self.engine = FakeStore()
-        self.is_engine_up = True
+        self.store = FakeStore()
+        self.is_store_up = True
         self.events: list[tuple[int, int, Callable[[], None]]] = []
         self.numbers, self.pids = count(), count(1)
-        self.refusals = 0.1
-        self.loss = 0.02
-        self.late = 0.02
-        """The fraction of messages that get a long delay in `wild` mode."""
-        self.began: list[tuple[str, int, str, str]] = []
+        self.rejection_rate = 0.1
+        self.loss_rate = 0.02
+        self.delay_rate = 0.02
+        """The fraction of messages that get a long delay in `long_delays` mode."""
+        self.started: list[tuple[str, int, str, str]] = []
         self.nodes = [Node(self, f"n{i}") for i in range(nodes)]
         self.jobs = [f"j{i}" for i in range(jobs)]
         for node in self.nodes:
-            self.at(self.draw.randrange(1_000), lambda node=node: self.tick(node))
+            self.schedule(self.rng.randrange(1_000), lambda node=node: self.tick(node))
         for job in self.jobs:
-            self.at(self.draw.randrange(30_000, 120_000), lambda job=job: self.submit(job))
-        self.at(100, self.pass_time)
+            self.schedule(self.rng.randrange(30_000, 120_000), lambda job=job: self.submit(job))
+        self.schedule(100, self.advance_time)
 
-    def lasts_ms(self) -> int:
-        return self.draw.choice([100, 20_000, 120_000])
+    def job_duration_ms(self) -> int:
+        return self.rng.choice([100, 20_000, 120_000])
 
-    def at(self, delay_ms: int, call: Callable[[], None]) -> None:
+    def schedule(self, delay_ms: int, call: Callable[[], None]) -> None:
         heapq.heappush(self.events, (self.now + delay_ms, next(self.numbers), call))
 
     def tick(self, node: Node) -> None:
-        node.turn()
-        self.at(self.draw.randrange(50, 400), lambda: self.tick(node))
+        node.reconcile()
+        self.schedule(self.rng.randrange(50, 400), lambda: self.tick(node))
 
-    def pass_time(self) -> None:
+    def advance_time(self) -> None:
         for node in self.nodes:
             node.run(100)
         self.check()
-        self.at(100, self.pass_time)
+        self.schedule(100, self.advance_time)
 
     def delay(self) -> int:
-        if self.wild and self.draw.random() < self.late:
-            return self.draw.randrange(60_000)
-        return self.draw.randrange(1, 300)
+        if self.long_delays and self.rng.random() < self.delay_rate:
+            return self.rng.randrange(60_000)
+        return self.rng.randrange(1, 300)
 
     def send(self, node: Node, action: actions.WriteNode | actions.WriteJob) -> None:
         """Sends a write over a network that may lose the request or the reply."""
-        life = node.life
+        boot_token = node.boot_token
 
-        def answer(revision: int | None) -> None:
-            if node.life is not life or node.is_dead:
+        def reply(revision: int | None) -> None:
+            if node.boot_token is not boot_token or node.is_dead:
                 return
             if node.is_stopped:
-                self.at(500, lambda: answer(revision))
+                self.schedule(500, lambda: reply(revision))
                 return
             node.core.on_write_result(action, revision, node.now)
 
         def arrive() -> None:
-            if not self.is_engine_up or node.is_cut or self.draw.random() < self.loss:
-                self.at(5_000, lambda: answer(None))
+            if not self.is_store_up or node.is_partitioned or self.rng.random() < self.loss_rate:
+                self.schedule(5_000, lambda: reply(None))
                 return
             kind = "node" if isinstance(action, actions.WriteNode) else "job"
-            revision = self.engine.write(kind, action.row, action.last)
+            revision = self.store.write(kind, action.row, action.last)
             if revision is not None:
                 for other in self.nodes:
-                    self.tell(other, kind, action.row, revision)
-            is_lost = self.draw.random() < self.loss
-            self.at(
-                5_000 if is_lost else self.delay(), lambda: answer(None if is_lost else revision)
+                    self.deliver_update(other, kind, action.row, revision)
+            is_lost = self.rng.random() < self.loss_rate
+            self.schedule(
+                5_000 if is_lost else self.delay(), lambda: reply(None if is_lost else revision)
             )
 
-        self.at(self.delay(), arrive)
+        self.schedule(self.delay(), arrive)
 
-    def tell(self, node: Node, kind: str, row: NodeRow | JobRow, revision: int) -> None:
-        def hear() -> None:
+    def deliver_update(self, node: Node, kind: str, row: NodeRow | JobRow, revision: int) -> None:
+        def deliver() -> None:
             if node.is_dead:
                 return
-            if node.is_stopped or node.is_cut or not self.is_engine_up:
-                self.at(500, hear)
+            if node.is_stopped or node.is_partitioned or not self.is_store_up:
+                self.schedule(500, deliver)
                 return
-            node.hear(kind, row.name, row, revision)
+            node.on_update(kind, row.name, row, revision)
 
-        self.at(self.delay(), hear)
+        self.schedule(self.delay(), deliver)
 
     def submit(self, name: str) -> None:
-        able = [n for n in self.nodes if not (n.is_dead or n.is_stopped) and n.core.holds(n.now)]
-        if not able:
-            self.at(1_000, lambda: self.submit(name))
+        available = [
+            n for n in self.nodes if not (n.is_dead or n.is_stopped) and n.core.holds(n.now)
+        ]
+        if not available:
+            self.schedule(1_000, lambda: self.submit(name))
             return
-        home = self.draw.choice(able)
+        home = self.rng.choice(available)
         row = JobRow(
             name=name,
             id=name,
             home=home.name,
             work="{}",
-            restart=self.draw.choice(["never", "lost"]),
+            restart=self.rng.choice(["never", "lost"]),
             grants=tuple(f"{name}-{i}" for i in range(40)),
         )
         action = home.core.submit(row, home.core.pick(row))
         if action is not None:
             self.send(home, action)
-        self.at(20_000, lambda: self.submit_again(name))
+        self.schedule(20_000, lambda: self.retry_submit(name))
 
-    def submit_again(self, name: str) -> None:
+    def retry_submit(self, name: str) -> None:
         """Retries a submission that was never stored."""
-        if ("job", name) not in self.engine.rows:
+        if ("job", name) not in self.store.rows:
             self.submit(name)
 
     # Invariants.
@@ -282,7 +286,7 @@ class Simulation:
 
     def states(self) -> dict[str, str]:
         return {
-            name: row.state for (kind, name), (row, _) in self.engine.rows.items() if kind == "job"
+            name: row.state for (kind, name), (row, _) in self.store.rows.items() if kind == "job"
         }
 
     # Faults.
@@ -291,55 +295,62 @@ class Simulation:
         """Schedules random temporary faults until `until_ms`."""
         at = 20_000
         while at < until_ms:
-            lasts = self.draw.choice([1_000, 15_000, 25_000, 60_000])
-            node = self.draw.choice(self.nodes)
-            match self.draw.randrange(6):
+            duration_ms = self.rng.choice([1_000, 15_000, 25_000, 60_000])
+            node = self.rng.choice(self.nodes)
+            match self.rng.randrange(6):
                 case 0:
-                    self.at(at, node.kill)
-                    self.at(at + lasts, node.revive)
+                    self.schedule(at, node.kill)
+                    self.schedule(at + duration_ms, node.restart)
                 case 1:
-                    self.at(at, lambda node=node: setattr(node, "is_stopped", True))
-                    self.at(at + lasts, lambda node=node: self.resume(node))
+                    self.schedule(at, lambda node=node: setattr(node, "is_stopped", True))
+                    self.schedule(at + duration_ms, lambda node=node: self.resume(node))
                 case 2:
-                    self.at(at, lambda node=node: setattr(node, "is_cut", True))
-                    self.at(at + lasts, lambda node=node: setattr(node, "is_cut", False))
+                    self.schedule(at, lambda node=node: setattr(node, "is_partitioned", True))
+                    self.schedule(
+                        at + duration_ms, lambda node=node: setattr(node, "is_partitioned", False)
+                    )
                 case 3:
-                    self.at(at, lambda: setattr(self, "is_engine_up", False))
-                    self.at(at + lasts, lambda: setattr(self, "is_engine_up", True))
+                    self.schedule(at, lambda: setattr(self, "is_store_up", False))
+                    self.schedule(at + duration_ms, lambda: setattr(self, "is_store_up", True))
                 case 4:
-                    self.at(
-                        at, lambda node=node, by=lasts: setattr(node, "offset", node.offset + by)
+                    self.schedule(
+                        at,
+                        lambda node=node, by=duration_ms: setattr(node, "offset", node.offset + by),
                     )
                 case _:
-                    self.at(at, node.restart_api_process)
-            at += self.draw.randrange(2_000, 60_000)
+                    self.schedule(at, node.restart_api_process)
+            at += self.rng.randrange(2_000, 60_000)
 
     def schedule_partitions(self, until_ms: int) -> None:
         """Partitions random nodes in turn, for about the failure detection timeout."""
         for at in range(130_000, until_ms, 35_000):
-            node, lasts = self.draw.choice(self.nodes), self.draw.randrange(21_000, 34_000)
-            self.at(at, lambda node=node: setattr(node, "is_cut", True))
-            self.at(at + lasts, lambda node=node: setattr(node, "is_cut", False))
+            node, duration_ms = self.rng.choice(self.nodes), self.rng.randrange(21_000, 34_000)
+            self.schedule(at, lambda node=node: setattr(node, "is_partitioned", True))
+            self.schedule(
+                at + duration_ms, lambda node=node: setattr(node, "is_partitioned", False)
+            )
 
     def roll_back(self, rows: dict, revision: int) -> None:
         """Restores the store from a backup; each node detects the rollback independently."""
-        self.engine.rows, self.engine.revision = dict(rows), revision
+        self.store.rows, self.store.revision = dict(rows), revision
         for node in self.nodes:
-            self.at(self.draw.randrange(100, 9_000), lambda node=node: self.detect_rollback(node))
+            self.schedule(
+                self.rng.randrange(100, 9_000), lambda node=node: self.detect_rollback(node)
+            )
 
     def detect_rollback(self, node: Node) -> None:
         if node.is_dead or node.is_stopped:
-            node.needs_rows = True
+            node.needs_resync = True
             return
         node.core.on_rollback(node.now)
-        for (kind, name), (row, revision) in self.engine.rows.items():
-            node.hear(kind, name, row, revision)
+        for (kind, name), (row, revision) in self.store.rows.items():
+            node.on_update(kind, name, row, revision)
 
     def resume(self, node: Node) -> None:
         """Resumes a paused node and checks that no job runs twice."""
         node.is_stopped = False
         self.check()
-        if node.needs_rows:
-            node.needs_rows = False
+        if node.needs_resync:
+            node.needs_resync = False
             self.detect_rollback(node)
-        node.turn()
+        node.reconcile()

@@ -15,14 +15,14 @@ from maxwell.daemon.http.engine_client import EngineClient
 from maxwell.daemon.rpc import messages
 
 
-class Ledger:
+class FakeEngine:
     """A fake engine that handles only grant requests."""
 
     def __init__(self, home: FakeMember) -> None:
         self._home = home
 
-    async def request(self, verb: object, _: type[object]) -> Any:
-        match verb:
+    async def request(self, message: object, _: type[object]) -> Any:
+        match message:
             case messages.MakeGrant():
                 id_ = await self._home.reserve("", 0)
                 return SimpleNamespace(made=SimpleNamespace(grant=SimpleNamespace(id=id_)))
@@ -31,33 +31,33 @@ class Ledger:
         return None
 
 
-def look(home: FakeMember, money: RemoteBilling) -> JobRow:
+def run_billing_pass(home: FakeMember, billing: RemoteBilling) -> JobRow:
     """Runs one billing pass and returns the job's row."""
 
     async def once() -> None:
-        await money.poll()
+        await billing.poll()
         for action in home.core.reconcile(home.clock_ms):
             await home.write(cast("Any", action))
 
     asyncio.run(once())
-    home.arrive()
+    home.deliver_updates()
     return home.core.jobs["rep"]
 
 
 @pytest.mark.parametrize("is_paid", [False, True])
 def test_reservation_survives_store_rollback(*, is_paid: bool) -> None:
     home = FakeMember()
-    money = RemoteBilling(home.member, cast("EngineClient", Ledger(home)))
+    billing = RemoteBilling(home.member, cast("EngineClient", FakeEngine(home)))
     row = JobRow(name="rep", id="one", home="a", work="{}", restart="lost", state="running")
-    home.engine.write("job", row, 0)
-    home.arrive()
-    assert look(home, money).grants == ("grant-1",)
-    assert look(home, money).grants == ("grant-1",)
+    home.store.write("job", row, 0)
+    home.deliver_updates()
+    assert run_billing_pass(home, billing).grants == ("grant-1",)
+    assert run_billing_pass(home, billing).grants == ("grant-1",)
     if is_paid:  # An attempt used the grant between billing passes.
-        asyncio.run(money.pay(Bill("grant-1", 5)))
-    home.engine.rows["job", "rep"] = (row, 1)
+        asyncio.run(billing.pay(Bill("grant-1", 5)))
+    home.store.rows["job", "rep"] = (row, 1)
     home.core.on_rollback(home.clock_ms)
-    home.arrive()
+    home.deliver_updates()
     assert home.core.jobs["rep"].grants == ()
-    (grant,) = look(home, money).grants
-    assert home.held == {grant}
+    (grant,) = run_billing_pass(home, billing).grants
+    assert home.open_grants == {grant}

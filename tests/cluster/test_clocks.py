@@ -21,22 +21,22 @@ from support.program import await_true
 pytestmark = pytest.mark.slow
 
 DAY_S = 86_400
-LONGER_S = 25
+PAST_LEASE_S = 25
 """Longer than a lease."""
 
 
-def later(by_s: int) -> tuple[str, ...]:
+def with_clock_offset(offset_s: int) -> tuple[str, ...]:
     """Returns a command prefix that advances the boot and monotonic clocks."""
-    return ("unshare", "--time", "--boottime", str(by_s), "--monotonic", str(by_s), "--")
+    return ("unshare", "--time", "--boottime", str(offset_s), "--monotonic", str(offset_s), "--")
 
 
 @pytest.mark.parametrize(("first", "then"), [(40, 1), (1, 40)])
 def test_node_rejoins_with_different_boot_clock(tmp_path: Path, first: int, then: int) -> None:
     try:
-        subprocess.run([*later(DAY_S), "true"], check=True, capture_output=True)
+        subprocess.run([*with_clock_offset(DAY_S), "true"], check=True, capture_output=True)
     except (OSError, subprocess.CalledProcessError) as error:
         pytest.skip(f"no time namespaces here: {getattr(error, 'stderr', error)}")
-    inside = {"a": later(10 * DAY_S), "b": later(first * DAY_S)}
+    inside = {"a": with_clock_offset(10 * DAY_S), "b": with_clock_offset(first * DAY_S)}
     with (
         LocalServer(tmp_path / "nats") as server,
         cluster(tmp_path, "a", "b", "c", url=server.url, inside=inside) as members,
@@ -47,22 +47,24 @@ def test_node_rejoins_with_different_boot_clock(tmp_path: Path, first: int, then
             assert len(jobs) < 40
             name = f"job-{len(jobs)}"
             jobs[name] = ProbeJob(a, tmp_path, name, restart="lost")
-        await_true("all have begun", lambda: all(job.length for job in jobs.values()))
+        await_true("all jobs have started", lambda: all(job.length for job in jobs.values()))
         moved = [name for name, node in nodes_of(a).items() if node == "b"]
         b.kill()
-        back = Member(b.state, server.url, "--budget", "100kJ", inside=later(then * DAY_S))
-        back.start()
+        restarted = Member(
+            b.state, server.url, "--budget", "100kJ", inside=with_clock_offset(then * DAY_S)
+        )
+        restarted.start()
         try:
-            back.await_joined()
+            restarted.await_joined()
             await_true(
-                "all live again", lambda: all(len(jobs[name].attempts) > 1 for name in moved)
+                "the jobs restart", lambda: all(len(jobs[name].attempts) > 1 for name in moved)
             )
             for name, job in jobs.items():
                 c.client.process(name).kill()
                 job.check()
-            check_accounting([a, back, c], tmp_path, {"a": jobs})
+            check_accounting([a, restarted, c], tmp_path, {"a": jobs})
         finally:
-            back.stop()
+            restarted.stop()
 
 
 def test_wall_clock_jump_does_not_affect_jobs(tmp_path: Path) -> None:
@@ -71,8 +73,8 @@ def test_wall_clock_jump_does_not_affect_jobs(tmp_path: Path) -> None:
         pytest.skip("no libfaketime here: `.ci/system-packages faketime` installs it")
     date = tmp_path / "date"
     date.write_text("+0\n")
-    words = (f"LD_PRELOAD={library}", f"FAKETIME_TIMESTAMP_FILE={date}", "FAKETIME_NO_CACHE=1")
-    inside = {"b": ("env", *words, "FAKETIME_DONT_FAKE_MONOTONIC=1")}
+    variables = (f"LD_PRELOAD={library}", f"FAKETIME_TIMESTAMP_FILE={date}", "FAKETIME_NO_CACHE=1")
+    inside = {"b": ("env", *variables, "FAKETIME_DONT_FAKE_MONOTONIC=1")}
     with cluster(tmp_path, "a", "b", "c", inside=inside) as members:
         a, b, _ = members
         jobs: dict[str, ProbeJob] = {}
@@ -80,11 +82,11 @@ def test_wall_clock_jump_does_not_affect_jobs(tmp_path: Path) -> None:
             assert len(jobs) < 40
             name = f"job-{len(jobs)}"
             jobs[name] = ProbeJob((a, b)[len(jobs) % 2], tmp_path, name, restart="lost")
-        await_true("all have begun", lambda: all(job.length for job in jobs.values()))
+        await_true("all jobs have started", lambda: all(job.length for job in jobs.values()))
         before = nodes_of(a)
-        for number, leap_s in enumerate((DAY_S, -DAY_S, 0)):
-            date.write_text(f"{leap_s:+}\n")
-            time.sleep(LONGER_S)
+        for number, jump_s in enumerate((DAY_S, -DAY_S, 0)):
+            date.write_text(f"{jump_s:+}\n")
+            time.sleep(PAST_LEASE_S)
             assert nodes_of(a) == nodes_of(b) == before
             assert b.client.submit("samples:hello.wasm", name=f"late{number}").wait()
         for name, job in jobs.items():

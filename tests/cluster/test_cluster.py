@@ -32,19 +32,19 @@ def test_a_job_is_reached_from_every_node(members: Members) -> None:
         assert submitted.name in {found.name for found in client.processes(ended=True)}
 
 
-def test_jobs_are_spread_and_ended_from_anywhere(members: Members) -> None:
+def test_jobs_are_spread_and_can_be_killed_from_any_node(members: Members) -> None:
     a, b, c = (member.client for member in members)
     names: list[str] = []
-    where: dict[str, object] = {}
-    while len({where[name] for name in names}) < 2:
+    placement: dict[str, object] = {}
+    while len({placement[name] for name in names}) < 2:
         assert len(names) < 100
         names.append(a.submit("samples:leech.wasm", funds="1 kJ").name)
-        where = {process.name: process.node for process in c.processes()}
+        placement = {process.name: process.node for process in c.processes()}
     for name in names:
         assert b.process(name).kill("enough").outcome in (None, "killed")
     for name in names:
-        ending = c.process(name).wait()
-        assert (ending.outcome, ending.reason) == ("killed", "enough")
+        status = c.process(name).wait()
+        assert (status.outcome, status.reason) == ("killed", "enough")
 
 
 def test_duplicate_name_is_rejected(members: Members) -> None:
@@ -60,9 +60,9 @@ def test_duplicate_name_is_rejected(members: Members) -> None:
 def test_invalid_module_is_rejected_immediately(members: Members, tmp_path) -> None:
     path = tmp_path / "broken.wasm"
     path.write_bytes(b"\0asm\1\0\0\0garbage")
-    with pytest.raises(MaxwellError) as refused:
+    with pytest.raises(MaxwellError) as raised:
         members[0].client.submit(path)
-    assert refused.value.code.startswith("MX1")
+    assert raised.value.code.startswith("MX1")
 
 
 def test_home_node_pays_exactly_once(members: Members) -> None:
@@ -71,10 +71,10 @@ def test_home_node_pays_exactly_once(members: Members) -> None:
     a.ask(drain("a", on=True))  # Force remote placement.
     before = a.supply()
     jobs = [a.submit("samples:leech.wasm", funds="0.1 J") for _ in range(6)]
-    endings = [job.wait() for job in jobs]
+    statuses = [job.wait() for job in jobs]
     a.ask(drain("a", on=False))
-    assert "a" not in {ending.node for ending in endings}
-    paid = sum(ending.paid_credits for ending in endings)
+    assert "a" not in {status.node for status in statuses}
+    paid = sum(status.paid_credits for status in statuses)
     assert paid > 0
 
     def is_settled() -> bool:
@@ -84,27 +84,27 @@ def test_home_node_pays_exactly_once(members: Members) -> None:
     assert a.supply().expired_credits - before.expired_credits == paid
 
 
-def test_a_job_is_funded_from_anywhere(members: Members) -> None:
+def test_job_can_be_funded_from_any_node(members: Members) -> None:
     a, b, c = (member.client for member in members)
     a.ask(drain("a", on=True))  # Force remote placement.
     before = a.supply()
     job = a.submit("samples:spin.wasm", funds="2 J")
-    where = job.info().node
+    placement = job.info().node
     a.ask(drain("a", on=False))
-    assert where in ("b", "c")
+    assert placement in ("b", "c")
     for client in (a, b, c):
         funded = client.process(job.name).fund("1 J")
-        assert (funded.node, funded.account) == (where, "default")
-    with pytest.raises(MaxwellError, match="holds") as refused:
+        assert (funded.node, funded.account) == (placement, "default")
+    with pytest.raises(MaxwellError, match="holds") as raised:
         job.fund("1 GJ")
-    assert refused.value.code == "MX1301"
-    ending = job.wait()
-    assert 4_000_000 < ending.paid_credits <= 5_000_000
+    assert raised.value.code == "MX1301"
+    status = job.wait()
+    assert 4_000_000 < status.paid_credits <= 5_000_000
     await_true("all bills are paid", lambda: a.supply().granted_credits == 0)
-    assert a.supply().expired_credits - before.expired_credits == ending.paid_credits
-    with pytest.raises(MaxwellError, match="does not run") as refused:
+    assert a.supply().expired_credits - before.expired_credits == status.paid_credits
+    with pytest.raises(MaxwellError, match="does not run") as raised:
         b.process(job.name).fund("1 J")
-    assert refused.value.code == "MX2002"
+    assert raised.value.code == "MX2002"
 
 
 def test_carried_directory_survives_migration(members: Members, tmp_path: Path) -> None:
@@ -129,7 +129,7 @@ def test_carried_directory_survives_migration(members: Members, tmp_path: Path) 
 def test_pinned_process_is_reachable_from_all_nodes(members: Members, tmp_path: Path) -> None:
     a, b, c = (member.client for member in members)
     script = "echo here; exec sleep 1000"
-    own = a.submit(["sh", "-c", script], cwd=tmp_path, name="same")
+    pinned = a.submit(["sh", "-c", script], cwd=tmp_path, name="same")
     for client in (b, c):
         with pytest.raises(MaxwellError, match="is named 'same'"):
             client.submit("samples:sleeper.wasm", args=["1000"], name="same")
@@ -143,16 +143,16 @@ def test_pinned_process_is_reachable_from_all_nodes(members: Members, tmp_path: 
     assert other.name != third.name
     assert b.process("same").kill("enough").node == "a"
     assert c.process("same").wait().reason == "enough"
-    assert own.info().outcome == "killed"
+    assert pinned.info().outcome == "killed"
     for name in (other.name, third.name):
         a.process(name).kill()
 
 
-def test_the_account_that_pays_is_checked_and_shown(members: Members) -> None:
+def test_paying_account_is_validated_and_reported(members: Members) -> None:
     a, b, _ = (member.client for member in members)
-    with pytest.raises(MaxwellError, match="no account 'tema'") as refused:
+    with pytest.raises(MaxwellError, match="no account 'tema'") as raised:
         a.submit("samples:sleeper.wasm", account="tema", funds="1 J")
-    assert refused.value.code == "MX2002"
+    assert raised.value.code == "MX2002"
     with pytest.raises(MaxwellError, match="holds"):
         a.submit("samples:sleeper.wasm", funds="1 GJ")
     a.open_account("team", funds="10 J")

@@ -14,7 +14,7 @@ INFO = b'INFO {"server_id":"x","version":"2.15.1","max_payload":1048576,"auth_re
 
 
 def test_rejected_connection_is_closed() -> None:
-    async def be_refused() -> None:
+    async def connect_with_bad_password() -> None:
         gone = asyncio.Event()
 
         async def refuse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -36,4 +36,4 @@ def test_rejected_connection_is_closed() -> None:
             pytest.fail("it was let in")
         server.close()
 
-    asyncio.run(be_refused())
+    asyncio.run(connect_with_bad_password())

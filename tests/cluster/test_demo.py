@@ -8,10 +8,10 @@ from support.program import assert_refused, maxwell
 
 
 @pytest.mark.slow
-def test_the_load_leaves_a_hot_node(tmp_path) -> None:
-    done = maxwell("demo", "--nodes", "3", cwd=tmp_path)
-    lines = done.out.decode().splitlines()
-    assert done.code == 0, (lines[-5:], done.err)
+def test_jobs_migrate_off_overheating_node(tmp_path) -> None:
+    result = maxwell("demo", "--nodes", "3", cwd=tmp_path)
+    lines = result.out.decode().splitlines()
+    assert result.code == 0, (lines[-5:], result.err)
     assert "node-1 has handed its load over" in lines[-1]
     assert " 0 jobs" in lines[-2].partition("node-2")[0]
 

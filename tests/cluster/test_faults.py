@@ -32,51 +32,56 @@ def members(tmp_path) -> Iterator[Members]:
         yield members
 
 
-def where(member: Member) -> dict[str, Process]:
+def processes_by_name(member: Member) -> dict[str, Process]:
     return {process.name: process for process in member.client.processes()}
 
 
-def submit(members: Members, count: int, module: str = "leech", **terms) -> list[str]:
+def submit(members: Members, count: int, module: str = "leech", **options) -> list[str]:
     """Submits at least `count` jobs to node a, continuing until one runs on node b."""
     client = members[0].client
     names: list[str] = []
-    while len(names) < count or "b" not in {where(members[0])[name].node for name in names}:
+    while len(names) < count or "b" not in {
+        processes_by_name(members[0])[name].node for name in names
+    }:
         assert len(names) < 100
-        names.append(client.submit(f"samples:{module}.wasm", funds="1 kJ", **terms).name)
+        names.append(client.submit(f"samples:{module}.wasm", funds="1 kJ", **options).name)
     return names
 
 
-def sleep(members: Members, count: int, restart: str) -> list[str]:
+def submit_sleepers(members: Members, count: int, restart: str) -> list[str]:
     return submit(members, count, "sleeper", args=["1000"], restart=restart)
 
 
 def test_jobs_fail_over_after_node_crash(members: Members) -> None:
     a, b, c = members
-    kept = sleep(members, 9, "lost")
-    once = sleep(members, 6, "never")
-    before = where(a)
-    lost = [name for name in kept if before[name].node == "b"]
-    gone = [name for name in once if before[name].node == "b"]
+    restartable = submit_sleepers(members, 9, "lost")
+    one_shot = submit_sleepers(members, 6, "never")
+    before = processes_by_name(a)
+    lost = [name for name in restartable if before[name].node == "b"]
+    stranded = [name for name in one_shot if before[name].node == "b"]
     assert lost
-    assert gone
+    assert stranded
     b.kill()
     await_true(
-        "they live again",
-        lambda: {n for n, p in where(a).items() if p.node in ("a", "c") and p.pid} >= {*kept},
+        "the jobs restart",
+        lambda: (
+            {n for n, p in processes_by_name(a).items() if p.node in ("a", "c") and p.pid}
+            >= {*restartable}
+        ),
     )
-    assert not {name for name in gone if where(c)[name].node != "b"}
-    for name in gone:
-        assert where(c)[name].state == a.client.process(name).info().state == "unknown"
+    assert not {name for name in stranded if processes_by_name(c)[name].node != "b"}
+    for name in stranded:
+        assert processes_by_name(c)[name].state == a.client.process(name).info().state == "unknown"
         assert "its node is gone (b)" in a.client.process(name).why()
-    ended = gone.pop()
+    ended = stranded.pop()
     assert c.client.process(ended).kill().outcome == "killed"
     assert a.client.process(ended).wait().outcome == "killed"
     b.start()
     b.await_joined()
-    for name in gone:
+    for name in stranded:
         assert a.client.process(name).wait().outcome == "lost"
-    for name in kept + once:
-        if name not in (*gone, ended):
+    for name in restartable + one_shot:
+        if name not in (*stranded, ended):
             a.client.process(name).kill()
     await_true("all is paid", lambda: a.client.supply().granted_credits == 0)
 
@@ -85,8 +90,8 @@ def test_wait_returns_when_node_dies(members: Members, tmp_path: Path) -> None:
     a, b, _ = members
     name = b.client.submit(["sleep", "1000"], cwd=tmp_path).name
     job = b.client.submit("samples:sleeper.wasm", args=["1000"]).name
-    assert where(b)[job].node == "b"
-    await_true("node a lists both", lambda: {name, job} <= where(a).keys())
+    assert processes_by_name(b)[job].node == "b"
+    await_true("node a lists both", lambda: {name, job} <= processes_by_name(a).keys())
     # `opened` returns with the response headers, which node a sends once it has set up the relay.
     with (
         a.client.opened("GET", process_path(job, "/wait")) as job_wait,
@@ -102,13 +107,16 @@ def test_wait_returns_when_node_dies(members: Members, tmp_path: Path) -> None:
 
 def test_graceful_shutdown_migrates_jobs(members: Members) -> None:
     a, b, _ = members
-    kept = sleep(members, 15, "lost")
-    moved = {name for name in kept if where(a)[name].node == "b"}
+    restartable = submit_sleepers(members, 15, "lost")
+    moved = {name for name in restartable if processes_by_name(a)[name].node == "b"}
     assert moved
     b.stop()
-    await_true("they live elsewhere", lambda: {n for n, p in where(a).items() if p.pid} >= {*kept})
+    await_true(
+        "the jobs restart",
+        lambda: {n for n, p in processes_by_name(a).items() if p.pid} >= {*restartable},
+    )
     assert a.nodes()["b"].state == "left"  # No lease expiry was needed.
-    assert all(where(a)[name].node != "b" for name in moved)
+    assert all(processes_by_name(a)[name].node != "b" for name in moved)
 
 
 def test_jobs_pause_during_nats_outage(tmp_path) -> None:
@@ -120,7 +128,7 @@ def test_jobs_pause_during_nats_outage(tmp_path) -> None:
         ),
     ):
         names = submit([a, b], 4)
-        before = where(a)
+        before = processes_by_name(a)
         server.signal(signal.SIGSTOP)
 
         def energy() -> dict[str, int]:
@@ -128,16 +136,16 @@ def test_jobs_pause_during_nats_outage(tmp_path) -> None:
             own = (member.client.processes() for member in (a, b))
             return {p.name: p.energy_uj for found in own for p in found if p.name in names}
 
-        def stand_still() -> bool:
+        def are_paused() -> bool:
             first = energy()
             time.sleep(1)
             return len(first) == len(names) and energy() == first
 
-        await_true("they stand still", stand_still)
+        await_true("the jobs pause", are_paused)
         server.signal(signal.SIGCONT)
-        still = energy()
-        await_true("they go on", lambda: all(energy()[name] > still[name] for name in names))
-        after = where(a)
+        paused = energy()
+        await_true("the jobs resume", lambda: all(energy()[name] > paused[name] for name in names))
+        after = processes_by_name(a)
         assert {n: (p.node, p.pid) for n, p in after.items()} == {
             n: (p.node, p.pid) for n, p in before.items()
         }
@@ -146,13 +154,13 @@ def test_jobs_pause_during_nats_outage(tmp_path) -> None:
 def test_jobs_survive_api_process_crash(members: Members) -> None:
     a, b, _ = members
     names = submit(members, 6)
-    before = where(a)
-    (speaker,) = [pid for pid in tree(b.process.pid) if "maxwell.cli.api_main" in command(pid)]
-    os.kill(speaker, signal.SIGKILL)
+    before = processes_by_name(a)
+    (api_pid,) = [pid for pid in tree(b.process.pid) if "maxwell.cli.api_main" in command(pid)]
+    os.kill(api_pid, signal.SIGKILL)
     b.await_joined()
 
-    def go_on() -> bool:
-        found = where(a)
+    def have_resumed() -> bool:
+        found = processes_by_name(a)
         return all(
             (found[name].node, found[name].pid) == (before[name].node, before[name].pid)
             and found[name].energy_uj > before[name].energy_uj
@@ -160,7 +168,7 @@ def test_jobs_survive_api_process_crash(members: Members) -> None:
             if name in found
         ) and found.keys() >= {*names}
 
-    await_true("all go on where they were", go_on)
+    await_true("the jobs resume", have_resumed)
     for name in names:
         assert a.client.process(name).kill() is not None
         assert a.client.process(name).wait().outcome == "killed"
@@ -171,7 +179,7 @@ def command(pid: int) -> str:
     return Path(f"/proc/{pid}/cmdline").read_text().replace("\0", " ")
 
 
-def test_three_hundred_jobs_outlive_a_node(members: Members, tmp_path: Path) -> None:
+def test_three_hundred_jobs_survive_node_crash(members: Members, tmp_path: Path) -> None:
     """A mixed workload survives a node crash, and all signed records reconcile."""
     a, b, c = members
     kinds = ["samples:spin.wasm", "samples:sleeper.wasm", "samples:looper.wasm"]
@@ -187,7 +195,7 @@ def test_three_hundred_jobs_outlive_a_node(members: Members, tmp_path: Path) -> 
             jobs.append(client.submit(kinds[number % 3], funds="1 J", restart="lost"))
     names = {job.name for job in jobs}
     assert len(names) == 300
-    before = where(a)
+    before = processes_by_name(a)
     lost = {name for name in names & before.keys() if before[name].node == "b"}
     assert len(lost) > 30
     b.kill()
@@ -196,7 +204,7 @@ def test_three_hundred_jobs_outlive_a_node(members: Members, tmp_path: Path) -> 
         found = {process.name: process for process in a.client.processes(ended=True)}
         return all(found[name].node in ("a", "c") and found[name].pid for name in lost)
 
-    await_true("they live elsewhere", have_moved)
+    await_true("the jobs restart", have_moved)
     b.start()
     b.await_joined()
     for name in names:

@@ -31,21 +31,21 @@ class Job:
         for path in (self.home, self.state, self.outside):
             path.mkdir(exist_ok=True)
         self.uploads = UploadStore(self.state / "uploads")
-        self.folders = JobDirectories(self.state / "jobs", self.uploads)
+        self.directories = JobDirectories(self.state / "jobs", self.uploads)
 
     def start(self, setup=":"):
         sh(self.home, setup)
-        self.sent = self.folders.pack(self.home).digest
-        self.work = self.folders.unpack(self.sent, "j.1")
+        self.sent = self.directories.pack(self.home).digest
+        self.work = self.directories.unpack(self.sent, "j.1")
 
     def finish(self, script=None):
         if script:
             sh(self.work, script)
-        digest, warnings = self.folders.save("j.1")
-        self.folders.drop("j.1")
+        digest, warnings = self.directories.save("j.1")
+        self.directories.drop("j.1")
         assert not os.path.lexists(self.work)
         if digest:
-            warnings += self.folders.bring_back(digest, self.sent, self.home)
+            warnings += self.directories.bring_back(digest, self.sent, self.home)
         assert not list(self.outside.iterdir())
         return "\n".join(warnings)
 
@@ -170,11 +170,11 @@ def test_unreadable_results_and_read_only_destinations_are_named():
 
 def expire_all(job):
     undelivered = job.state / "jobs/undelivered"
-    job.folders.expire()
+    job.directories.expire()
     assert os.listdir(undelivered), "recent results are retained"
     for path in undelivered.iterdir():
         os.utime(path, (0, 0))
-    job.folders.expire()
+    job.directories.expire()
     assert not os.listdir(undelivered)
 
 
@@ -209,7 +209,7 @@ def test_resubmitting_repairs_a_corrupt_archive(job):
     job.start("touch input")
     job.uploads.link_as(job.sent, "").write_bytes(b"garbage" * 999)
     with pytest.raises(MaxwellError, match="cannot unpack"):
-        job.folders.unpack(job.sent, "j.2")
+        job.directories.unpack(job.sent, "j.2")
     job.start()
     assert os.listdir(job.work) == ["input"]
 
@@ -222,7 +222,7 @@ def test_archive_cannot_write_outside_the_directory(job, tmp_path, name):
         archive.addfile(link)
         archive.addfile(tarfile.TarInfo(name.format(outside=job.outside)))
     with pytest.raises(MaxwellError, match="cannot unpack"):
-        job.folders.unpack(job.uploads.add_pinned(tmp_path / "bad.tar"), "j.1")
+        job.directories.unpack(job.uploads.add_pinned(tmp_path / "bad.tar"), "j.1")
     assert not os.listdir(job.outside)
 
 
@@ -230,7 +230,7 @@ def test_archive_in_the_previous_format_unpacks(job, tmp_path):
     sh(job.home, "mkdir d; echo 1 > d/a; ln d/a hard; ln -s d/a soft")
     with tarfile.open(tmp_path / "old.tar", "w") as archive:
         archive.add(job.home, arcname=".")
-    work = job.folders.unpack(job.uploads.add_pinned(tmp_path / "old.tar"), "j.1")
+    work = job.directories.unpack(job.uploads.add_pinned(tmp_path / "old.tar"), "j.1")
     assert snapshot(work) == snapshot(job.home)
 
 
@@ -248,9 +248,9 @@ def test_job_that_fills_the_disk_does_not_leave_it_full(tmp_path, small):
     job.start("seq 9999 > input")
     fill(job.work / "filler")
     with pytest.raises(MaxwellError, match="No space left"):
-        job.folders.unpack(job.sent, "k.1")
+        job.directories.unpack(job.sent, "k.1")
     with pytest.raises(MaxwellError, match="No space left"):
-        job.folders.pack(job.home)
+        job.directories.pack(job.home)
     assert "results not saved: No space left" in job.finish()
     assert not os.listdir(small / "jobs")
 

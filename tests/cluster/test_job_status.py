@@ -11,7 +11,7 @@ from maxwell.cluster.core.rows import JobRow, Restart
 @pytest.mark.parametrize(
     ("restart", "then"), [("never", "`maxwell kill one`"), ("lost", "another one starts it anew")]
 )
-def test_a_job_whose_node_is_gone_is_unknown(restart: Restart, then: str) -> None:
+def test_job_on_failed_node_is_unknown(restart: Restart, then: str) -> None:
     row = JobRow(
         name="one",
         id="1",
@@ -25,6 +25,6 @@ def test_a_job_whose_node_is_gone_is_unknown(restart: Restart, then: str) -> Non
     )
     assert process_of(row).state == "running"
     assert process_of(row, is_lost=True).state == "unknown"
-    words = describe_status(row, is_lost=True)
-    assert "its node is gone (b)" in words
-    assert then in words
+    description = describe_status(row, is_lost=True)
+    assert "its node is gone (b)" in description
+    assert then in description

@@ -30,10 +30,10 @@ def running(member: Member) -> Iterator[Member]:
         member.stop()
 
 
-def says(member: Member, words: str) -> None:
+def assert_logged_once(member: Member, message: str) -> None:
     log = member.state.with_suffix(".log")
-    await_true(f"it says {words!r}", lambda: words in log.read_text())
-    assert log.read_text().count(words) == 1
+    await_true(f"it says {message!r}", lambda: message in log.read_text())
+    assert log.read_text().count(message) == 1
     assert "secret" not in log.read_text()
 
 
@@ -42,19 +42,19 @@ def test_duplicate_node_name_cannot_join(tmp_path: Path) -> None:
     with (
         LocalServer(tmp_path / "nats") as server,
         cluster(tmp_path, "a", "b", url=server.url) as (a, b),
-        running(Member(tmp_path / "twin" / "a", server.url)) as twin,
+        running(Member(tmp_path / "twin" / "a", server.url)) as duplicate,
     ):
-        says(twin, "another node is called a, and this one takes no part")
+        assert_logged_once(duplicate, "another node is called a, and this one takes no part")
         shared = a.client.submit("samples:sleeper.wasm", args=["1000"], name="shared")
         for name in ("a", "b"):
             with pytest.raises(MaxwellError, match="takes no part"):
-                twin.client.ask(drain(name, on=True))
-        own = [twin.client.submit("samples:sleeper.wasm", args=["1000"]) for _ in range(5)]
-        assert {p.name for p in twin.client.processes()} == {job.name for job in own}
+                duplicate.client.ask(drain(name, on=True))
+        own = [duplicate.client.submit("samples:sleeper.wasm", args=["1000"]) for _ in range(5)]
+        assert {p.name for p in duplicate.client.processes()} == {job.name for job in own}
         assert {p.name for p in b.client.processes()} == {"shared"}
         b.client.ask(drain("a", on=True))  # Only the original node receives this.
         await_true("a is drained", lambda: b.nodes()["a"].state == "draining")
-        assert not any(node.is_here for node in twin.nodes().values())
+        assert not any(node.is_here for node in duplicate.nodes().values())
         shared.kill()
 
 
@@ -63,6 +63,6 @@ def test_authorization_failure_is_logged(tmp_path: Path) -> None:
     with LocalServer(tmp_path / "nats", settings=USERS) as server:
         address = server.url.removeprefix("nats://")
         with running(Member(tmp_path / "box-1", f"nats://box-1:secret-not@{address}")) as wrong:
-            says(wrong, "does not take this node's user and password")
+            assert_logged_once(wrong, "does not take this node's user and password")
         with running(Member(tmp_path / "box-2", f"nats://box-1:secret@{address}")) as other:
-            says(other, "does not let this user be the node box-2")
+            assert_logged_once(other, "does not let this user be the node box-2")

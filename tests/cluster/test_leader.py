@@ -12,7 +12,7 @@ import pytest
 from cluster.accounting import check_accounting
 from cluster.nodes import Member
 from cluster.probe_job import ProbeJob
-from cluster.replicated_cluster import ReplicatedCluster, trio
+from cluster.replicated_cluster import ReplicatedCluster, replicated_cluster
 from maxwell.cluster.demo import FILE
 from maxwell.cluster.node_api import drain, lose_fan
 from maxwell.errors import MaxwellError
@@ -22,64 +22,68 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def three(tmp_path: Path) -> Iterator[ReplicatedCluster]:
-    with trio(tmp_path) as found:
+def replicated(tmp_path: Path) -> Iterator[ReplicatedCluster]:
+    with replicated_cluster(tmp_path) as found:
         yield found
 
 
-class Flood:
+class LoadGenerator:
     """Submits jobs to a node continuously until stopped."""
 
     def __init__(self, member: Member) -> None:
-        self.taken: list[str] = []
-        self.refused: list[str] = []
-        self.is_over = threading.Event()
+        self.accepted: list[str] = []
+        self.rejected: list[str] = []
+        self.stopped = threading.Event()
         self._member = member
 
     def run(self) -> None:
         number = 0
-        while not self.is_over.is_set():
+        while not self.stopped.is_set():
             number += 1
             name = f"{self._member.name}-{number}"
             try:
                 self._member.client.submit("samples:leech.wasm", name=name, funds="0.02 J")
             except MaxwellError:
-                self.refused.append(name)
+                self.rejected.append(name)
             else:
-                self.taken.append(name)
+                self.accepted.append(name)
 
 
-def test_leader_crash_during_submissions(three: ReplicatedCluster, tmp_path: Path) -> None:
-    floods = [Flood(member) for member in three.members]
+def test_leader_crash_during_submissions(replicated: ReplicatedCluster, tmp_path: Path) -> None:
+    generators = [LoadGenerator(member) for member in replicated.members]
     with ThreadPoolExecutor() as pool:
-        running = [pool.submit(flood.run) for flood in floods]
+        running = [pool.submit(generator.run) for generator in generators]
         try:
             for _ in range(2):
-                await_growth(floods)
-                leader = three.leader()
+                await_progress(generators)
+                leader = replicated.leader()
                 leader.kill()
-                await_growth(floods)
+                await_progress(generators)
                 leader.start()
         finally:
-            for flood in floods:
-                flood.is_over.set()
+            for generator in generators:
+                generator.stopped.set()
         for done in running:
             done.result()
-    c = three.members[2].client
-    for flood in floods:
-        assert len(flood.taken) == len(set(flood.taken))
-        for name in flood.taken:
+    c = replicated.members[2].client
+    for generator in generators:
+        assert len(generator.accepted) == len(set(generator.accepted))
+        for name in generator.accepted:
             assert c.process(name).wait().outcome == "bankrupt"
     await_true("nothing runs that was refused", lambda: c.processes() == [])
-    homes = {m.name: f.taken + f.refused for m, f in zip(three.members, floods, strict=True)}
-    check_accounting(three.members, tmp_path, homes)
+    homes = {
+        m.name: f.accepted + f.rejected for m, f in zip(replicated.members, generators, strict=True)
+    }
+    check_accounting(replicated.members, tmp_path, homes)
 
 
-def await_growth(floods: list[Flood]) -> None:
-    counts = [len(flood.taken) for flood in floods]
+def await_progress(generators: list[LoadGenerator]) -> None:
+    counts = [len(generator.accepted) for generator in generators]
     await_true(
         "each node takes five more",
-        lambda: all(len(f.taken) > count + 5 for f, count in zip(floods, counts, strict=True)),
+        lambda: all(
+            len(f.accepted) > count + 5 for f, count in zip(generators, counts, strict=True)
+        ),
     )
 
 
@@ -88,17 +92,17 @@ def test_leader_crash_during_migration(tmp_path: Path, *, is_hot: bool) -> None:
     """Migration is triggered by a drain or by a fan failure."""
     file = tmp_path / "node.toml"
     file.write_text(FILE)
-    with trio(tmp_path, str(file)) as three:
-        a, b, _ = three.members
+    with replicated_cluster(tmp_path, str(file)) as replicated:
+        a, b, _ = replicated.members
         jobs: dict[str, ProbeJob] = {}
         busy: list[str] = []
-        while len(jobs) < 6 or len(at_b(a, busy)) < 2:
+        while len(jobs) < 6 or len(jobs_on_b(a, busy)) < 2:
             assert len(jobs) < 40
             name = f"job-{len(jobs)}"
             jobs[name] = ProbeJob(a, tmp_path, name, restart="lost")
             busy.append(a.client.submit("samples:spin.wasm", funds="1 kJ", restart="lost").name)
-        await_true("all have begun", lambda: all(job.length for job in jobs.values()))
-        leader = three.leader()
+        await_true("all jobs have started", lambda: all(job.length for job in jobs.values()))
+        leader = replicated.leader()
         if is_hot:
             b.client.ask(lose_fan("b"))
             await_true("it is too hot", lambda: b.nodes()["b"].heat in ("distress", "asleep"))
@@ -113,14 +117,16 @@ def test_leader_crash_during_migration(tmp_path: Path, *, is_hot: bool) -> None:
         await_true("b is empty, and all run", have_left)
         leader.start()
         lengths = {name: job.length for name, job in jobs.items()}
-        await_true("all go on", lambda: all(job.length > lengths[n] for n, job in jobs.items()))
+        await_true(
+            "the jobs resume", lambda: all(job.length > lengths[n] for n, job in jobs.items())
+        )
         for name in (*jobs, *busy):
             a.client.process(name).kill()
         for job in jobs.values():
             job.check()
-        check_accounting(three.members, tmp_path, {"a": [*jobs, *busy]})
+        check_accounting(replicated.members, tmp_path, {"a": [*jobs, *busy]})
 
 
-def at_b(member: Member, names: list[str]) -> list[str]:
+def jobs_on_b(member: Member, names: list[str]) -> list[str]:
     found = {process.name for process in member.client.processes() if process.node == "b"}
     return [name for name in names if name in found]

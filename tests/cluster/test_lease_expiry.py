@@ -13,10 +13,10 @@ from daemon.daemon_process import DaemonProcess
 from maxwell._native import Slots
 from support.program import await_true
 
-EVER_MS = 1 << 40
+FAR_FUTURE_MS = 1 << 40
 
 
-def meters(node: DaemonProcess) -> Slots:
+def open_slots(node: DaemonProcess) -> Slots:
     """Opens the shared-memory slots that the engine has mapped."""
     maps = Path(f"/proc/{node.pid}/maps").read_text()
     (path,) = {found for found in re.findall(r"\S+$", maps, re.MULTILINE) if "slots" in found}
@@ -29,8 +29,8 @@ def test_jobs_pause_without_lease(tmp_path: Path) -> None:
         client.submit("samples:leech.wasm", name="module", funds="100 J")
         busy = ["sh", "-c", "while :; do :; done"]
         client.submit(busy, name="command", cwd=tmp_path, funds="100 J")
-        restful = ["sh", "-c", "while sleep 0.01; do echo; done"]
-        client.submit(restful, name="sleeper", cwd=tmp_path, funds="100 J")
+        mostly_idle = ["sh", "-c", "while sleep 0.01; do echo; done"]
+        client.submit(mostly_idle, name="sleeper", cwd=tmp_path, funds="100 J")
         client.submit("samples:leech.wasm", name="other", funds="100 J")
         jobs = ("module", "command", "sleeper")
 
@@ -40,32 +40,32 @@ def test_jobs_pause_without_lease(tmp_path: Path) -> None:
             return found | {"sleeper": lines}
 
         await_true("all run", lambda: all(used()[name] for name in jobs))
-        slots = meters(node)
+        slots = open_slots(node)
         pids = {process.name: process.pid for process in client.processes()}
-        places = {slots.read(place).pid: place for place in range(1, 9)}
+        indexes = {slots.read(index).pid: index for index in range(1, 9)}
 
         def renew(epoch: int) -> None:
             for name in jobs:
-                slots.set_epoch(places[pids[name]], epoch)
+                slots.set_epoch(indexes[pids[name]], epoch)
 
-        def stand_still() -> bool:
+        def are_paused() -> bool:
             before = used()
             time.sleep(0.3)
             after = used()
             return after["other"] > before["other"] and all(before[n] == after[n] for n in jobs)
 
-        def go_on() -> None:
+        def await_resumed() -> None:
             before = used()
-            await_true("all go on", lambda: all(used()[name] > before[name] for name in jobs))
+            await_true("the jobs resume", lambda: all(used()[name] > before[name] for name in jobs))
 
         renew(1)
-        slots.set_lease(1, EVER_MS)
-        go_on()
+        slots.set_lease(1, FAR_FUTURE_MS)
+        await_resumed()
         slots.set_lease(1, 1)
-        await_true("they stand still", stand_still)
-        slots.set_lease(1, EVER_MS)
-        go_on()
-        slots.set_lease(2, EVER_MS)
-        await_true("they may be another node's", stand_still)
+        await_true("the jobs pause", are_paused)
+        slots.set_lease(1, FAR_FUTURE_MS)
+        await_resumed()
+        slots.set_lease(2, FAR_FUTURE_MS)
+        await_true("they may be another node's", are_paused)
         renew(2)
-        go_on()
+        await_resumed()

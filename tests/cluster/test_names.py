@@ -21,9 +21,9 @@ OTHER = NodeRow(name="b", id="id-b", epoch=1, bound=("same",))
 def test_first_name_claim_wins(*, is_first: bool) -> None:
     """A job and a pinned process on another node claim the same name concurrently."""
     node = Reconciler("a", "id-a", draw=Random(1))
-    (beat,) = node.reconcile(1)
-    assert isinstance(beat, actions.WriteNode)
-    node.on_write_result(beat, 1, 1)
+    (heartbeat,) = node.reconcile(1)
+    assert isinstance(heartbeat, actions.WriteNode)
+    node.on_write_result(heartbeat, 1, 1)
     if not is_first:
         node.on_node_update(OTHER, 2, 1)
     write = node.submit(JobRow(name="same", id="one", home="a", work="{}"), "a")
@@ -48,26 +48,26 @@ def test_fenced_node_releases_names() -> None:
     assert node.bound == {}
 
 
-def test_a_job_stays_while_a_core_is_free_unless_energy_is_cheaper() -> None:
-    near = NodeRow(name="a", id="a", epoch=1, cells=2, headroom_mw=9_000)
+def test_free_local_core_is_preferred_unless_peer_is_cheaper() -> None:
+    local = NodeRow(name="a", id="a", epoch=1, cells=2, headroom_mw=9_000)
     other = NodeRow(name="b", id="b", epoch=1, cells=2, headroom_mw=12_000)
     cheap = NodeRow(name="c", id="c", epoch=1, headroom_mw=9_000, price_ppm=500_000)
-    draw = Random(1)
-    assert choose([near, other], {}, draw, "a") == "a"
-    assert choose([near, other], {"a": 2}, draw, "a") == "b"
-    assert choose([near, cheap], {}, draw, "a") == "c"
+    rng = Random(1)
+    assert choose([local, other], {}, rng, "a") == "a"
+    assert choose([local, other], {"a": 2}, rng, "a") == "b"
+    assert choose([local, cheap], {}, rng, "a") == "c"
 
 
 def test_attempt_journal_survives_restart(tmp_path: Path) -> None:
     path = tmp_path / "lives"
-    lives = AttemptJournal(path)
+    journal = AttemptJournal(path)
     for name in ("one", "two"):
-        lives.record_start(name, f"id-{name}", 3)
-    lives.record_exit("one")
-    lives.record_exit("never")
-    lives.close()
+        journal.record_start(name, f"id-{name}", 3)
+    journal.record_exit("one")
+    journal.record_exit("never")
+    journal.close()
     path.write_bytes(path.read_bytes() + b'["thr')  # Simulate a torn write.
     for _ in range(2):
-        lives = AttemptJournal(path)
-        lives.close()
-        assert lives.active == {"two": ("id-two", 3)}
+        journal = AttemptJournal(path)
+        journal.close()
+        assert journal.active == {"two": ("id-two", 3)}

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from cluster.accounting import check_accounting
-from cluster.hosts import Cable, World, world
+from cluster.hosts import Link, NamespacedCluster, namespaced_cluster
 from cluster.nodes import Member
 from cluster.probe_job import ProbeJob
 from maxwell.api.models import Process
@@ -26,120 +26,120 @@ LEASE_S = 20
 
 
 @pytest.fixture
-def hosts(tmp_path: Path) -> Iterator[World]:
-    with world(tmp_path) as found:
+def hosts(tmp_path: Path) -> Iterator[NamespacedCluster]:
+    with namespaced_cluster(tmp_path) as found:
         yield found
 
 
-def where(member: Member) -> dict[str, tuple[str, int]]:
+def placements(member: Member) -> dict[str, tuple[str, int]]:
     """Returns the node and PID of each job."""
-    return {process.name: place(process) for process in member.client.processes()}
+    return {process.name: placement(process) for process in member.client.processes()}
 
 
-def place(process: Process) -> tuple[str, int]:
+def placement(process: Process) -> tuple[str, int]:
     return process.node, process.pid
 
 
-def witnesses(member: Member, folder: Path, restart: str) -> dict[str, ProbeJob]:
+def submit_probes(member: Member, directory: Path, restart: str) -> dict[str, ProbeJob]:
     """Submits jobs until node b has at least one; returns all of them by name."""
     found: dict[str, ProbeJob] = {}
-    while len(found) < 4 or "b" not in {where(member)[name][0] for name in found}:
+    while len(found) < 4 or "b" not in {placements(member)[name][0] for name in found}:
         assert len(found) < 40
         name = f"{restart}-{len(found)}"
-        found[name] = ProbeJob(member, folder, name, restart=restart)
-    await_true("all have begun", lambda: all(job.length for job in found.values()))
+        found[name] = ProbeJob(member, directory, name, restart=restart)
+    await_true("all jobs have started", lambda: all(job.length for job in found.values()))
     return found
 
 
-def end(members: list[Member], jobs: dict[str, ProbeJob], folder: Path) -> None:
+def stop_and_verify(members: list[Member], jobs: dict[str, ProbeJob], directory: Path) -> None:
     for name, job in jobs.items():
         members[0].client.process(name).kill()
         job.check()
-    check_accounting(members, folder, {"a": jobs})
+    check_accounting(members, directory, {"a": jobs})
 
 
-@pytest.mark.parametrize("cables", [("engine",), ("engine", "nodes")])
+@pytest.mark.parametrize("links", [("engine",), ("engine", "nodes")])
 def test_partition_from_nats_pauses_jobs(
-    hosts: World, cables: tuple[Cable, ...], tmp_path: Path
+    hosts: NamespacedCluster, links: tuple[Link, ...], tmp_path: Path
 ) -> None:
     a, _, _ = hosts.members
-    lost, never = (witnesses(a, tmp_path, restart) for restart in ("lost", "never"))
+    lost, never = (submit_probes(a, tmp_path, restart) for restart in ("lost", "never"))
     jobs = lost | never
-    before = where(a)
+    before = placements(a)
     moved = [name for name in lost if before[name][0] == "b"]
-    still = [name for name in never if before[name][0] == "b"]
-    hosts.hosts.cut("b", *cables)
+    paused = [name for name in never if before[name][0] == "b"]
+    hosts.hosts.disconnect("b", *links)
     await_true(
-        "others have taken what may be started again",
+        "peers take over restartable jobs",
         lambda: all(len(jobs[name].attempts) == 2 for name in moved),
     )
-    lengths = {name: jobs[name].length for name in still}
+    lengths = {name: jobs[name].length for name in paused}
     time.sleep(LEASE_S)
-    assert {name: jobs[name].length for name in still} == lengths
-    assert all(a.client.process(name).info().state == "unknown" for name in still)
-    hosts.hosts.join("b", *cables)
+    assert {name: jobs[name].length for name in paused} == lengths
+    assert all(a.client.process(name).info().state == "unknown" for name in paused)
+    hosts.hosts.reconnect("b", *links)
     await_true("b is back", lambda: a.nodes()["b"].state == "up")
-    await_true("they go on", lambda: all(jobs[n].length > lengths[n] for n in still))
-    after = where(a)
+    await_true("the jobs resume", lambda: all(jobs[n].length > lengths[n] for n in paused))
+    after = placements(a)
     assert {name: after[name] for name in jobs.keys() - moved} == {
         name: before[name] for name in jobs.keys() - moved
     }
     assert all(after[name][0] != "b" for name in moved)
-    end(hosts.members, jobs, tmp_path)
+    stop_and_verify(hosts.members, jobs, tmp_path)
 
 
-def test_partition_from_peers_keeps_jobs_running(hosts: World, tmp_path: Path) -> None:
+def test_partition_from_peers_keeps_jobs_running(hosts: NamespacedCluster, tmp_path: Path) -> None:
     a, _, _ = hosts.members
-    jobs = witnesses(a, tmp_path, "lost")
-    before = where(a)
-    hosts.hosts.cut("b", "nodes")
+    jobs = submit_probes(a, tmp_path, "lost")
+    before = placements(a)
+    hosts.hosts.disconnect("b", "nodes")
     time.sleep(2 * LEASE_S)
     lengths = {name: job.length for name, job in jobs.items()}
-    await_true("all go on", lambda: all(job.length > lengths[n] for n, job in jobs.items()))
-    late = witnesses(a, tmp_path, "never")
-    assert {name: where(a)[name] for name in jobs} == before
-    hosts.hosts.join("b", "nodes")
-    end(hosts.members, jobs | late, tmp_path)
+    await_true("the jobs resume", lambda: all(job.length > lengths[n] for n, job in jobs.items()))
+    late = submit_probes(a, tmp_path, "never")
+    assert {name: placements(a)[name] for name in jobs} == before
+    hosts.hosts.reconnect("b", "nodes")
+    stop_and_verify(hosts.members, jobs | late, tmp_path)
 
 
-def test_failover_from_unresponsive_server(hosts: World, tmp_path: Path) -> None:
+def test_failover_from_unresponsive_server(hosts: NamespacedCluster, tmp_path: Path) -> None:
     """Nodes fail over when a server disappears without closing its connections."""
     a, _, _ = hosts.members
-    jobs = witnesses(a, tmp_path, "lost")
-    before = where(a)
+    jobs = submit_probes(a, tmp_path, "lost")
+    before = placements(a)
     for server in hosts.servers:
-        hosts.hosts.cut(server.name, "engine")
+        hosts.hosts.disconnect(server.name, "engine")
         time.sleep(2 * LEASE_S)
-        assert where(a) == before
-        hosts.hosts.join(server.name, "engine")
+        assert placements(a) == before
+        hosts.hosts.reconnect(server.name, "engine")
         time.sleep(LEASE_S)  # Let the server catch up before the next one fails.
     assert all(len(job.attempts) == 1 for job in jobs.values())
-    end(hosts.members, jobs, tmp_path)
+    stop_and_verify(hosts.members, jobs, tmp_path)
 
 
 def test_isolated_hot_node_pauses_jobs(tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
     file.write_text(FILE)
-    with world(tmp_path, str(file)) as found:
+    with namespaced_cluster(tmp_path, str(file)) as found:
         a, b, _ = found.members
         names: list[str] = []
-        while len(names) < 6 or len(at_b(a)) < 2:
+        while len(names) < 6 or len(jobs_on_b(a)) < 2:
             names.append(a.client.submit("samples:spin.wasm", funds="1 kJ", restart="lost").name)
-        found.hosts.cut("b", "nodes")
+        found.hosts.disconnect("b", "nodes")
         b.client.ask(lose_fan("b"))
-        hot = at_b(a)
+        hot = jobs_on_b(a)
         await_true("it is too hot", lambda: a.nodes()["b"].heat in ("distress", "asleep"))
         await_true(
-            "they stand still",
+            "the jobs pause",
             lambda: all(p.state == "broke" for p in b.client.processes() if p.node == "b"),
         )
-        assert at_b(a) == hot
-        found.hosts.join("b", "nodes")
-        await_true("others take them", lambda: not at_b(a))
+        assert jobs_on_b(a) == hot
+        found.hosts.reconnect("b", "nodes")
+        await_true("others take them", lambda: not jobs_on_b(a))
         for name in names:
             a.client.process(name).kill()
         check_accounting(found.members, tmp_path, {"a": names})
 
 
-def at_b(member: Member) -> set[str]:
-    return {name for name, (node, _) in where(member).items() if node == "b"}
+def jobs_on_b(member: Member) -> set[str]:
+    return {name for name, (node, _) in placements(member).items() if node == "b"}

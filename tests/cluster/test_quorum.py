@@ -9,40 +9,42 @@ import pytest
 
 from cluster.accounting import check_accounting
 from cluster.probe_job import ProbeJob
-from cluster.replicated_cluster import accepts_job, trio
+from cluster.replicated_cluster import accepts_job, replicated_cluster
 from maxwell.errors import MaxwellError
 from support.program import await_true
 
 pytestmark = pytest.mark.slow
 
-AWAY_S = 60
+OUTAGE_S = 60
 
 
 def test_jobs_pause_until_quorum_recovers(tmp_path: Path) -> None:
-    with trio(tmp_path) as three:
-        a, b, c = three.members
+    with replicated_cluster(tmp_path) as replicated:
+        a, b, c = replicated.members
         kinds = ("lost", "never", "always") * 3
         jobs = {
             f"job-{number}": ProbeJob(a, tmp_path, f"job-{number}", restart=restart)
             for number, restart in enumerate(kinds)
         }
-        await_true("all have begun", lambda: all(job.length for job in jobs.values()))
+        await_true("all jobs have started", lambda: all(job.length for job in jobs.values()))
         before = {p.name: (p.node, p.pid) for p in b.client.processes()}
-        for server in three.servers[:2]:
+        for server in replicated.servers[:2]:
             server.kill()
-        end = time.monotonic() + AWAY_S
+        deadline = time.monotonic() + OUTAGE_S
         with pytest.raises(MaxwellError):
             c.client.submit("samples:leech.wasm", name="refused", funds="0.02 J")
-        time.sleep(max(0, end - time.monotonic()))
+        time.sleep(max(0, deadline - time.monotonic()))
         lengths = {name: job.length for name, job in jobs.items()}
-        assert all(member.client.info().uptime_ms for member in three.members)
+        assert all(member.client.info().uptime_ms for member in replicated.members)
         assert {name: job.length for name, job in jobs.items()} == lengths
-        for server in three.servers[:2]:
+        for server in replicated.servers[:2]:
             server.start()
-        await_true("all go on", lambda: all(job.length > lengths[n] for n, job in jobs.items()))
+        await_true(
+            "the jobs resume", lambda: all(job.length > lengths[n] for n, job in jobs.items())
+        )
         await_true("c takes jobs", lambda: accepts_job(c, "late"))
         assert {p.name: (p.node, p.pid) for p in b.client.processes()} == before
         for name, job in jobs.items():
             a.client.process(name).kill()
             assert len(job.attempts) == 1
-        check_accounting(three.members, tmp_path, {"a": jobs, "c": ["refused", "late"]})
+        check_accounting(replicated.members, tmp_path, {"a": jobs, "c": ["refused", "late"]})

@@ -23,58 +23,58 @@ def job(id_: str = "one") -> JobRow:
     return JobRow(name="rep", id=id_, home="a", work="{}", funds=5)
 
 
-def enter(home: FakeMember, row: JobRow, *, is_named: bool = True) -> JobRow:
+def register(home: FakeMember, row: JobRow, *, is_named: bool = True) -> JobRow:
     return asyncio.run(
         JobRegistration(home.member, home.is_living).register(row, is_named=is_named)
     )
 
 
 def names(home: FakeMember) -> list[str]:
-    return [name for (_, name) in home.engine.rows]
+    return [name for (_, name) in home.store.rows]
 
 
 @pytest.mark.parametrize("is_named", [True, False])
-@pytest.mark.parametrize("keeps", [True, False])
-def test_delayed_write_creates_one_job(*, is_named: bool, keeps: bool) -> None:
-    home = FakeMember(returns_ms=12_000, keeps=keeps)
-    row = enter(home, job(), is_named=is_named)
+@pytest.mark.parametrize("buffers_writes", [True, False])
+def test_delayed_write_creates_one_job(*, is_named: bool, buffers_writes: bool) -> None:
+    home = FakeMember(recovers_at_ms=12_000, buffers_writes=buffers_writes)
+    row = register(home, job(), is_named=is_named)
     assert (row.name, row.id, names(home)) == ("rep", "one", ["rep"])
-    assert home.held == {*row.grants}
+    assert home.open_grants == {*row.grants}
 
 
 def test_registration_is_idempotent() -> None:
     home = FakeMember()
-    taken = enter(home, job("other"))
-    first = enter(home, job(), is_named=False)
+    taken = register(home, job("other"))
+    first = register(home, job(), is_named=False)
     assert (taken.name, first.name) == ("rep", "rep-2")
-    assert enter(home, job(), is_named=False).name == "rep-2"
+    assert register(home, job(), is_named=False).name == "rep-2"
     assert names(home) == ["rep", "rep-2"]
 
     async def twice() -> set[str]:
-        entering = JobRegistration(home.member, home.is_living)
-        asked = (entering.register(job("new"), is_named=False) for _ in range(2))
-        return {row.name for row in await asyncio.gather(*asked)}
+        registration = JobRegistration(home.member, home.is_living)
+        requests = (registration.register(job("new"), is_named=False) for _ in range(2))
+        return {row.name for row in await asyncio.gather(*requests)}
 
     assert asyncio.run(twice()) == {"rep-3"}
     assert names(home) == ["rep", "rep-2", "rep-3"]
 
 
 def test_withdrawn_job_never_runs() -> None:
-    home = FakeMember(returns_ms=1_000_000)
+    home = FakeMember(recovers_at_ms=1_000_000)
     with pytest.raises(NodeError, match="'rep' was not submitted"):
-        enter(home, job())
-    assert home.held == set()
-    home.arrive()
+        register(home, job())
+    assert home.open_grants == set()
+    home.deliver_updates()
     (write,) = [action for action in home.core.reconcile(home.clock_ms) if action.row.name == "rep"]
     assert write.row.state == "ended"
 
 
 def test_name_conflict_releases_reservation() -> None:
     home = FakeMember()
-    home.engine.write("job", job("other"), 0)  # Not yet seen by this node.
+    home.store.write("job", job("other"), 0)  # Not yet seen by this node.
     with pytest.raises(NodeError, match="is named 'rep'"):
-        enter(home, job())
-    assert home.held == set()
+        register(home, job())
+    assert home.open_grants == set()
 
 
 def test_full_store_fails_fast(tmp_path: Path) -> None:
@@ -84,15 +84,13 @@ def test_full_store_fails_fast(tmp_path: Path) -> None:
         cluster(tmp_path, "a", url=server.url) as (a,),
     ):
         a.client.ask(drain("a", on=True))
-        waits = a.client.submit("samples:sleeper.wasm", name="waits")
+        queued = a.client.submit("samples:sleeper.wasm", name="waits")
         asyncio.run(fill(server.url))
-        with pytest.raises(
-            MaxwellError, match=r"no room left.*'more' was not submitted"
-        ) as refused:
+        with pytest.raises(MaxwellError, match=r"no room left.*'more' was not submitted") as raised:
             a.client.submit("samples:sleeper.wasm", name="more")
-        assert refused.value.code == "MX2034"
+        assert raised.value.code == "MX2034"
         with pytest.raises(MaxwellError, match=r"no room left.*'waits' has not ended"):
-            waits.kill()
+            queued.kill()
         assert a.state.with_suffix(".log").read_text().count("no room left") == 1
 
 

@@ -21,15 +21,15 @@ def test_slow_response_keeps_its_status(tmp_path: Path, monkeypatch: pytest.Monk
             await asyncio.sleep(0)  # Yield to other tasks.
         await json_response("late")(scope, receive, send)
 
-    async def speak(url: str) -> tuple[int, bytes]:
+    async def fetch(url: str) -> tuple[int, bytes]:
         one, two = await connect(url, "one"), await connect(url, "two")
         await relay.Relay(two).serve("two", app)
         await two.flush()
-        head, pieces = await relay.Relay(one).stream("two", "/v1/node")
-        content = b"".join([piece async for piece in pieces])
+        head, chunks = await relay.Relay(one).stream("two", "/v1/node")
+        content = b"".join([chunk async for chunk in chunks])
         for client in (one, two):
             await client.close()
         return head.status, content
 
     with LocalServer(tmp_path / "nats") as server:
-        assert asyncio.run(speak(server.url)) == (200, b'"late"')
+        assert asyncio.run(fetch(server.url)) == (200, b'"late"')

@@ -22,7 +22,7 @@ from support.guests import REPOSITORY
 PAGE = REPOSITORY / "docs/how-to/run-a-cluster.md"
 
 
-def manual() -> str:
+def documented_config() -> str:
     """Returns the manual's NATS configuration, without the server setup lines."""
     found = re.search(
         r'```text\nlisten: "0.0.0.0:4222"\n.*?\n(SAY.*?)```', PAGE.read_text(), re.DOTALL
@@ -36,28 +36,28 @@ def address(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     certificate = self_signed_certificate(tmp_path, ["127.0.0.1", "localhost"])
     monkeypatch.setenv("SSL_CERT_FILE", str(certificate.path))
     tls = f'tls {{ cert_file: "{certificate.path}", key_file: "{certificate.key}" }}\n'
-    with LocalServer(tmp_path / "nats", settings=tls + manual()) as server:
+    with LocalServer(tmp_path / "nats", settings=tls + documented_config()) as server:
         yield server.url.removeprefix("nats://")
 
 
 def test_node_permissions_are_restricted(address: str) -> None:
-    asyncio.run(speak(address))
+    asyncio.run(check_permissions(address))
 
 
-async def speak(address: str) -> None:
+async def check_permissions(address: str) -> None:
     one = await connect(f"tls://box-1:secret@{address}", "box-1")
     two = await connect(f"tls://box-2:secret@{address}", "box-2")
-    heard: asyncio.Queue[str] = asyncio.Queue()
-    rows = ClusterStore(two, lambda row, _: heard.put_nowait(row.name), lambda *_: None)
-    await rows.open()
-    listening = asyncio.create_task(rows.listen())
-    writing = ClusterStore(one, lambda *_: None, lambda *_: None)
+    received: asyncio.Queue[str] = asyncio.Queue()
+    store = ClusterStore(two, lambda row, _: received.put_nowait(row.name), lambda *_: None)
+    await store.open()
+    watch_task = asyncio.create_task(store.listen())
+    writer = ClusterStore(one, lambda *_: None, lambda *_: None)
     junk = "$KV.maxwell.node.junk"
     await one.jetstream(timeout=5).publish(junk, b'{"name": 7}')  # An invalid row is ignored.
     row = NodeRow(name="box-1", id="x", epoch=1)
-    assert await writing.write(WriteNode(row, 0)) == 2
-    assert await writing.write(WriteNode(row, 0)) is None  # Revision conflict.
-    assert await heard.get() == "box-1"
+    assert await writer.write(WriteNode(row, 0)) == 2
+    assert await writer.write(WriteNode(row, 0)) is None  # Revision conflict.
+    assert await received.get() == "box-1"
 
     async def app(scope, receive, send) -> None:
         await json_response({"path": scope["path"]})(scope, receive, send)
@@ -65,8 +65,8 @@ async def speak(address: str) -> None:
     await Relay(two).serve("box-2", app)
     await asyncio.sleep(0.1)
     assert (await Relay(one).request("box-2", "GET", "/v1/node")).body == b'{"path":"/v1/node"}'
-    head, pieces = await Relay(one).stream("box-2", "/v1/node")
-    assert (head.status, b"".join([piece async for piece in pieces])) == (200, head.body)
+    head, chunks = await Relay(one).stream("box-2", "/v1/node")
+    assert (head.status, b"".join([chunk async for chunk in chunks])) == (200, head.body)
 
     # Operations that box-1 must be denied.
     spied: list[bytes] = []
@@ -82,22 +82,22 @@ async def speak(address: str) -> None:
     with pytest.raises(Exception, match=r"timeout|no responders"):
         await one.request(f"$JS.API.STREAM.PURGE.{STREAM}", b"", timeout=0.5)
     assert spied == []
-    rows.close()
-    listening.cancel()
+    store.close()
+    watch_task.cancel()
     for client in (one, two):
         await client.close()
 
 
 def test_invalid_credentials_are_rejected(address: str) -> None:
     for url in (f"tls://box-1:wrong@{address}", f"tls://{address}"):
-        with pytest.raises(NodeError, match="does not take this node's user") as refused:
+        with pytest.raises(NodeError, match="does not take this node's user") as raised:
             asyncio.run(asyncio.wait_for(connect(url, "box-1"), 60))
-        assert "wrong" not in str(refused.value)
+        assert "wrong" not in str(raised.value)
 
 
 def test_modified_server_binary_is_rejected(tmp_path: Path) -> None:
     program = tmp_path / "nats-server"
     program.write_bytes(b"\x7fELF something else")
-    with pytest.raises(ConfigError, match="not the NATS server") as refused:
+    with pytest.raises(ConfigError, match="not the NATS server") as raised:
         check_program(program)
-    assert refused.value.code == "MX2033"
+    assert raised.value.code == "MX2033"

@@ -10,13 +10,13 @@ from cluster.nodes import cluster
 
 
 @pytest.mark.slow
-def test_a_job_of_a_node_that_dies_at_once_is_not_run_again(tmp_path: Path) -> None:
+def test_job_is_not_rerun_after_immediate_node_crash(tmp_path: Path) -> None:
     with cluster(tmp_path, "a") as (a,):
         job = a.client.submit("samples:sleeper.wasm", args=["1000"])
         a.kill()
         a.start()
         a.await_joined()
-        ending = a.client.process(job.name).wait()
-        assert ending.outcome == "lost"
-        lives = [p for p in a.client.processes(ended=True) if p.name == job.name]
-        assert len(lives) == 1
+        status = a.client.process(job.name).wait()
+        assert status.outcome == "lost"
+        attempts = [p for p in a.client.processes(ended=True) if p.name == job.name]
+        assert len(attempts) == 1

@@ -12,9 +12,9 @@ from support.program import assert_refused, await_true, maxwell
 
 
 def test_node_runs_jobs_without_cluster(tmp_path: Path) -> None:
-    with socket.socket() as nobody:
-        nobody.bind(("127.0.0.1", 0))  # Reserve a port without listening.
-        url = f"nats://one:secret@127.0.0.1:{nobody.getsockname()[1]}"
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))  # Reserve a port without listening.
+        url = f"nats://one:secret@127.0.0.1:{unused.getsockname()[1]}"
         with DaemonProcess(tmp_path / "node", "--join", url) as node:
             assert node.client.submit("samples:hello.wasm").wait().outcome == "finished"
             await_true("it says so", lambda: "no cluster answers" in node.log)
@@ -24,8 +24,8 @@ def test_node_runs_jobs_without_cluster(tmp_path: Path) -> None:
 
 def test_invalid_join_options_are_rejected(tmp_path: Path) -> None:
     assert_refused(maxwell("up", "--join", "http://host:1", cwd=tmp_path), 2, "--join")
-    words = ("--join", "nats://host:1", "--as", "a b")
-    assert_refused(maxwell("up", *words, cwd=tmp_path), 2, "--as", "'a b'")
+    options = ("--join", "nats://host:1", "--as", "a b")
+    assert_refused(maxwell("up", *options, cwd=tmp_path), 2, "--as", "'a b'")
 
 
 def test_standalone_node_imports_no_cluster_code() -> None:

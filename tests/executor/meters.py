@@ -7,7 +7,7 @@ from typing import Final
 from maxwell.executor.cgroups import METERS, create_cgroup
 
 
-def _is_here(meter: str) -> bool:
+def _is_available(meter: str) -> bool:
     if meter == METERS[-1]:
         return True
     group = create_cgroup(16, meter)
@@ -17,5 +17,5 @@ def _is_here(meter: str) -> bool:
     return True
 
 
-METERS_HERE: Final = tuple(filter(_is_here, METERS))
+METERS_HERE: Final = tuple(filter(_is_available, METERS))
 """Usable values of `MAXWELL_METER`. The process tree backend is always available."""

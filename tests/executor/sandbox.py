@@ -20,8 +20,8 @@ from support.program import HANG_S
 def sandbox_error() -> ConfigError | None:
     """Returns the error if this system cannot create sandboxes, otherwise None."""
     try:
-        with SandboxProbe() as attempt:
-            attempt.check()
+        with SandboxProbe() as probe:
+            probe.check()
     except ConfigError as error:
         return error
     return None
@@ -29,9 +29,9 @@ def sandbox_error() -> ConfigError | None:
 
 def skip_without_sandbox() -> None:
     """Skips the test if sandboxes are unavailable."""
-    refused = sandbox_error()
-    if refused is not None:
-        pytest.skip(f"refused by name: {refused.message}")
+    error = sandbox_error()
+    if error is not None:
+        pytest.skip(f"sandbox unavailable: {error.message}")
 
 
 class Workspace(NamedTuple):
@@ -42,14 +42,14 @@ class Workspace(NamedTuple):
 
     def maxwell(
         self,
-        *words: str,
+        *args: str,
         env: dict[str, str] | None = None,
         input: str | None = None,  # noqa: A002 - matches subprocess.run
         pass_fds: tuple[int, ...] = (),
     ) -> subprocess.CompletedProcess[str]:
         """Runs `maxwell` in the working directory."""
         return subprocess.run(
-            [sys.executable, "-m", "maxwell", *words],
+            [sys.executable, "-m", "maxwell", *args],
             cwd=self.work,
             env={**os.environ, "HOME": str(self.home), **(env or {})},
             input=input,
@@ -61,22 +61,22 @@ class Workspace(NamedTuple):
             check=False,
         )
 
-    def confined(self, *words: str, **options: Any) -> subprocess.CompletedProcess[str]:
+    def confined(self, *args: str, **options: Any) -> subprocess.CompletedProcess[str]:
         """Runs `maxwell run --confine`; if unsupported, checks the error and skips the test."""
-        return _unless_refused(self.maxwell("run", "--confine", *words, **options))
+        return _skip_if_unsupported(self.maxwell("run", "--confine", *args, **options))
 
-    def script(self, *words: str, **options: Any) -> subprocess.CompletedProcess[str]:
+    def script(self, *args: str, **options: Any) -> subprocess.CompletedProcess[str]:
         """Runs a script with `maxwell run`, skipping the test if sandboxes are unavailable."""
-        return _unless_refused(self.maxwell("run", *words, **options))
+        return _skip_if_unsupported(self.maxwell("run", *args, **options))
 
 
-def _unless_refused(
-    done: subprocess.CompletedProcess[str],
+def _skip_if_unsupported(
+    result: subprocess.CompletedProcess[str],
 ) -> subprocess.CompletedProcess[str]:
-    refused = sandbox_error()
-    if refused is not None:
-        assert done.returncode == 2
-        assert refused.message in done.stderr
-        assert "MX1061" in done.stderr
+    error = sandbox_error()
+    if error is not None:
+        assert result.returncode == 2
+        assert error.message in result.stderr
+        assert "MX1061" in result.stderr
         skip_without_sandbox()
-    return done
+    return result

@@ -28,21 +28,21 @@ ROWS, COLUMNS = 37, 113
 class Terminal:
     """Bash in a pseudo-terminal, with `maxwell` defined and extra environment variables."""
 
-    def __init__(self, folder: Path, variables: Mapping[str, str]) -> None:
-        self._ours, theirs = os.openpty()
-        fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", ROWS, COLUMNS, 0, 0))
-        (folder / "rc").write_text(
+    def __init__(self, directory: Path, variables: Mapping[str, str]) -> None:
+        self._pty, child_pty = os.openpty()
+        fcntl.ioctl(child_pty, termios.TIOCSWINSZ, struct.pack("HHHH", ROWS, COLUMNS, 0, 0))
+        (directory / "rc").write_text(
             f"PS1='ready> '\nmaxwell() {{ {sys.executable} -c '{CODE}' \"$@\"; }}\n"
         )
         self._child = subprocess.Popen(
             ["setsid", "--ctty", "bash", "--noprofile", "--rcfile", "rc", "-i"],
-            cwd=folder,
+            cwd=directory,
             env=environment({"TERM": "xterm", **variables}),
-            stdin=theirs,
-            stdout=theirs,
-            stderr=theirs,
+            stdin=child_pty,
+            stdout=child_pty,
+            stderr=child_pty,
         )
-        os.close(theirs)
+        os.close(child_pty)
         self._text = ""
         self.read_until("ready> ")
 
@@ -50,16 +50,16 @@ class Terminal:
         return self
 
     def __exit__(self, *_: object) -> None:
-        os.close(self._ours)  # Hang up, like closing the window.
+        os.close(self._pty)  # Hang up, like closing the window.
         self._child.wait(HANG_S)
 
     def write(self, data: bytes) -> None:
         """Sends keyboard input."""
-        os.write(self._ours, data)
+        os.write(self._pty, data)
 
     def resize(self, rows: int, columns: int) -> None:
         """Resizes the terminal window."""
-        fcntl.ioctl(self._ours, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
+        fcntl.ioctl(self._pty, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
 
     def run(self, line: str) -> str:
         """Runs a command line and returns its output."""
@@ -70,10 +70,10 @@ class Terminal:
         """Consumes and returns the output up to `end`."""
         deadline = time.monotonic() + HANG_S
         while end not in self._text:
-            left_s = deadline - time.monotonic()
-            assert left_s > 0, f"not shown: {end!r} in {self._text!r}"
-            if select.select([self._ours], [], [], left_s)[0]:
+            remaining_s = deadline - time.monotonic()
+            assert remaining_s > 0, f"not shown: {end!r} in {self._text!r}"
+            if select.select([self._pty], [], [], remaining_s)[0]:
                 with suppress(OSError):
-                    self._text += os.read(self._ours, 65_536).decode()
-        shown, _, self._text = self._text.partition(end)
-        return shown
+                    self._text += os.read(self._pty, 65_536).decode()
+        output, _, self._text = self._text.partition(end)
+        return output

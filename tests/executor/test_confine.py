@@ -44,7 +44,7 @@ OTHERS = {
     "reaches the user's keys": "assert ctypes.CDLL(None).syscall(KEYCTL, 0, -3, 0) > 0",
 }
 ATTEMPTS = {**FILES, **SOCKETS, **OTHERS}
-TRIES = """
+RUN_PROBES = """
 import ctypes, json, os, socket
 KEYCTL = 250 if os.uname().machine == 'x86_64' else 219
 HOME, OUTSIDE, ABSTRACT, PORT, PID, DESCRIPTOR, ATTEMPTS = {}
@@ -58,7 +58,7 @@ print(json.dumps(failed))
 """
 
 
-def make_place(top: Path) -> Workspace:
+def make_workspace(top: Path) -> Workspace:
     """Creates a home directory with private files and a git repository."""
     work = top / "home" / "work"
     (work / ".git" / "hooks").mkdir(parents=True)
@@ -70,76 +70,78 @@ def make_place(top: Path) -> Workspace:
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Workspace:
-    return make_place(tmp_path)
+def workspace(tmp_path: Path) -> Workspace:
+    return make_workspace(tmp_path)
 
 
 @pytest.fixture(scope="module")
-def tried(
+def probe_errors(
     tmp_path_factory: pytest.TempPathFactory,
 ) -> tuple[dict[str, str], dict[str, str]]:
     """The errors of failed probes, with and without the sandbox."""
-    place = make_place(tmp_path_factory.mktemp("c"))  # Socket paths have a length limit.
+    workspace = make_workspace(tmp_path_factory.mktemp("c"))  # Socket paths have a length limit.
     with ExitStack() as stack:
-        outside = str(place.home.parent / "s")
+        outside = str(workspace.home.parent / "s")
         abstract = f"maxwell-{os.getpid()}"
         listeners = [stack.enter_context(socket.create_server(("127.0.0.1", 0)))]
-        for address in (outside, str(place.work / "socket"), f"\0{abstract}"):
+        for address in (outside, str(workspace.work / "socket"), f"\0{abstract}"):
             listener = stack.enter_context(socket.socket(socket.AF_UNIX))
             listener.bind(address)
             listener.listen()
             listeners.append(listener)
         port = listeners[0].getsockname()[1]
-        secret = stack.enter_context((place.home / "secret").open("rb")).fileno()
-        known = (str(place.home), outside, abstract, port, os.getpid(), secret, ATTEMPTS)
-        words = ("--", sys.executable, "-c", TRIES.format(repr(known)))
+        secret = stack.enter_context((workspace.home / "secret").open("rb")).fileno()
+        parameters = (str(workspace.home), outside, abstract, port, os.getpid(), secret, ATTEMPTS)
+        argv = ("--", sys.executable, "-c", RUN_PROBES.format(repr(parameters)))
         options = {"env": {"SECRET": "x"}, "pass_fds": (secret,)}
-        confined = place.confined(*words, **options)
-        free = place.maxwell("run", *words, **options)  # type: ignore[arg-type]
-    assert (confined.returncode, free.returncode) == (0, 0), confined.stderr + free.stderr
-    return json.loads(confined.stdout), json.loads(free.stdout)
+        confined = workspace.confined(*argv, **options)
+        unconfined = workspace.maxwell("run", *argv, **options)  # type: ignore[arg-type]
+    assert (confined.returncode, unconfined.returncode) == (0, 0), (
+        confined.stderr + unconfined.stderr
+    )
+    return json.loads(confined.stdout), json.loads(unconfined.stdout)
 
 
 @pytest.mark.parametrize("attempt", ATTEMPTS)
-def test_confined_code_fails_where_other_code_succeeds(
-    attempt: str, tried: tuple[dict[str, str], dict[str, str]]
+def test_probe_fails_only_in_sandbox(
+    attempt: str, probe_errors: tuple[dict[str, str], dict[str, str]]
 ) -> None:
-    confined, free = tried
-    assert attempt not in free
+    confined, unconfined = probe_errors
+    assert attempt not in unconfined
     assert attempt in confined
 
 
-def test_confined_code_works_in_its_folder(place: Workspace) -> None:
-    (place.work / "in").write_text("5")
+def test_working_directory_is_writable(workspace: Workspace) -> None:
+    (workspace.work / "in").write_text("5")
     program = (
         "import sys; open('out', 'w').write(open('in').read() + sys.stdin.read()); sys.exit(3)"
     )
-    done = place.confined("--", sys.executable, "-c", program, input="7")
-    assert done.returncode == 3, done.stderr
-    assert (place.work / "out").read_text() == "57"
-    assert "no network but model calls" in done.stderr
+    result = workspace.confined("--", sys.executable, "-c", program, input="7")
+    assert result.returncode == 3, result.stderr
+    assert (workspace.work / "out").read_text() == "57"
+    assert "no network but model calls" in result.stderr
 
 
-def test_only_allowed_variables_are_passed(place: Workspace) -> None:
+def test_only_allowed_variables_are_passed(workspace: Workspace) -> None:
     program = "import json, os; print(json.dumps(sorted(os.environ)))"
     env = {"LANG": "C.UTF-8", "TERM": "dumb", "SECRET": "x", "WANTED": "y"}
     named = ("--env", "WANTED", "--env", "MADE=z")
-    done = place.confined(*named, "--", sys.executable, "-c", program, env=env)
-    assert done.stdout == '["LANG", "MADE", "PATH", "TERM", "WANTED"]\n', done.stderr
+    result = workspace.confined(*named, "--", sys.executable, "-c", program, env=env)
+    assert result.stdout == '["LANG", "MADE", "PATH", "TERM", "WANTED"]\n', result.stderr
 
 
-def test_home_exposes_only_interpreter(place: Workspace) -> None:
+def test_home_exposes_only_interpreter(workspace: Workspace) -> None:
     home = Path("~").expanduser()
     program = f"import os; print(os.path.exists({str(home)!r}) and os.listdir({str(home)!r}))"
-    done = place.confined("--", sys.executable, "-c", program)
-    assert done.returncode == 0, done.stderr
-    seen = set(eval(done.stdout) or ())
+    result = workspace.confined("--", sys.executable, "-c", program)
+    assert result.returncode == 0, result.stderr
+    seen = set(eval(result.stdout) or ())
     needed = {Path(sys.base_prefix), Path(sys.prefix)}
     roots = {path.relative_to(home).parts[0] for path in needed if home in path.parents}
     assert seen <= roots
 
 
-def test_private_files_are_hidden_from_root(place: Workspace) -> None:
+def test_private_files_are_hidden_from_root(workspace: Workspace) -> None:
     """This matters only for root, since other users cannot read these files anyway."""
     program = """
 import os
@@ -153,76 +155,80 @@ for folder, _, names in os.walk('/etc'):
         except OSError:
             pass
 """
-    done = place.confined("--", sys.executable, "-c", program)
-    assert (done.returncode, done.stdout) == (0, ""), done.stderr
+    result = workspace.confined("--", sys.executable, "-c", program)
+    assert (result.returncode, result.stdout) == (0, ""), result.stderr
     if os.getuid() == 0:
-        free = subprocess.run([sys.executable, "-c", program], capture_output=True, check=True)
-        assert free.stdout
+        unconfined = subprocess.run(
+            [sys.executable, "-c", program], capture_output=True, check=True
+        )
+        assert unconfined.stdout
 
 
 @pytest.mark.parametrize("folder", ["/", "~", "/usr", "/tmp", "/etc/ssl"])
-def test_unsafe_working_directory_is_rejected(folder: str, place: Workspace) -> None:
-    here = Workspace(place.home, Path(folder.replace("~", str(place.home))))
-    done = here.maxwell("run", "--confine", "--", "true")
-    assert done.returncode == 2, done.stderr
-    assert "MX1060" in done.stderr
-    assert "hint: " in done.stderr
+def test_unsafe_working_directory_is_rejected(folder: str, workspace: Workspace) -> None:
+    here = Workspace(workspace.home, Path(folder.replace("~", str(workspace.home))))
+    result = here.maxwell("run", "--confine", "--", "true")
+    assert result.returncode == 2, result.stderr
+    assert "MX1060" in result.stderr
+    assert "hint: " in result.stderr
 
 
-def test_missing_kernel_support_is_reported(place: Workspace) -> None:
+def test_missing_kernel_support_is_reported(workspace: Workspace) -> None:
     """An outer sandbox simulates a kernel without user namespaces."""
-    words = ["bwrap", "--unshare-user", "--disable-userns", "--dev-bind", "/", "/"]
-    done = subprocess.run(
+    argv = ["bwrap", "--unshare-user", "--disable-userns", "--dev-bind", "/", "/"]
+    result = subprocess.run(
         [
-            *([] if sandbox_error() else words),
+            *([] if sandbox_error() else argv),
             *(sys.executable, "-m", "maxwell", "run", "--confine", "--", "true"),
         ],
-        cwd=place.work,
+        cwd=workspace.work,
         capture_output=True,
         text=True,
         check=False,
     )
-    assert done.returncode == 2, done.stderr
-    lacking = sandbox_error() or "cannot confine: no more user namespaces are allowed here"
-    assert str(lacking) in done.stderr
-    assert "MX1061" in done.stderr
+    assert result.returncode == 2, result.stderr
+    expected = sandbox_error() or "cannot confine: no more user namespaces are allowed here"
+    assert str(expected) in result.stderr
+    assert "MX1061" in result.stderr
 
 
-def test_unprivileged_user_can_confine_to_mount(place: Workspace) -> None:
+def test_unprivileged_user_can_confine_to_mount(workspace: Workspace) -> None:
     """When run as root, the test drops privileges in a user namespace."""
     skip_without_sandbox()
     user = os.getuid() or 1000
-    (place.work / "mounted").mkdir()
-    words = ["--unshare-user", "--uid", str(user), "--gid", str(user), "--dev-bind", "/", "/"]
-    words += ["--tmpfs", str(place.work / "mounted"), "--chdir", str(place.work / "mounted")]
+    (workspace.work / "mounted").mkdir()
+    argv = ["--unshare-user", "--uid", str(user), "--gid", str(user), "--dev-bind", "/", "/"]
+    argv += ["--tmpfs", str(workspace.work / "mounted"), "--chdir", str(workspace.work / "mounted")]
     program = "import os; open('made', 'w'); print(os.getuid(), os.listdir(), os.listdir('..'))"
     inner = ["run", "--confine", "--", sys.executable, "-c", program]
-    done = subprocess.run(
-        ["bwrap", *words, sys.executable, "-m", "maxwell", *inner],
-        env={**os.environ, "HOME": str(place.home)},
+    result = subprocess.run(
+        ["bwrap", *argv, sys.executable, "-m", "maxwell", *inner],
+        env={**os.environ, "HOME": str(workspace.home)},
         capture_output=True,
         text=True,
         check=False,
     )
-    assert (done.returncode, done.stdout) == (0, f"{user} ['made'] ['mounted']\n"), done.stderr
+    assert (result.returncode, result.stdout) == (0, f"{user} ['made'] ['mounted']\n"), (
+        result.stderr
+    )
 
 
-def test_python_api_supports_confine(place: Workspace) -> None:
+def test_python_api_supports_confine(workspace: Workspace) -> None:
     skip_without_sandbox()
-    (place.work / "run").mkdir()
+    (workspace.work / "run").mkdir()
     program = (
         "import os; print(os.path.exists('../secret'), sorted(os.environ)); open('run/new', 'w')"
     )
-    done = maxwell.run(
+    result = maxwell.run(
         [sys.executable, "-c", program],
         confine=True,
-        cwd=place.work,
+        cwd=workspace.work,
         env={"PATH": os.environ["PATH"], "LANG": "C.UTF-8", "MINE": "x"},
-        out=place.work / "run",
+        out=workspace.work / "run",
         capture_output=True,
         text=True,
     )
-    assert done.stdout == "False ['LANG', 'MINE', 'PATH']\n"
-    assert done.returncode == 1
-    assert "Read-only file system: 'run/new'" in done.stderr
-    assert (place.work / "run" / "report.json").exists()
+    assert result.stdout == "False ['LANG', 'MINE', 'PATH']\n"
+    assert result.returncode == 1
+    assert "Read-only file system: 'run/new'" in result.stderr
+    assert (workspace.work / "run" / "report.json").exists()

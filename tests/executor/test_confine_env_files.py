@@ -25,7 +25,7 @@ GATEWAY = {"OPENAI_API_KEY": "KEY", "OPENAI_BASE_URL": "URL"}
 
 
 @pytest.fixture
-def place(tmp_path):
+def workspace(tmp_path):
     (tmp_path / "home" / "work").mkdir(parents=True)
     return Workspace(tmp_path / "home", tmp_path / "home" / "work")
 
@@ -64,80 +64,80 @@ def test_key_that_python_dotenv_reads_never_survives(before, inside, after):
         assert SECRET not in masked
 
 
-def test_files_are_masked_and_cannot_be_changed_or_moved(place):
+def test_files_are_masked_and_cannot_be_changed_or_moved(workspace):
     names = [".env.local", "prod.env", "a/b/c/.env", "keys.txt", *(f".env.{n}" for n in range(20))]
-    (place.work / "a/b/c").mkdir(parents=True)
+    (workspace.work / "a/b/c").mkdir(parents=True)
     for name in names:
-        (place.work / name).write_text(CONTENT)
-    (place.work / ".env").symlink_to("keys.txt")
-    (place.home / "private").write_text(CONTENT)
-    (place.work / ".env.outside").symlink_to(place.home / "private")
-    (place.work / ".env.plain").write_text("A=1\n")
-    os.mkfifo(place.work / ".env.pipe")
+        (workspace.work / name).write_text(CONTENT)
+    (workspace.work / ".env").symlink_to("keys.txt")
+    (workspace.home / "private").write_text(CONTENT)
+    (workspace.work / ".env.outside").symlink_to(workspace.home / "private")
+    (workspace.work / ".env.plain").write_text("A=1\n")
+    os.mkfifo(workspace.work / ".env.pipe")
     script = """cat .env "$@" .env.outside .env.pipe
         echo B=2 >>.env.plain; echo x >.env; rm prod.env; mv a z; mv a/b a/z
         grep -a maxwell:files /proc/1/environ"""
-    done = place.confined("--", "sh", "-c", script, "sh", *names)
-    *files, pipe = done.stdout.splitlines(keepends=True)
-    assert "".join(files) == MASKED * (len(names) + 1), done.stderr
+    result = workspace.confined("--", "sh", "-c", script, "sh", *names)
+    *files, pipe = result.stdout.splitlines(keepends=True)
+    assert "".join(files) == MASKED * (len(names) + 1), result.stderr
     assert pipe.startswith("# Hidden by maxwell")
-    assert {(place.work / name).read_text() for name in names} == {CONTENT}
-    assert (place.work / ".env.plain").read_text() == "A=1\nB=2\n"
+    assert {(workspace.work / name).read_text() for name in names} == {CONTENT}
+    assert (workspace.work / ".env.plain").read_text() == "A=1\nB=2\n"
 
 
-def test_every_routed_key_is_replaced_in_the_environment_and_the_file(place):
+def test_every_routed_key_is_replaced_in_the_environment_and_the_file(workspace):
     keys = {name: SECRET for spec in PROVIDERS.values() if spec.address for name in spec.keys}
-    (place.work / ".env").write_text("".join(f"{name}={SECRET}\n" for name in keys))
-    done = place.confined("--budget", "1kJ", "--", "sh", "-c", "env; cat .env", env=keys)
-    assert SECRET not in done.stdout
-    assert [name for name in keys if done.stdout.count(f"{name}={KEY_PREFIX}") != 2] == []
+    (workspace.work / ".env").write_text("".join(f"{name}={SECRET}\n" for name in keys))
+    result = workspace.confined("--budget", "1kJ", "--", "sh", "-c", "env; cat .env", env=keys)
+    assert SECRET not in result.stdout
+    assert [name for name in keys if result.stdout.count(f"{name}={KEY_PREFIX}") != 2] == []
 
 
-def test_env_file_does_not_pass_provider_keys_through_the_environment(place):
-    (place.work / "keys").write_text(CONTENT)
+def test_env_file_does_not_pass_provider_keys_through_the_environment(workspace):
+    (workspace.work / "keys").write_text(CONTENT)
     script = 'cat keys; echo "$COHERE_API_KEY,$DATABASE"'
-    done = place.confined("--env-file", "keys", "--", "sh", "-c", script)
-    assert done.stdout == f"{MASKED},hunter2\n"
+    result = workspace.confined("--env-file", "keys", "--", "sh", "-c", script)
+    assert result.stdout == f"{MASKED},hunter2\n"
 
 
-def test_explicit_files_are_masked_if_visible_or_linked(place):
-    paths = [place.work / "keys.txt", place.home / "linked", place.home / "unlinked"]
+def test_explicit_files_are_masked_if_visible_or_linked(workspace):
+    paths = [workspace.work / "keys.txt", workspace.home / "linked", workspace.home / "unlinked"]
     for path in paths:
         path.write_text(CONTENT)
-    (place.work / ".env").symlink_to("../linked")
-    view = MountPlan(place.work, {})
-    mask_env_files(view, [*map(str, paths), "/dev/fd/63"], {})
-    assert view.files == [MASKED.encode()] * 2
-    assert [str(path) in view.arguments() for path in paths] == [True, True, False]
+    (workspace.work / ".env").symlink_to("../linked")
+    mounts = MountPlan(workspace.work, {})
+    mask_env_files(mounts, [*map(str, paths), "/dev/fd/63"], {})
+    assert mounts.files == [MASKED.encode()] * 2
+    assert [str(path) in mounts.arguments() for path in paths] == [True, True, False]
 
 
 @pytest.mark.parametrize(("limit", "content"), [(256, CONTENT), (2_000, "")])
-def test_too_many_files_are_rejected(place, limit, content):
+def test_too_many_files_are_rejected(workspace, limit, content):
     for number in range(limit + 1):
-        (place.work / f".env.{number}").write_text(content)
+        (workspace.work / f".env.{number}").write_text(content)
     with pytest.raises(ConfigError, match=rf"more than {limit:,} \.env files"):
-        mask_env_files(MountPlan(place.work, {}), (), {})
+        mask_env_files(MountPlan(workspace.work, {}), (), {})
 
 
-def test_dotenv_is_found_in_a_directory_too_large_to_list(place, monkeypatch):
+def test_dotenv_is_found_in_a_directory_too_large_to_list(workspace, monkeypatch):
     monkeypatch.setattr(env_files, "ENTRIES_MAX", 1)
-    (place.work / "data").mkdir()
-    (place.work / "data/.env").write_text(CONTENT)
-    view = MountPlan(place.work, {})
-    mask_env_files(view, (), {})
-    assert view.files == [MASKED.encode()]
+    (workspace.work / "data").mkdir()
+    (workspace.work / "data/.env").write_text(CONTENT)
+    mounts = MountPlan(workspace.work, {})
+    mask_env_files(mounts, (), {})
+    assert mounts.files == [MASKED.encode()]
 
 
-def test_all_gateway_variables_pass_and_arguments_hold_no_secret(place):
+def test_all_gateway_variables_pass_and_arguments_hold_no_secret(workspace):
     skip_without_sandbox()
-    (place.work / ".env").write_text(f"{CONTENT}GEMINI_API_KEY={SECRET}\n")
+    (workspace.work / ".env").write_text(f"{CONTENT}GEMINI_API_KEY={SECRET}\n")
     key, address = new_key(), "http://127.0.0.1:4000"
     routed = {"MAXWELL_GATEWAY": address, "GEMINI_API_KEY": key, "OLLAMA_HOST": f"{address}/ollama"}
     argv, environ = Confinement().wrap(
         [sys.executable],
         environ={**routed, "HF_TOKEN": SECRET, "OTHER": f"{address}1"},
-        cwd=place.work,
-        door=GatewayAddress(4000, place.home / "socket"),
+        cwd=workspace.work,
+        door=GatewayAddress(4000, workspace.home / "socket"),
     )
     assert routed.items() <= environ.items()
     assert not {"HF_TOKEN", "OTHER"} & environ.keys()

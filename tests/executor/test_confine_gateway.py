@@ -26,7 +26,7 @@ except ConnectionRefusedError:
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Workspace:
+def workspace(tmp_path: Path) -> Workspace:
     (tmp_path / "home" / "work").mkdir(parents=True)
     return Workspace(tmp_path / "home", tmp_path / "home" / "work")
 
@@ -41,27 +41,27 @@ def provider() -> Iterator[Provider]:
 
 
 def test_a_confined_program_reaches_its_provider_through_the_gateway(
-    place: Workspace, provider: Provider
+    workspace: Workspace, provider: Provider
 ) -> None:
     port = str(provider.server_address[1])
-    words = ("--budget", "10 kJ", "--", sys.executable, "-c", CALLS, port)
-    done = place.confined(*words, env=provider.environ)
-    assert done.returncode == 0, done.stderr
-    answer, past = done.stdout.splitlines()
+    args = ("--budget", "10 kJ", "--", sys.executable, "-c", CALLS, port)
+    result = workspace.confined(*args, env=provider.environ)
+    assert result.returncode == 0, result.stderr
+    answer, bypass = result.stdout.splitlines()
     assert answer
-    assert past == "no way past"
+    assert bypass == "no way past"
     assert len(provider.seen) == 1
 
 
 def test_load_dotenv_with_override_still_uses_the_gateway(
-    place: Workspace, provider: Provider
+    workspace: Workspace, provider: Provider
 ) -> None:
     lines = [f"{name}={value}\n" for name, value in provider.environ.items()]
-    (place.work / ".env").write_text("".join(lines))
+    (workspace.work / ".env").write_text("".join(lines))
     script = "import dotenv; assert dotenv.load_dotenv(override=True)" + CALLS
     port = str(provider.server_address[1])
-    words = ("--budget", "10 kJ", "--", sys.executable, "-c", script, port)
-    done = place.confined(*words, env=provider.environ)
-    assert done.returncode == 0, done.stderr
+    args = ("--budget", "10 kJ", "--", sys.executable, "-c", script, port)
+    result = workspace.confined(*args, env=provider.environ)
+    assert result.returncode == 0, result.stderr
     assert len(provider.seen) == 1
-    assert "gpt-4o-mini" in done.stderr
+    assert "gpt-4o-mini" in result.stderr

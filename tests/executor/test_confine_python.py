@@ -11,39 +11,41 @@ import pytest
 from executor.sandbox import Workspace
 from maxwell.executor.confine.interpreter import find_program
 
-SAYS = "import os, sys; print(sys.prefix, sys.base_prefix, os.listdir(sys.argv[1]))"
+PRINT_PREFIXES = "import os, sys; print(sys.prefix, sys.base_prefix, os.listdir(sys.argv[1]))"
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Workspace:
+def workspace(tmp_path: Path) -> Workspace:
     work = tmp_path / "home" / "work"
     work.mkdir(parents=True)
     return Workspace(tmp_path / "home", work)
 
 
-def test_venv_with_symlinked_interpreter_runs(place: Workspace) -> None:
+def test_venv_with_symlinked_interpreter_runs(workspace: Workspace) -> None:
     """As with uv, the interpreter's directory is a symlink to the active version."""
-    installed = place.home / "installed"
+    installed = workspace.home / "installed"
     installed.symlink_to(sys.base_prefix)
-    (place.home / "secret").touch()
+    (workspace.home / "secret").touch()
     python = installed / "bin" / f"python{sys.version_info.major}.{sys.version_info.minor}"
-    made = place.home / "environment"
-    subprocess.run([python, "-m", "venv", "--without-pip", made], check=True)
-    (made / "notes").touch()
-    done = place.confined("--", f"{made}/bin/python", "-c", SAYS, str(made))
-    assert done.returncode == 0, done.stderr
-    prefix, base, seen = done.stdout.split(" ", 2)
-    assert prefix == str(made)
+    venv = workspace.home / "environment"
+    subprocess.run([python, "-m", "venv", "--without-pip", venv], check=True)
+    (venv / "notes").touch()
+    result = workspace.confined("--", f"{venv}/bin/python", "-c", PRINT_PREFIXES, str(venv))
+    assert result.returncode == 0, result.stderr
+    prefix, base, listing = result.stdout.split(" ", 2)
+    assert prefix == str(venv)
     assert Path(base).resolve() == Path(sys.base_prefix).resolve()
-    assert "bin" in seen
-    assert "notes" not in seen
-    listed = place.confined("--", f"{made}/bin/python", "-c", SAYS, str(place.home))
+    assert "bin" in listing
+    assert "notes" not in listing
+    listed = workspace.confined(
+        "--", f"{venv}/bin/python", "-c", PRINT_PREFIXES, str(workspace.home)
+    )
     assert "secret" not in listed.stdout
 
 
-def test_venv_in_working_directory_is_read_only(place: Workspace) -> None:
-    made = place.work / "tools" / "environment"
-    subprocess.run([sys.executable, "-m", "venv", "--without-pip", made], check=True)
+def test_venv_in_working_directory_is_read_only(workspace: Workspace) -> None:
+    venv = workspace.work / "tools" / "environment"
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", venv], check=True)
     program = """
 import os, sys
 for attempt in (
@@ -57,10 +59,10 @@ for attempt in (
         print(error.errno)
 open("tools/mine", "w")
 """
-    done = place.confined("--", f"{made}/bin/python", "-c", program)
-    assert done.returncode == 0, done.stderr
-    assert len(done.stdout.split()) == 3
-    assert (place.work / "tools" / "mine").exists()
+    result = workspace.confined("--", f"{venv}/bin/python", "-c", program)
+    assert result.returncode == 0, result.stderr
+    assert len(result.stdout.split()) == 3
+    assert (workspace.work / "tools" / "mine").exists()
 
 
 @pytest.mark.parametrize(
@@ -68,9 +70,9 @@ open("tools/mine", "w")
     [("3.12", "3.11.1", "3.12.10"), ("", "3.11.1", "3.11.1"), ("3.12.9", "", "3.12.9")],
 )
 def test_pyenv_shim_resolves_to_local_version(
-    chosen: str, global_version: str, expected: str, place: Workspace
+    chosen: str, global_version: str, expected: str, workspace: Workspace
 ) -> None:
-    root = place.home / ".pyenv"
+    root = workspace.home / ".pyenv"
     for version in ("3.11.1", "3.12.9", "3.12.10"):
         program = root / "versions" / version / "bin" / "python3"
         program.parent.mkdir(parents=True)
@@ -84,8 +86,8 @@ def test_pyenv_shim_resolves_to_local_version(
     shim.chmod(0o755)
     (root / "version").write_text(f"{global_version}\n")
     if chosen:
-        (place.home / ".python-version").write_text(f"# the project's\n{chosen}\n")
-    found = find_program("python3", {"PATH": str(shim.parent)}, place.work)
+        (workspace.home / ".python-version").write_text(f"# the project's\n{chosen}\n")
+    found = find_program("python3", {"PATH": str(shim.parent)}, workspace.work)
     assert found is not None
     assert found.path == root / "versions" / expected / "bin" / "python3"
     assert set(found.needs) == {root / "versions" / expected / part for part in ("bin", "lib")}

@@ -24,7 +24,7 @@ needs_cpython = pytest.mark.skipif(
 
 
 @pytest.fixture(params=["my work"])
-def place(tmp_path: Path, request: pytest.FixtureRequest) -> Workspace:
+def workspace(tmp_path: Path, request: pytest.FixtureRequest) -> Workspace:
     work = tmp_path / "home" / request.param
     work.mkdir(parents=True)
     (work / "agent.py").write_text(REPORT)
@@ -32,48 +32,48 @@ def place(tmp_path: Path, request: pytest.FixtureRequest) -> Workspace:
     return Workspace(tmp_path / "home", work)
 
 
-@pytest.mark.parametrize("place", ["a\nfolder\udcff"], indirect=True, ids=["no text"])
-def test_a_script_runs_confined_on_the_active_environment(place: Workspace) -> None:
-    active = place.home / "active"
+@pytest.mark.parametrize("workspace", ["a\nfolder\udcff"], indirect=True, ids=["no text"])
+def test_a_script_runs_confined_on_the_active_environment(workspace: Workspace) -> None:
+    active = workspace.home / "active"
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", active], check=True)
     env = {"VIRTUAL_ENV": str(active)}
-    done = place.script("./agent.py", "--", "-v", "x y", env=env, input="typed")
-    assert done.returncode == 3, done.stderr
-    assert done.stdout == f"['./agent.py', '-v', 'x y'] {active} text typed\n"
-    first = done.stderr.splitlines()[0]
+    result = workspace.script("./agent.py", "--", "-v", "x y", env=env, input="typed")
+    assert result.returncode == 3, result.stderr
+    assert result.stdout == f"['./agent.py', '-v', 'x y'] {active} text typed\n"
+    first = result.stderr.splitlines()[0]
     assert first.startswith("maxwell: agent: ")
     assert "confined: " in first
     assert first.endswith(f"on {active}/bin/python")
 
 
-def test_interpreter_defaults_to_path(place: Workspace) -> None:
-    folder = Path(sys.executable).parent
-    path = f"{folder}:{os.environ['PATH']}"
-    done = place.script("agent.py", env={"VIRTUAL_ENV": "", "PATH": path}, input="")
-    assert done.returncode == 3, done.stderr
-    assert f"on {folder}/python3\n" in done.stderr
+def test_interpreter_defaults_to_path(workspace: Workspace) -> None:
+    directory = Path(sys.executable).parent
+    path = f"{directory}:{os.environ['PATH']}"
+    result = workspace.script("agent.py", env={"VIRTUAL_ENV": "", "PATH": path}, input="")
+    assert result.returncode == 3, result.stderr
+    assert f"on {directory}/python3\n" in result.stderr
 
 
 @needs_cpython
-def test_script_runs_under_wasm(place: Workspace) -> None:
-    done = place.maxwell("run", "--wasm", "agent.py", "--", "-v", input="typed")
-    assert done.returncode == 3, done.stderr
-    assert done.stdout == "['agent.py', '-v'] /usr/python text typed\n"
+def test_script_runs_under_wasm(workspace: Workspace) -> None:
+    result = workspace.maxwell("run", "--wasm", "agent.py", "--", "-v", input="typed")
+    assert result.returncode == 3, result.stderr
+    assert result.stdout == "['agent.py', '-v'] /usr/python text typed\n"
 
 
 @needs_cpython
-def test_wasm_sees_only_read_only_script_directory(place: Workspace) -> None:
-    (place.work / "agent.py").write_text("import os; print(os.listdir('/')); open('new', 'w')")
-    (place.home / "secret").touch()
-    done = place.maxwell("run", "--wasm", "agent.py")
-    assert done.returncode == 1
-    assert "secret" not in done.stdout
-    assert "Read-only file system" in done.stderr
-    assert not (place.work / "new").exists()
+def test_wasm_sees_only_read_only_script_directory(workspace: Workspace) -> None:
+    (workspace.work / "agent.py").write_text("import os; print(os.listdir('/')); open('new', 'w')")
+    (workspace.home / "secret").touch()
+    result = workspace.maxwell("run", "--wasm", "agent.py")
+    assert result.returncode == 1
+    assert "secret" not in result.stdout
+    assert "Read-only file system" in result.stderr
+    assert not (workspace.work / "new").exists()
 
 
 @pytest.mark.parametrize(
-    ("words", "code", "said"),
+    ("args", "code", "message"),
     [
         (["agnt.py"], 127, "no such file: agnt.py"),
         (["--wasm", "agnt.py"], 127, "no such file: agnt.py"),
@@ -91,12 +91,12 @@ def test_wasm_sees_only_read_only_script_directory(place: Workspace) -> None:
     ids=str,
 )
 def test_invalid_arguments_are_rejected(
-    words: list[str], code: int, said: str, place: Workspace
+    args: list[str], code: int, message: str, workspace: Workspace
 ) -> None:
-    (place.home / "other.py").touch()
-    (place.home / "tool").write_text("#!/bin/sh\n")
-    (place.home / "tool").chmod(0o755)
-    done = place.maxwell("run", *words)
-    assert done.returncode == code
-    assert said in done.stderr
-    assert "\nhint: " in done.stderr
+    (workspace.home / "other.py").touch()
+    (workspace.home / "tool").write_text("#!/bin/sh\n")
+    (workspace.home / "tool").chmod(0o755)
+    result = workspace.maxwell("run", *args)
+    assert result.returncode == code
+    assert message in result.stderr
+    assert "\nhint: " in result.stderr

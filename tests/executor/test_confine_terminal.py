@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator
     from pathlib import Path
 
-TYPES = """
+INJECT_INPUT = """
 import fcntl, termios
 try:
     for key in b"echo typed":
@@ -26,7 +26,7 @@ try:
 except OSError as error:
     print("no terminal", error.errno)
 """
-COUNTS = """
+RECORD_SIGNALS = """
 import signal, time
 heard = []
 for number in (signal.SIGINT, signal.SIGTERM, signal.SIGWINCH, signal.SIGCONT):
@@ -45,16 +45,16 @@ while "SIGTERM" not in heard[:shown]:
 def terminal(tmp_path: Path) -> Generator[Terminal]:
     skip_without_sandbox()
     (tmp_path / "work").mkdir()
-    (tmp_path / "work" / "injects.py").write_text(TYPES)
-    (tmp_path / "work" / "counts.py").write_text(COUNTS)
-    with Terminal(tmp_path / "work", {}) as made:
-        yield made
+    (tmp_path / "work" / "injects.py").write_text(INJECT_INPUT)
+    (tmp_path / "work" / "counts.py").write_text(RECORD_SIGNALS)
+    with Terminal(tmp_path / "work", {}) as shell:
+        yield shell
 
 
 def test_terminal_injection_is_blocked(terminal: Terminal) -> None:
-    shown = terminal.run("maxwell run injects.py")
-    assert "refused 1\r\n" in shown
-    assert "no terminal 6\r\n" in shown
+    output = terminal.run("maxwell run injects.py")
+    assert "refused 1\r\n" in output
+    assert "no terminal 6\r\n" in output
 
 
 def test_terminal_signals_arrive_once(terminal: Terminal) -> None:
@@ -72,7 +72,7 @@ def test_terminal_signals_arrive_once(terminal: Terminal) -> None:
     terminal.read_until("ready> ")
     terminal.run("kill %1")
     terminal.write(b"fg\n")
-    shown = terminal.read_until("ready> ")
-    assert "SIGTERM" in shown
-    assert "SIGTERM SIGTERM" not in shown
-    assert "finished (exit code 0)" in shown
+    output = terminal.read_until("ready> ")
+    assert "SIGTERM" in output
+    assert "SIGTERM SIGTERM" not in output
+    assert "finished (exit code 0)" in output

@@ -18,37 +18,41 @@ BURN = "while True: pass"
 
 
 @pytest.fixture(autouse=True)
-def _chosen(meter: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def _select_meter(meter: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MAXWELL_METER", meter)
 
 
-def run(program: str, *words: str, **options: Any) -> maxwell.CompletedCommand:
+def run(program: str, *args: str, **options: Any) -> maxwell.CompletedCommand:
     options = {"budget": "1 kJ", "duration": f"{HANG_S} s", **options}
-    command = [sys.executable, "-S", "-c", program, *words]
-    done = maxwell.run(command, capture_output=True, text=True, **options)
-    assert done.report.conservation_ok
-    return done
+    command = [sys.executable, "-S", "-c", program, *args]
+    result = maxwell.run(command, capture_output=True, text=True, **options)
+    assert result.report.conservation_ok
+    return result
 
 
 @pytest.mark.parametrize("code", [0, 3, 120, 255])
 def test_exit_code_is_preserved(code: int) -> None:
-    done = run(f"raise SystemExit({code})")
-    assert (done.returncode, done.bill.exit_code, done.bill.outcome) == (code, code, "finished")
+    result = run(f"raise SystemExit({code})")
+    assert (result.returncode, result.bill.exit_code, result.bill.outcome) == (
+        code,
+        code,
+        "finished",
+    )
 
 
 @pytest.mark.parametrize(
     ("number", "outcome"), [(signal.SIGTERM, "killed"), (signal.SIGSEGV, "trapped")]
 )
 def test_fatal_signal_is_reported(number: signal.Signals, outcome: str) -> None:
-    done = run(
+    result = run(
         "import os, resource; resource.setrlimit(resource.RLIMIT_CORE, (0, 0)); "
         f"os.kill(os.getpid(), {number})"
     )
-    assert (done.returncode, done.bill.outcome) == (-number, outcome)
-    assert number.name in done.bill.reason
+    assert (result.returncode, result.bill.outcome) == (-number, outcome)
+    assert number.name in result.bill.reason
 
 
-HEEDS = """
+HANDLES_SIGTERM = """
 import signal, sys
 def end(number, frame):
     print("saved", flush=True)
@@ -59,13 +63,13 @@ while True: pass
 
 
 def test_low_budget_allows_graceful_exit() -> None:
-    done = run(HEEDS, budget="2 J")
-    assert (done.returncode, done.bill.outcome, done.stdout) == (120, "bankrupt", "saved\n")
-    assert done.bill.reason == "a tenth of its budget of 2 J was left"
-    assert done.bill.uncollected_uj == 0
+    result = run(HANDLES_SIGTERM, budget="2 J")
+    assert (result.returncode, result.bill.outcome, result.stdout) == (120, "bankrupt", "saved\n")
+    assert result.bill.reason == "a tenth of its budget of 2 J was left"
+    assert result.bill.uncollected_uj == 0
 
 
-IGNORES = """
+IGNORES_SIGTERM = """
 import os, signal, sys
 signal.signal(signal.SIGTERM, signal.SIG_IGN)
 if os.fork() == 0:
@@ -76,30 +80,30 @@ while True: pass
 
 
 def test_ignoring_sigterm_leads_to_sigkill() -> None:
-    done = run(IGNORES, budget="2 J")
-    assert (done.returncode, done.bill.outcome) == (120, "bankrupt")
-    assert done.bill.reason == "its budget of 2 J is spent"
-    assert done.bill.returned_credits == 0
-    pids = list(map(int, done.stdout.split()))
+    result = run(IGNORES_SIGTERM, budget="2 J")
+    assert (result.returncode, result.bill.outcome) == (120, "bankrupt")
+    assert result.bill.reason == "its budget of 2 J is spent"
+    assert result.bill.returned_credits == 0
+    pids = list(map(int, result.stdout.split()))
     assert len(pids) == 2
     assert not any(map(is_running, pids))
 
 
 def test_memory_limit_kills_command() -> None:
-    done = run("data = bytearray(200 << 20); import time; time.sleep(1000)", memory_max="100 MiB")
-    assert (done.returncode, done.bill.outcome) == (137, "out_of_memory")
-    assert "its limit is 100 MiB" in done.bill.reason
+    result = run("data = bytearray(200 << 20); import time; time.sleep(1000)", memory_max="100 MiB")
+    assert (result.returncode, result.bill.outcome) == (137, "out_of_memory")
+    assert "its limit is 100 MiB" in result.bill.reason
 
 
-def test_a_command_that_is_not_found_leaves_no_folder(tmp_path: Path) -> None:
+def test_missing_command_creates_no_run_directory(tmp_path: Path) -> None:
     with pytest.raises(maxwell.ModuleError):
         maxwell.run(["no-such-program-here"], out=tmp_path / "run")
     assert not (tmp_path / "run").exists()
 
 
 def test_duration_limit_ends_command() -> None:
-    done = run("import time; time.sleep(1000)", duration="0.3 s")
-    assert (done.returncode, done.bill.outcome) == (124, "deadline")
+    result = run("import time; time.sleep(1000)", duration="0.3 s")
+    assert (result.returncode, result.bill.outcome) == (124, "deadline")
 
 
 def test_cancellation_kills_process_tree(tmp_path: Path) -> None:
@@ -126,13 +130,13 @@ def test_cancellation_kills_process_tree(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("power", ["2 W", "100 mW"])
-def test_a_small_power_is_enough_on_any_number_of_cores(power: str) -> None:
-    done = run(BURN, budget=None, power=power, duration="1 s")
-    assert (done.returncode, done.bill.outcome) == (124, "deadline")
-    assert done.bill.cpu_ns > 0
+def test_command_runs_under_a_low_power_cap(power: str) -> None:
+    result = run(BURN, budget=None, power=power, duration="1 s")
+    assert (result.returncode, result.bill.outcome) == (124, "deadline")
+    assert result.bill.cpu_ns > 0
 
 
 def test_unaffordable_rent_kills_command() -> None:
-    done = run(f"data = bytearray(300 << 20)\n{BURN}", budget=None, power="20 mW")
-    assert (done.returncode, done.bill.outcome) == (120, "bankrupt")
-    assert done.bill.reason == "the purse could not pay its rent"
+    result = run(f"data = bytearray(300 << 20)\n{BURN}", budget=None, power="20 mW")
+    assert (result.returncode, result.bill.outcome) == (120, "bankrupt")
+    assert result.bill.reason == "the purse could not pay its rent"

@@ -9,7 +9,7 @@ import pytest
 from executor.meters import METERS_HERE
 from maxwell.executor.handle import SupervisorHandle
 
-FORKS = """
+FORK_BOMB = """
 import os
 while True:
     try:
@@ -22,31 +22,31 @@ CPU_NS = 500_000_000
 
 
 @pytest.mark.parametrize("meter", METERS_HERE)
-def test_a_loop_of_forks_is_bounded_and_ends(meter: str) -> None:
-    keeping = SupervisorHandle()
-    command = [sys.executable, "-S", "-c", FORKS]
-    keeping.prepare(command, processes_max=PROCESSES_MAX, meter=meter)
+def test_fork_bomb_is_limited_and_killed(meter: str) -> None:
+    supervisor = SupervisorHandle()
+    command = [sys.executable, "-S", "-c", FORK_BOMB]
+    supervisor.prepare(command, processes_max=PROCESSES_MAX, meter=meter)
     counts: list[int] = []
-    refused = status = None
+    over_limit = status = None
     while status is None:
-        assert not keeping.closed
-        for report in keeping.read():
+        assert not supervisor.closed
+        for report in supervisor.read():
             match report:
                 case ("ready", *_):
-                    keeping.allow(CPU_NS, 0)
+                    supervisor.allow(CPU_NS, 0)
                 case ("used", int(cpu_ns), int(), int(processes), int()):
                     counts.append(processes)
                     if cpu_ns >= CPU_NS:
-                        keeping.kill()
-                    keeping.allow(CPU_NS, 0)
+                        supervisor.kill()
+                    supervisor.allow(CPU_NS, 0)
                 case ("limit", "processes", int(processes)):
-                    refused = processes
+                    over_limit = processes
                 case ("gone", int(ended), int(), int(), int()):
                     status = ended
                 case _:
                     pass
-    keeping.close()
+    supervisor.close()
     assert status == -9
     # Either the kernel enforces the process limit, or the supervisor kills the tree.
-    assert max(counts) <= PROCESSES_MAX or refused
-    assert refused is None or refused > PROCESSES_MAX
+    assert max(counts) <= PROCESSES_MAX or over_limit
+    assert over_limit is None or over_limit > PROCESSES_MAX

@@ -16,13 +16,13 @@ SLEEP_S = 3
 
 @pytest.mark.parametrize("meter", [meter for meter in METERS_HERE if meter != "process-group"])
 def test_polling_backs_off_for_idle_command(meter: str) -> None:
-    keeping = SupervisorHandle()
-    keeping.prepare(["sleep", str(SLEEP_S)], meter=meter, is_held=True)
+    supervisor = SupervisorHandle()
+    supervisor.prepare(["sleep", str(SLEEP_S)], meter=meter, is_held=True)
     count = 0
-    while not keeping.closed:
-        for report in keeping.read():
+    while not supervisor.closed:
+        for report in supervisor.read():
             count += report[0] == "used"
             if report[0] in {"ready", "used"}:
-                keeping.allow(UNLIMITED_NS, 0)
-    keeping.close()
+                supervisor.allow(UNLIMITED_NS, 0)
+    supervisor.close()
     assert count <= 4 * SLEEP_S

@@ -20,17 +20,15 @@ RUNS = {
 }
 
 
-@pytest.mark.parametrize("words", RUNS.values(), ids=RUNS)
-def test_modules_of_the_working_folder_are_not_imported(
-    words: tuple[str, ...], tmp_path: Path
-) -> None:
-    work, mark = tmp_path / "work", tmp_path / "mark"
+@pytest.mark.parametrize("args", RUNS.values(), ids=RUNS)
+def test_working_directory_modules_are_not_imported(args: tuple[str, ...], tmp_path: Path) -> None:
+    work, marker = tmp_path / "work", tmp_path / "mark"
     work.mkdir()
     packages = {"click", "maxwell", "msgspec", "numpy", "sitecustomize", "usercustomize"}
     for name in packages | sys.stdlib_module_names:
-        (work / f"{name}.py").write_text(PLANTED.format(repr(str(mark))))
-    done = subprocess.run(
-        [sys.executable, "-P", "-m", "maxwell", "run", *words],
+        (work / f"{name}.py").write_text(PLANTED.format(repr(str(marker))))
+    result = subprocess.run(
+        [sys.executable, "-P", "-m", "maxwell", "run", *args],
         cwd=work,
         env={
             **os.environ,
@@ -42,5 +40,5 @@ def test_modules_of_the_working_folder_are_not_imported(
         timeout=HANG_S,
         check=False,
     )
-    assert not mark.exists(), done.stderr
-    assert done.returncode == 0 or "MX1061" in done.stderr, done.stderr
+    assert not marker.exists(), result.stderr
+    assert result.returncode == 0 or "MX1061" in result.stderr, result.stderr

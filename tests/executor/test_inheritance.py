@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 MAXWELL = (sys.executable, "-c", CODE, "run", "--budget", "1kJ", "--")
-SAYS = """
+PRINT_PROCESS_STATE = """
 import os, resource, signal, sys
 print(sorted(item for item in os.environ.items() if item[0] != "_"))
 print(os.getcwd(), sys.argv[1:], oct(os.umask(0)), os.nice(0), os.getgroups(), os.getsid(0))
@@ -38,11 +38,20 @@ def variables(request: pytest.FixtureRequest) -> dict[str, str]:
 def test_process_state_is_inherited(variables: dict[str, str], tmp_path: Path) -> None:
     (tmp_path / "inherited").write_text("passed on")
     descriptor = os.open(tmp_path / "inherited", os.O_RDONLY)
-    words = [sys.executable, "-S", "-c", SAYS, str(descriptor), "two words", "--budget", ""]
+    argv = [
+        sys.executable,
+        "-S",
+        "-c",
+        PRINT_PROCESS_STATE,
+        str(descriptor),
+        "two words",
+        "--budget",
+        "",
+    ]
 
-    def said(before: tuple[str, ...]) -> list[str]:
+    def process_state(before: tuple[str, ...]) -> list[str]:
         # Mimic `nohup nice`, and pass an extra file descriptor.
-        start = ["sh", "-c", 'trap "" HUP; umask 027; exec nice -n 3 "$@"', "sh", *before, *words]
+        start = ["sh", "-c", 'trap "" HUP; umask 027; exec nice -n 3 "$@"', "sh", *before, *argv]
         done = subprocess.run(
             start,
             cwd=tmp_path,
@@ -57,26 +66,26 @@ def test_process_state_is_inherited(variables: dict[str, str], tmp_path: Path) -
         return done.stdout.splitlines()
 
     try:
-        assert said(MAXWELL) == said(())
+        assert process_state(MAXWELL) == process_state(())
     finally:
         os.close(descriptor)
 
 
 def test_large_stream_passes_unchanged(variables: dict[str, str]) -> None:
     data = bytes(range(256)) * (1 << 16)
-    done = subprocess.run(
+    result = subprocess.run(
         [*MAXWELL, "cat"], input=data, capture_output=True, env=variables, timeout=HANG_S
     )
-    assert done.returncode == 0, done.stderr
-    assert hashlib.sha256(done.stdout).digest() == hashlib.sha256(data).digest()
+    assert result.returncode == 0, result.stderr
+    assert hashlib.sha256(result.stdout).digest() == hashlib.sha256(data).digest()
 
 
 def test_closed_pipe_raises_sigpipe(variables: dict[str, str]) -> None:
     line = '"$@" yes | head -n 2; echo "${PIPESTATUS[0]}"'
-    done = subprocess.run(
+    result = subprocess.run(
         ["bash", "-c", line, "bash", *MAXWELL], capture_output=True, env=variables, timeout=HANG_S
     )
-    assert done.stdout == b"y\ny\n141\n", done.stderr
+    assert result.stdout == b"y\ny\n141\n", result.stderr
 
 
 @pytest.mark.parametrize(
@@ -89,10 +98,10 @@ def test_closed_pipe_raises_sigpipe(variables: dict[str, str]) -> None:
         ("kill -HUP $$", 128 + signal.SIGHUP),
     ],
 )
-def test_exit_codes_are_those_of_a_shell(line: str, code: int, variables: dict[str, str]) -> None:
-    words = [*MAXWELL, "sh", "-c", line]
+def test_exit_codes_match_the_shell(line: str, code: int, variables: dict[str, str]) -> None:
+    argv = [*MAXWELL, "sh", "-c", line]
     assert (
-        subprocess.run(words, env=variables, timeout=HANG_S, stderr=subprocess.DEVNULL).returncode
+        subprocess.run(argv, env=variables, timeout=HANG_S, stderr=subprocess.DEVNULL).returncode
         == code
     )
 
@@ -140,12 +149,12 @@ def test_signals_for_maxwell_reach_the_command(
 
 def test_cells_option_limits_cores(variables: dict[str, str]) -> None:
     program = "import os; print(len(os.sched_getaffinity(0)))"
-    words = [*MAXWELL[:-1], "--cells", "1", "--", sys.executable, "-S", "-c", program]
-    done = subprocess.run(words, capture_output=True, env=variables, timeout=HANG_S)
-    assert done.stdout == b"1\n", done.stderr
+    argv = [*MAXWELL[:-1], "--cells", "1", "--", sys.executable, "-S", "-c", program]
+    result = subprocess.run(argv, capture_output=True, env=variables, timeout=HANG_S)
+    assert result.stdout == b"1\n", result.stderr
 
 
-HEARS = """
+COUNT_SIGHUPS = """
 import signal
 heard, awaited = 0, {signal.SIGHUP, signal.SIGTERM}
 signal.pthread_sigmask(signal.SIG_BLOCK, awaited)
@@ -166,7 +175,7 @@ def test_signal_is_delivered_once(whole_group: bool, variables: dict[str, str]) 
     Pending signals are delivered lowest number first, so SIGTERM acts as a barrier for SIGHUP.
     """
     with subprocess.Popen(
-        [*MAXWELL, sys.executable, "-S", "-c", HEARS],
+        [*MAXWELL, sys.executable, "-S", "-c", COUNT_SIGHUPS],
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
         env=variables,
@@ -174,14 +183,14 @@ def test_signal_is_delivered_once(whole_group: bool, variables: dict[str, str]) 
     ) as child:
         assert child.stdout is not None
         assert child.stdout.readline() == b"ready\n"
-        said = heard = 0
-        for heard in range(1, ROUNDS + 1):
+        received = sent = 0
+        for sent in range(1, ROUNDS + 1):
             (os.killpg if whole_group else os.kill)(child.pid, signal.SIGHUP)
-            said = 0
-            while said < heard:  # The signal may still be in flight.
+            received = 0
+            while received < sent:  # The signal may still be in flight.
                 os.kill(child.pid, signal.SIGTERM)
-                said = int(child.stdout.readline())
-            if said != heard:
+                received = int(child.stdout.readline())
+            if received != sent:
                 break
         child.kill()
-    assert said == heard
+    assert received == sent

@@ -22,7 +22,7 @@ from support.program import CODE, await_true, children_of, is_running, started
 if TYPE_CHECKING:
     import subprocess
 
-FAMILY = """
+PROCESS_TREE = """
 import os, signal, sys, time
 
 def stay():
@@ -51,37 +51,48 @@ stay()
 SIZE = 5
 
 
-def members(folder: Path) -> list[int]:
+def recorded_pids(directory: Path) -> list[int]:
     """Returns the PIDs that the workload has recorded so far."""
-    path = folder / "pids"
+    path = directory / "pids"
     return list(map(int, path.read_text().split())) if path.exists() else []
 
 
-def begin(child: subprocess.Popen[bytes], folder: Path) -> tuple[list[int], int, int]:
+def wait_for_tree(child: subprocess.Popen[bytes], directory: Path) -> tuple[list[int], int, int]:
     """Waits for the workload; returns its PIDs and those of the watchdog and supervisor."""
-    await_true("the family is there", lambda: len(members(folder)) == SIZE, while_runs=child)
-    (guard,) = (pid for pid in children_of(child.pid) if pid not in members(folder))
-    (keeper,) = children_of(guard)
-    return members(folder), guard, keeper
+    await_true(
+        "the tree has started", lambda: len(recorded_pids(directory)) == SIZE, while_runs=child
+    )
+    (watchdog,) = (pid for pid in children_of(child.pid) if pid not in recorded_pids(directory))
+    (supervisor,) = children_of(watchdog)
+    return recorded_pids(directory), watchdog, supervisor
 
 
 @pytest.mark.parametrize("meter", METERS_HERE)
 @pytest.mark.parametrize(
     "victims",
-    ["maxwell", "guard", "keeper", "maxwell keeper", "maxwell guard", "keeper guard"],
+    [
+        "maxwell",
+        "watchdog",
+        "supervisor",
+        "maxwell supervisor",
+        "maxwell watchdog",
+        "supervisor watchdog",
+    ],
 )
 def test_tree_dies_with_any_supervising_process(victims: str, meter: str, tmp_path: Path) -> None:
-    if victims == "keeper guard" and meter == "process-group":
-        pytest.skip("orphans of both are nobody's without a control group, as the docs say")
-    words = [sys.executable, "-S", "-c", FAMILY, str(tmp_path / "pids")]
+    if victims == "supervisor watchdog" and meter == "process-group":
+        pytest.skip("without a cgroup, orphans cannot be found once both helpers are dead")
+    argv = [sys.executable, "-S", "-c", PROCESS_TREE, str(tmp_path / "pids")]
     environment = {"MAXWELL_METER": meter}
-    with started("run", "--budget", "1kJ", "--", *words, cwd=tmp_path, env=environment) as child:
-        family, guard, keeper = begin(child, tmp_path)
-        pids = {"maxwell": child.pid, "guard": guard, "keeper": keeper}
+    with started("run", "--budget", "1kJ", "--", *argv, cwd=tmp_path, env=environment) as child:
+        tree, watchdog, supervisor = wait_for_tree(child, tmp_path)
+        pids = {"maxwell": child.pid, "watchdog": watchdog, "supervisor": supervisor}
         for name in victims.split():
             os.kill(pids[name], signal.SIGKILL)
-        await_true("the family is dead", lambda: not any(map(is_running, family)))
-        await_true("its keepers are gone", lambda: not any(map(is_running, (guard, keeper))))
+        await_true("the tree has exited", lambda: not any(map(is_running, tree)))
+        await_true(
+            "its supervisors are gone", lambda: not any(map(is_running, (watchdog, supervisor)))
+        )
         code = child.wait()
     if "maxwell" in victims:
         assert code == -signal.SIGKILL
@@ -94,15 +105,15 @@ def test_tree_dies_with_any_supervising_process(victims: str, meter: str, tmp_pa
 
 @pytest.mark.parametrize("meter", METERS_HERE)
 def test_orphans_are_killed_on_exit(meter: str, tmp_path: Path) -> None:
-    leaves = FAMILY.replace("os.wait()\nstay()", "while True:\n    pass")
-    leaves = leaves.replace("while True:\n    pass", WAIT_FOR_ALL)
-    words = [sys.executable, "-S", "-c", leaves, str(tmp_path / "pids")]
+    script = PROCESS_TREE.replace("os.wait()\nstay()", "while True:\n    pass")
+    script = script.replace("while True:\n    pass", WAIT_FOR_ALL)
+    argv = [sys.executable, "-S", "-c", script, str(tmp_path / "pids")]
     environment = {"MAXWELL_METER": meter}
-    with started("run", "--budget", "1kJ", "--", *words, cwd=tmp_path, env=environment) as child:
+    with started("run", "--budget", "1kJ", "--", *argv, cwd=tmp_path, env=environment) as child:
         assert child.wait() == 7
-    family = members(tmp_path)
-    assert len(family) == SIZE - 1
-    assert not any(map(is_running, family))
+    tree = recorded_pids(tmp_path)
+    assert len(tree) == SIZE - 1
+    assert not any(map(is_running, tree))
     assert "4 processes that it had left running ended with it" in (tmp_path / "stderr").read_text()
 
 
@@ -115,13 +126,15 @@ os._exit(7)
 
 @pytest.mark.parametrize("meter", METERS_HERE)
 def test_nested_run_dies_with_parent(meter: str, tmp_path: Path) -> None:
-    family = [sys.executable, "-S", "-c", FAMILY, str(tmp_path / "pids")]
-    inner = [sys.executable, "-c", CODE, "run", "--budget", "1kJ", "--", *family]
+    tree = [sys.executable, "-S", "-c", PROCESS_TREE, str(tmp_path / "pids")]
+    inner = [sys.executable, "-c", CODE, "run", "--budget", "1kJ", "--", *tree]
     environment = {"MAXWELL_METER": meter}
     with started("run", "--budget", "2kJ", "--", *inner, cwd=tmp_path, env=environment) as child:
-        await_true("the family is there", lambda: len(members(tmp_path)) == SIZE, while_runs=child)
+        await_true(
+            "the tree has started", lambda: len(recorded_pids(tmp_path)) == SIZE, while_runs=child
+        )
         child.kill()
-        await_true("it is dead", lambda: not any(map(is_running, members(tmp_path))))
+        await_true("the tree has exited", lambda: not any(map(is_running, recorded_pids(tmp_path))))
 
 
 def test_other_users_process_is_reported() -> None:

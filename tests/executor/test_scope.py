@@ -30,10 +30,10 @@ mkdir {group}/$name && echo $pid > {group}/$name/cgroup.procs
 @pytest.fixture
 def session() -> Generator[Path]:
     """A root-owned session cgroup inside a user-writable parent."""
-    place = own_cgroups().get("")
-    if os.geteuid() != 0 or place is None or not os.access(place.folder, os.W_OK):
+    hierarchy = own_cgroups().get("")
+    if os.geteuid() != 0 or hierarchy is None or not os.access(hierarchy.directory, os.W_OK):
         pytest.skip("only root can put a process into a session")
-    parent = Path(place.folder, f"test-{os.getpid()}")
+    parent = Path(hierarchy.directory, f"test-{os.getpid()}")
     (parent / "session").mkdir(parents=True)
     for path in (parent, parent / "cgroup.procs"):
         os.chown(path, NOBODY, NOBODY)
@@ -54,13 +54,13 @@ def folder(monkeypatch: pytest.MonkeyPatch) -> Generator[Path]:
         yield Path(name)
 
 
-def stand_in(folder: Path, session: Path, refusal: str = "") -> None:
+def install_fake_busctl(folder: Path, session: Path, refusal: str = "") -> None:
     path = folder / "busctl"
     path.write_text(BUSCTL.format(folder=folder, group=session.parent, refusal=refusal))
     path.chmod(0o755)
 
 
-def metered() -> object:
+def meter_child() -> object:
     """Meters a child in a temporary cgroup; returns None if no cgroup can be created."""
     group = create_cgroup(100, "cgroup-v2")
     if group is None:
@@ -74,26 +74,26 @@ def metered() -> object:
     cpu_ns, pids = group.cpu_ns(), group.pids()
     group.remove()
     with suppress(OSError):
-        Path(own_cgroups()[""].folder).rmdir()
+        Path(own_cgroups()[""].directory).rmdir()
     return [group.label, cpu_ns > 0, pids]
 
 
 def test_root_owned_session_gets_systemd_scope(folder: Path, session: Path) -> None:
-    stand_in(folder, session)
-    assert as_nobody(metered, session) == ["control group v2", True, []]
+    install_fake_busctl(folder, session)
+    assert as_nobody(meter_child, session) == ["control group v2", True, []]
     call = (folder / "call").read_text()
     assert "StartTransientUnit" in call
     assert "Delegate b true" in call
 
 
 def test_systemd_failure_falls_back_to_process_tree(folder: Path, session: Path) -> None:
-    assert as_nobody(metered, session) is None  # No working busctl.
-    stand_in(folder, session, refusal="exit 1")
-    assert as_nobody(metered, session) is None
+    assert as_nobody(meter_child, session) is None  # No working busctl.
+    install_fake_busctl(folder, session, refusal="exit 1")
+    assert as_nobody(meter_child, session) is None
     assert (folder / "call").exists()
 
 
 def test_writable_cgroup_skips_systemd(folder: Path, session: Path) -> None:
-    stand_in(folder, session)
-    assert as_nobody(metered, session.parent) == ["control group v2", True, []]
+    install_fake_busctl(folder, session)
+    assert as_nobody(meter_child, session.parent) == ["control group v2", True, []]
     assert not (folder / "call").exists()

@@ -14,17 +14,17 @@ ALLOW, NO_SUCH_CALL = 0x7FFF0000, 0x00050026
 
 def verdict(rules: bytes, machine: int, number: int) -> int:
     """Evaluates a BPF filter for one system call."""
-    lines = list(struct.iter_unpack("=HBBI", rules))
-    held = at = 0
+    instructions = list(struct.iter_unpack("=HBBI", rules))
+    accumulator = position = 0
     while True:
-        code, equal, other, value = lines[at]
-        at += 1
+        code, equal, other, value = instructions[position]
+        position += 1
         if code == 0x20:
-            held = {0: number, 4: machine}[value]
+            accumulator = {0: number, 4: machine}[value]
         elif code == 0x15:
-            at += equal if held == value else other
+            position += equal if accumulator == value else other
         elif code == 0x35:
-            at += equal if held >= value else other
+            position += equal if accumulator >= value else other
         else:
             assert code == 0x06
             return value

@@ -15,7 +15,7 @@ import pytest
 from executor.meters import METERS_HERE
 from maxwell.executor.handle import SupervisorHandle
 
-UNHEARD = """
+IGNORES_SIGCHLD = """
 import os, signal, time
 signal.signal(signal.SIGCHLD, signal.SIG_IGN)
 for _ in range(4):
@@ -29,28 +29,34 @@ except ChildProcessError:
     pass
 time.sleep(1000)
 """
-SEEN_NS = 500_000_000
+EXPECTED_NS_MIN = 500_000_000
 UNLIMITED_NS = 1 << 62
 
 
 @pytest.mark.parametrize("meter", METERS_HERE)
 def test_billed_cpu_time_never_decreases(meter: str) -> None:
-    keeping = SupervisorHandle()
-    keeping.prepare([sys.executable, "-S", "-c", UNHEARD], meter=meter)
-    guard = keeping.process.pid
-    seen_ns = 0
-    while not keeping.closed:
-        for report in keeping.read():
-            if report[0] == "used" and not seen_ns and _is_quiet(keeping, report):
-                seen_ns = keeping.cpu_ns
-                (keeper,) = Path(f"/proc/{guard}/task/{guard}/children").read_text().split()
-                os.kill(int(keeper), signal.SIGKILL)
+    supervisor = SupervisorHandle()
+    supervisor.prepare([sys.executable, "-S", "-c", IGNORES_SIGCHLD], meter=meter)
+    watchdog_pid = supervisor.process.pid
+    observed_ns = 0
+    while not supervisor.closed:
+        for report in supervisor.read():
+            if (
+                report[0] == "used"
+                and not observed_ns
+                and _children_have_exited(supervisor, report)
+            ):
+                observed_ns = supervisor.cpu_ns
+                (supervisor_pid,) = (
+                    Path(f"/proc/{watchdog_pid}/task/{watchdog_pid}/children").read_text().split()
+                )
+                os.kill(int(supervisor_pid), signal.SIGKILL)
             if report[0] in {"ready", "used"}:
-                keeping.allow(UNLIMITED_NS, 0)
-    keeping.close()
-    assert keeping.cpu_ns >= seen_ns >= SEEN_NS
+                supervisor.allow(UNLIMITED_NS, 0)
+    supervisor.close()
+    assert supervisor.cpu_ns >= observed_ns >= EXPECTED_NS_MIN
 
 
-def _is_quiet(keeping: SupervisorHandle, report: tuple[object, ...]) -> bool:
+def _children_have_exited(supervisor: SupervisorHandle, report: tuple[object, ...]) -> bool:
     """Returns whether the workload's children have exited, leaving one process."""
-    return keeping.cpu_ns >= SEEN_NS and report[3] == 1
+    return supervisor.cpu_ns >= EXPECTED_NS_MIN and report[3] == 1

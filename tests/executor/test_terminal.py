@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator
     from pathlib import Path
 
-SEES = """
+PRINT_TERMINAL_SIZE = """
 import fcntl, os, signal, struct, sys, termios
 
 def size():
@@ -29,12 +29,12 @@ if sys.argv[1:]:
     signal.sigwait({signal.SIGWINCH})
     size()
 """
-ASKS = """
+PROMPT_ON_TTY = """
 with open("/dev/tty", "r+b", buffering=0) as terminal:
     terminal.write(b"who? ")
     print("it is", terminal.readline().strip().decode())
 """
-COUNTS = """
+WAIT_FOR_INTERRUPT = """
 import signal, time
 signal.signal(signal.SIGCONT, lambda *_: print("it goes on", flush=True))
 try:
@@ -49,10 +49,14 @@ except KeyboardInterrupt:
 
 @pytest.fixture(params=METERS_HERE)
 def terminal(request: pytest.FixtureRequest, tmp_path: Path) -> Generator[Terminal]:
-    for name, text in {"sees": SEES, "asks": ASKS, "counts": COUNTS}.items():
+    for name, text in {
+        "sees": PRINT_TERMINAL_SIZE,
+        "asks": PROMPT_ON_TTY,
+        "counts": WAIT_FOR_INTERRUPT,
+    }.items():
         (tmp_path / f"{name}.py").write_text(text)
-    with Terminal(tmp_path, {"MAXWELL_METER": request.param}) as made:
-        yield made
+    with Terminal(tmp_path, {"MAXWELL_METER": request.param}) as shell:
+        yield shell
 
 
 def python(name: str) -> str:
@@ -60,9 +64,9 @@ def python(name: str) -> str:
 
 
 def test_command_sees_terminal_size(terminal: Terminal) -> None:
-    shown = terminal.run(python("sees"))
-    assert "terminals [True, True, True] True" in shown
-    assert f"size {ROWS} {COLUMNS}" in shown
+    output = terminal.run(python("sees"))
+    assert "terminals [True, True, True] True" in output
+    assert f"size {ROWS} {COLUMNS}" in output
     terminal.write(f"{python('sees')} on\n".encode())
     terminal.read_until("waits")
     terminal.resize(20, 50)
@@ -80,9 +84,9 @@ def test_ctrl_c_interrupts_only_command(terminal: Terminal) -> None:
     terminal.write(f"{python('counts')}\n".encode())
     terminal.read_until("working")
     terminal.write(CTRL_C)
-    shown = terminal.read_until("ready> ")
-    assert "interrupted" in shown
-    assert "conservation ok" in shown
+    output = terminal.read_until("ready> ")
+    assert "interrupted" in output
+    assert "conservation ok" in output
     assert "9" in terminal.run("echo $?").splitlines()
     # The shell sees that an unhandled SIGINT killed the command.
     terminal.write(b"maxwell run -- sleep 1000\n")
@@ -130,5 +134,5 @@ def test_ctrl_d_sends_eof(terminal: Terminal) -> None:
     terminal.write(b"maxwell run -- cat\n")
     terminal.read_until("not confined")
     terminal.write(b"line\n" + CTRL_D)
-    shown = terminal.read_until("ready> ")
-    assert shown.count("line") == 2
+    output = terminal.read_until("ready> ")
+    assert output.count("line") == 2

@@ -45,9 +45,9 @@ def as_nobody(
             os.write(write, text.encode())
             os._exit(0)
     os.close(write)
-    said = b""
-    while part := os.read(read, 65_536):
-        said += part
+    output = b""
+    while chunk := os.read(read, 65_536):
+        output += chunk
     os.close(read)
     os.waitpid(child, 0)
-    return json.loads(said)
+    return json.loads(output)

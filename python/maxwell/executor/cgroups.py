@@ -12,7 +12,7 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from maxwell.executor.kernel_files import read_whole, write_whole
+from maxwell.executor.kernel_files import read_kernel_file, write_kernel_file
 from maxwell.executor.process_tree import is_alive, kill_each
 from maxwell.executor.scope import join_scope
 
@@ -24,17 +24,17 @@ METERS: Final = ("cgroup-v2", "cgroup-v1", "process-group")
 PREFIX: Final = "maxwell-"
 STALE_S: Final = 60.0
 """An empty Maxwell cgroup older than this was leaked by a killed run."""
-REMOVE_S_MAX: Final = 2.0
+REMOVE_TIMEOUT_S: Final = 2.0
 """Timeout for removing a cgroup, which is busy until its killed processes exit."""
 _US: Final = 1_000
-_LINKS_ALONE: Final = 2
+_LEAF_LINK_COUNT: Final = 2
 
 
 class Hierarchy:
     """This process's cgroup directory in one hierarchy, and its version (1 or 2)."""
 
-    def __init__(self, folder: str, version: int) -> None:
-        self.folder = folder
+    def __init__(self, directory: str, version: int) -> None:
+        self.directory = directory
         self.version = version
 
 
@@ -44,13 +44,13 @@ def own_cgroups(mountinfo: str | None = None, cgroup: str | None = None) -> dict
     Tests can pass the contents of `/proc/self/mountinfo` and `/proc/self/cgroup`.
     """
     try:
-        mounts = mountinfo or os.fsdecode(read_whole("/proc/self/mountinfo"))
-        places = cgroup or os.fsdecode(read_whole("/proc/self/cgroup"))
+        mounts = mountinfo or os.fsdecode(read_kernel_file("/proc/self/mountinfo"))
+        cgroups = cgroup or os.fsdecode(read_kernel_file("/proc/self/cgroup"))
     except OSError:
         return {}
     paths = {
         name: line.split(":", 2)[2]
-        for line in places.splitlines()
+        for line in cgroups.splitlines()
         for name in line.split(":", 2)[1].split(",")
     }
     found: dict[str, Hierarchy] = {}
@@ -66,9 +66,9 @@ def own_cgroups(mountinfo: str | None = None, cgroup: str | None = None) -> dict
             # A container's cgroup may be the mount root, or lie outside the mounted subtree.
             if path is None or ".." in path.split("/") or not _is_below(path, root):
                 continue
-            below = path.removeprefix(root.rstrip("/")).strip("/")
+            relative = path.removeprefix(root.rstrip("/")).strip("/")
             version = 2 if kind == "cgroup2" else 1
-            found.setdefault(name, Hierarchy(os.path.join(mount, below), version))
+            found.setdefault(name, Hierarchy(os.path.join(mount, relative), version))
     return found
 
 
@@ -87,24 +87,26 @@ class Cgroup:
 
     Args:
         version: 1 or 2.
-        account: the CPU accounting cgroup.
+        accounting: the CPU accounting cgroup.
         freezer: the freezer cgroup, if any.
         limits: the cgroup that limits the process count, if any.
     """
 
-    def __init__(self, version: int, account: str, freezer: str | None, limits: str | None) -> None:
+    def __init__(
+        self, version: int, accounting: str, freezer: str | None, limits: str | None
+    ) -> None:
         self._version = version
-        self._account = account
+        self._accounting = accounting
         self._freezer = freezer
         self._limits = limits
         self.label: Final = f"control group v{version}"
         self.limits_processes: Final = limits is not None
 
     @property
-    def _folders(self) -> list[str]:
+    def _directories(self) -> list[str]:
         """The distinct cgroup paths, with accounting last to minimize billed setup time."""
-        folders = [self._limits, self._freezer, self._account]
-        return list(dict.fromkeys(folder for folder in folders if folder is not None))
+        directories = [self._limits, self._freezer, self._accounting]
+        return list(dict.fromkeys(directory for directory in directories if directory is not None))
 
     def enter(self) -> None:
         """Moves this process into the cgroups.
@@ -112,20 +114,20 @@ class Cgroup:
         Raises:
             OSError: the kernel rejects the move.
         """
-        for folder in self._folders:
-            write_whole(f"{folder}/cgroup.procs", "0")
+        for directory in self._directories:
+            write_kernel_file(f"{directory}/cgroup.procs", "0")
 
     @property
     def address(self) -> tuple[int, str, str | None, str | None]:
         """The constructor arguments that recreate this object in another process."""
-        return self._version, self._account, self._freezer, self._limits
+        return self._version, self._accounting, self._freezer, self._limits
 
     def pids(self) -> list[int]:
         """Returns the PIDs in this cgroup and its nested cgroups."""
         pids: list[int] = []
-        for folder in _walk(self._account):
+        for directory in _walk(self._accounting):
             with suppress(OSError):
-                pids += map(int, read_whole(f"{folder}/cgroup.procs").split())
+                pids += map(int, read_kernel_file(f"{directory}/cgroup.procs").split())
         return pids
 
     def cpu_ns(self) -> int:
@@ -135,11 +137,11 @@ class Cgroup:
             OSError: the cgroup has been removed.
         """
         if self._version == 1:
-            return int(read_whole(f"{self._account}/cpuacct.usage"))
-        text = read_whole(f"{self._account}/cpu.stat")
+            return int(read_kernel_file(f"{self._accounting}/cpuacct.usage"))
+        text = read_kernel_file(f"{self._accounting}/cpu.stat")
         return int(text.partition(b"usage_usec ")[2].split()[0]) * _US
 
-    def reaped(self, cpu_ns: int) -> None:
+    def add_reaped(self, cpu_ns: int) -> None:
         """Does nothing, because the cgroup already counts reaped children."""
 
     def freeze(self, frozen: bool) -> None:
@@ -147,14 +149,14 @@ class Cgroup:
         if self._freezer is None:
             return
         if self._version == 2:
-            write_whole(f"{self._freezer}/cgroup.freeze", str(int(frozen)))
+            write_kernel_file(f"{self._freezer}/cgroup.freeze", str(int(frozen)))
         else:
-            write_whole(f"{self._freezer}/freezer.state", "FROZEN" if frozen else "THAWED")
+            write_kernel_file(f"{self._freezer}/freezer.state", "FROZEN" if frozen else "THAWED")
 
     def kill(self) -> tuple[int, int]:
         """Kills all members; returns the counts of killed and permission-denied processes."""
         try:
-            write_whole(f"{self._account}/cgroup.kill", "1")
+            write_kernel_file(f"{self._accounting}/cgroup.kill", "1")
         except OSError:
             pass  # `cgroup.kill` needs cgroup v2 and Linux 5.14.
         else:
@@ -168,28 +170,28 @@ class Cgroup:
 
     def remove(self) -> None:
         """Removes the empty cgroups, including nested ones."""
-        deadline = time.monotonic() + REMOVE_S_MAX
-        for top in self._folders:
-            for folder in reversed(list(_walk(top))):
-                while not _removed(folder) and time.monotonic() < deadline:
+        deadline = time.monotonic() + REMOVE_TIMEOUT_S
+        for top in self._directories:
+            for directory in reversed(list(_walk(top))):
+                while not _try_remove(directory) and time.monotonic() < deadline:
                     time.sleep(0.002)  # A later run removes any that remain.
 
 
-def _walk(folder: str) -> Iterator[str]:
+def _walk(directory: str) -> Iterator[str]:
     """Yields the paths of a cgroup and its nested cgroups, parents first."""
-    yield folder
+    yield directory
     with suppress(OSError):
         # A directory without subdirectories has exactly two links.
-        if os.stat(folder).st_nlink == _LINKS_ALONE:
+        if os.stat(directory).st_nlink == _LEAF_LINK_COUNT:
             return
-        for entry in os.scandir(folder):
+        for entry in os.scandir(directory):
             if entry.is_dir(follow_symlinks=False):
                 yield from _walk(entry.path)
 
 
-def _removed(folder: str) -> bool:
+def _try_remove(directory: str) -> bool:
     try:
-        os.rmdir(folder)
+        os.rmdir(directory)
     except FileNotFoundError:
         return True
     except OSError:
@@ -206,41 +208,41 @@ def create_cgroup(processes_max: int, meter: str = "") -> Cgroup | None:
     """
     if meter == METERS[2]:
         return None
-    places = own_cgroups()
-    if meter != METERS[1] and join_scope(places.get("")):
-        places = own_cgroups()
+    cgroups = own_cgroups()
+    if meter != METERS[1] and join_scope(cgroups.get("")):
+        cgroups = own_cgroups()
     if meter == METERS[1]:
-        places.pop("", None)
+        cgroups.pop("", None)
     elif meter == METERS[0]:
-        places.pop("cpuacct", None)
+        cgroups.pop("cpuacct", None)
     name = f"{PREFIX}{os.getpid()}-{time.monotonic_ns() % 1_000_000}"
-    account, version = _make(places.get(""), name), 2
-    freezer = account
-    if account is None:
-        account, version = _make(places.get("cpuacct"), name), 1
-        if account is None:
+    accounting, version = _create_child(cgroups.get(""), name), 2
+    freezer = accounting
+    if accounting is None:
+        accounting, version = _create_child(cgroups.get("cpuacct"), name), 1
+        if accounting is None:
             return None
-        freezer = _make(places.get("freezer"), name)
-    limits = account if version == 2 and os.path.exists(f"{account}/pids.max") else None
+        freezer = _create_child(cgroups.get("freezer"), name)
+    limits = accounting if version == 2 and os.path.exists(f"{accounting}/pids.max") else None
     if limits is None:
-        limits = _make(places.get("pids"), name)
+        limits = _create_child(cgroups.get("pids"), name)
     if limits is not None:
         with suppress(OSError):
-            write_whole(f"{limits}/pids.max", str(processes_max))
-    return Cgroup(version, account, freezer, limits)
+            write_kernel_file(f"{limits}/pids.max", str(processes_max))
+    return Cgroup(version, accounting, freezer, limits)
 
 
-def _make(place: Hierarchy | None, name: str) -> str | None:
+def _create_child(hierarchy: Hierarchy | None, name: str) -> str | None:
     """Creates one cgroup; returns None if that is not permitted."""
-    if place is None:
+    if hierarchy is None:
         return None
-    _remove_stale(place.folder)
-    folder = f"{place.folder}/{name}"
+    _remove_stale(hierarchy.directory)
+    directory = f"{hierarchy.directory}/{name}"
     try:
-        os.mkdir(folder)
+        os.mkdir(directory)
     except OSError:
         return None
-    return folder
+    return directory
 
 
 def _remove_stale(parent: str) -> None:

@@ -27,7 +27,7 @@ ignoring SIGCHLD would lose the CPU time of its children.
 
 
 def exec_command(
-    order: Mapping[str, object],
+    settings: Mapping[str, object],
     tree: Cgroup | ProcessTree,
     mask: Collection[int],
     pipes: tuple[int, int, int],
@@ -35,50 +35,55 @@ def exec_command(
     """Prepares this process and execs the command.
 
     Args:
-        order: the launch settings sent by `SupervisorHandle.prepare`.
+        settings: the launch settings sent by `SupervisorHandle.prepare`.
         tree: the cgroup or process tree that meters the command.
         mask: signals that were blocked when the supervisor started.
         pipes: descriptors to report joining the cgroup, await the start and report an errno.
     """
-    entered, go, failed = pipes
+    joined_fd, start_fd, error_fd = pipes
     code = errno.EIO
     try:
         # Keep incoming signals pending until the command starts.
         signal.pthread_sigmask(signal.SIG_BLOCK, COMMAND_SIGNALS)
         # A foreground command inherits signal state as from a shell; a scheduled job starts clean.
-        reset = signal.valid_signals() if order["is_held"] else _NEVER_INHERITED
+        reset = signal.valid_signals() if settings["is_held"] else _NEVER_INHERITED
         for number in {*COMMAND_SIGNALS, *reset} - {signal.SIGKILL, signal.SIGSTOP}:
             if number in reset or signal.getsignal(number) != signal.SIG_IGN:
                 signal.signal(number, signal.SIG_DFL)
         prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
         with suppress(OSError):
-            os.setpgid(0, cast("int", order["group"]))
-        cores = cast("list[int]", order["cores"])
+            os.setpgid(0, cast("int", settings["group"]))
+        cores = cast("list[int]", settings["cores"])
         if cores:
             os.sched_setaffinity(0, cores)
-        _limit(cast("int | None", order["memory_max"]), cast("int", order["processes_max"]), tree)
-        word = b"+"
+        _set_rlimits(
+            cast("int | None", settings["memory_max"]), cast("int", settings["processes_max"]), tree
+        )
+        reply = b"+"
         try:
             tree.enter()
         except OSError:
-            word = b"-"
-        os.write(entered, word)
-        if not os.read(go, 1):
+            reply = b"-"
+        os.write(joined_fd, reply)
+        if not os.read(start_fd, 1):
             os._exit(1)
         for number in (signal.SIGPIPE, signal.SIGXFSZ):
             signal.signal(number, signal.SIG_DFL)  # Python ignores these two
-        given = cast("dict[str, str] | None", order["environ"])
-        argv, environ = cast("list[str]", order["argv"]), os.environ if given is None else given
+        override = cast("dict[str, str] | None", settings["environ"])
+        argv, environ = (
+            cast("list[str]", settings["argv"]),
+            os.environ if override is None else override,
+        )
         if argv[0] == CONFINED:
             from maxwell.executor.confine.signal_proxy import run_signal_proxy
 
-            run_signal_proxy(argv[1:], environ, failed)
+            run_signal_proxy(argv[1:], environ, error_fd)
         signal.pthread_sigmask(signal.SIG_SETMASK, set(mask).difference(reset))
         execute(argv, environ)
     except OSError as error:
         code = error.errno or code
     finally:
-        os.write(failed, str(code).encode())
+        os.write(error_fd, str(code).encode())
         os._exit(127)
 
 
@@ -89,10 +94,10 @@ def execute(argv: list[str], environ: Mapping[str, str]) -> NoReturn:
         OSError: the program is missing (ENOENT) or cannot be executed.
     """
     name = argv[0]
-    folders = [""] if "/" in name else environ.get("PATH", os.defpath).split(":")
-    refused: OSError = FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name)
-    for folder in folders:
-        path = os.path.join(folder, name)
+    directories = [""] if "/" in name else environ.get("PATH", os.defpath).split(":")
+    last_error: OSError = FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name)
+    for directory in directories:
+        path = os.path.join(directory, name)
         try:
             os.execve(path, argv, environ)  # noqa: S606 - runs the user's command
         except (FileNotFoundError, NotADirectoryError):
@@ -101,8 +106,8 @@ def execute(argv: list[str], environ: Mapping[str, str]) -> NoReturn:
             if error.errno == errno.ENOEXEC:
                 # Run a script without a shebang as a shell would.
                 os.execve("/bin/sh", ["sh", path, *argv[1:]], environ)  # noqa: S606
-            refused = error
-    raise refused
+            last_error = error
+    raise last_error
 
 
 def prctl(option: int, value: int) -> None:
@@ -110,13 +115,13 @@ def prctl(option: int, value: int) -> None:
     ctypes.CDLL(None).prctl(option, value, 0, 0, 0)
 
 
-def _limit(memory_max: int | None, processes_max: int, tree: Cgroup | ProcessTree) -> None:
+def _set_rlimits(memory_max: int | None, processes_max: int, tree: Cgroup | ProcessTree) -> None:
     """Sets resource limits to catch growth that polling would detect too late."""
     if memory_max is not None:
         # Allow for untouched allocations; resident memory is polled separately.
         _lower_limit(resource.RLIMIT_DATA, 4 * memory_max + (1 << 30))
     if not tree.limits_processes and os.getuid() != 0:
-        _lower_limit(resource.RLIMIT_NPROC, _own_tasks() + processes_max)
+        _lower_limit(resource.RLIMIT_NPROC, _user_thread_count() + processes_max)
 
 
 def _lower_limit(which: int, value: int) -> None:
@@ -127,7 +132,7 @@ def _lower_limit(which: int, value: int) -> None:
     resource.setrlimit(which, (value, hard))
 
 
-def _own_tasks() -> int:
+def _user_thread_count() -> int:
     """Returns the number of threads that this user is running."""
     user, count = os.getuid(), 0
     for name in filter(str.isdigit, os.listdir("/proc")):

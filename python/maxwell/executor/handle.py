@@ -153,8 +153,8 @@ class SupervisorHandle:
         for report in self._reports.read():
             match report:
                 case ("group", int(version), str(account), freezer, limits):
-                    others = cast("tuple[str | None, str | None]", (freezer, limits))
-                    self._group = Cgroup(version, account, *others)
+                    controllers = cast("tuple[str | None, str | None]", (freezer, limits))
+                    self._group = Cgroup(version, account, *controllers)
                 case ("used", int(cpu_ns), *_) | ("gone", int(), int(cpu_ns), *_):
                     # If the supervisor was killed, the watchdog may report a lower total.
                     self.cpu_ns = max(self.cpu_ns, cpu_ns)
@@ -179,8 +179,8 @@ class SupervisorHandle:
             main: the command's PID.
             core_pj_per_ns: the power draw of a busy core.
         """
-        hold = _signals(main) if self._group is None else _freezer(self._group)
-        return None if hold is None else {"hold": hold, "core_pj_per_ns": core_pj_per_ns}
+        freezer = _signal_settings(main) if self._group is None else _cgroup_settings(self._group)
+        return None if freezer is None else {"hold": freezer, "core_pj_per_ns": core_pj_per_ns}
 
     def allow(self, ceiling_ns: int, notice_ns: int) -> None:
         """Sets the tree's cumulative CPU time limits.
@@ -225,12 +225,12 @@ class SupervisorHandle:
         if self._requests >= 0:
             os.close(self._requests)
             self._requests = -1
-        end = None if timeout_s is None else time.monotonic() + timeout_s
+        deadline = None if timeout_s is None else time.monotonic() + timeout_s
         while not self.closed:
-            if end is not None:
+            if deadline is not None:
                 poller = select.poll()
                 poller.register(self._reports, select.POLLIN)
-                if not poller.poll(max(0, end - time.monotonic()) * 1_000):
+                if not poller.poll(max(0, deadline - time.monotonic()) * 1_000):
                     return False
             for report in self.read():
                 if on_report is not None:
@@ -261,9 +261,9 @@ def chosen_meter() -> str:
     return meter
 
 
-def _freezer(group: Cgroup) -> dict[str, object] | None:
+def _cgroup_settings(group: Cgroup) -> dict[str, object] | None:
     """Returns the files and values used to freeze and meter a cgroup."""
-    version, account, freezer, _ = group.address
+    version, accounting, freezer, _ = group.address
     if freezer is None:
         return None
     first = version == 1
@@ -272,13 +272,13 @@ def _freezer(group: Cgroup) -> dict[str, object] | None:
         "freezer": f"{freezer}/{'freezer.state' if first else 'cgroup.freeze'}",
         "frozen": "FROZEN" if first else "1",
         "thawed": "THAWED" if first else "0",
-        "usage": f"{account}/{'cpuacct.usage' if first else 'cpu.stat'}",
+        "usage": f"{accounting}/{'cpuacct.usage' if first else 'cpu.stat'}",
         "usage_key": "" if first else "usage_usec",
-        "threads": f"{account}/{'tasks' if first else 'cgroup.threads'}",
+        "threads": f"{accounting}/{'tasks' if first else 'cgroup.threads'}",
     }
 
 
-def _signals(main: int) -> dict[str, object] | None:
+def _signal_settings(main: int) -> dict[str, object] | None:
     """Returns settings for pausing a tree with signals, if `/proc` lists children."""
     if not HAS_CHILDREN:
         return None

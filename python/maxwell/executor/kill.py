@@ -32,6 +32,6 @@ def kill_all(*trees: Cgroup | ProcessTree, reap: Callable[[], None] | None = Non
         if reap is not None:
             reap()
         if not any(alive for alive, _ in killed):
-            return max(refused for _, refused in killed)
+            return max(denied for _, denied in killed)
         time.sleep(pause_s)
         pause_s = min(PAUSE_S_MAX, 2 * pause_s)

@@ -6,7 +6,7 @@ import os
 from contextlib import suppress
 from typing import Final
 
-from maxwell.executor.kernel_files import read_whole
+from maxwell.executor.kernel_files import read_kernel_file
 
 RUNNABLE_PER_CORE_MAX: Final = 8
 """Runnable processes per core above which the host counts as overloaded."""
@@ -16,7 +16,7 @@ _PAGE_BYTES: Final = os.sysconf("SC_PAGESIZE")
 def resident_bytes(pid: int) -> int:
     """Returns a process's RSS, which is cheap to read but counts shared pages in full."""
     try:
-        return int(read_whole(f"/proc/{pid}/statm").split()[1]) * _PAGE_BYTES
+        return int(read_kernel_file(f"/proc/{pid}/statm").split()[1]) * _PAGE_BYTES
     except (OSError, IndexError):
         return 0
 
@@ -28,7 +28,7 @@ def proportional_bytes(pid: int) -> int:
     access is denied, as for another user's process.
     """
     with suppress(OSError, IndexError):
-        text = read_whole(f"/proc/{pid}/smaps_rollup")
+        text = read_kernel_file(f"/proc/{pid}/smaps_rollup")
         return int(text.partition(b"Pss:")[2].split()[0]) * 1024
     return resident_bytes(pid)
 
@@ -36,7 +36,7 @@ def proportional_bytes(pid: int) -> int:
 def is_host_overloaded(cores: int) -> bool:
     """Returns whether the run queue is long enough to cause scheduling delays."""
     try:
-        running = int(read_whole("/proc/loadavg").split()[3].partition(b"/")[0])
+        running = int(read_kernel_file("/proc/loadavg").split()[3].partition(b"/")[0])
     except (OSError, IndexError, ValueError):
         return False
     return running > RUNNABLE_PER_CORE_MAX * cores

@@ -10,7 +10,7 @@ import os
 from contextlib import suppress
 from typing import Final
 
-from maxwell.executor.kernel_files import read_whole, write_whole
+from maxwell.executor.kernel_files import read_kernel_file, write_kernel_file
 
 SLICE_NS: Final = 100_000
 """The shortest time slice. Since Linux 6.12, shorter slices are scheduled sooner."""
@@ -38,7 +38,7 @@ def lower_oom_score() -> None:
     """Makes this process a last choice for the OOM killer, if permitted."""
     path = "/proc/self/oom_score_adj"
     with suppress(OSError):
-        write_whole(path, str(min(OOM_SCORE_ADJ, int(read_whole(path)))))
+        write_kernel_file(path, str(min(OOM_SCORE_ADJ, int(read_kernel_file(path)))))
 
 
 def raise_priority() -> bool:

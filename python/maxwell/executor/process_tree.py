@@ -13,14 +13,14 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from maxwell.executor.kernel_files import read_whole
+from maxwell.executor.kernel_files import read_kernel_file
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
 TICK_NS: Final = 1_000_000_000 // os.sysconf("SC_CLK_TCK")
 _CPUCLOCK_SCHED: Final = 2
-_IGNORES_CHILDREN: Final = 1 << (signal.SIGCHLD - 1)
+_SIGCHLD_MASK: Final = 1 << (signal.SIGCHLD - 1)
 _LINKS_OF_ONE_THREAD: Final = 3
 
 
@@ -34,20 +34,20 @@ class ProcessTree:
         self._reaped_ns = 0
         self._lost_ns = 0
         self._counted_ns = 0
-        self._unheard: dict[int, int] = {}
+        self._auto_reaped: dict[int, int] = {}
         self._stopped: set[int] = set()
-        self._seen: list[int] | None = None
+        self._scanned_pids: list[int] | None = None
 
     def enter(self) -> None:
         """Does nothing, because descendants join the tree automatically."""
 
-    def reaped(self, cpu_ns: int) -> None:
+    def add_reaped(self, cpu_ns: int) -> None:
         """Adds the CPU time of a reaped child, including its children."""
         self._reaped_ns += cpu_ns
 
     def pids(self) -> list[int]:
         """Returns the tree's PIDs, parents first, reusing a preceding `cpu_ns` scan."""
-        seen, self._seen = self._seen, None
+        seen, self._scanned_pids = self._scanned_pids, None
         return list(descendants()) if seen is None else seen
 
     def cpu_ns(self) -> int:
@@ -55,9 +55,9 @@ class ProcessTree:
 
         Parents are read first, so a child that exits mid-scan is missed once, never counted twice.
         """
-        living_ns = 0
-        unheard: dict[int, int] = {}
-        listens = {os.getpid(): True}
+        live_ns = 0
+        auto_reaped: dict[int, int] = {}
+        handles_sigchld = {os.getpid(): True}
         pids: list[int] = []
         for pid in descendants():
             pids.append(pid)
@@ -66,17 +66,17 @@ class ProcessTree:
                 continue
             children_ns = (int(fields[13]) + int(fields[14])) * TICK_NS
             used_ns = own_cpu_ns(pid, fields) + children_ns
-            living_ns += used_ns
+            live_ns += used_ns
             parent = int(fields[1])
-            if parent not in listens:
-                listens[parent] = _receives_sigchld(parent)
-            if not listens[parent]:
-                unheard[pid] = used_ns
+            if parent not in handles_sigchld:
+                handles_sigchld[parent] = _receives_sigchld(parent)
+            if not handles_sigchld[parent]:
+                auto_reaped[pid] = used_ns
         alive = set(pids)
-        self._lost_ns += sum(ns for pid, ns in self._unheard.items() if pid not in alive)
-        self._unheard = unheard
-        self._counted_ns = max(self._counted_ns, self._reaped_ns + self._lost_ns + living_ns)
-        self._seen = pids
+        self._lost_ns += sum(ns for pid, ns in self._auto_reaped.items() if pid not in alive)
+        self._auto_reaped = auto_reaped
+        self._counted_ns = max(self._counted_ns, self._reaped_ns + self._lost_ns + live_ns)
+        self._scanned_pids = pids
         return self._counted_ns
 
     def freeze(self, frozen: bool) -> None:
@@ -88,10 +88,10 @@ class ProcessTree:
             self._stopped = set()
             return
         known: set[int] = set()
-        while new := self._stop_others(known):
+        while new := self._stop_new(known):
             known |= new
 
-    def _stop_others(self, known: set[int]) -> set[int]:
+    def _stop_new(self, known: set[int]) -> set[int]:
         new: set[int] = set()
         for pid in descendants():
             if pid in known:
@@ -119,29 +119,29 @@ def descendants() -> Iterator[int]:
     """
     children = _children if HAS_CHILDREN else _scan_children()
     seen: set[int] = set()
-    waiting = [os.getpid()]
-    for parent in waiting:
-        if parent != waiting[0]:
+    queue = [os.getpid()]
+    for parent in queue:
+        if parent != queue[0]:
             yield parent
         for pid in children(parent):
             if pid not in seen:
                 seen.add(pid)
-                waiting.append(pid)
+                queue.append(pid)
 
 
 def kill_each(pids: Iterable[int]) -> tuple[int, int]:
     """Sends SIGKILL; returns the counts of killed and permission-denied processes."""
-    killed = refused = 0
+    killed = denied = 0
     for pid in pids:
         if is_alive(pid):
             try:
                 os.kill(pid, signal.SIGKILL)
                 killed += 1
             except PermissionError:
-                refused += 1
+                denied += 1
             except ProcessLookupError:
                 pass
-    return killed, refused
+    return killed, denied
 
 
 def _children(pid: int) -> list[int]:
@@ -153,7 +153,9 @@ def _children(pid: int) -> list[int]:
             threads = os.listdir(f"/proc/{pid}/task")
         for thread in threads:
             with suppress(OSError):
-                children += map(int, read_whole(f"/proc/{pid}/task/{thread}/children").split())
+                children += map(
+                    int, read_kernel_file(f"/proc/{pid}/task/{thread}/children").split()
+                )
     return children
 
 
@@ -163,19 +165,19 @@ HAS_CHILDREN: Final = os.path.exists(f"/proc/self/task/{os.getpid()}/children")
 
 def _scan_children() -> Callable[[int], list[int]]:
     """Returns a replacement for `_children`, built from one scan of `/proc`."""
-    family: dict[int, list[int]] = {}
+    children: dict[int, list[int]] = {}
     for name in os.listdir("/proc"):
         if name.isdigit():
             fields = stat_fields(int(name))
             if fields:
-                family.setdefault(int(fields[1]), []).append(int(name))
-    return lambda pid: list(family.get(pid, ()))
+                children.setdefault(int(fields[1]), []).append(int(name))
+    return lambda pid: list(children.get(pid, ()))
 
 
 def stat_fields(pid: int) -> list[bytes]:
     """Returns the fields of `/proc/PID/stat` after the name, which may contain spaces."""
     try:
-        text = read_whole(f"/proc/{pid}/stat")
+        text = read_kernel_file(f"/proc/{pid}/stat")
     except OSError:
         return []
     return text[text.rfind(b")") + 1 :].split()
@@ -197,7 +199,9 @@ def own_cpu_ns(pid: int, fields: list[bytes]) -> int:
 def _receives_sigchld(pid: int) -> bool:
     """Returns False if a process ignores SIGCHLD."""
     try:
-        ignored = int(read_whole(f"/proc/{pid}/status").partition(b"SigIgn:")[2].split()[0], 16)
+        ignored = int(
+            read_kernel_file(f"/proc/{pid}/status").partition(b"SigIgn:")[2].split()[0], 16
+        )
     except (OSError, IndexError, ValueError):
         return True
-    return not ignored & _IGNORES_CHILDREN
+    return not ignored & _SIGCHLD_MASK

@@ -43,25 +43,25 @@ def cannot_start(name: str, code: int, environ: Mapping[str, str]) -> MaxwellErr
                 code="MX1105",
                 hint=None if missing else "its first line names a program that is not there",
             )
-        close = near_miss(name, _programs(environ))
+        suggestion = near_miss(name, _programs(environ))
         return ModuleError(
             f"command not found: {name}",
             code="MX1105",
-            hint=f"did you mean {close!r}?" if close else "is its folder in PATH?",
+            hint=f"did you mean {suggestion!r}?" if suggestion else "is its folder in PATH?",
         )
     hint = None
     if code == errno.EACCES:
-        is_folder = Path(name).is_dir()
-        hint = "it is a folder" if is_folder else f"`chmod +x {name}` makes a file executable"
+        is_directory = Path(name).is_dir()
+        hint = "it is a folder" if is_directory else f"`chmod +x {name}` makes a file executable"
     return GuestError(f"cannot execute: {name}: {os.strerror(code)}", code="MX1208", hint=hint)
 
 
 def _programs(environ: Mapping[str, str]) -> Sequence[str]:
     """Returns the names of the programs that a shell would find."""
     names: set[str] = set()
-    for folder in environ.get("PATH", os.defpath).split(":"):
+    for directory in environ.get("PATH", os.defpath).split(":"):
         try:
-            names.update(os.listdir(folder or "."))
+            names.update(os.listdir(directory or "."))
         except OSError:
             continue
         if len(names) > NAMES_MAX:

@@ -33,7 +33,7 @@ from maxwell.executor.watchdog import (
     GroupSignalProbe,
     close_files_except,
     cpu_ns_of,
-    open_pid,
+    open_pidfd,
     run_watchdog,
 )
 
@@ -66,45 +66,45 @@ class Supervisor:
     """Supervises one command.
 
     Args:
-        order: the launch settings sent by `SupervisorHandle.prepare`.
+        settings: the launch settings sent by `SupervisorHandle.prepare`.
         group: the command's cgroup, if any.
-        orders: the pipe for requests from Maxwell.
+        requests: the pipe for requests from Maxwell.
         reports: the pipe for reports to Maxwell.
-        others: pidfds of Maxwell and the watchdog.
-        witness: checks whether the command has already received a signal.
+        owner_pidfds: pidfds of Maxwell and the watchdog.
+        signal_probe: checks whether the command has already received a signal.
         mask: signals that were blocked at startup.
         spent_ns: CPU time used by the supervisor's startup.
     """
 
     def __init__(
         self,
-        order: Mapping[str, object],
+        settings: Mapping[str, object],
         group: Cgroup | None,
-        orders: MessageReader,
+        requests: MessageReader,
         reports: int,
         *,
-        others: Sequence[int],
-        witness: GroupSignalProbe,
+        owner_pidfds: Sequence[int],
+        signal_probe: GroupSignalProbe,
         mask: Collection[int],
         spent_ns: int,
     ) -> None:
-        self._order = order
-        self._orders = orders
+        self._settings = settings
+        self._requests = requests
         self._reports = reports
-        self._others = [descriptor for descriptor in others if descriptor >= 0]
-        self._witness = witness
+        self._owner_pidfds = [descriptor for descriptor in owner_pidfds if descriptor >= 0]
+        self._signal_probe = signal_probe
         self._mask = mask
-        self._spent_ns = spent_ns
+        self._startup_ns = spent_ns
         _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (cast("int", order["files_max"]), files_max))
-        self._memory_max = cast("int | None", order["memory_max"])
-        self._processes_max = cast("int", order["processes_max"])
-        self._is_held = bool(order["is_held"])
+        resource.setrlimit(resource.RLIMIT_NOFILE, (cast("int", settings["files_max"]), files_max))
+        self._memory_max = cast("int | None", settings["memory_max"])
+        self._processes_max = cast("int", settings["processes_max"])
+        self._is_scheduled = bool(settings["is_held"])
         self._tree: Cgroup | ProcessTree = group or ProcessTree()
-        self._main = 0
+        self._command_pid = 0
         self._sandbox_pids: frozenset[int] = frozenset()
         self._status: int | None = None
-        self._is_alone = False
+        self._is_orphaned = False
         self._ceiling_ns = 0
         self._notice_ns = 0
         self._frozen = False
@@ -113,89 +113,100 @@ class Supervisor:
         self._memory_due_ns = 0
         self._processes = 0
         self._is_realtime = False
-        self._left = 0
-        self._ask_at_ns = 0
+        self._orphan_count = 0
+        self._term_at_ns = 0
         self._kill_at_ns = 0
-        self._is_ending = False
+        self._is_terminating = False
         self._survivors = 0
-        self._answered = True
+        self._report_acked = True
         self._reported_ns = 0
-        self._next_ns = 0
-        self._took_ns = 0
-        self._quiet_ns = POLL_NS_MIN
-        self._rest_ns = POLL_NS
+        self._next_sample_ns = 0
+        self._sample_cost_ns = 0
+        self._min_interval_ns = POLL_NS_MIN
+        self._interval_ns = POLL_NS
         self._cores = len(os.sched_getaffinity(0))
 
     def run(self) -> None:
         """Runs the command until it and all of its descendants have exited."""
-        self._wake, self._heard = _catch_signals()
+        self._wakeup_reader, self._wakeup_writer = _catch_signals()
         if not self._start():
             self._tree.remove()
             return
         poller = select.poll()
-        answers = self._witness.fileno()
-        for descriptor in (self._orders.fileno(), self._wake, answers, *self._others):
+        probe_fd = self._signal_probe.fileno()
+        for descriptor in (
+            self._requests.fileno(),
+            self._wakeup_reader,
+            probe_fd,
+            *self._owner_pidfds,
+        ):
             poller.register(descriptor, select.POLLIN)
-        while not self._is_over():
-            wait_ns = max(0, self._next_ns - time.monotonic_ns())
+        while not self._is_finished():
+            wait_ns = max(0, self._next_sample_ns - time.monotonic_ns())
             ready = {descriptor for descriptor, _ in poller.poll(-(-wait_ns // 1_000_000))}
-            if self._orders.fileno() in ready:
-                for order in self._orders.read():
-                    self._handle_request(order)
-            if answers in ready:
-                number, has_it = self._witness.read()
-                if self._status is None and not has_it:
-                    self._signal(number, [self._main])
-            if self._wake in ready:
+            if self._requests.fileno() in ready:
+                for request in self._requests.read():
+                    self._handle_request(request)
+            if probe_fd in ready:
+                number, delivered = self._signal_probe.read()
+                if self._status is None and not delivered:
+                    self._signal(number, [self._command_pid])
+            if self._wakeup_reader in ready:
                 with suppress(BlockingIOError):
-                    os.read(self._wake, 4_096)
-            if self._orders.closed or not ready.isdisjoint(self._others):
-                self._is_alone = True  # Maxwell or the watchdog has exited.
+                    os.read(self._wakeup_reader, 4_096)
+            if self._requests.closed or not ready.isdisjoint(self._owner_pidfds):
+                self._is_orphaned = True  # Maxwell or the watchdog has exited.
                 self._kill()
             self._reap()
-            if time.monotonic_ns() >= self._next_ns or self._kill_at_ns:
+            if time.monotonic_ns() >= self._next_sample_ns or self._kill_at_ns:
                 self._sample()
         self._cpu_ns = max(self._cpu_ns, self._tree.cpu_ns())
         self._tree.remove()
         if self._survivors:
             self._report("survivors", self._survivors)
-        if self._is_alone:
+        if self._is_orphaned:
             self._report_usage()
         else:
             status = -signal.SIGKILL if self._status is None else self._status
-            self._report("gone", int(status), self._cpu_ns, self._left, self._own_ns())
+            self._report("gone", int(status), self._cpu_ns, self._orphan_count, self._own_cpu_ns())
 
     def _start(self) -> bool:
         """Starts the command on Maxwell's first request; returns whether it started."""
-        entered, go, failed = os.pipe(), os.pipe(), os.pipe()
+        entered, start, failed = os.pipe(), os.pipe(), os.pipe()
         pid = os.fork()
         if pid == 0:
-            exec_command(self._order, self._tree, self._mask, (entered[1], go[0], failed[1]))
-        for descriptor in (entered[1], go[0], failed[1]):
+            exec_command(self._settings, self._tree, self._mask, (entered[1], start[0], failed[1]))
+        for descriptor in (entered[1], start[0], failed[1]):
             os.close(descriptor)
         if os.read(entered[0], 1) != b"+":
             self._tree.remove()
             self._tree = ProcessTree()
-        kept = {self._orders.fileno(), self._reports, self._wake, self._heard, *self._others}
-        close_files_except({*kept, *self._witness.files, go[1], failed[0]})
+        keep_open = {
+            self._requests.fileno(),
+            self._reports,
+            self._wakeup_reader,
+            self._wakeup_writer,
+            *self._owner_pidfds,
+        }
+        close_files_except({*keep_open, *self._signal_probe.descriptors, start[1], failed[0]})
         self._is_realtime = raise_priority()
         lower_oom_score()
-        self._main = pid
+        self._command_pid = pid
         self._report("ready", pid, self._tree.label)
-        order = self._orders.read_one()
-        if order is None:
+        request = self._requests.read_one()
+        if request is None:
             self._kill()
             return False
-        self._handle_request(order)
-        os.write(go[1], b"+")
-        os.close(go[1])
+        self._handle_request(request)
+        os.write(start[1], b"+")
+        os.close(start[1])
         code = os.read(failed[0], 16)
         os.close(failed[0])
         if code:
             os.waitpid(pid, 0)
             self._report("failed", int(code))
             return False
-        if cast("list[str]", self._order["argv"])[0] == CONFINED:
+        if cast("list[str]", self._settings["argv"])[0] == CONFINED:
             # The signal proxy, bubblewrap and sandbox init are not part of the command.
             self._sandbox_pids = frozenset(islice(descendants(), 3))
         self._report("started")
@@ -203,27 +214,29 @@ class Supervisor:
 
     # Monitoring.
 
-    def _handle_request(self, order: Message) -> None:
-        match order:
+    def _handle_request(self, request: Message) -> None:
+        match request:
             case ("allow", int(ceiling_ns), int(notice_ns)):
                 self._ceiling_ns, self._notice_ns = ceiling_ns, notice_ns
-                self._answered = True
+                self._report_acked = True
                 if self._frozen and self._cpu_ns < ceiling_ns:
                     self._freeze(False)
-                self._next_ns = min(self._next_ns, time.monotonic_ns() + self._pause_ns())
-            case ("signal", int(number), bool(everybody)):
-                if everybody and number == signal.SIGTERM:
+                self._next_sample_ns = min(
+                    self._next_sample_ns, time.monotonic_ns() + self._sample_delay_ns()
+                )
+            case ("signal", int(number), bool(whole_tree)):
+                if whole_tree and number == signal.SIGTERM:
                     self._terminate_all()
-                elif everybody:
+                elif whole_tree:
                     self._signal(number, self._live_pids())
-                elif self._others:
-                    self._witness.ask(number)
+                elif self._owner_pidfds:
+                    self._signal_probe.query(number)
                 elif self._status is None:
-                    self._signal(number, [self._main])
+                    self._signal(number, [self._command_pid])
             case ("kill",):
                 self._kill()
             case _:
-                raise AssertionError(f"BUG: order {order!r}; please report")
+                raise AssertionError(f"BUG: order {request!r}; please report")
 
     def _live_pids(self) -> list[int]:
         """Returns the command's live PIDs, including those that left its cgroup."""
@@ -232,8 +245,8 @@ class Supervisor:
 
     def _terminate_all(self) -> None:
         """Sends SIGTERM to the tree once; many programs treat a second one as a forced exit."""
-        if not self._is_ending:
-            self._is_ending = True
+        if not self._is_terminating:
+            self._is_terminating = True
             self._signal(signal.SIGTERM, self._live_pids())
 
     def _signal(self, number: int, pids: Sequence[int]) -> None:
@@ -251,28 +264,28 @@ class Supervisor:
             if pid == 0:
                 return
             if os.WIFSTOPPED(status):
-                if pid == self._main and not self._frozen:
+                if pid == self._command_pid and not self._frozen:
                     self._report("stopped")
                 continue
-            self._tree.reaped(cpu_ns_of(usage))
-            if pid == self._main:
+            self._tree.add_reaped(cpu_ns_of(usage))
+            if pid == self._command_pid:
                 self._status = os.waitstatus_to_exitcode(status)
                 self._on_command_exit()
 
     def _on_command_exit(self) -> None:
         """Reports the command's exit and schedules termination of its descendants."""
         self._report("ended", self._status)
-        self._ask_at_ns = time.monotonic_ns() + TERM_DELAY_NS
-        self._kill_at_ns = self._ask_at_ns + KILL_DELAY_NS
+        self._term_at_ns = time.monotonic_ns() + TERM_DELAY_NS
+        self._kill_at_ns = self._term_at_ns + KILL_DELAY_NS
 
     def _terminate_orphans(self) -> None:
-        left = self._live_pids()
-        if not self._is_ending:  # Otherwise the whole tree was already being terminated.
-            self._left = len(left)
-        self._signal(signal.SIGTERM, left)
-        self._signal(signal.SIGCONT, left)
+        orphans = self._live_pids()
+        if not self._is_terminating:  # Otherwise the whole tree was already being terminated.
+            self._orphan_count = len(orphans)
+        self._signal(signal.SIGTERM, orphans)
+        self._signal(signal.SIGCONT, orphans)
 
-    def _is_over(self) -> bool:
+    def _is_finished(self) -> bool:
         if self._survivors:
             return True
         return self._status is not None and not self._tree.pids() and not any(descendants())
@@ -282,8 +295,8 @@ class Supervisor:
         now_ns, spent_ns = time.monotonic_ns(), time.process_time_ns()
         if self._kill_at_ns and now_ns > self._kill_at_ns:
             self._kill()
-        elif self._ask_at_ns and now_ns > self._ask_at_ns:
-            self._ask_at_ns = 0
+        elif self._term_at_ns and now_ns > self._term_at_ns:
+            self._term_at_ns = 0
             self._terminate_orphans()
         before_ns = self._cpu_ns
         # Check the ceiling first. Under heavy load, extra work delays our next time slice.
@@ -292,41 +305,51 @@ class Supervisor:
             self._freeze(True)
         is_overloaded = is_host_overloaded(self._cores)
         if self._is_realtime or not is_overloaded or self._memory_max is not None:
-            self._check_limits(now_ns, is_crowd=is_overloaded)
-            is_noticed = 0 < self._notice_ns <= self._cpu_ns
-            if is_noticed and self._notice_ns < self._ceiling_ns and not self._is_ending:
+            self._check_limits(now_ns, is_overloaded=is_overloaded)
+            notice_due = 0 < self._notice_ns <= self._cpu_ns
+            if notice_due and self._notice_ns < self._ceiling_ns and not self._is_terminating:
                 # Signal now; waiting for Maxwell would use up the shutdown budget.
-                self._answered, self._reported_ns = True, 0
+                self._report_acked, self._reported_ns = True, 0
                 self._terminate_all()
-        marks = (self._notice_ns, self._ceiling_ns)
-        has_passed = any(before_ns < mark <= self._cpu_ns for mark in marks)
+        thresholds = (self._notice_ns, self._ceiling_ns)
+        crossed = any(before_ns < threshold <= self._cpu_ns for threshold in thresholds)
         # Allow one unacknowledged report, so that a stopped Maxwell is not flooded.
-        if self._answered and (has_passed or now_ns - self._reported_ns >= POLL_NS):
-            self._answered = False
+        if self._report_acked and (crossed or now_ns - self._reported_ns >= POLL_NS):
+            self._report_acked = False
             self._reported_ns = now_ns
             self._report_usage()
-        is_quiet = before_ns == self._cpu_ns
-        self._quiet_ns = min(POLL_NS_IDLE, 2 * self._quiet_ns) if is_quiet else POLL_NS_MIN
+        is_idle = before_ns == self._cpu_ns
+        self._min_interval_ns = (
+            min(POLL_NS_IDLE, 2 * self._min_interval_ns) if is_idle else POLL_NS_MIN
+        )
         # Back off for an idle tree if a cell meters its CPU, the kernel limits its process count,
         # and it has no memory limit to enforce.
-        may_rest = self._is_held and self._memory_max is None and self._tree.limits_processes
-        is_resting = is_quiet and may_rest
-        self._rest_ns = min(POLL_NS_MAX, 2 * self._rest_ns) if is_resting else POLL_NS
-        self._took_ns = time.process_time_ns() - spent_ns
-        self._next_ns = time.monotonic_ns() + self._pause_ns()
+        may_back_off = (
+            self._is_scheduled and self._memory_max is None and self._tree.limits_processes
+        )
+        backs_off = is_idle and may_back_off
+        self._interval_ns = min(POLL_NS_MAX, 2 * self._interval_ns) if backs_off else POLL_NS
+        self._sample_cost_ns = time.process_time_ns() - spent_ns
+        self._next_sample_ns = time.monotonic_ns() + self._sample_delay_ns()
 
-    def _pause_ns(self) -> int:
+    def _sample_delay_ns(self) -> int:
         """Returns the delay until the next sample."""
         if self._kill_at_ns:
             return POLL_NS_MIN * 5
-        usual_ns = min(POLL_NS_MAX, max(self._rest_ns, POLL_SHARE * self._took_ns))
+        interval_ns = min(POLL_NS_MAX, max(self._interval_ns, POLL_SHARE * self._sample_cost_ns))
         if self._frozen:
-            return usual_ns
-        marks = (self._notice_ns, self._ceiling_ns)
-        rest_ns = min((mark - self._cpu_ns for mark in marks if mark > self._cpu_ns), default=0)
-        return min(usual_ns, max(self._quiet_ns, 4 * self._took_ns, rest_ns // self._cores))
+            return interval_ns
+        thresholds = (self._notice_ns, self._ceiling_ns)
+        remaining_ns = min(
+            (threshold - self._cpu_ns for threshold in thresholds if threshold > self._cpu_ns),
+            default=0,
+        )
+        return min(
+            interval_ns,
+            max(self._min_interval_ns, 4 * self._sample_cost_ns, remaining_ns // self._cores),
+        )
 
-    def _check_limits(self, now_ns: int, *, is_crowd: bool) -> None:
+    def _check_limits(self, now_ns: int, *, is_overloaded: bool) -> None:
         """Samples the process count and memory use, and enforces both limits."""
         pids = self._tree.pids()
         self._processes = len(pids)
@@ -335,21 +358,21 @@ class Supervisor:
             self._kill()
             return
         limit = self._memory_max
-        is_near = limit is not None and sum(map(resident_bytes, pids)) > limit
+        rss_exceeds_limit = limit is not None and sum(map(resident_bytes, pids)) > limit
         # Under load, reading memory can block on a descheduled process's mmap lock.
-        is_held = is_crowd and not self._frozen and not self._is_held
-        if not is_near and (is_held or now_ns < self._memory_due_ns):
+        needs_freeze = is_overloaded and not self._frozen and not self._is_scheduled
+        if not rss_exceeds_limit and (needs_freeze or now_ns < self._memory_due_ns):
             return
-        if is_held:
+        if needs_freeze:
             self._freeze(True)
         started_ns = time.monotonic_ns()
         self._memory_bytes = sum(map(proportional_bytes, pids))
-        took_ns = time.monotonic_ns() - started_ns
-        self._memory_due_ns = now_ns + max(POLL_NS, MEMORY_SHARE * took_ns)
+        elapsed_ns = time.monotonic_ns() - started_ns
+        self._memory_due_ns = now_ns + max(POLL_NS, MEMORY_SHARE * elapsed_ns)
         if limit is not None and self._memory_bytes > limit:
             self._report("limit", "memory", self._memory_bytes)
             self._kill()
-        elif is_held:
+        elif needs_freeze:
             self._freeze(False)
 
     def _freeze(self, frozen: bool) -> None:
@@ -359,15 +382,15 @@ class Supervisor:
 
     def _kill(self) -> None:
         """Kills the whole process tree."""
-        self._is_ending = True
+        self._is_terminating = True
         self._survivors = kill_all(self._tree, ProcessTree(), reap=self._reap)
         self._frozen = False
 
-    def _own_ns(self) -> int:
-        return self._spent_ns + time.process_time_ns()
+    def _own_cpu_ns(self) -> int:
+        return self._startup_ns + time.process_time_ns()
 
     def _report_usage(self) -> None:
-        self._report("used", self._cpu_ns, self._memory_bytes, self._processes, self._own_ns())
+        self._report("used", self._cpu_ns, self._memory_bytes, self._processes, self._own_cpu_ns())
 
     def _report(self, *report: object) -> None:
         with suppress(OSError):
@@ -376,16 +399,16 @@ class Supervisor:
 
 def _catch_signals() -> tuple[int, int]:
     """Handles SIGCHLD and signals intended for the command; returns the wakeup pipe."""
-    wake, heard = os.pipe()
-    os.set_blocking(wake, False)
-    os.set_blocking(heard, False)
-    signal.set_wakeup_fd(heard, warn_on_full_buffer=False)
+    reader, writer = os.pipe()
+    os.set_blocking(reader, False)
+    os.set_blocking(writer, False)
+    signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
     signal.signal(signal.SIGCHLD, lambda number, frame: None)
     for number in COMMAND_SIGNALS:
         # Ignored signals must stay ignored for the command; exec resets handlers.
         if signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, lambda number, frame: None)
-    return wake, heard
+    return reader, writer
 
 
 def main() -> NoReturn:
@@ -393,36 +416,42 @@ def main() -> NoReturn:
 
     The last two arguments are the request and report descriptors.
     """
-    orders, reports = MessageReader(int(sys.argv[-2])), int(sys.argv[-1])
-    for descriptor in (orders.fileno(), reports):
+    requests, reports = MessageReader(int(sys.argv[-2])), int(sys.argv[-1])
+    for descriptor in (requests.fileno(), reports):
         os.set_inheritable(descriptor, False)
-    others = [open_pid(os.getppid()), open_pid(os.getpid())]
-    message = orders.read_one()
+    owner_pidfds = [open_pidfd(os.getppid()), open_pidfd(os.getpid())]
+    message = requests.read_one()
     if message is None:
         os._exit(0)
-    order = cast("Mapping[str, object]", message[0])
+    settings = cast("Mapping[str, object]", message[0])
     mask = signal.pthread_sigmask(signal.SIG_SETMASK, [])
     # If SIGCHLD stayed ignored, the watchdog could not wait for the supervisor.
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     prctl(_PR_SET_CHILD_SUBREAPER, 1)
-    group = create_cgroup(cast("int", order["processes_max"]), cast("str", order["meter"]))
+    group = create_cgroup(cast("int", settings["processes_max"]), cast("str", settings["meter"]))
     if group is not None:
         send(reports, "group", *group.address)
     spent_ns = time.process_time_ns()
-    witness = GroupSignalProbe()
-    keeper = os.fork()
-    if keeper:
-        run_watchdog(keeper, group, reports, witness=witness, beside=cast("int", order["group"]))
+    signal_probe = GroupSignalProbe()
+    supervisor_pid = os.fork()
+    if supervisor_pid:
+        run_watchdog(
+            supervisor_pid,
+            group,
+            reports,
+            signal_probe=signal_probe,
+            process_group=cast("int", settings["group"]),
+        )
     prctl(_PR_SET_CHILD_SUBREAPER, 1)
     code = 1
     try:
         Supervisor(
-            order,
+            settings,
             group,
-            orders,
+            requests,
             reports,
-            others=others,
-            witness=witness,
+            owner_pidfds=owner_pidfds,
+            signal_probe=signal_probe,
             mask=mask,
             spent_ns=spent_ns,
         ).run()

@@ -42,7 +42,7 @@ class Foreground:
         self._pid = pid
         self._terminal = next((fd for fd in range(3) if os.isatty(fd)), None)
         self._settings = None
-        self._owner = -1
+        self._foreground_group = -1
         self._handled: list[signal.Signals] = []
         self._mask: set[signal.Signals | int] = set()
 
@@ -51,7 +51,7 @@ class Foreground:
         if self._terminal is not None:
             with suppress(termios.error, OSError):
                 self._settings = termios.tcgetattr(self._terminal)
-                self._owner = os.tcgetpgrp(self._terminal)
+                self._foreground_group = os.tcgetpgrp(self._terminal)
         # Signals that were ignored when Maxwell started stay ignored for the command.
         self._handled = [
             number for number in _SIGNALS if signal.getsignal(number) != signal.SIG_IGN
@@ -65,12 +65,12 @@ class Foreground:
         if self._terminal is not None and self._settings is not None:
             self._restore(self._terminal, self._settings)
         # Discard pending terminal signals, which were intended for the command.
-        late: list[int] = []
-        while self._handled and (sent := signal.sigtimedwait(self._handled, 0)):
-            if sent.si_code <= 0:
-                late.append(sent.si_signo)
+        pending: list[int] = []
+        while self._handled and (info := signal.sigtimedwait(self._handled, 0)):
+            if info.si_code <= 0:
+                pending.append(info.si_signo)
         signal.pthread_sigmask(signal.SIG_SETMASK, self._mask)
-        for number in late:
+        for number in pending:
             signal.raise_signal(number)
 
     def stop(self) -> None:
@@ -83,17 +83,17 @@ class Foreground:
 
     def _forward_signals(self) -> None:
         while True:
-            sent = signal.sigwaitinfo(self._handled)
+            info = signal.sigwaitinfo(self._handled)
             # Signals from the kernel have already reached the whole group.
-            if sent.si_code <= 0:
-                self._supervisor.signal(sent.si_signo)
+            if info.si_code <= 0:
+                self._supervisor.signal(info.si_signo)
 
     def _restore(self, terminal: int, settings: list[object]) -> None:
-        ours = os.getpgrp()
+        own_group = os.getpgrp()
         with suppress(termios.error, OSError):
-            if self._owner == ours and os.tcgetpgrp(terminal) != ours:
-                os.tcsetpgrp(terminal, ours)  # A nested shell took the foreground.
-            if os.tcgetpgrp(terminal) != ours or termios.tcgetattr(terminal) == settings:
+            if self._foreground_group == own_group and os.tcgetpgrp(terminal) != own_group:
+                os.tcsetpgrp(terminal, own_group)  # A nested shell took the foreground.
+            if os.tcgetpgrp(terminal) != own_group or termios.tcgetattr(terminal) == settings:
                 return
             termios.tcsetattr(terminal, termios.TCSADRAIN, settings)  # type: ignore[arg-type]
             if sys.stderr.isatty():

@@ -46,65 +46,70 @@ class GroupSignalProbe:
     """Lets the supervisor check whether a signal reached the whole process group."""
 
     def __init__(self) -> None:
-        self._asked, self._ask = os.pipe()
-        self._answered, self._answer = os.pipe()
+        self._query_reader, self._query_writer = os.pipe()
+        self._reply_reader, self._reply_writer = os.pipe()
 
     @property
-    def files(self) -> set[int]:
+    def descriptors(self) -> set[int]:
         """The descriptors of the request and response pipes."""
-        return {self._asked, self._ask, self._answered, self._answer}
+        return {self._query_reader, self._query_writer, self._reply_reader, self._reply_writer}
 
     def fileno(self) -> int:
         """Returns the response pipe's descriptor, for `select`."""
-        return self._answered
+        return self._reply_reader
 
-    def ask(self, number: int) -> None:
+    def query(self, number: int) -> None:
         """Asks whether the watchdog has received a signal since the last query."""
-        os.write(self._ask, bytes([number]))
+        os.write(self._query_writer, bytes([number]))
 
     def read(self) -> tuple[int, bool]:
         """Waits for a response: the signal number and whether the watchdog received it."""
-        number, seen = os.read(self._answered, 2)
+        number, seen = os.read(self._reply_reader, 2)
         return number, bool(seen)
 
-    def answer_until_ready(self, ended: int) -> None:
-        """Serves signal queries until the descriptor `ended` is readable."""
+    def serve_until(self, exit_fd: int) -> None:
+        """Serves signal queries until the descriptor `exit_fd` is readable."""
         poller = select.poll()
-        for descriptor in (self._asked, ended):
+        for descriptor in (self._query_reader, exit_fd):
             poller.register(descriptor, select.POLLIN)
-        while all(descriptor != ended for descriptor, _ in poller.poll()):
-            number = os.read(self._asked, 1)[0]
-            sent = signal.sigtimedwait({number}, 0)
+        while all(descriptor != exit_fd for descriptor, _ in poller.poll()):
+            number = os.read(self._query_reader, 1)[0]
+            info = signal.sigtimedwait({number}, 0)
             # Ignore terminal signals, which stay pending because they are never queried.
-            os.write(self._answer, bytes([number, sent is not None and sent.si_code <= 0]))
+            os.write(self._reply_writer, bytes([number, info is not None and info.si_code <= 0]))
 
 
 def run_watchdog(
-    keeper: int, group: Cgroup | None, reports: int, *, witness: GroupSignalProbe, beside: int
+    supervisor_pid: int,
+    group: Cgroup | None,
+    reports: int,
+    *,
+    signal_probe: GroupSignalProbe,
+    process_group: int,
 ) -> NoReturn:
     """Waits for the supervisor, and kills the process tree if it exits abnormally.
 
     Args:
-        keeper: the PID of the supervisor, this process's only child.
+        supervisor_pid: the PID of the supervisor, this process's only child.
         group: the command's cgroup, if any.
         reports: the report pipe, for a final usage report.
-        witness: the channel for signal queries.
-        beside: the command's process group ID.
+        signal_probe: the channel for signal queries.
+        process_group: the command's process group ID.
     """
-    ended = open_pid(keeper)
-    close_files_except({reports, *witness.files, *([] if ended < 0 else [ended])})
+    exit_fd = open_pidfd(supervisor_pid)
+    close_files_except({reports, *signal_probe.descriptors, *([] if exit_fd < 0 else [exit_fd])})
     lower_oom_score()
     signal.pthread_sigmask(signal.SIG_BLOCK, COMMAND_SIGNALS)
-    if ended >= 0:
+    if exit_fd >= 0:
         with suppress(OSError):
-            os.setpgid(0, beside)
-        witness.answer_until_ready(ended)
+            os.setpgid(0, process_group)
+        signal_probe.serve_until(exit_fd)
     # Leave the supervisor unreaped so that its CPU time can be read.
-    end = os.waitid(os.P_PID, keeper, os.WEXITED | os.WNOWAIT)
-    if end is not None and (end.si_code, end.si_status) == (os.CLD_EXITED, 0):
+    result = os.waitid(os.P_PID, supervisor_pid, os.WEXITED | os.WNOWAIT)
+    if result is not None and (result.si_code, result.si_status) == (os.CLD_EXITED, 0):
         os._exit(0)
-    keeper_ns = own_cpu_ns(keeper, stat_fields(keeper))
-    family = ProcessTree()
+    supervisor_ns = own_cpu_ns(supervisor_pid, stat_fields(supervisor_pid))
+    tree = ProcessTree()
 
     def reap() -> None:
         with suppress(ChildProcessError):
@@ -112,12 +117,12 @@ def run_watchdog(
                 pid, _, usage = os.wait4(-1, os.WNOHANG)
                 if pid == 0:
                     return
-                family.reaped(cpu_ns_of(usage))
+                tree.add_reaped(cpu_ns_of(usage))
 
-    kill_all(*([] if group is None else [group]), family, reap=reap)
+    kill_all(*([] if group is None else [group]), tree, reap=reap)
     with suppress(OSError):
-        cpu_ns = family.cpu_ns() - keeper_ns if group is None else group.cpu_ns()
-        send(reports, "used", cpu_ns, 0, 0, keeper_ns)
+        cpu_ns = tree.cpu_ns() - supervisor_ns if group is None else group.cpu_ns()
+        send(reports, "used", cpu_ns, 0, 0, supervisor_ns)
     if group is not None:
         group.remove()
     os._exit(1)
@@ -128,7 +133,7 @@ def cpu_ns_of(usage: resource.struct_rusage) -> int:
     return int((usage.ru_utime + usage.ru_stime) * _NS)
 
 
-def open_pid(pid: int) -> int:
+def open_pidfd(pid: int) -> int:
     """Opens a pidfd, which is readable on exit; returns -1 on an old kernel."""
     try:
         return os.pidfd_open(pid)
@@ -136,13 +141,13 @@ def open_pid(pid: int) -> int:
         return -1
 
 
-def close_files_except(kept: set[int]) -> None:
-    """Closes all files except `kept`, so that readers of the command's output see EOF."""
-    nothing = os.open(os.devnull, os.O_RDWR)
+def close_files_except(keep_open: set[int]) -> None:
+    """Closes all files except `keep_open`, so that readers of the command's output see EOF."""
+    devnull = os.open(os.devnull, os.O_RDWR)
     for descriptor in range(3):
-        os.dup2(nothing, descriptor)
+        os.dup2(devnull, descriptor)
     first = 3
-    for descriptor in sorted(kept):
+    for descriptor in sorted(keep_open):
         os.closerange(first, descriptor)
         first = max(first, descriptor + 1)
     os.closerange(first, os.sysconf("SC_OPEN_MAX"))

@@ -50,11 +50,11 @@ _SECRET_LENGTH_MIN: Final = 16
 """A shorter key, such as `ollama`, is a placeholder that other settings may equal by chance."""
 
 
-def mask_env_files(view: MountPlan, explicit: Sequence[str], gateway: Mapping[str, str]) -> None:
+def mask_env_files(mounts: MountPlan, explicit: Sequence[str], gateway: Mapping[str, str]) -> None:
     """Covers every visible `.env` file that sets a provider variable with a masked copy.
 
     Args:
-        view: the sandbox's file system, with all other rules already added.
+        mounts: the sandbox's file system, with all other rules already added.
         explicit: further files to mask, whatever their names.
         gateway: the gateway's variables; empty when there is no gateway.
 
@@ -62,17 +62,17 @@ def mask_env_files(view: MountPlan, explicit: Sequence[str], gateway: Mapping[st
         ConfigError: MX1060 when there are too many files to mask.
     """
     named = [Path(os.path.realpath(path)) for path in explicit]
-    targets = dict.fromkeys(filter(view.is_visible, named))
-    found = list(islice(_find_env_files(view.cwd), FILES_MAX + 1))
+    targets = dict.fromkeys(filter(mounts.is_visible, named))
+    found = list(islice(_find_env_files(mounts.cwd), FILES_MAX + 1))
     if len(found) > FILES_MAX:
-        raise _too_many(view.cwd, f"{FILES_MAX:,} .env files")
+        raise _limit_error(mounts.cwd, f"{FILES_MAX:,} .env files")
     for path in found:
         real = Path(os.path.realpath(path))
-        if view.is_visible(real):
+        if mounts.is_visible(real):
             targets[real] = None
-        elif real in named and view.is_visible(path):
+        elif real in named and mounts.is_visible(path):
             # Other links out of the sandbox stay dangling: an earlier run may have created them.
-            targets[view.follow(path)] = None
+            targets[mounts.follow(path)] = None
     remaining_bytes = SCAN_BYTES_MAX
     for path in targets:
         if not os.path.exists(path) or os.path.isdir(path):
@@ -83,13 +83,13 @@ def mask_env_files(view: MountPlan, explicit: Sequence[str], gateway: Mapping[st
             data = None  # the command could make it readable with chmod
         remaining_bytes -= len(data or b"")
         masked = _UNCHECKED if data is None else mask(data, gateway)
-        if masked != data or not view.is_visible(path):
-            view.replace(path, masked)
-        if len(view.files) > MASKED_FILES_MAX:
-            raise _too_many(view.cwd, f"{MASKED_FILES_MAX} .env files to mask")
+        if masked != data or not mounts.is_visible(path):
+            mounts.replace(path, masked)
+        if len(mounts.files) > MASKED_FILES_MAX:
+            raise _limit_error(mounts.cwd, f"{MASKED_FILES_MAX} .env files to mask")
 
 
-def _too_many(cwd: Path, files: str) -> ConfigError:
+def _limit_error(cwd: Path, files: str) -> ConfigError:
     return ConfigError(
         f"cannot confine code to {cwd}: it contains more than {files}",
         code="MX1060",
@@ -133,9 +133,9 @@ def _replacements(
     values: dict[str, list[str]] = {}
     for line in lines:
         values.setdefault(line.name, []).append(line.value)
-    aliases = {_purpose(name): value for name, value in gateway.items()}
+    aliases = {_alias_key(name): value for name, value in gateway.items()}
     replacements = {
-        name: gateway.get(name.upper()) or aliases.get(_purpose(name), "")
+        name: gateway.get(name.upper()) or aliases.get(_alias_key(name), "")
         for name in sorted(provider_variables(values))
     }
     secrets: dict[str, str] = {}
@@ -152,7 +152,7 @@ def _replacements(
     return copies | replacements, secrets
 
 
-def _purpose(name: str) -> tuple[str, bool]:
+def _alias_key(name: str) -> tuple[str, bool]:
     """Returns the same value for synonyms such as `OPENAI_API_BASE` and `OPENAI_BASE_URL`."""
     return _ROLE.sub("", name.upper()), bool(_ADDRESS.search(name.upper()))
 

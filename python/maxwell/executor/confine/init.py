@@ -43,21 +43,21 @@ class Flow:
         self.source = source
         self.target = target
         self.data = b""
-        self.over = False
+        self.at_eof = False
 
-    def move(self) -> None:
+    def forward(self) -> None:
         """Forwards available data without blocking."""
         try:
             if not self.data:
                 self.data = self.source.recv(READ_BYTES)
                 if not self.data:
-                    self.over = True
+                    self.at_eof = True
                     self.target.shutdown(socket.SHUT_WR)
             self.data = self.data[self.target.send(self.data) :] if self.data else b""
         except BlockingIOError:
             pass
 
-    def waits_for(self) -> tuple[socket.socket, int]:
+    def poll_target(self) -> tuple[socket.socket, int]:
         """Returns the socket and poll event needed to make progress."""
         return (self.target, select.POLLOUT) if self.data else (self.source, select.POLLIN)
 
@@ -75,15 +75,15 @@ class GatewayProxy:
 
     def poll_events(self) -> dict[int, int]:
         """Returns the poll event mask for each descriptor."""
-        found: dict[int, int] = {}
+        events: dict[int, int] = {}
         if len(self._flows) < CONNECTIONS_MAX:
-            found[self._listener.fileno()] = select.POLLIN
+            events[self._listener.fileno()] = select.POLLIN
         for pair in self._flows:
             for flow in pair:
-                if not flow.over:
-                    end, event = flow.waits_for()
-                    found[end.fileno()] = found.get(end.fileno(), 0) | event
-        return found
+                if not flow.at_eof:
+                    endpoint, event = flow.poll_target()
+                    events[endpoint.fileno()] = events.get(endpoint.fileno(), 0) | event
+        return events
 
     def serve(self, ready: set[int]) -> None:
         """Accepts connections and forwards data on ready descriptors."""
@@ -92,9 +92,9 @@ class GatewayProxy:
         for pair in list(self._flows):
             try:
                 for flow in pair:
-                    if not flow.over and flow.waits_for()[0].fileno() in ready:
-                        flow.move()
-                if not all(flow.over for flow in pair):
+                    if not flow.at_eof and flow.poll_target()[0].fileno() in ready:
+                        flow.forward()
+                if not all(flow.at_eof for flow in pair):
                     continue
             except OSError:
                 pass  # One end disconnected; close both.
@@ -104,19 +104,19 @@ class GatewayProxy:
 
     def _accept(self) -> None:
         try:
-            inner = socket.socket(fileno=int(self._listener._accept()[0]))  # type: ignore
+            client = socket.socket(fileno=int(self._listener._accept()[0]))  # type: ignore
         except OSError:
             return  # The client has already disconnected.
-        outer = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        upstream = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
-            outer.connect(self._path)
+            upstream.connect(self._path)
         except OSError:
-            inner.close()
-            outer.close()
+            client.close()
+            upstream.close()
             return
-        inner.setblocking(False)
-        outer.setblocking(False)
-        self._flows.append((Flow(inner, outer), Flow(outer, inner)))
+        client.setblocking(False)
+        upstream.setblocking(False)
+        self._flows.append((Flow(client, upstream), Flow(upstream, client)))
 
 
 class Command:
@@ -125,19 +125,19 @@ class Command:
     def __init__(self, argv: list[str], control: socket.socket) -> None:
         self._control = control
         self._ignored = control.recv(signal.NSIG)
-        self._is_asked_to_stop = False
-        self.has_ended = False
-        begun, failed = os.pipe()
+        self._stop_requested = False
+        self.has_exited = False
+        error_reader, error_writer = os.pipe()
         self._pid = os.fork()
         if self._pid == 0:
-            self._exec(argv, failed)
-        for descriptor in (failed, *STREAMS):
+            self._exec(argv, error_writer)
+        for descriptor in (error_writer, *STREAMS):
             os.close(descriptor)
-        code = os.read(begun, 8)
-        os.close(begun)
+        code = os.read(error_reader, 8)
+        os.close(error_reader)
         self._report(b"f", int(code)) if code else self._report(b"b")
 
-    def _exec(self, argv: list[str], failed: int) -> NoReturn:
+    def _exec(self, argv: list[str], error_writer: int) -> NoReturn:
         """Execs the command in a new process group."""
         try:
             os.setpgid(0, 0)
@@ -159,21 +159,21 @@ class Command:
                 # Run a script without a shebang as a shell would.
                 os.execve("/bin/sh", ["sh", *argv], environ)  # noqa: S606
         except OSError as error:
-            os.write(failed, str(error.errno).encode())
+            os.write(error_writer, str(error.errno).encode())
         finally:
             os._exit(127)
 
     def forward_signal(self) -> None:
         """Forwards a signal to the command, or exits if the control socket closed early."""
-        order = self._control.recv(2)
-        if not order and not self.has_ended:
+        request = self._control.recv(2)
+        if not request and not self.has_exited:
             os._exit(1)
-        if not order:
+        if not request:
             self._control.close()
             return
-        to_group, number = order
+        to_group, number = request
         if number in {signal.SIGTSTP, signal.SIGCONT}:
-            self._is_asked_to_stop = number == signal.SIGTSTP
+            self._stop_requested = number == signal.SIGTSTP
         try:
             (os.killpg if to_group or number == signal.SIGCONT else os.kill)(self._pid, number)
         except OSError:
@@ -192,18 +192,18 @@ class Command:
                 continue
             if os.WIFSTOPPED(status):
                 # An unrequested SIGSTOP is throttling, not job control.
-                if os.WSTOPSIG(status) != signal.SIGSTOP or self._is_asked_to_stop:
+                if os.WSTOPSIG(status) != signal.SIGSTOP or self._stop_requested:
                     self._report(b"s")
                 continue
-            self.has_ended = True
+            self.has_exited = True
             if os.WIFSIGNALED(status):
                 self._report(b"k", os.WTERMSIG(status))
             else:
                 self._report(b"e", os.WEXITSTATUS(status))
 
-    def _report(self, word: bytes, number: int = 0) -> None:
+    def _report(self, kind: bytes, number: int = 0) -> None:
         try:
-            self._control.send(word + bytes([number]))
+            self._control.send(kind + bytes([number]))
         except OSError:
             pass  # The signal proxy has exited.
 
@@ -221,26 +221,26 @@ def main() -> None:
     for descriptor in (CONTROL, *STREAMS):
         os.set_inheritable(descriptor, False)
     control = socket.socket(fileno=CONTROL)
-    woken, wake = os.pipe()
-    os.set_blocking(woken, False)
-    os.set_blocking(wake, False)
-    signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
+    wakeup_reader, wakeup_writer = os.pipe()
+    os.set_blocking(wakeup_reader, False)
+    os.set_blocking(wakeup_writer, False)
+    signal.set_wakeup_fd(wakeup_writer, warn_on_full_buffer=False)
     signal.signal(signal.SIGCHLD, lambda number, frame: None)
     proxy = GatewayProxy(int(port), path) if int(port) else None
     command = Command(argv, control)
     while True:
         command.reap()
-        wanted = {woken: select.POLLIN} | (proxy.poll_events() if proxy else {})
+        event_masks = {wakeup_reader: select.POLLIN} | (proxy.poll_events() if proxy else {})
         if control.fileno() >= 0:
-            wanted[control.fileno()] = select.POLLIN
+            event_masks[control.fileno()] = select.POLLIN
         poller = select.poll()
-        for descriptor, events in wanted.items():
+        for descriptor, events in event_masks.items():
             poller.register(descriptor, events)
         ready = {descriptor for descriptor, _ in poller.poll()}
         if control.fileno() in ready:
             command.forward_signal()
-        if woken in ready:
-            os.read(woken, 4_096)
+        if wakeup_reader in ready:
+            os.read(wakeup_reader, 4_096)
         if proxy:
             proxy.serve(ready)
 

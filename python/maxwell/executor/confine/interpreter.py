@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-_HOPS_MAX: Final = 40
+_SYMLINKS_MAX: Final = 40
 """The kernel's limit on symlinks in one path lookup."""
 _SCRIPTS_MAX: Final = 4
 """The kernel's limit on nested shebang interpreters."""
@@ -47,39 +47,39 @@ def find_program(name: str, environ: Mapping[str, str], cwd: Path) -> Program | 
     if path is None:
         return None
     needs: dict[Path, None] = {}
-    at: Path | None = path
+    current: Path | None = path
     for _ in range(1 + _SCRIPTS_MAX):
-        if at is not None:
-            needs.update(dict.fromkeys(_installation_paths(at)))
-            at = _interpreter(at, environ, cwd)
+        if current is not None:
+            needs.update(dict.fromkeys(_installation_paths(current)))
+            current = _interpreter(current, environ, cwd)
     return Program(path, tuple(needs))
 
 
-def trace(path: Path) -> tuple[Path, dict[Path, str]]:
+def resolve_symlinks(path: Path) -> tuple[Path, dict[Path, str]]:
     """Resolves a path; also returns each traversed symlink and its target."""
     links: dict[Path, str] = {}
-    at = Path("/")
-    ahead = list(reversed(path.parts[1:]))
-    while ahead:
-        part = ahead.pop()
+    current = Path("/")
+    remaining = list(reversed(path.parts[1:]))
+    while remaining:
+        part = remaining.pop()
         if part == "..":
-            at = at.parent
+            current = current.parent
             continue
-        at /= part
-        if len(links) < _HOPS_MAX and at.is_symlink():
-            links[at] = str(at.readlink())
-            target = Path(links[at])
-            ahead += reversed(target.parts[1:] if target.is_absolute() else target.parts)
-            at = Path("/") if target.is_absolute() else at.parent
-    return at, links
+        current /= part
+        if len(links) < _SYMLINKS_MAX and current.is_symlink():
+            links[current] = str(current.readlink())
+            target = Path(links[current])
+            remaining += reversed(target.parts[1:] if target.is_absolute() else target.parts)
+            current = Path("/") if target.is_absolute() else current.parent
+    return current, links
 
 
 def _which(name: str, environ: Mapping[str, str], cwd: Path) -> Path | None:
     """Finds an executable by name, resolving pyenv shims."""
     if "/" in name:
         return cwd / name if (cwd / name).exists() else None
-    folders = [str(cwd / folder) for folder in environ.get("PATH", os.defpath).split(":")]
-    found = shutil.which(name, path=":".join(folders))
+    directories = [str(cwd / directory) for directory in environ.get("PATH", os.defpath).split(":")]
+    found = shutil.which(name, path=":".join(directories))
     if found is None:
         return None
     path = Path(found)
@@ -92,30 +92,34 @@ def _resolve_shim(shim: Path, environ: Mapping[str, str], cwd: Path) -> Path | N
     """Returns the executable that a pyenv shim would run in `cwd`."""
     root = shim.parent.parent
     chosen = [version for version in environ.get("PYENV_VERSION", "").split(":") if version]
-    for folder in (cwd, *cwd.parents):
-        chosen = chosen or _words(folder / ".python-version")
-    for version in chosen or _words(root / "version") or ["system"]:
+    for directory in (cwd, *cwd.parents):
+        chosen = chosen or _read_version_file(directory / ".python-version")
+    for version in chosen or _read_version_file(root / "version") or ["system"]:
         if version == "system":
-            folders = environ.get("PATH", os.defpath).split(":")
-            rest = ":".join(folder for folder in folders if Path(folder) != shim.parent)
+            directories = environ.get("PATH", os.defpath).split(":")
+            rest = ":".join(
+                directory for directory in directories if Path(directory) != shim.parent
+            )
             found = shutil.which(shim.name, path=rest)
             if found is not None:
                 return Path(found)
-        for folder in _versions(root / "versions", version):
-            if (folder / "bin" / shim.name).exists():
-                return folder / "bin" / shim.name
+        for directory in _versions(root / "versions", version):
+            if (directory / "bin" / shim.name).exists():
+                return directory / "bin" / shim.name
     return None
 
 
-def _versions(folder: Path, version: str) -> list[Path]:
+def _versions(directory: Path, version: str) -> list[Path]:
     """Returns installed versions matching a prefix such as `3.11`, newest first."""
-    if (folder / version).exists():
-        return [folder / version]
-    known = [path for path in folder.iterdir() if path.name.startswith(f"{version}.")]
-    return sorted(known, key=lambda path: [*map(int, re.findall(r"\d+", path.name))], reverse=True)
+    if (directory / version).exists():
+        return [directory / version]
+    installed = [path for path in directory.iterdir() if path.name.startswith(f"{version}.")]
+    return sorted(
+        installed, key=lambda path: [*map(int, re.findall(r"\d+", path.name))], reverse=True
+    )
 
 
-def _words(path: Path) -> list[str]:
+def _read_version_file(path: Path) -> list[str]:
     with suppress(OSError, UnicodeError):
         lines = path.read_text(encoding="utf-8").splitlines()
         return [word for line in lines for word in line.partition("#")[0].split()]
@@ -138,7 +142,7 @@ def _interpreter(path: Path, environ: Mapping[str, str], cwd: Path) -> Path | No
 
 def _installation_paths(path: Path, seen: frozenset[Path] = frozenset()) -> Iterator[Path]:
     """Yields the installation paths of an interpreter and of each symlink leading to it."""
-    real, links = trace(path)
+    real, links = resolve_symlinks(path)
     for file in (path, *links, real):
         prefix = file.parent.parent
         if file.parent.name != "bin" or prefix in seen:
@@ -151,14 +155,14 @@ def _installation_paths(path: Path, seen: frozenset[Path] = frozenset()) -> Iter
         elif settings.is_file() or versions or (prefix / "lib" / "node_modules").is_dir():
             yield from (prefix / part for part in _PARTS if (prefix / part).exists())
         for version in versions:
-            packages = own_home() / ".local" / "lib" / version / "site-packages"
+            packages = passwd_home() / ".local" / "lib" / version / "site-packages"
             if packages.is_dir():
                 yield packages
         if settings.is_file():
-            yield from _installation_paths(_base(settings) / "python3", seen)
+            yield from _installation_paths(_base_interpreter_dir(settings) / "python3", seen)
 
 
-def _base(settings: Path) -> Path:
+def _base_interpreter_dir(settings: Path) -> Path:
     """Returns the directory of a virtual environment's base interpreter."""
     with suppress(OSError, UnicodeError):
         for line in settings.read_text(encoding="utf-8").splitlines():
@@ -168,7 +172,7 @@ def _base(settings: Path) -> Path:
     return settings.parent
 
 
-def own_home() -> Path:
+def passwd_home() -> Path:
     """Returns the home directory from the password database, ignoring HOME."""
     try:
         return Path(pwd.getpwuid(os.getuid()).pw_dir)

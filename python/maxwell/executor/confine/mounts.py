@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError
-from maxwell.executor.confine.interpreter import own_home, trace
-from maxwell.executor.confine.signal_proxy import FIRST_FILE
+from maxwell.executor.confine.interpreter import passwd_home, resolve_symlinks
+from maxwell.executor.confine.signal_proxy import FIRST_FILE_FD
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -26,12 +26,15 @@ _SYSTEM: Final = (
 """System programs, libraries and configuration. Other paths may hold private data."""
 _PLACEHOLDER_HOMES: Final = frozenset(map(Path, (*_SYSTEM, "/", "/usr/bin", "/usr/sbin")))
 """Placeholder home directories of system accounts, which must not be hidden."""
-_OWN: Final = ("/boot", "/dev", "/etc", "/proc", "/run", "/sys")
-"""The working directory may not be inside these, except under `_FREE`."""
-_FREE: Final = ("/dev/shm", "/run/media")  # noqa: S108 - it is not written to
-_SHARED: Final = ("/home", "/media", "/mnt", "/srv", "/tmp", "/var", "/var/tmp", *_FREE)  # noqa: S108
+_RESERVED: Final = ("/boot", "/dev", "/etc", "/proc", "/run", "/sys")
+"""The working directory may not be inside these, except under `_RESERVED_EXCEPTIONS`."""
+_RESERVED_EXCEPTIONS: Final = ("/dev/shm", "/run/media")  # noqa: S108 - it is not written to
+_SHARED: Final = (
+    "/home", "/media", "/mnt", "/srv", "/tmp", "/var", "/var/tmp",  # noqa: S108
+    *_RESERVED_EXCEPTIONS,
+)  # fmt: skip
 """The working directory may not be one of these or an ancestor of one."""
-_SECRETS_IN: Final = ("/etc", "/opt", "/usr/local")
+_SECRET_SCAN_ROOTS: Final = ("/etc", "/opt", "/usr/local")
 """Scanned for files that are not world-readable; packages install none elsewhere."""
 _ENTRIES_MAX: Final = 50_000
 """The scan limit, about 0.1 s. When running as root, unscanned directories are hidden."""
@@ -61,7 +64,7 @@ class MountPlan:
         self.files: list[bytes] = []
         check_folder(cwd, environ)
         self._rules: dict[Path, tuple[str, ...]] = {}
-        self._closed = [Path("/dev"), Path("/proc")]
+        self._read_only = [Path("/dev"), Path("/proc")]
         for name in _SYSTEM:
             self.expose(Path(name))
         self._rules[Path("/proc")] = ("--proc", "/proc")
@@ -79,13 +82,13 @@ class MountPlan:
     def expose(self, path: Path) -> None:
         """Mounts a path read-only, along with the symlinks leading to it."""
         real = self.follow(path)
-        if real.exists() and not (self.is_visible(real) and not self._may_write(real)):
+        if real.exists() and not (self.is_visible(real) and not self._is_writable(real)):
             self._pin(real)
             self._rules[real] = ("--ro-bind", str(real), str(real))
 
     def follow(self, path: Path) -> Path:
         """Recreates a path's symlinks in the sandbox and returns the resolved path."""
-        real, links = trace(path)
+        real, links = resolve_symlinks(path)
         for link, target in links.items():
             if not self.is_visible(link):
                 self._rules[link] = ("--symlink", target, str(link))
@@ -103,9 +106,9 @@ class MountPlan:
 
     def replace(self, path: Path, content: bytes) -> None:
         """Mounts an immovable read-only file with `content` over a resolved path."""
-        if self._may_write(path):
+        if self._is_writable(path):
             self._pin(path)
-        self._rules[path] = ("--ro-bind-data", str(FIRST_FILE + len(self.files)), str(path))
+        self._rules[path] = ("--ro-bind-data", str(FIRST_FILE_FD + len(self.files)), str(path))
         self.files.append(content)
 
     def is_visible(self, path: Path) -> bool:
@@ -119,32 +122,32 @@ class MountPlan:
             if self.is_visible(socket):
                 self._hide(socket)
         for scratch in _SCRATCH:
-            self._close_in(scratch)
-        words: list[str] = []
+            self._protect_mount_parents(scratch)
+        parts: list[str] = []
         for _, rule in sorted(self._rules.items(), key=lambda rule: rule[0].parts):
-            words += rule
-        for folder in (*self._closed, Path("/")):
-            words += ("--remount-ro", str(folder))
-        return [*words, "--chdir", str(self.cwd)]
+            parts += rule
+        for directory in (*self._read_only, Path("/")):
+            parts += ("--remount-ro", str(directory))
+        return [*parts, "--chdir", str(self.cwd)]
 
     def _rule(self, path: Path) -> tuple[str, ...] | None:
-        for folder in (path, *path.parents):
-            if folder in self._rules:
-                return self._rules[folder]
+        for directory in (path, *path.parents):
+            if directory in self._rules:
+                return self._rules[directory]
         return None
 
-    def _may_write(self, path: Path) -> bool:
+    def _is_writable(self, path: Path) -> bool:
         rule = self._rule(path)
         return rule is not None and rule[0] == "--bind"
 
     def _pin(self, path: Path) -> None:
         """Bind-mounts a path's parents below the working directory to prevent renames."""
-        for folder in path.parents:
-            if folder in self._rules or self.cwd not in folder.parents:
+        for directory in path.parents:
+            if directory in self._rules or self.cwd not in directory.parents:
                 return
-            self._rules[folder] = ("--bind", str(folder), str(folder))
+            self._rules[directory] = ("--bind", str(directory), str(directory))
 
-    def _close_in(self, scratch: Path) -> None:
+    def _protect_mount_parents(self, scratch: Path) -> None:
         """Makes parents of mounts in a tmpfs read-only, since writes there would be lost."""
         for path in list(self._rules):
             if scratch in path.parents:
@@ -155,7 +158,7 @@ class MountPlan:
     def _hide(self, path: Path) -> None:
         if path.is_dir():  # Cover it with an empty directory.
             self._rules[path] = ("--tmpfs", str(path))
-            self._closed.append(path)
+            self._read_only.append(path)
         else:
             self._rules[path] = ("--ro-bind", os.devnull, str(path))
 
@@ -167,17 +170,17 @@ def check_folder(cwd: Path, environ: Mapping[str, str]) -> None:
         ConfigError: MX1060.
     """
     homes = _homes(environ)
-    system = {Path(name) for name in (*_SYSTEM, *_OWN, *_SHARED)}
-    if any(cwd == folder or cwd in folder.parents for folder in homes):
-        why = "it holds your home folder"
-    elif any(cwd == folder or cwd in folder.parents for folder in system):
-        why = "it holds what belongs to the system"
-    elif _is_in(cwd, _OWN) and not _is_in(cwd, _FREE):
-        why = "it belongs to the system"
+    system = {Path(name) for name in (*_SYSTEM, *_RESERVED, *_SHARED)}
+    if any(cwd == directory or cwd in directory.parents for directory in homes):
+        reason = "it holds your home folder"
+    elif any(cwd == directory or cwd in directory.parents for directory in system):
+        reason = "it holds what belongs to the system"
+    elif _is_in(cwd, _RESERVED) and not _is_in(cwd, _RESERVED_EXCEPTIONS):
+        reason = "it belongs to the system"
     else:
         return
     raise ConfigError(
-        f"cannot confine code to {cwd}: {why}",
+        f"cannot confine code to {cwd}: {reason}",
         code="MX1060",
         hint="its folder is open to confined code: make one for it, and run it from there",
     )
@@ -185,32 +188,32 @@ def check_folder(cwd: Path, environ: Mapping[str, str]) -> None:
 
 def _homes(environ: Mapping[str, str]) -> set[Path]:
     """Returns the passwd and HOME directories; a service's may be under a system path."""
-    return {Path(os.path.realpath(home)) for home in (own_home(), environ.get("HOME") or "/")}
+    return {Path(os.path.realpath(home)) for home in (passwd_home(), environ.get("HOME") or "/")}
 
 
 def _secrets() -> Iterator[Path]:
     """Yields system paths that this user can read but that are not world-readable."""
-    seen = 0
-    waiting: list[str] = list(_SECRETS_IN)
-    for folder in waiting:  # Grows as subdirectories are found.
-        if seen > _ENTRIES_MAX:
+    scanned = 0
+    queue: list[str] = list(_SECRET_SCAN_ROOTS)
+    for directory in queue:  # Grows as subdirectories are found.
+        if scanned > _ENTRIES_MAX:
             if os.getuid() == 0:
-                yield Path(folder)
+                yield Path(directory)
             continue
         # Skip directories that have disappeared.
-        with suppress(OSError), os.scandir(folder) as entries:
+        with suppress(OSError), os.scandir(directory) as entries:
             for entry in entries:
-                seen += 1
+                scanned += 1
                 if entry.is_symlink():
                     continue
                 mode = entry.stat(follow_symlinks=False).st_mode
-                is_folder = stat.S_ISDIR(mode)
-                needed = 0o005 if is_folder else 0o004
+                is_directory = stat.S_ISDIR(mode)
+                needed = 0o005 if is_directory else 0o004
                 if mode & needed != needed:
                     if os.access(entry.path, os.R_OK):
                         yield Path(entry.path)
-                elif is_folder:
-                    waiting.append(entry.path)
+                elif is_directory:
+                    queue.append(entry.path)
 
 
 def _sockets() -> Iterable[Path]:
@@ -218,13 +221,13 @@ def _sockets() -> Iterable[Path]:
     found: set[Path] = set()
     with suppress(OSError):
         for line in _SOCKETS.read_bytes().splitlines()[1:]:
-            words = line.split(None, 7)
-            if len(words) == 8 and not words[7].startswith(b"@"):
-                path = Path(os.path.realpath(os.fsdecode(words[7])))
+            parts = line.split(None, 7)
+            if len(parts) == 8 and not parts[7].startswith(b"@"):
+                path = Path(os.path.realpath(os.fsdecode(parts[7])))
                 if path.is_socket():
                     found.add(path)
     return found
 
 
-def _is_in(path: Path, folders: Iterable[str]) -> bool:
-    return any(Path(folder) in path.parents for folder in folders)
+def _is_in(path: Path, directories: Iterable[str]) -> bool:
+    return any(Path(directory) in path.parents for directory in directories)

@@ -19,7 +19,7 @@ from maxwell.executor.confine.interpreter import find_program
 from maxwell.executor.confine.mounts import MountPlan
 from maxwell.executor.confine.probe import SandboxProbe
 from maxwell.executor.confine.seccomp import seccomp_filter
-from maxwell.executor.confine.signal_proxy import FILES_VARIABLE, FILTER
+from maxwell.executor.confine.signal_proxy import FILES_VARIABLE, SECCOMP_FD
 from maxwell.executor.protocol import CONFINED
 from maxwell.gateway.bypass import gateway_variables, is_provider_key, retained_keys
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 VARIABLES: Final = ("PATH", "LANG", "TERM")
 """Environment variables passed by default, in addition to the gateway's."""
-_INSIDE: Final = Path("/run/maxwell/inside.py")
+_INIT_SCRIPT: Final = Path("/run/maxwell/inside.py")
 _SOCKET: Final = Path("/run/maxwell/gateway")
 
 
@@ -75,43 +75,44 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
                 system lacks sandbox support.
             ModuleError: MX1105 if the program is not found.
         """
-        folder = Path(os.path.realpath(cwd or Path.cwd()))
+        directory = Path(os.path.realpath(cwd or Path.cwd()))
         gateway = {} if door is None else gateway_variables(environ) | retained_keys(environ)
-        with SandboxProbe() as attempt:
-            view = MountPlan(folder, environ)
-            program = find_program(argv[0], environ, folder)
+        with SandboxProbe() as probe:
+            mounts = MountPlan(directory, environ)
+            program = find_program(argv[0], environ, directory)
             if program is None:
                 raise ModuleError(f"command not found: {argv[0]}", code="MX1105")
-            python = find_program("python3", environ, folder)
-            own = find_program(_own_python(), environ, folder)
-            assert own is not None, "BUG: this Python is gone; please report"
-            for found in filter(None, (own, python, program)):
+            python = find_program("python3", environ, directory)
+            init_python = find_program(_base_python(), environ, directory)
+            assert init_python is not None, "BUG: this Python is gone; please report"
+            for found in filter(None, (init_python, python, program)):
                 for path in found.needs:
-                    view.expose(path)
-                view.follow(found.path)
+                    mounts.expose(path)
+                mounts.follow(found.path)
             for path in (sys.prefix, *self.kept):
-                view.protect(folder / path)
-            if not view.is_visible(view.follow(program.path)):
+                mounts.protect(directory / path)
+            if not mounts.is_visible(mounts.follow(program.path)):
                 raise ConfigError(
                     f"a confined command does not see its program: {program.path}",
                     code="MX1060",
                     hint="put it into the working folder, or install it into a virtual environment",
                 )
-            view.mount(Path(__file__).with_name("init.py"), _INSIDE)
+            mounts.mount(Path(__file__).with_name("init.py"), _INIT_SCRIPT)
             if door is not None:
-                view.mount(door.socket, _SOCKET)
-            mask_env_files(view, self.env_files, gateway)
-            attempt.check()
-        filtered = ("--seccomp", str(FILTER)) if seccomp_filter() else ()
-        words = (
-            CONFINED, *attempt.bubblewrap, *filtered, *view.arguments(), "--",
-            str(own.path), "-I", "-S", str(_INSIDE), str(door.port if door else 0), str(_SOCKET),
+                mounts.mount(door.socket, _SOCKET)
+            mask_env_files(mounts, self.env_files, gateway)
+            probe.check()
+        seccomp_args = ("--seccomp", str(SECCOMP_FD)) if seccomp_filter() else ()
+        command = (
+            CONFINED, *probe.bubblewrap, *seccomp_args, *mounts.arguments(), "--",
+            str(init_python.path), "-I", "-S", str(_INIT_SCRIPT),
+            str(door.port if door else 0), str(_SOCKET),
             str(program.path), *argv[1:],
         )  # fmt: skip
         variables = self._variables(environ, gateway, program.path, python and python.path)
-        if view.files:
-            variables[FILES_VARIABLE] = ",".join(content.hex() for content in view.files)
-        return words, variables
+        if mounts.files:
+            variables[FILES_VARIABLE] = ",".join(content.hex() for content in mounts.files)
+        return command, variables
 
     def _variables(
         self, environ: Mapping[str, str], gateway: Mapping[str, str], *programs: Path | None
@@ -122,17 +123,17 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
             # A key that is masked in the file must not arrive through the environment instead.
             found |= dict.fromkeys(filter(is_provider_key, found), "")
         found |= gateway
-        folders = found.get("PATH", os.defpath).split(":")
+        directories = found.get("PATH", os.defpath).split(":")
         for program in programs:
             # Shims are unavailable in the sandbox, so put the real interpreter on PATH.
             if program is None or not program.name.startswith("python"):
                 continue
-            if str(program.parent) not in folders:
-                folders.insert(0, str(program.parent))
-        return found | {"PATH": ":".join(folders)}
+            if str(program.parent) not in directories:
+                directories.insert(0, str(program.parent))
+        return found | {"PATH": ":".join(directories)}
 
 
-def _own_python() -> str:
+def _base_python() -> str:
     """Returns the base Python interpreter, outside any virtual environment.
 
     The sandbox's init process needs no packages, so it should not expose any.

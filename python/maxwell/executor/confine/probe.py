@@ -17,8 +17,8 @@ _ISOLATION_FLAGS: Final = (
 """The bubblewrap options that isolate a command."""
 _DISABLE_USERNS: Final = "--disable-userns"
 """Nested user namespaces would expose more of the kernel."""
-_EMPTY: Final = ("--ro-bind", "/", "/", "--proc", "/proc", "--dev", "/dev")
-_SETTINGS: Final = {
+_PROBE_MOUNTS: Final = ("--ro-bind", "/", "/", "--proc", "/proc", "--dev", "/dev")
+_BLOCKING_SYSCTLS: Final = {
     "kernel/unprivileged_userns_clone": ("0", "`sudo sysctl kernel.unprivileged_userns_clone=1`"),
     "user/max_user_namespaces": ("0", "`sudo sysctl user.max_user_namespaces=10000`"),
     "kernel/apparmor_restrict_unprivileged_userns": (
@@ -48,13 +48,13 @@ class SandboxProbe:
                 hint="`apt install bubblewrap`, or the package of that name on your system",
             )
         self.bubblewrap = (path, *_ISOLATION_FLAGS, _DISABLE_USERNS)
-        self._tried = self._try()
+        self._process = self._spawn()
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        with self._tried:  # closes its pipe and waits
+        with self._process:  # closes its pipe and waits
             pass
 
     def check(self) -> None:
@@ -67,19 +67,19 @@ class SandboxProbe:
         if _DISABLE_USERNS in output:
             # Before 0.8, bubblewrap cannot disable nested user namespaces.
             self.bubblewrap = self.bubblewrap[:-1]
-            self._tried = self._try()
+            self._process = self._spawn()
             output = self._error_output()
         if output:
-            lacking, hint = _diagnose(output)
+            reason, hint = _diagnose(output)
             raise ConfigError(
-                f"cannot confine: {lacking}; bubblewrap says: {output[:200]}",
+                f"cannot confine: {reason}; bubblewrap says: {output[:200]}",
                 code="MX1061",
                 hint=hint,
             )
 
-    def _try(self) -> subprocess.Popen[bytes]:
+    def _spawn(self) -> subprocess.Popen[bytes]:
         return subprocess.Popen(  # noqa: S603 - found in PATH
-            [*self.bubblewrap, *_EMPTY, "--", self.bubblewrap[0], "--version"],
+            [*self.bubblewrap, *_PROBE_MOUNTS, "--", self.bubblewrap[0], "--version"],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.PIPE,
@@ -87,20 +87,20 @@ class SandboxProbe:
         )
 
     def _error_output(self) -> str:
-        output = self._tried.communicate()[1].decode(errors="replace").strip()
-        if self._tried.returncode == 0:
+        output = self._process.communicate()[1].decode(errors="replace").strip()
+        if self._process.returncode == 0:
             return ""
-        return output.removeprefix("bwrap: ") or f"exit code {self._tried.returncode}"
+        return output.removeprefix("bwrap: ") or f"exit code {self._process.returncode}"
 
 
 def _diagnose(output: str) -> tuple[str, str]:
     """Returns the reason that namespaces are unavailable, and a hint."""
     if not Path("/proc/self/ns/user").exists():
         return "this kernel has no user namespaces", "another kernel, or `--wasm` for Python"
-    for name, (refused, hint) in _SETTINGS.items():
+    for name, (blocking_value, hint) in _BLOCKING_SYSCTLS.items():
         with suppress(OSError):
-            if Path("/proc/sys", name).read_text(encoding="ascii").strip() == refused:
-                return f"{name.replace('/', '.')} is {refused}", hint
+            if Path("/proc/sys", name).read_text(encoding="ascii").strip() == blocking_value:
+                return f"{name.replace('/', '.')} is {blocking_value}", hint
     if "ENOSPC" in output:
         return "no more user namespaces are allowed here", "is this inside a confinement?"
     return (

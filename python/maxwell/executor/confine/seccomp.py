@@ -21,7 +21,7 @@ _GENERIC: Final = {
     "userfaultfd": 282,
     "io_uring_setup": 425,
 }
-_MACHINES: Final = {
+_ARCHITECTURES: Final = {
     "x86_64": (
         _X86_64,
         {
@@ -42,9 +42,9 @@ _X32: Final = 0x4000_0000
 """The first system call number of the x32 ABI, which duplicates the x86-64 calls."""
 # BPF opcodes, field offsets and seccomp return values.
 _LOAD, _IF_EQUAL, _IF_AT_LEAST, _RETURN = 0x20, 0x15, 0x35, 0x06
-_NUMBER_AT, _MACHINE_AT = 0, 4
+_NUMBER_OFFSET, _ARCH_OFFSET = 0, 4
 _ALLOW: Final = 0x7FFF_0000
-_REFUSE: Final = 0x0005_0000 | errno.ENOSYS
+_DENY: Final = 0x0005_0000 | errno.ENOSYS
 
 
 def seccomp_filter(machine: str | None = None) -> bytes:
@@ -53,19 +53,19 @@ def seccomp_filter(machine: str | None = None) -> bytes:
     Args:
         machine: the architecture as printed by `uname -m`; defaults to the host's.
     """
-    known = _MACHINES.get(machine or os.uname().machine)
-    if known is None:
+    architecture = _ARCHITECTURES.get(machine or os.uname().machine)
+    if architecture is None:
         return b""
-    name, calls = known
+    audit_arch, calls = architecture
     numbers = sorted(calls.values())
     # Jump offsets are relative and target the final deny instruction.
-    lines = [
-        (_LOAD, 0, 0, _MACHINE_AT),
-        (_IF_EQUAL, 0, len(numbers) + 3, name),
-        (_LOAD, 0, 0, _NUMBER_AT),
+    instructions = [
+        (_LOAD, 0, 0, _ARCH_OFFSET),
+        (_IF_EQUAL, 0, len(numbers) + 3, audit_arch),
+        (_LOAD, 0, 0, _NUMBER_OFFSET),
         (_IF_AT_LEAST, len(numbers) + 1, 0, _X32),
         *((_IF_EQUAL, len(numbers) - i, 0, number) for i, number in enumerate(numbers)),
         (_RETURN, 0, 0, _ALLOW),
-        (_RETURN, 0, 0, _REFUSE),
+        (_RETURN, 0, 0, _DENY),
     ]
-    return b"".join(struct.pack("=HBBI", *line) for line in lines)
+    return b"".join(struct.pack("=HBBI", *instruction) for instruction in instructions)

@@ -35,21 +35,21 @@ _FORWARDED_SIGNALS: Final = frozenset(
     }
 )
 _STDERR_BYTES: Final = 4_096
-FILTER: Final = 7
+SECCOMP_FD: Final = 7
 """The descriptor that bubblewrap reads `seccomp_filter` from."""
-FIRST_FILE: Final = 8
+FIRST_FILE_FD: Final = 8
 """The first of the descriptors that bubblewrap reads replaced files from."""
 FILES_VARIABLE: Final = "maxwell:files"
 """Carries replaced files' contents as comma-separated hex. It is removed before `execve`."""
 
 
-def run_signal_proxy(argv: Sequence[str], environ: Mapping[str, str], failed: int) -> NoReturn:
+def run_signal_proxy(argv: Sequence[str], environ: Mapping[str, str], error_fd: int) -> NoReturn:
     """Runs bubblewrap and exits with the sandboxed command's status.
 
     Args:
         argv: bubblewrap's path and arguments, which run the sandbox's `init` module.
         environ: the command's environment.
-        failed: a descriptor that receives the errno if the command cannot be executed.
+        error_fd: a descriptor that receives the errno if the command cannot be executed.
     """
     signal.set_wakeup_fd(-1)
     ignored = [
@@ -57,34 +57,34 @@ def run_signal_proxy(argv: Sequence[str], environ: Mapping[str, str], failed: in
     ]
     handled = _FORWARDED_SIGNALS.difference(ignored) | {signal.SIGCHLD, signal.SIGIO}
     signal.pthread_sigmask(signal.SIG_BLOCK, handled)
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    control, sandbox_control = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     stderr_reader, stderr_fd = os.pipe()
     sandbox_pid = os.fork()
     if sandbox_pid == 0:
-        _exec_bubblewrap(argv, environ, (theirs.fileno(), 0, 1, 2), stderr_fd, handled)
-    _close_all_but(0, 1, 2, ours.fileno(), stderr_reader, failed)
-    theirs.detach()
-    ours.send(bytes([0, *ignored]))
-    ours.setblocking(False)
-    fcntl.fcntl(ours.fileno(), fcntl.F_SETOWN, os.getpid())
-    flags = fcntl.fcntl(ours.fileno(), fcntl.F_GETFL)
-    fcntl.fcntl(ours.fileno(), fcntl.F_SETFL, flags | os.O_ASYNC)
-    has_begun = False
+        _exec_bubblewrap(argv, environ, (sandbox_control.fileno(), 0, 1, 2), stderr_fd, handled)
+    _close_all_but(0, 1, 2, control.fileno(), stderr_reader, error_fd)
+    sandbox_control.detach()
+    control.send(bytes([0, *ignored]))
+    control.setblocking(False)
+    fcntl.fcntl(control.fileno(), fcntl.F_SETOWN, os.getpid())
+    flags = fcntl.fcntl(control.fileno(), fcntl.F_GETFL)
+    fcntl.fcntl(control.fileno(), fcntl.F_SETFL, flags | os.O_ASYNC)
+    has_started = False
     while True:
-        has_begun = _listen(ours, failed) or has_begun
-        sent = signal.sigwaitinfo(handled)
-        if sent.si_signo == signal.SIGCHLD:
+        has_started = _handle_events(control, error_fd) or has_started
+        info = signal.sigwaitinfo(handled)
+        if info.si_signo == signal.SIGCHLD:
             if os.waitpid(sandbox_pid, os.WNOHANG)[0]:
-                _listen(ours, failed)
-                if has_begun:
+                _handle_events(control, error_fd)
+                if has_started:
                     # Init was killed before it reported a status.
                     _exit_with_signal(signal.SIGKILL)
                 os.write(2, b"maxwell: " + os.read(stderr_reader, _STDERR_BYTES))
-                _fail(errno.EPERM, failed)
-        elif sent.si_signo != signal.SIGIO:
+                _fail(errno.EPERM, error_fd)
+        elif info.si_signo != signal.SIGIO:
             # Signals from the kernel target the whole foreground process group.
             with suppress(OSError):
-                ours.send(bytes([sent.si_code > 0, sent.si_signo]))
+                control.send(bytes([info.si_code > 0, info.si_signo]))
 
 
 def _exec_bubblewrap(
@@ -102,17 +102,19 @@ def _exec_bubblewrap(
         for number in _FORWARDED_SIGNALS:
             signal.signal(number, signal.SIG_IGN)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, handled)
-        nothing = os.open(os.devnull, os.O_RDWR)
-        rules, written = os.pipe()
-        os.write(written, seccomp_filter())
+        devnull = os.open(os.devnull, os.O_RDWR)
+        filter_reader, filter_writer = os.pipe()
+        os.write(filter_writer, seccomp_filter())
         environ = dict(environ)
         contents = environ.pop(FILES_VARIABLE).split(",") if FILES_VARIABLE in environ else []
         files = [_memory_file(bytes.fromhex(content)) for content in contents]
-        sources = (nothing, nothing, stderr_fd, *passed, rules, *files)
-        high = [fcntl.fcntl(descriptor, fcntl.F_DUPFD, len(sources)) for descriptor in sources]
-        for descriptor, source in enumerate(high):
+        sources = (devnull, devnull, stderr_fd, *passed, filter_reader, *files)
+        duplicates = [
+            fcntl.fcntl(descriptor, fcntl.F_DUPFD, len(sources)) for descriptor in sources
+        ]
+        for descriptor, source in enumerate(duplicates):
             os.dup2(source, descriptor)
-        _close_all_but(*range(len(high)))
+        _close_all_but(*range(len(duplicates)))
         os.execve(argv[0], list(argv), environ)  # noqa: S606 - runs bubblewrap
     finally:
         os._exit(126)
@@ -134,17 +136,17 @@ def _close_all_but(*kept: int) -> None:
                 os.close(int(name))
 
 
-def _listen(ours: socket.socket, failed: int) -> bool:
+def _handle_events(control: socket.socket, error_fd: int) -> bool:
     """Mirrors the command's stop and exit events; returns whether a start was reported."""
-    has_begun = False
+    has_started = False
     with suppress(OSError):
-        while len(word := ours.recv(2)) == 2:
-            kind, number = word[:1], word[1]
+        while len(message := control.recv(2)) == 2:
+            kind, number = message[:1], message[1]
             if kind == b"b":
-                has_begun = True
+                has_started = True
                 # Unblock the supervisor, and let readers see EOF when the command closes its
                 # output.
-                _close_all_but(ours.fileno())
+                _close_all_but(control.fileno())
             elif kind == b"s":
                 os.kill(os.getpid(), signal.SIGSTOP)
             elif kind == b"e":
@@ -152,12 +154,12 @@ def _listen(ours: socket.socket, failed: int) -> bool:
             elif kind == b"k":
                 _exit_with_signal(number)
             elif kind == b"f":
-                _fail(number, failed)
-    return has_begun
+                _fail(number, error_fd)
+    return has_started
 
 
-def _fail(number: int, failed: int) -> NoReturn:
-    os.write(failed, str(number).encode())
+def _fail(number: int, error_fd: int) -> NoReturn:
+    os.write(error_fd, str(number).encode())
     os._exit(127)
 
 
