@@ -40,8 +40,8 @@ def made(monkeypatch: pytest.MonkeyPatch) -> AccountFixture:
     now = [0.0]
     monkeypatch.setattr(accounts, "time", SimpleNamespace(monotonic=lambda: now[0]))
     rows = Rows()
-    living = SimpleNamespace(current={})
-    engine = cast("Any", SimpleNamespace(economy=economy, living=living))
+    processes = SimpleNamespace(current={})
+    engine = cast("Any", SimpleNamespace(economy=economy, processes=processes))
     book = AccountManager(engine, cast("Any", SimpleNamespace(accounts=rows)))
     return AccountFixture(book, economy, rows, now)
 
