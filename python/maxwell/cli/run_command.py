@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import atexit
+import gc
 import os
 import sys
 from contextlib import suppress
@@ -71,6 +73,8 @@ def _run(
             raise click.UsageError(why)
     from maxwell.runner.command.launch import Command, run_command
 
+    # Skip the interpreter's final garbage collections, which only delay the exit.
+    atexit.register(gc.freeze)
     files = cast("tuple[str, ...]", options["env_files"])
     variables = read_variables(cast("tuple[str, ...]", options["env"]), files)
     confinement = None

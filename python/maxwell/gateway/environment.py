@@ -6,15 +6,15 @@ Every command imports this module at start-up, so it must not import the server.
 from __future__ import annotations
 
 import re
-import secrets
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError
-from maxwell.gateway.control_protocol import Provider
 from maxwell.gateway.providers import AZURE, GEMINI, OLLAMA_PORT, PROVIDERS, ProviderSpec
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
+
+    from maxwell.gateway.control_protocol import Provider
 
 GATEWAY_VARIABLE: Final = "MAXWELL_GATEWAY"
 """Environment variable that holds the gateway's URL."""
@@ -40,6 +40,8 @@ def providers(environ: Mapping[str, str]) -> dict[str, Provider]:
     Raises:
         ConfigError: MX1050 for an invalid URL, key or provider name.
     """
+    from maxwell.gateway.control_protocol import Provider
+
     if unknown := _skipped(environ) - PROVIDERS.keys():
         raise ConfigError(
             f"{SKIP_VARIABLE} names an unknown provider: {min(unknown)[:80]!r}",
@@ -95,6 +97,8 @@ def with_providers(environ: Mapping[str, str], source: Mapping[str, str]) -> dic
 
 def new_key() -> str:
     """Returns a gateway key in a format that official clients accept."""
+    import secrets
+
     return KEY_PREFIX + secrets.token_hex(24)
 
 
@@ -177,6 +181,8 @@ def _needs_real_key(spec: ProviderSpec, environ: Mapping[str, str]) -> bool:
 
 
 def _provider(name: str, environ: Mapping[str, str]) -> Provider:
+    from maxwell.gateway.control_protocol import Provider
+
     spec = PROVIDERS[name]
     headers = _headers(name, environ)
     configured = _nonempty(spec.addresses, environ)
