@@ -34,11 +34,13 @@ def test_jobs_finish_without_concurrent_attempts(seed):
     check(seed)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(12))
 def test_long_delays_cause_no_concurrent_attempts(seed):
     simulate(seed, long_delays=True)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(5))
 def test_rejoining_node_reclaims_jobs_individually(seed, monkeypatch):
     """A peer's takeover write may arrive long after the partitioned node returns."""

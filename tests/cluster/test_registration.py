@@ -77,6 +77,7 @@ def test_name_conflict_releases_reservation() -> None:
     assert home.open_grants == set()
 
 
+@pytest.mark.extended
 def test_full_store_fails_fast(tmp_path: Path) -> None:
     """A full store is logged once, and submissions and kills are rejected."""
     with (

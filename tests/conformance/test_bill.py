@@ -76,6 +76,7 @@ def verify_overrun(mode, model, **limit):
     return result
 
 
+@pytest.mark.extended
 def test_cost_above_the_dollar_limit_is_an_overrun(mode):
     result = verify_overrun(mode, "gpt-4o", spend_max="0.05USD")
     assert result.billed("overrun_microusd") == result.invoice.total_microusd - 50_000

@@ -25,6 +25,7 @@ def spinning_module(tmp_path):
     return guests.write(tmp_path, "spin", guests.program(loop, locals_="(local $i i64)"))
 
 
+@pytest.mark.extended
 def test_bankrupt_job_that_exits_zero_on_sigterm_is_bankrupt(mode):
     result = mode.run(Job([on_sigterm("exit"), LONG_SPIN], funds="3J", services=()))
     result.verify("bankrupt")

@@ -45,6 +45,7 @@ def test_confined_job_reads_dotenv_with_gateway_values(mode, dotenv):
     assert (result.run.directory / ".env").read_text() == dotenv
 
 
+@pytest.mark.extended
 def test_ways_around_the_gateway_are_named(mode, dotenv):
     environ = {"REPLICATE_API_TOKEN": "fake-replicate-token"}
     job = Job(files={".env": dotenv}, environ=environ, spend_max="1USD")

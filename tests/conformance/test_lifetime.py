@@ -24,6 +24,7 @@ def interruptible(call, limit, pauses=1):
     return Job([call] * 12, [[call, call, call, PAUSE]] * pauses, restart="always", **limit)
 
 
+@pytest.mark.extended
 @only(*DAEMON_MODES)
 @LIMITS
 def test_limit_spans_restarts(mode, call, limit):

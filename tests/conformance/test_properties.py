@@ -93,6 +93,7 @@ def check_random_job(mode, mode_name, seed):
     assert [text for text in rejected if "The request failed." not in text] == []
 
 
+@pytest.mark.extended
 def test_random_job(mode, mode_name):
     check_random_job(mode, mode_name, seed=0)
 

@@ -11,6 +11,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import pytest
+
 from maxwell.api.state_dir import read_connection_info
 from maxwell.client.sync import SyncNode, connect_sync
 from support.program import await_true
@@ -65,6 +67,7 @@ def test_backup_requires_explicit_restore(tmp_path: Path) -> None:
         assert balances(node) == {"default": 900_000_000, "alice": 100_000_000}
 
 
+@pytest.mark.extended
 def test_rolled_back_database_is_rejected_until_restored(
     tmp_path: Path,
 ) -> None:

@@ -211,6 +211,7 @@ def test_query_does_not_register_sub_grants(owner: SyncNode, state: Path) -> Non
     assert found == (1,)
 
 
+@pytest.mark.extended
 def test_grant_revoked_during_compilation_is_closed(
     owner: SyncNode, state: Path, tmp_path: Path
 ) -> None:

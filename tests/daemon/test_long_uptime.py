@@ -55,6 +55,7 @@ class LongNode(SimulatedNode):
             self.books.commit_if_due(at_once=True)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "lives",
     [pytest.param(3_000, id="few"), pytest.param(100_000, id="many", marks=pytest.mark.slow)],

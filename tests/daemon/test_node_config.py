@@ -117,6 +117,7 @@ def test_process_uses_configured_request_rule(tmp_path: Path, server: Server) ->
     assert len(server.seen) == 3
 
 
+@pytest.mark.extended
 def test_request_interrupted_by_crash_is_fully_charged(tmp_path: Path, server: Server) -> None:
     """The charge is committed before sending, since the server may have acted on the request."""
     fleet = tmp_path / "fleet.toml"
@@ -183,6 +184,7 @@ ASK = """(call $check (call $infer (i32.const 0) (i32.const 6) (i32.const TIER) 
   (i32.const 4096) (i32.const 128) (i32.const 65536) (i32.const 400000)))"""
 
 
+@pytest.mark.extended
 def test_process_uses_configured_model(tmp_path: Path) -> None:
     module = write(tmp_path, "thinker", guest(ASK.replace("TIER", "3")))
     with running_daemon(tmp_path, MODEL) as node:
@@ -283,6 +285,7 @@ pays = "20 J"
 """
 
 
+@pytest.mark.extended
 def test_information_and_inference_are_paid_once_across_restarts(tmp_path: Path) -> None:
     text = reward_config(tmp_path)
     workers = {
@@ -304,6 +307,7 @@ def test_information_and_inference_are_paid_once_across_restarts(tmp_path: Path)
     assert earned == [dict.fromkeys(workers, True), dict.fromkeys(workers, False)]
 
 
+@pytest.mark.extended
 def test_example_config_works(tmp_path: Path) -> None:
     with running_daemon(tmp_path, REPOSITORY / "examples/node.toml") as node:
         assert node.info().power_cap_mw == 12_000

@@ -54,6 +54,7 @@ def test_interpreter_defaults_to_path(workspace: Workspace) -> None:
     assert f"on {directory}/python3\n" in result.stderr
 
 
+@pytest.mark.extended
 @needs_cpython
 def test_script_runs_under_wasm(workspace: Workspace) -> None:
     result = workspace.maxwell("run", "--wasm", "agent.py", "--", "-v", input="typed")

@@ -289,6 +289,7 @@ def test_output_that_is_not_utf8(tmp_path: Path) -> None:
     assert b"\x1b" not in why.out
 
 
+@pytest.mark.extended
 def test_a_gigabyte_of_output(tmp_path: Path) -> None:
     """Output is capped and charged; retained plus dropped bytes equal bytes written."""
 

@@ -68,6 +68,7 @@ def test_non_utf8_argument_is_rejected(tmp_path: Path, arguments: tuple[str, ...
     assert "error: " in errors
 
 
+@pytest.mark.extended
 @pytest.mark.native
 @pytest.mark.parametrize("mode", [(), ("--deterministic",)])
 def test_non_utf8_directory_names_are_supported(tmp_path: Path, mode: tuple[str, ...]) -> None:

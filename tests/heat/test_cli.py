@@ -15,6 +15,7 @@ from maxwell.market.thermal import ThermalReserve
 Capture = pytest.CaptureFixture[str]
 
 
+@pytest.mark.extended
 def test_lab_heat_json_is_reproducible(capsys: Capture, tmp_path: Path) -> None:
     trace, picture = tmp_path / "trace", tmp_path / "run.svg"
     line = ["lab", "heat", "--nodes", "6", "--seed", "3", "--duration", "90", "--json", "-q"]

@@ -84,6 +84,7 @@ def distressed(seed: int, *, dead_fan: bool) -> bool:
     return False
 
 
+@pytest.mark.extended
 def test_fan_failure_triggers_distress_but_load_step_does_not() -> None:
     # Regression: for two of these seeds, faster fans lowered R and a steady reading looked stuck.
     # The substituted model value then caused a false temperature spike.

@@ -72,6 +72,7 @@ def test_the_same_seed_gives_the_same_trace_byte_for_byte() -> None:
     assert other.trace != first.trace
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("scenario", sorted(set(SCENARIOS) - {"steady"}))
 def test_every_scenario_at_ten_nodes(scenario: str) -> None:
     report = run(scenario, seed=2)
@@ -145,6 +146,7 @@ def test_a_thousand_nodes(scenario: str, seed: int) -> None:
     assert report.informed16_s <= 0.6
 
 
+@pytest.mark.extended
 def test_false_accusations_cannot_quarantine_honest_node() -> None:
     report = run("liars", nodes=30, seed=7)
     assert report.doubted_honest == 1

@@ -109,6 +109,7 @@ def fleet(tmp_path: Path) -> Run:
     )
 
 
+@pytest.mark.extended
 @pytest.mark.native
 def test_simulated_heating_is_deterministic(tmp_path: Path) -> None:
     # The fleet's energy use must raise the temperature and price and reduce minting. Two 1.5 s runs

@@ -169,6 +169,7 @@ def prover(folder: Path, digest: str, bytes_max: int) -> Generator[Prover]:
         made.close()
 
 
+@pytest.mark.extended
 def test_prover_recovers_after_out_of_memory_job(tmp_path: Path) -> None:
     """The process memory limit catches underestimates, and the caller receives an error."""
     store = ModelStore(tmp_path)

@@ -241,6 +241,7 @@ HOSTILE = {
 """Invalid host calls and the errno expected for each."""
 
 
+@pytest.mark.extended
 def test_invalid_calls_return_errno_without_trapping(tmp_path: Path) -> None:
     # The value at address 32 is outside the model's input range.
     data = f'(data (i32.const 32) "{chr(92)}ff{chr(92)}7f")'
@@ -395,6 +396,7 @@ def test_orders_are_limited_by_escrow(tmp_path: Path) -> None:
     assert len(result.events("order")) == 1, "nobody is asked for outputs that are not paid"
 
 
+@pytest.mark.extended
 def test_the_example_runs_audits_and_explains(tmp_path: Path) -> None:
     fleet = REPOSITORY / "examples/inferences.toml"
     done = maxwell(

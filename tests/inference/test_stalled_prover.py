@@ -106,6 +106,7 @@ memory_max = "2 MiB"
 """
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_signal_interrupts_deterministic_run_with_stalled_prover(
     tmp_path: Path, number: signal.Signals

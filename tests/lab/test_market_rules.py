@@ -34,6 +34,7 @@ def test_energy_follows_elasticity_unless_capped(elasticity: float) -> None:
         assert after.work / before.work == pytest.approx(2 * expected, rel=near)
 
 
+@pytest.mark.extended
 @pytest.mark.native
 def test_the_node_under_a_cap_uses_the_same_joules_for_twice_the_work() -> None:
     joules, work = figures(jevons([1], epochs=20))["node, cap"]
@@ -42,6 +43,7 @@ def test_the_node_under_a_cap_uses_the_same_joules_for_twice_the_work() -> None:
     assert 1.8 < work < 2.1
 
 
+@pytest.mark.extended
 def test_overstating_and_splitting_gain_under_stride_and_not_in_the_market() -> None:
     equal, turns = [1.0] * ACCOUNTS, 20_000
     always = STRATEGIES["always urgent"]
@@ -59,6 +61,7 @@ def test_overstating_and_splitting_gain_under_stride_and_not_in_the_market() -> 
     assert stride(1, turns=turns, parts=PARTS).value[0] > 1.2 * fair
 
 
+@pytest.mark.extended
 @pytest.mark.native
 def test_quality_weighting_increases_bits_per_joule(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(research, "SIDES", ("equal shares", "market", "market, weighed"))

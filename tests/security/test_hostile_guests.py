@@ -78,6 +78,7 @@ def without_attacker() -> Run:
     return run(fleet(Path(), None), duration=f"{DURATION_MS} ms")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("attack", hostile_names())
 def test_an_attack_in_virtual_time(tmp_path: Path, attack: str) -> None:
     expected = hostile_expected(attack)
