@@ -197,7 +197,9 @@ def test_short_command_is_charged(node: SyncNode) -> None:
 def test_stopped_supervisor_does_not_block_daemon(node: SyncNode) -> None:
     process = node.submit(["sleep", "60"], funds="5 J")
     await_true("it runs", lambda: process.info().state in ("blocked", "running"))
-    supervisors = [pid for pid in descendants(engine_of(node)) if b"keeper" in read_cmdline(pid)]
+    supervisors = [
+        pid for pid in descendants(engine_of(node)) if b"supervisor" in read_cmdline(pid)
+    ]
     assert supervisors
     for supervisor in supervisors:
         os.kill(supervisor, signal.SIGSTOP)
