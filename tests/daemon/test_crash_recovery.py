@@ -24,6 +24,7 @@ def provider() -> Iterator[Provider]:
         yield server
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "kills", [pytest.param(10, id="few"), pytest.param(500, id="many", marks=pytest.mark.slow)]
 )

@@ -137,6 +137,7 @@ def test_request_interrupted_by_crash_is_fully_charged(tmp_path: Path, server: S
         assert account.balance_credits <= 998_000_000
 
 
+@pytest.mark.extended
 def test_process_with_removed_resource_is_not_resumed(tmp_path: Path) -> None:
     (tmp_path / "judge.py").write_text(JUDGE)
     text = requests_to("http://127.0.0.1:9") + SCIENCE.partition("\n\n")[2]
@@ -223,6 +224,7 @@ JUDGE = "def is_long(line):\n    return len(line) > 8\n"
 SCIENTIST = ["2000000000000", "2000000000300"]
 
 
+@pytest.mark.extended
 def test_results_are_paid_once_across_restarts(tmp_path: Path) -> None:
     """A daemon restart neither pays a result again nor refills an escrow."""
     (tmp_path / "judge.py").write_text(JUDGE)

@@ -95,6 +95,7 @@ def test_low_bidder_is_not_starved() -> None:
     assert result["high"].slices > 5 * result["low"].slices
 
 
+@pytest.mark.extended
 def test_bid_below_reserve_never_runs_and_goes_bankrupt_on_rent() -> None:
     result = run(
         [

@@ -103,6 +103,7 @@ def test_tree_dies_with_any_supervising_process(victims: str, meter: str, tmp_pa
         assert "conservation ok" in text
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("meter", METERS_HERE)
 def test_orphans_are_killed_on_exit(meter: str, tmp_path: Path) -> None:
     script = PROCESS_TREE.replace("os.wait()\nstay()", "while True:\n    pass")

@@ -33,6 +33,7 @@ EXPECTED_NS_MIN = 500_000_000
 UNLIMITED_NS = 1 << 62
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("meter", METERS_HERE)
 def test_billed_cpu_time_never_decreases(meter: str) -> None:
     supervisor = SupervisorHandle()

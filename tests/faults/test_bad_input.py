@@ -64,6 +64,7 @@ MODULES: dict[str, tuple[Callable[[], bytes], str]] = {
 }
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("name", MODULES)
 def test_invalid_module_is_rejected(tmp_path: Path, name: str) -> None:
     make, code = MODULES[name]
@@ -268,6 +269,7 @@ def test_unusable_output_directory_is_rejected(tmp_path: Path, out: str, target:
     assert (tmp_path / "strange/keep.txt").read_text() == "mine"
 
 
+@pytest.mark.extended
 def test_output_that_is_not_utf8(tmp_path: Path) -> None:
     """Stdout and log files get the raw bytes; events get replacement characters."""
 

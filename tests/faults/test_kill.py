@@ -318,6 +318,7 @@ def test_an_admission_process_dies_with_its_parent() -> None:
     await_true("the helper is gone", lambda: not is_running(int(pid)))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupted_fleet_settles_first(tmp_path: Path, number: signal.Signals) -> None:
     (tmp_path / "f.toml").write_text(ENDLESS)
@@ -369,6 +370,7 @@ def test_sigint_to_process_group_settles_before_cells_exit(tmp_path: Path) -> No
     assert data["cells"][0]["restarts"] == 0
 
 
+@pytest.mark.extended
 def test_an_interrupt_while_compiling(tmp_path: Path) -> None:
     """One Ctrl-C during compilation exits and leaves no temporary files."""
     (tmp_path / "x.wasm").write_bytes(slow_module())
@@ -411,6 +413,7 @@ def test_unresponsive_cell_does_not_block_others(tmp_path: Path) -> None:
     assert report_of(tmp_path / "run")["conservation_ok"] is True
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("deterministic", [True, False])
 def test_restarted_cell_continues_run_clock(tmp_path: Path, deterministic: bool) -> None:
     """A restarted cell continues the run's clock, so timestamps stay ordered."""

@@ -50,6 +50,7 @@ def test_fleet_cell_count_is_capped_at_available_processors(tmp_path: Path) -> N
     assert b"this machine offers 1 processor" in result.stderr
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("home", ["/proc", "/dev/null", ""])
 def test_module_runs_without_home_directory(tmp_path: Path, home: str) -> None:
     """A container that runs under an arbitrary UID has no writable home directory."""
@@ -154,6 +155,7 @@ def test_exhausted_resource_limit_is_reported(tmp_path: Path, limit: str, words:
     assert_no_traceback(error)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("what", ["module", "fleet"])
 def test_terminal_hangup_loses_no_files(tmp_path: Path, what: str) -> None:
     """After a hangup the run settles, and a deterministic guest's files are written back."""

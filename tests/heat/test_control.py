@@ -148,6 +148,7 @@ def test_fan_failure_is_distinguished_from_load_step() -> None:
             assert found[0] - 600 < 200, "within twenty seconds, long before trip"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("die_c", [5.0, 15.0, 60.0])
 def test_guard_limits_rapid_heating(die_c: float) -> None:
     # Apply full load suddenly, with poor cooling and time constants as short as a second.

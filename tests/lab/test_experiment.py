@@ -54,6 +54,7 @@ def found() -> Experiment:
     return scientist_vs_leech(plan, sides=("market", "metered", "allowance"))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("kind", ["imitator", "miner"])
 def test_market_bankrupts_leech(model: EnergyModel, pays_credits: int, kind: plans.Kind) -> None:
     """Unpaid rent bankrupts a leech within a second of running out; 14 J last 3 s."""

@@ -70,6 +70,7 @@ def test_quality_weighting_increases_bits_per_joule(monkeypatch: pytest.MonkeyPa
     assert (found["market, weighed"][0] or 0) > (found["market"][0] or 0) > 0
 
 
+@pytest.mark.extended
 def test_economy_command_writes_results_and_limitations(tmp_path: Path) -> None:
     out = tmp_path / "found"
     line = ("lab", "economy", "--turns", "1000", "--out", str(out))

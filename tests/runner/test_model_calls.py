@@ -273,6 +273,7 @@ def test_recovery_from_rejected_call_finishes(provider: Provider) -> None:
     assert (done.bill.models[0].calls, done.bill.models[0].refused) == (1, 1)
 
 
+@pytest.mark.extended
 def test_subprocess_is_limited_by_sub_budget(provider: Provider) -> None:
     helper = OPENAI + dedent("""
         calls = 0
