@@ -13,7 +13,7 @@ use crate::engine::{
     engine, open_cache,
 };
 use crate::erasure::{self, RESERVED_PREFIX};
-use crate::error::{KernelError, Result};
+use crate::error::{KernelError, Result, invalid_module};
 use crate::imports;
 use crate::timed;
 
@@ -92,15 +92,10 @@ pub fn inspect(wasm: &[u8]) -> Result<ModuleInfo> {
     }
     let mut info = ModuleInfo { module_bytes: wasm.len() as u64, ..ModuleInfo::default() };
     for payload in wasmparser::Parser::new(0).parse_all(wasm) {
-        note(&mut info, &payload.map_err(invalid)?)?;
+        note(&mut info, &payload.map_err(invalid_module)?)?;
     }
-    Validator::new_with_features(features()).validate_all(wasm).map_err(invalid)?;
+    Validator::new_with_features(features()).validate_all(wasm).map_err(invalid_module)?;
     Ok(info)
-}
-
-#[allow(clippy::needless_pass_by_value)]
-pub(crate) fn invalid(error: wasmparser::BinaryReaderError) -> KernelError {
-    KernelError::InvalidModule(error.to_string())
 }
 
 fn check(what: &'static str, value: u64, limit: u64) -> Result<()> {
@@ -126,13 +121,13 @@ fn note(info: &mut ModuleInfo, payload: &Payload<'_>) -> Result<()> {
         Payload::MemorySection(section) => {
             check("memories", section.count().into(), MEMORIES_PER_MODULE_MAX.into())?;
             for memory in section.clone() {
-                note_memory(info, &memory.map_err(invalid)?)?;
+                note_memory(info, &memory.map_err(invalid_module)?)?;
             }
         }
         Payload::TableSection(section) => {
             check("tables", section.count().into(), TABLES_PER_MODULE_MAX.into())?;
             for table in section.clone() {
-                let table = table.map_err(invalid)?;
+                let table = table.map_err(invalid_module)?;
                 check("elements of a table", table.ty.initial, TABLE_ELEMENTS_MAX as u64)?;
             }
         }
@@ -145,12 +140,12 @@ fn note(info: &mut ModuleInfo, payload: &Payload<'_>) -> Result<()> {
         }
         Payload::ImportSection(section) => {
             for import in section.clone().into_imports() {
-                note_import(info, &import.map_err(invalid)?)?;
+                note_import(info, &import.map_err(invalid_module)?)?;
             }
         }
         Payload::ExportSection(section) => {
             for export in section.clone() {
-                let name = export.map_err(invalid)?.name;
+                let name = export.map_err(invalid_module)?.name;
                 info.has_start |= name == "_start";
                 if name.starts_with(RESERVED_PREFIX) {
                     let shown: String = name.chars().take(64).collect();

@@ -307,7 +307,7 @@ pub struct EpochReport {
     pub slices: u64,
     /// Mean price of this epoch weighted by energy, ppm; 0 without a slice.
     pub price_mean_ppm: u64,
-    /// Load indicator: the saturating sum of the active bidders' rates, in units of 2^24.
+    /// Load indicator: the saturating sum of the active bidders' rates, rounded down.
     pub rate_sum: u64,
     /// Number of runnable processes.
     pub runnable: u64,

@@ -60,7 +60,7 @@ pub struct Rewritten {
 /// # Errors
 /// [`crate::KernelError::InvalidModule`] if `wasm` cannot be parsed.
 pub fn rewrite(wasm: &[u8]) -> Result<Option<Rewritten>> {
-    let found = find::find(wasm).map_err(crate::admission::invalid)?;
+    let found = find::find(wasm).map_err(crate::error::invalid_module)?;
     let Some(plan) = found.plan() else { return Ok(None) };
-    sections::assemble(wasm, &found, &plan).map_err(crate::admission::invalid).map(Some)
+    sections::assemble(wasm, &found, &plan).map_err(crate::error::invalid_module).map(Some)
 }

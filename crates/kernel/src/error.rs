@@ -62,5 +62,10 @@ impl KernelError {
     }
 }
 
+#[allow(clippy::needless_pass_by_value)]
+pub(crate) fn invalid_module(error: wasmparser::BinaryReaderError) -> KernelError {
+    KernelError::InvalidModule(error.to_string())
+}
+
 /// Result type with [`KernelError`] as the default error.
 pub type Result<T, E = KernelError> = std::result::Result<T, E>;

@@ -3,33 +3,26 @@
 //! `maxwell` functions return a non-negative result or a negated WASI errno. Every call costs
 //! [`crate::prices::HOST_CALL_FUEL`] plus [`crate::prices::HOST_BYTE_FUEL`] per byte.
 
+mod abi;
+mod inference;
+mod questions;
+mod requests;
+
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
-use wasmtime::{Caller, Engine, Extern, Linker, Memory, Module, Store};
+use wasmtime::{Caller, Engine, Linker, Module, Store};
 
+use self::abi::{EAGAIN, EDQUOT, EFAULT, EINVAL, EMSGSIZE, memory};
 use crate::error::{KernelError, Result};
 use crate::guest::GuestState;
-use crate::inference;
 use crate::pause::Pause;
-use crate::questions::calls;
-use crate::requests;
 use crate::shared::{REPORT_BYTES_MAX, REPORT_BYTES_QUEUED_MAX, REPORTS_MAX, TRANSFERS_MAX};
 use crate::wasi::{self, WasiView};
 
 /// Module names that guests may import from.
 pub const MODULES: [&str; 2] = ["wasi_snapshot_preview1", MAXWELL];
 const MAXWELL: &str = "maxwell";
-
-pub(crate) const EACCES: i32 = 2;
-pub(crate) const EAGAIN: i32 = 6;
-pub(crate) const EDQUOT: i32 = 19;
-pub(crate) const EFAULT: i32 = 21;
-pub(crate) const EINTR: i32 = 27;
-pub(crate) const EINVAL: i32 = 28;
-pub(crate) const EMSGSIZE: i32 = 35;
-pub(crate) const ENOENT: i32 = 44;
-pub(crate) const ETIMEDOUT: i32 = 73;
 
 /// Granularity of `discard`, in bytes.
 const DISCARD_PAGE: usize = crate::pages::PAGE_BYTES;
@@ -112,8 +105,8 @@ fn define_market(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
 fn define_information(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
     linker.func_wrap(MAXWELL, "report", report)?;
     linker.func_wrap(MAXWELL, "discard", discard)?;
-    linker.func_wrap(MAXWELL, "believe", calls::believe)?;
-    linker.func_wrap(MAXWELL, "observe", calls::observe)?;
+    linker.func_wrap(MAXWELL, "believe", questions::believe)?;
+    linker.func_wrap(MAXWELL, "observe", questions::observe)?;
     Ok(())
 }
 
@@ -192,12 +185,6 @@ fn discard(mut caller: Caller<'_, GuestState>, ptr: i32, len: i32) -> i32 {
         state.discard(bytes, (start, end));
     }
     0
-}
-
-/// The guest's memory, if it exports one.
-pub(crate) fn memory(caller: &mut Caller<'_, GuestState>) -> Option<Memory> {
-    let known = caller.data().known_memory();
-    known.or_else(|| caller.get_export("memory").and_then(Extern::into_memory))
 }
 
 /// Rejects unknown import names before compilation.

@@ -38,6 +38,7 @@ pub mod solo;
 pub mod tax;
 pub mod timed;
 pub mod timer;
+pub mod trial;
 pub mod wasi;
 pub mod wins;
 

@@ -14,7 +14,6 @@
 //! logarithms and 5 ns for the counts. That is 0.2 µs, against 10 µs for a model to predict.
 
 pub mod belief;
-pub mod calls;
 pub mod logarithm;
 pub mod prior;
 pub mod text;

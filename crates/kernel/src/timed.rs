@@ -11,7 +11,6 @@ pub(crate) mod rewrite;
 mod signal;
 #[cfg(test)]
 mod tests;
-pub mod trial;
 pub(crate) mod turn;
 
 pub use code::{Code, WayOut};

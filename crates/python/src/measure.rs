@@ -3,7 +3,7 @@
 
 use maxwell_kernel::engine::Metering;
 use maxwell_kernel::solo::{self, SoloOptions};
-use maxwell_kernel::timed::trial::{self, TrialOptions};
+use maxwell_kernel::trial::{self, TrialOptions};
 use maxwell_kernel::wasi::{Preopen, RandomSource, WasiConfig};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;

@@ -118,7 +118,9 @@ impl Cell {
         }
         let process = &mut self.processes[index];
         let polled = match (&self.interrupter, &mut process.guest) {
-            (Some(interrupter), Some(guest)) => interrupter.run(guest, &process.shared, paid_ns),
+            (Some(interrupter), Some(guest)) => {
+                interrupter.run(guest.as_mut(), &process.shared.way_out, paid_ns)
+            }
             _ => Poll::Pending,
         };
         let end = match polled {

@@ -90,7 +90,7 @@ impl Found {
 /// # Errors
 /// [`crate::KernelError::InvalidModule`] if `wasm` cannot be parsed.
 pub(crate) fn rewrite(wasm: &[u8]) -> crate::Result<Cow<'_, [u8]>> {
-    assemble(wasm).map_err(crate::admission::invalid)
+    assemble(wasm).map_err(crate::error::invalid_module)
 }
 
 fn find(wasm: &[u8]) -> Result<Found> {

@@ -9,8 +9,8 @@ use wasmtime::{Engine, Instance, Module, Store};
 
 use super::code::{Code, WayOut};
 use super::rewrite::rewrite;
-use super::trial::{Bench, TrialOptions, Turn, end_at_random};
 use crate::engine::{EngineOptions, Metering, engine};
+use crate::trial::{Bench, TrialOptions, Turn, end_at_random};
 use crate::wasi::{RandomSource, WasiConfig};
 
 /// Non-terminating guests, each exercising a different kind of code.

@@ -18,8 +18,6 @@ use std::task::{Context, Poll, Waker};
 use super::code::WayOut;
 use super::signal::{self, Timer};
 use crate::error::Result;
-use crate::guest::{GuestEnd, GuestFuture};
-use crate::shared::GuestShared;
 
 /// Retry delay after a signal in host code that bypasses the call hook, in ns. Most such code
 /// finishes sooner.
@@ -166,11 +164,16 @@ impl Interrupter {
         with(|turn| turn.has_rung.load(Relaxed) && turn.has_rung.swap(false, Relaxed))
     }
 
-    /// Runs a guest for `ns`, or until it blocks or exits.
-    pub fn run(&self, guest: &mut GuestFuture, shared: &GuestShared, ns: u64) -> Poll<GuestEnd> {
-        with(|turn| turn.begin(&shared.way_out));
+    /// Runs a guest for `ns`, or until it blocks or exits. `way_out` must belong to `guest`.
+    pub fn run<F: Future + ?Sized>(
+        &self,
+        guest: Pin<&mut F>,
+        way_out: &OnceLock<WayOut>,
+        ns: u64,
+    ) -> Poll<F::Output> {
+        with(|turn| turn.begin(way_out));
         self.timer.set(ns.max(1));
-        let polled = guest.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        let polled = guest.poll(&mut Context::from_waker(Waker::noop()));
         with(Turn::end);
         polled
     }

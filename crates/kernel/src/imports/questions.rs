@@ -2,9 +2,9 @@
 
 use wasmtime::Caller;
 
-use super::Refusal;
+use super::abi::memory;
 use crate::guest::GuestState;
-use crate::imports::memory;
+use crate::questions::Refusal;
 use crate::wasi::WasiView;
 
 /// Maps a rejection to the WASI errno returned to the guest.
@@ -22,7 +22,7 @@ fn errno(refusal: Refusal) -> i32 {
 }
 
 /// `believe(question, ptr, len)`: submits a prediction for the next chunk of a stream.
-pub(crate) fn believe(
+pub(super) fn believe(
     mut caller: Caller<'_, GuestState>,
     question: i32,
     ptr: i32,
@@ -47,7 +47,7 @@ pub(crate) fn believe(
 
 /// `observe(question, ptr, len)`: reads the next chunk of a stream. Returns its length, or 0 at the
 /// end.
-pub(crate) fn observe(
+pub(super) fn observe(
     mut caller: Caller<'_, GuestState>,
     question: i32,
     ptr: i32,

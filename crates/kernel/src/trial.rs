@@ -7,7 +7,6 @@ use std::task::Poll;
 
 use wasmtime::Module;
 
-use super::{Code, Interrupter, rewrite};
 use crate::engine::{EngineOptions, Metering, engine, open_cache};
 use crate::erasure;
 use crate::error::{KernelError, Result};
@@ -18,6 +17,7 @@ use crate::process::Prepared;
 use crate::purse::Purse;
 use crate::rent::{RentMeter, RentRates};
 use crate::shared::{CellShared, GuestShared, OUTPUT_BYTES_MAX};
+use crate::timed::{Code, Interrupter, rewrite};
 use crate::wasi::{OutputQueue, WasiConfig, WasiContext};
 
 /// Options for the preemption stress test.
@@ -51,22 +51,22 @@ pub struct Trial {
 }
 
 /// Runs guests one at a time on an engine configured like a cell's.
-pub(super) struct Bench {
-    pub(super) prepared: Prepared,
+pub(crate) struct Bench {
+    pub(crate) prepared: Prepared,
     options: TrialOptions,
     interrupter: Interrupter,
     random: u64,
 }
 
-pub(super) struct Guest {
-    pub(super) future: GuestFuture,
-    pub(super) shared: Arc<GuestShared>,
+pub(crate) struct Guest {
+    pub(crate) future: GuestFuture,
+    pub(crate) shared: Arc<GuestShared>,
     output: OutputQueue,
     pause: PauseSlot,
 }
 
 /// Why a slice ended.
-pub(super) enum Turn {
+pub(crate) enum Turn {
     Interrupted,
     Waits,
     Ended(GuestEnd),
@@ -95,7 +95,7 @@ pub fn end_at_random(wasm: &[u8], options: TrialOptions) -> Result<Trial> {
 
 impl Bench {
     /// Compiles `wasm` as admission does for timed guests.
-    pub(super) fn new(wasm: &[u8], options: TrialOptions) -> Result<Self> {
+    pub(crate) fn new(wasm: &[u8], options: TrialOptions) -> Result<Self> {
         let counted = erasure::rewrite(wasm)?;
         let wasm = counted.as_ref().map_or(wasm, |rewritten| &rewritten.wasm);
         let metering = Metering::Timed;
@@ -117,7 +117,7 @@ impl Bench {
         self.random % below.max(1)
     }
 
-    pub(super) fn guest(&self) -> Result<Guest> {
+    pub(crate) fn guest(&self) -> Result<Guest> {
         let free = RentRates { per_process: 0, per_mib: 0 };
         let mut purse = Purse::default();
         assert!(purse.fund(1 << 60), "an empty purse takes 2^60 credits");
@@ -139,8 +139,8 @@ impl Bench {
     }
 
     /// Runs a guest for `ns`, or until it blocks or exits.
-    pub(super) fn run(&self, guest: &mut Guest, ns: u64) -> Turn {
-        match self.interrupter.run(&mut guest.future, &guest.shared, ns) {
+    pub(crate) fn run(&self, guest: &mut Guest, ns: u64) -> Turn {
+        match self.interrupter.run(guest.future.as_mut(), &guest.shared.way_out, ns) {
             Poll::Ready(end) => Turn::Ended(end),
             Poll::Pending if guest.pause.take().is_some() => Turn::Waits,
             Poll::Pending => Turn::Interrupted,
