@@ -12,19 +12,19 @@
 #![allow(clippy::print_stdout, clippy::cast_possible_truncation, clippy::cast_sign_loss)]
 #![allow(missing_docs, unreachable_pub)]
 
+#[path = "sandbox/baselines.rs"]
+mod baselines;
 #[path = "sandbox/cell_loop.rs"]
 mod cell_loop;
 #[path = "sandbox/guests.rs"]
 mod guests;
 #[path = "sandbox/output.rs"]
 mod output;
-#[path = "sandbox/peers.rs"]
-mod peers;
 
 use std::hint::black_box;
 
 use guests::{Module, Parked};
-use output::{Cost, Peer, Plan, measure, print};
+use output::{Baseline, Cost, Plan, measure, print};
 
 /// Guests in the largest run. At five mappings each, this stays below the default
 /// `vm.max_map_count` of 65,530.
@@ -46,17 +46,23 @@ impl Options {
         bound.filter(|_| !self.smoke)
     }
 
-    fn plan(&self, blocks: u32, operations: u32) -> Plan {
+    fn plan(&self, batches: u32, operations: u32) -> Plan {
         if self.smoke {
-            Plan { blocks: 2, operations: (operations / 1_000).max(2) }
+            Plan { batches: 2, operations: (operations / 1_000).max(2) }
         } else {
-            Plan { blocks, operations }
+            Plan { batches, operations }
         }
     }
 }
 
 /// Measures a context switch (resume, two loop iterations, yield), round-robin over `count` guests.
-fn slice_switch(options: &Options, module: &Module, count: u32, bound: Option<f64>, peer: Peer) {
+fn slice_switch(
+    options: &Options,
+    module: &Module,
+    count: u32,
+    bound: Option<f64>,
+    baseline: Baseline,
+) {
     let mut guests: Vec<Parked> = (0..count).map(|_| module.park(guests::SHORT_QUANTUM)).collect();
     shuffle(&mut guests);
     let mut at = 0;
@@ -72,7 +78,7 @@ fn slice_switch(options: &Options, module: &Module, count: u32, bound: Option<f6
         }
     });
     let what = format!("slice switch, {count} guests in turn");
-    print(&format!("slice_switch_n{count}"), &what, cost, Some(peer), options.bound(bound));
+    print(&format!("slice_switch_n{count}"), &what, cost, Some(baseline), options.bound(bound));
 }
 
 /// Shuffles the guests to defeat hardware prefetching, as the auction does.
@@ -86,20 +92,20 @@ fn shuffle(guests: &mut [Parked]) {
 
 fn slice_switches(options: &Options) {
     let many = if options.smoke { 50 } else { MANY };
-    let peer = peers::thread_switch(&options.plan(20, 5_000));
+    let baseline = baselines::thread_switch(&options.plan(20, 5_000));
     let module = Module::new(guests::SPIN, many);
     for (count, bound) in [(1, Some(0.1)), (100, Some(0.1)), (1_000, None), (MANY, Some(1.0))] {
         if count <= many {
-            slice_switch(options, &module, count, bound, peer);
+            slice_switch(options, &module, count, bound, baseline);
         }
     }
 }
 
 /// Measures a full guest lifecycle: create the store, instantiate, run, count nonzero pages and
 /// drop.
-fn lives(options: &Options) {
+fn lifecycles(options: &Options) {
     let plan = options.plan(40, 5_000);
-    let peer = peers::process(&options.plan(10, 100));
+    let baseline = baselines::process(&options.plan(10, 100));
     for (name, memory, wat, bound) in [
         ("spawn_drop_no_memory", "no memory", guests::EMPTY, None),
         ("spawn_drop_one_page", "64 KiB, untouched", guests::ONE_PAGE, Some(0.03)),
@@ -108,10 +114,10 @@ fn lives(options: &Options) {
     ] {
         let module = Module::new(wat, 64);
         let cost = measure(&plan, || {
-            black_box(module.live());
+            black_box(module.run_to_completion());
         });
         let what = format!("life of a process, {memory}");
-        print(name, &what, cost, Some(peer), options.bound(bound));
+        print(name, &what, cost, Some(baseline), options.bound(bound));
     }
 }
 
@@ -128,7 +134,7 @@ fn kills(options: &Options) {
         for _ in 0..rounds {
             let mut victims: Vec<Parked> =
                 (0..count).map(|_| module.park(guests::SHORT_QUANTUM)).collect();
-            let plan = Plan { blocks: 1, operations: count };
+            let plan = Plan { batches: 1, operations: count };
             best = best.min(measure(&plan, || {
                 if let Some(victim) = victims.pop() {
                     victim.kill();
@@ -149,7 +155,7 @@ fn main() {
         slice_switches(&options);
     }
     if options.wants("life") {
-        lives(&options);
+        lifecycles(&options);
     }
     if options.wants("kill") {
         kills(&options);

@@ -199,10 +199,10 @@ impl Cell {
         let mut guest = pin!(guest);
         loop {
             let poll = guest.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-            for piece in self.output.take() {
-                match piece.stream {
-                    Stream::Stdout => std::io::stdout().write_all(&piece.data)?,
-                    Stream::Stderr => std::io::stderr().write_all(&piece.data)?,
+            for chunk in self.output.take() {
+                match chunk.stream {
+                    Stream::Stdout => std::io::stdout().write_all(&chunk.data)?,
+                    Stream::Stderr => std::io::stderr().write_all(&chunk.data)?,
                 }
             }
             if let Poll::Ready(result) = poll {

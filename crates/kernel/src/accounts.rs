@@ -35,13 +35,13 @@ impl Account {
 
     /// Returns the weighted quality that the auction applies to the current bid, in ppm.
     #[must_use]
-    pub fn entered_quality_ppm(&self) -> u64 {
+    pub fn effective_quality_ppm(&self) -> u64 {
         let weighted = u128::from(self.quality_ppm) * u128::from(self.weight_ppm);
         u64::try_from(weighted / u128::from(PPM)).unwrap_or(u64::MAX).max(QUALITY_PPM_MIN)
     }
 
     /// Enqueues a runnable process that has used `energy_uj` and can spend `credits`.
-    pub fn enter(&mut self, process: usize, energy_uj: u64, credits: u64) {
+    pub fn enqueue(&mut self, process: usize, energy_uj: u64, credits: u64) {
         let entry = (energy_uj, process);
         let is_new = match self.head {
             None => self.head.replace(entry).is_none(),
@@ -58,15 +58,15 @@ impl Account {
     }
 
     /// Dequeues a process. `energy_uj` and `credits` must be the values it was enqueued with.
-    pub fn leave(&mut self, process: usize, energy_uj: u64, credits: u64) {
+    pub fn dequeue(&mut self, process: usize, energy_uj: u64, credits: u64) {
         let entry = (energy_uj, process);
-        let was_there = if self.head == Some(entry) {
+        let was_queued = if self.head == Some(entry) {
             self.head = self.others.pop_first();
             true
         } else {
             self.others.remove(&entry)
         };
-        if was_there {
+        if was_queued {
             self.spendable = self.spendable.saturating_sub(credits);
         }
     }
@@ -98,13 +98,13 @@ impl Account {
 
 /// Inputs to the bid calculation.
 #[derive(Clone, Copy, Debug)]
-pub struct BidTerms {
+pub struct BidInputs {
     /// Explicit bid, ppm.
     pub explicit_ppm: Option<u64>,
     /// Current urgency of the process at the head of the run queue, in thousandths.
     pub urgency_millis: u32,
     /// Configured urgency of the head process, before any change by the guest, in thousandths.
-    pub usual_millis: u32,
+    pub base_urgency_millis: u32,
     /// Spendable credits of the account.
     pub account_credits: u64,
     /// Spendable credits of the head process.
@@ -135,7 +135,7 @@ pub struct Bid {
 /// reduced in proportion. It then wins mostly uncontested slices and saves its credits for urgent
 /// work (decision 0029).
 #[must_use]
-pub fn bid(terms: BidTerms) -> Bid {
+pub fn bid(terms: BidInputs) -> Bid {
     // Credits per µJ in ppm; a purse of 2^64 credits over one µJ saturates.
     let ratio = |credits: u64, uj: u64, scale: u64| {
         let wide = u128::from(credits) * u128::from(scale) / u128::from(uj.max(1));
@@ -147,8 +147,9 @@ pub fn bid(terms: BidTerms) -> Bid {
     }
     let scale = u64::from(terms.urgency_millis) * 1_000;
     let wanted = ratio(terms.account_credits, terms.horizon_uj, scale);
-    let is_calm = terms.urgency_millis < terms.usual_millis && wanted < terms.floor_ppm;
-    let weight_ppm = if is_calm { ratio(wanted, terms.floor_ppm, PPM) } else { PPM };
+    let urgency_lowered =
+        terms.urgency_millis < terms.base_urgency_millis && wanted < terms.floor_ppm;
+    let weight_ppm = if urgency_lowered { ratio(wanted, terms.floor_ppm, PPM) } else { PPM };
     Bid { ppm: wanted.min(cap).max(terms.floor_ppm), weight_ppm }
 }
 
@@ -156,10 +157,10 @@ pub fn bid(terms: BidTerms) -> Bid {
 mod tests {
     use super::*;
 
-    const TERMS: BidTerms = BidTerms {
+    const TERMS: BidInputs = BidInputs {
         explicit_ppm: None,
         urgency_millis: 500,
-        usual_millis: 500,
+        base_urgency_millis: 500,
         account_credits: 20_000_000,
         head_credits: 20_000_000,
         horizon_uj: 5_000_000,
@@ -170,40 +171,40 @@ mod tests {
     #[test]
     fn proxy_is_urgency_times_balance_over_horizon() {
         assert_eq!(bid(TERMS), Bid { ppm: 2_000_000, weight_ppm: PPM });
-        let shorter = bid(BidTerms { head_credits: 150, ..TERMS });
+        let shorter = bid(BidInputs { head_credits: 150, ..TERMS });
         assert_eq!(shorter, Bid { ppm: 1_500_000, weight_ppm: PPM });
-        let explicit = bid(BidTerms { explicit_ppm: Some(3), ..TERMS });
+        let explicit = bid(BidInputs { explicit_ppm: Some(3), ..TERMS });
         assert_eq!(explicit, Bid { ppm: 3, weight_ppm: PPM });
     }
 
     #[test]
-    fn only_who_is_calmer_than_usual_races_with_less_weight() {
-        let poor = BidTerms { account_credits: 1_000_000, ..TERMS };
+    fn only_lowered_urgency_reduces_weight() {
+        let poor = BidInputs { account_credits: 1_000_000, ..TERMS };
         assert_eq!(bid(poor), Bid { ppm: 1_000_000, weight_ppm: PPM });
-        let calm = BidTerms { urgency_millis: 100, ..TERMS };
-        assert_eq!(bid(calm), Bid { ppm: 1_000_000, weight_ppm: 400_000 });
-        let always_calm = BidTerms { usual_millis: 100, ..calm };
-        assert_eq!(bid(always_calm), Bid { ppm: 1_000_000, weight_ppm: PPM });
-        assert_eq!(bid(BidTerms { urgency_millis: 0, ..TERMS }).weight_ppm, 0);
+        let lowered = BidInputs { urgency_millis: 100, ..TERMS };
+        assert_eq!(bid(lowered), Bid { ppm: 1_000_000, weight_ppm: 400_000 });
+        let low_by_default = BidInputs { base_urgency_millis: 100, ..lowered };
+        assert_eq!(bid(low_by_default), Bid { ppm: 1_000_000, weight_ppm: PPM });
+        assert_eq!(bid(BidInputs { urgency_millis: 0, ..TERMS }).weight_ppm, 0);
     }
 
     #[test]
-    fn a_weight_lowers_the_quality_to_the_least_that_races() {
+    fn weight_scales_quality_down_to_minimum() {
         let mut account = Account::new(BidderId::from_index(0), 2 * PPM);
-        assert_eq!(account.entered_quality_ppm(), 2 * PPM);
+        assert_eq!(account.effective_quality_ppm(), 2 * PPM);
         account.weight_ppm = PPM / 2;
-        assert_eq!(account.entered_quality_ppm(), PPM);
+        assert_eq!(account.effective_quality_ppm(), PPM);
         account.weight_ppm = 0;
-        assert_eq!(account.entered_quality_ppm(), QUALITY_PPM_MIN);
+        assert_eq!(account.effective_quality_ppm(), QUALITY_PPM_MIN);
     }
 
     #[test]
-    fn the_head_is_whoever_used_least() {
+    fn process_with_least_energy_runs_first() {
         let mut account = Account::new(BidderId::from_index(0), PPM);
-        account.enter(1, 50, 10);
-        account.enter(2, 20, 10);
+        account.enqueue(1, 50, 10);
+        account.enqueue(2, 20, 10);
         assert_eq!((account.head(), account.spendable(), account.len()), (Some(2), 20, 2));
-        account.leave(2, 20, 10);
+        account.dequeue(2, 20, 10);
         assert_eq!((account.head(), account.spendable()), (Some(1), 10));
     }
 }

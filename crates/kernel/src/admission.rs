@@ -14,8 +14,8 @@ use crate::engine::{
 };
 use crate::erasure::{self, RESERVED_PREFIX};
 use crate::error::{KernelError, Result, invalid_module};
-use crate::imports;
-use crate::timed;
+use crate::host_calls;
+use crate::preemption;
 
 /// Maximum module size, in bytes.
 pub const MODULE_BYTES_MAX: u64 = 256 << 20;
@@ -92,7 +92,7 @@ pub fn inspect(wasm: &[u8]) -> Result<ModuleInfo> {
     }
     let mut info = ModuleInfo { module_bytes: wasm.len() as u64, ..ModuleInfo::default() };
     for payload in wasmparser::Parser::new(0).parse_all(wasm) {
-        note(&mut info, &payload.map_err(invalid_module)?)?;
+        record_payload(&mut info, &payload.map_err(invalid_module)?)?;
     }
     Validator::new_with_features(features()).validate_all(wasm).map_err(invalid_module)?;
     Ok(info)
@@ -102,7 +102,7 @@ fn check(what: &'static str, value: u64, limit: u64) -> Result<()> {
     if value > limit { Err(KernelError::OverLimit { what, value, limit }) } else { Ok(()) }
 }
 
-fn note(info: &mut ModuleInfo, payload: &Payload<'_>) -> Result<()> {
+fn record_payload(info: &mut ModuleInfo, payload: &Payload<'_>) -> Result<()> {
     match payload {
         Payload::Version { encoding: wasmparser::Encoding::Component, .. } => {
             let why = "it is a component; this version runs core modules".to_owned();
@@ -121,7 +121,7 @@ fn note(info: &mut ModuleInfo, payload: &Payload<'_>) -> Result<()> {
         Payload::MemorySection(section) => {
             check("memories", section.count().into(), MEMORIES_PER_MODULE_MAX.into())?;
             for memory in section.clone() {
-                note_memory(info, &memory.map_err(invalid_module)?)?;
+                record_memory(info, &memory.map_err(invalid_module)?)?;
             }
         }
         Payload::TableSection(section) => {
@@ -140,7 +140,7 @@ fn note(info: &mut ModuleInfo, payload: &Payload<'_>) -> Result<()> {
         }
         Payload::ImportSection(section) => {
             for import in section.clone().into_imports() {
-                note_import(info, &import.map_err(invalid_module)?)?;
+                record_import(info, &import.map_err(invalid_module)?)?;
             }
         }
         Payload::ExportSection(section) => {
@@ -162,7 +162,7 @@ fn note(info: &mut ModuleInfo, payload: &Payload<'_>) -> Result<()> {
     Ok(())
 }
 
-fn note_memory(info: &mut ModuleInfo, memory: &wasmparser::MemoryType) -> Result<()> {
+fn record_memory(info: &mut ModuleInfo, memory: &wasmparser::MemoryType) -> Result<()> {
     if memory.shared {
         let why = "its memory is shared between threads; processes have one thread".to_owned();
         return Err(KernelError::InvalidModule(why));
@@ -172,7 +172,7 @@ fn note_memory(info: &mut ModuleInfo, memory: &wasmparser::MemoryType) -> Result
     Ok(())
 }
 
-fn note_import(info: &mut ModuleInfo, import: &wasmparser::Import<'_>) -> Result<()> {
+fn record_import(info: &mut ModuleInfo, import: &wasmparser::Import<'_>) -> Result<()> {
     let unknown = |why: String| KernelError::UnknownImport {
         module: import.module.to_owned(),
         name: import.name.to_owned(),
@@ -181,8 +181,8 @@ fn note_import(info: &mut ModuleInfo, import: &wasmparser::Import<'_>) -> Result
     if !matches!(import.ty, TypeRef::Func(_)) {
         return Err(unknown("processes import functions only".to_owned()));
     }
-    if !imports::MODULES.contains(&import.module) {
-        let known = imports::MODULES.join("`, `");
+    if !host_calls::MODULES.contains(&import.module) {
+        let known = host_calls::MODULES.join("`, `");
         return Err(unknown(format!("processes may import from `{known}`")));
     }
     info.imports.push(format!("{}.{}", import.module, import.name));
@@ -218,19 +218,19 @@ pub fn admit(
     }
     let cache = cache_dir.map(open_cache).transpose()?;
     let engine = engine(EngineOptions { metering, guests_max: None, cache: cache.as_ref() })?;
-    let linker = imports::linker(&engine)?;
-    imports::check_names(&engine, &linker, &info.imports)?;
+    let linker = host_calls::linker(&engine)?;
+    host_calls::check_names(&engine, &linker, &info.imports)?;
     let rewritten = erasure::rewrite(wasm)?;
     let compiled = rewritten.as_ref().map_or(wasm, |rewritten| &rewritten.wasm);
     let compiled = match metering {
-        Metering::Timed => timed::rewrite::rewrite(compiled)?,
+        Metering::Timed => preemption::rewrite::rewrite(compiled)?,
         Metering::Fuel | Metering::Off => Cow::Borrowed(compiled),
     };
     let module = Module::new(&engine, &compiled).map_err(KernelError::engine)?;
     info.counted = rewritten.map(|rewritten| rewritten.counted).unwrap_or_default();
     check_entry(&module)?;
     info.cached = cache.is_some_and(|cache| cache.cache_hits() > 0);
-    imports::check_types(&linker, &module)?;
+    host_calls::check_types(&linker, &module)?;
     let code = module.serialize().map_err(KernelError::engine)?;
     info.artifact_bytes = code.len() as u64;
     if let Err(source) = std::fs::write(artifact, &code) {

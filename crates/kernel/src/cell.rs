@@ -8,17 +8,17 @@
 //! Estimated overhead per iteration: two clock reads 50 ns, auction 30–60 ns, ten polls 1 µs,
 //! settlement and bid 100 ns, publication 40 ns. That is 1.3 µs per 100 µs slice.
 
-mod birth;
-mod blocks;
-mod death;
 mod epoch;
+mod exit;
 mod lease;
 mod lifecycle;
 mod slice;
-mod streams;
+mod spawn;
+mod stdio;
 #[cfg(test)]
 mod tests;
-mod turn;
+mod timed_slice;
+mod tree_scheduling;
 
 use std::collections::HashMap;
 use std::os::unix::net::UnixStream;
@@ -28,24 +28,24 @@ use std::sync::Arc;
 use maxwell_market::{Auction, AuctionConfig};
 use wasmtime::{Engine, Linker};
 
-use crate::accounts::{Account, BidTerms, bid};
+use crate::accounts::{Account, BidInputs, bid};
 use crate::clock::{Clock, monotonic_ns, thread_cpu_ns};
-use crate::control::{CellConfig, CellEvent, EpochReport, ToCell, parse};
+use crate::control::{CellConfig, CellEvent, ControlMessage, EpochReport, parse};
+use crate::control_socket::ControlSocket;
 use crate::engine::{EngineOptions, Metering, engine};
 use crate::error::{KernelError, Result};
 use crate::guest::GuestState;
-use crate::imports;
-use crate::pipe::Pipe;
-use crate::process::{FIRST_SLICE_NS, Life, Prepared, Process};
-use crate::questions::text::Text;
-use crate::shared::CellShared;
+use crate::host_calls;
+use crate::predictions::stream::SymbolStream;
+use crate::preemption::Preemptor;
+use crate::process::{FIRST_SLICE_NS, PreparedModule, Process, ProcessState};
+use crate::shared_state::CellShared;
 use crate::slots::Slots;
-use crate::timed::Interrupter;
-use crate::timer::{Timer, TimerWheel};
-use streams::Streams;
+use crate::timer_wheel::{Timer, TimerWheel};
+use stdio::StdioState;
 
 /// Interval at which a busy cell polls its control socket, in ns.
-const CONTROL_NS: u64 = 1_000_000;
+const CONTROL_POLL_NS: u64 = 1_000_000;
 /// Stale timers (24 bytes each) are not purged until the wheel holds at least this many timers.
 const TIMERS_MIN: usize = 4_096;
 
@@ -63,13 +63,13 @@ pub struct Cell {
     shared: Arc<CellShared>,
     engine: Engine,
     linker: Linker<GuestState>,
-    modules: HashMap<PathBuf, Prepared>,
+    modules: HashMap<PathBuf, PreparedModule>,
     /// Preemption timer for timed metering. Created when the first guest runs.
-    interrupter: Option<Interrupter>,
+    preemptor: Option<Preemptor>,
     /// Whether incoming control messages raise `SIGIO`.
-    is_rung: bool,
+    sigio_enabled: bool,
     /// Cache of prediction streams shared between processes, keyed by path and alphabet.
-    texts: HashMap<(PathBuf, Vec<u8>), Arc<Text>>,
+    stream_cache: HashMap<(PathBuf, Vec<u8>), Arc<SymbolStream>>,
     auction: Auction,
     accounts: Vec<Account>,
     account_index: HashMap<u64, usize>,
@@ -81,19 +81,19 @@ pub struct Cell {
     by_pid: HashMap<u32, usize>,
     alive: Vec<usize>,
     /// Number of runnable processes that may be running a short task.
-    short: usize,
+    short_tasks: usize,
     /// Processes that made host calls since the last epoch and may have queued events or output.
     callers: Vec<usize>,
-    streams: Streams,
+    stdio: StdioState,
     wheel: TimerWheel,
     /// Timer count at which stale timers are next purged.
     timers_max: usize,
     /// Whether the node's cluster lease had expired at the last check.
-    is_lease_over: bool,
+    lease_expired: bool,
     /// Earliest time for the next poll of an idle process tree. Limits polling overhead.
-    next_look_ns: u64,
+    next_tree_poll_ns: u64,
     slots: Slots,
-    pipe: Pipe,
+    socket: ControlSocket,
     events: Vec<CellEvent>,
     totals: Totals,
     epoch_price: PriceMean,
@@ -117,24 +117,24 @@ struct Totals {
     slice_ns: u64,
     /// The part of `slice_ns` used by process trees, which this thread's CPU clock does not
     /// include.
-    others_ns: u64,
+    tree_cpu_ns: u64,
     overhead_ns: u64,
     idle_ns: u64,
     stolen_ns: u64,
     slices: u64,
     digest: u64,
     /// Last paired reading of thread CPU time and wall time, used to compute steal time.
-    anchor_cpu_ns: u64,
-    anchor_ns: u64,
+    baseline_cpu_ns: u64,
+    baseline_ns: u64,
 }
 
 impl Totals {
-    /// Records and returns the steal time of a slice that lasted `whole_ns` and ended at `end_ns`.
+    /// Records and returns the steal time of a slice that lasted `slice_ns` and ended at `end_ns`.
     /// `cpu_ns` is the current thread CPU time.
-    fn take_stolen_ns(&mut self, cpu_ns: u64, end_ns: u64, whole_ns: u64) -> u64 {
-        let cpu_passed_ns = cpu_ns.saturating_sub(self.anchor_cpu_ns);
-        let passed_ns = end_ns.saturating_sub(self.anchor_ns);
-        let stolen_ns = passed_ns.saturating_sub(cpu_passed_ns).min(whole_ns);
+    fn take_stolen_ns(&mut self, cpu_ns: u64, end_ns: u64, slice_ns: u64) -> u64 {
+        let cpu_elapsed_ns = cpu_ns.saturating_sub(self.baseline_cpu_ns);
+        let elapsed_ns = end_ns.saturating_sub(self.baseline_ns);
+        let stolen_ns = elapsed_ns.saturating_sub(cpu_elapsed_ns).min(slice_ns);
         self.stolen_ns += stolen_ns;
         stolen_ns
     }
@@ -172,36 +172,36 @@ impl PriceMean {
 /// [`KernelError::Protocol`] for an invalid configuration frame or message, [`KernelError::Engine`]
 /// or [`KernelError::Io`] if setup fails, and [`KernelError::Bug`] if an invariant is violated.
 pub fn run(control: UnixStream) -> Result<()> {
-    let mut pipe = Pipe::new(control)?;
-    let Some(config) = first_frame(&mut pipe)? else { return Ok(()) };
-    let mut cell = Cell::new(config, pipe)?;
-    cell.announce();
-    cell.turn_until_stopped()
+    let mut socket = ControlSocket::new(control)?;
+    let Some(config) = first_frame(&mut socket)? else { return Ok(()) };
+    let mut cell = Cell::new(config, socket)?;
+    cell.report_ready();
+    cell.run_loop()
 }
 
-fn first_frame(pipe: &mut Pipe) -> Result<Option<CellConfig>> {
+fn first_frame(socket: &mut ControlSocket) -> Result<Option<CellConfig>> {
     loop {
         // Leave later frames buffered: after a cell restart, the spawn messages for pending
         // processes follow immediately.
-        if let Some(frame) = pipe.receive_first()? {
+        if let Some(frame) = socket.receive_first()? {
             return rmp_serde::from_slice(&frame)
                 .map(Some)
                 .map_err(|error| KernelError::Protocol(format!("first frame: {error}")));
         }
-        if pipe.is_closed() {
+        if socket.is_closed() {
             return Ok(None);
         }
-        pipe.wait(1_000_000_000, &[]);
+        socket.wait(1_000_000_000, &[]);
     }
 }
 
 impl Cell {
-    fn new(config: CellConfig, pipe: Pipe) -> Result<Self> {
+    fn new(config: CellConfig, socket: ControlSocket) -> Result<Self> {
         pin(config.core);
         let guests_max = Some(config.guests_max.max(1));
         let metering = if config.timed { Metering::Timed } else { Metering::Fuel };
         let engine = engine(EngineOptions { metering, guests_max, cache: None })?;
-        let linker = imports::linker(&engine)?;
+        let linker = host_calls::linker(&engine)?;
         let auction = Auction::new(AuctionConfig {
             temperature_log2: config.temperature_log2,
             reserve_ppm: config.reserve_ppm,
@@ -216,21 +216,22 @@ impl Cell {
         let totals = Totals {
             startup_cpu_ns: cpu,
             loop_cpu_start_ns: cpu,
-            anchor_cpu_ns: cpu,
+            baseline_cpu_ns: cpu,
             ..Totals::default()
         };
-        let passed_ns = config.start_monotonic_ns.map_or(0, |at| monotonic_ns().saturating_sub(at));
-        let start_ns = config.start_ns.saturating_add(passed_ns);
-        let totals = Totals { anchor_ns: start_ns, ..totals };
+        let elapsed_ns =
+            config.start_monotonic_ns.map_or(0, |at| monotonic_ns().saturating_sub(at));
+        let start_ns = config.start_ns.saturating_add(elapsed_ns);
+        let totals = Totals { baseline_ns: start_ns, ..totals };
         Ok(Self {
             clock: Clock::new(config.deterministic, start_ns),
             shared: Arc::new(CellShared::new(virtual_rate, config.reserve_ppm)),
             engine,
             linker,
             modules: HashMap::new(),
-            interrupter: None,
-            is_rung: false,
-            texts: HashMap::new(),
+            preemptor: None,
+            sigio_enabled: false,
+            stream_cache: HashMap::new(),
             auction,
             accounts: Vec::new(),
             account_index: HashMap::new(),
@@ -239,15 +240,15 @@ impl Cell {
             free: Vec::new(),
             by_pid: HashMap::new(),
             alive: Vec::new(),
-            short: 0,
+            short_tasks: 0,
             callers: Vec::new(),
-            streams: Streams::default(),
+            stdio: StdioState::default(),
             wheel: TimerWheel::new(start_ns),
             timers_max: TIMERS_MIN,
-            is_lease_over: false,
-            next_look_ns: 0,
+            lease_expired: false,
+            next_tree_poll_ns: 0,
             slots,
-            pipe,
+            socket,
             events: Vec::new(),
             totals,
             epoch_price: PriceMean::default(),
@@ -263,27 +264,27 @@ impl Cell {
     }
 
     /// Notifies the parent that the cell is ready. In deterministic mode the first barrier follows.
-    fn announce(&mut self) {
+    fn report_ready(&mut self) {
         self.send_report(false);
     }
 
-    fn turn_until_stopped(&mut self) -> Result<()> {
+    fn run_loop(&mut self) -> Result<()> {
         if self.clock.is_virtual() {
             self.await_barrier()?;
         }
         loop {
             let now = self.clock.now_ns();
             self.expire(now)?;
-            if (self.has_heard() || now >= self.next_control_ns) && !self.clock.is_virtual() {
-                self.next_control_ns = now + self.control_ns();
+            if (self.take_sigio() || now >= self.next_control_ns) && !self.clock.is_virtual() {
+                self.next_control_ns = now + self.control_poll_ns();
                 self.receive()?;
-                self.attend_streams()?;
-                self.attend_lease()?;
+                self.poll_stdio()?;
+                self.check_lease()?;
             }
             if let Some((outcome, reason)) = self.stopping.take() {
                 return self.stop(&outcome, &reason);
             }
-            if self.pipe.is_closed() {
+            if self.socket.is_closed() {
                 return Ok(());
             }
             if now >= self.next_epoch_ns {
@@ -292,121 +293,123 @@ impl Cell {
                 continue;
             }
             match self.auction.decide() {
-                Some(decision) => match self.lapsed_winner(&decision) {
+                Some(decision) => match self.expired_winner(&decision) {
                     None => self.run_slice(decision)?,
-                    Some(index) => self.put_off(index)?,
+                    Some(index) => self.pause_for_lease(index)?,
                 },
-                None => self.rest(),
+                None => self.idle_wait(),
             }
         }
     }
 
     /// Sleeps until the next timer, message or end of epoch. Called when no bid is eligible.
-    fn rest(&mut self) {
+    fn idle_wait(&mut self) {
         // Report the last exit now, so the parent can finish without waiting for the epoch to end.
         if self.alive.is_empty() && !self.events.is_empty() && !self.clock.is_virtual() {
-            self.send_part();
+            self.send_partial_report();
         }
         let now = self.clock.now_ns();
         let until = self.wheel.next_ns().min(self.next_epoch_ns);
-        self.book_overhead(now);
+        self.record_overhead(now);
         let wait = until.saturating_sub(now);
         if self.clock.is_virtual() {
             self.clock.advance(wait);
         } else {
-            let awaited = self.awaited();
-            self.pipe.wait(wait.max(1_000), &awaited);
+            let awaited = self.stdin_sockets();
+            self.socket.wait(wait.max(1_000), &awaited);
             self.next_control_ns = 0;
         }
         let after = self.clock.now_ns();
         self.totals.idle_ns += after - now;
         self.boundary_ns = after;
-        self.set_anchor();
+        self.reset_steal_baseline();
     }
 
-    fn book_overhead(&mut self, now: u64) {
+    fn record_overhead(&mut self, now: u64) {
         self.totals.overhead_ns += now.saturating_sub(self.boundary_ns);
         self.boundary_ns = now;
     }
 
-    fn set_anchor(&mut self) {
+    fn reset_steal_baseline(&mut self) {
         if !self.clock.is_virtual() {
-            self.totals.anchor_cpu_ns = thread_cpu_ns();
-            // Read the wall clock after the CPU clock; see `own_ns`.
-            self.totals.anchor_ns = self.clock.now_ns();
+            self.totals.baseline_cpu_ns = thread_cpu_ns();
+            // Read the wall clock after the CPU clock; see `slice_cpu_ns`.
+            self.totals.baseline_ns = self.clock.now_ns();
         }
     }
 
     fn receive(&mut self) -> Result<()> {
-        self.pipe.flush();
-        for frame in self.pipe.receive()? {
+        self.socket.flush();
+        for frame in self.socket.receive()? {
             for message in parse(&frame).map_err(KernelError::Protocol)? {
-                self.obey(message)?;
+                self.handle_message(message)?;
             }
         }
         Ok(())
     }
 
-    fn obey(&mut self, message: ToCell) -> Result<()> {
+    fn handle_message(&mut self, message: ControlMessage) -> Result<()> {
         match message {
-            ToCell::Spawn(spawn) => self.spawn(spawn),
-            ToCell::Fund { pid, credits } => self.fund(pid, credits),
-            ToCell::Withdraw { pid, credits } => self.withdraw(pid, credits),
-            ToCell::Rewards { pid, open } => {
+            ControlMessage::Spawn(spawn) => self.spawn(spawn),
+            ControlMessage::Fund { pid, credits } => self.fund(pid, credits),
+            ControlMessage::Withdraw { pid, credits } => self.withdraw(pid, credits),
+            ControlMessage::Rewards { pid, open } => {
                 if let Some(&index) = self.by_pid.get(&pid) {
                     let flag = &self.processes[index].shared.rewards_open;
                     flag.store(open, std::sync::atomic::Ordering::Relaxed);
                 }
                 Ok(())
             }
-            ToCell::Answer { pid, id, errno, data } => self.answer(pid, id, errno, data),
-            ToCell::Question { pid, question, open } => {
+            ControlMessage::Answer { pid, id, errno, data } => {
+                self.deliver_response(pid, id, errno, data)
+            }
+            ControlMessage::Question { pid, question, open } => {
                 if let Some(&index) = self.by_pid.get(&pid) {
-                    self.processes[index].shared.books().questions.set_open(question, open);
+                    self.processes[index].shared.billing().questions.set_open(question, open);
                 }
                 Ok(())
             }
             // An account unknown to this cell receives its quality with its first spawn message.
-            ToCell::Quality { account, ppm } => match self.account_index.get(&account) {
+            ControlMessage::Quality { account, ppm } => match self.account_index.get(&account) {
                 Some(&index) => {
                     let account = &mut self.accounts[index];
                     account.quality_ppm = ppm;
-                    let entered_ppm = account.entered_quality_ppm();
-                    self.auction.set_quality(account.bidder, entered_ppm).map_err(bug)
+                    let effective_ppm = account.effective_quality_ppm();
+                    self.auction.set_quality(account.bidder, effective_ppm).map_err(bug)
                 }
                 None => Ok(()),
             },
-            ToCell::Kill { pid, outcome, reason, exit_code, cpu_ns } => {
+            ControlMessage::Kill { pid, outcome, reason, exit_code, cpu_ns } => {
                 let Some(&index) = self.by_pid.get(&pid) else { return Ok(()) };
-                if let (Some(foreign), Some(ns)) = (&mut self.processes[index].foreign, cpu_ns) {
-                    foreign.know(ns);
+                if let (Some(tree), Some(ns)) = (&mut self.processes[index].tree, cpu_ns) {
+                    tree.record_cpu_ns(ns);
                 }
-                self.end(index, &outcome, reason, exit_code)
+                self.terminate(index, &outcome, reason, exit_code)
             }
-            ToCell::Bid { pid, bid_ppm, urgency_millis } => {
+            ControlMessage::Bid { pid, bid_ppm, urgency_millis } => {
                 self.change_bid(pid, bid_ppm, urgency_millis)
             }
-            ToCell::Weigh { pid, bytes } => {
-                self.weigh_tree(pid, bytes);
+            ControlMessage::Weigh { pid, bytes } => {
+                self.set_tree_memory(pid, bytes);
                 Ok(())
             }
-            ToCell::Revoke { pid } => self.revoke(pid),
-            ToCell::Hold { on } => {
-                self.streams.is_held = on;
+            ControlMessage::Revoke { pid } => self.revoke(pid),
+            ControlMessage::Hold { on } => {
+                self.stdio.output_paused = on;
                 Ok(())
             }
-            ToCell::Unread { stream } => {
+            ControlMessage::Unread { stream } => {
                 self.close_stream(stream);
                 Ok(())
             }
-            ToCell::Reserve { ppm } => {
+            ControlMessage::Reserve { ppm } => {
                 let set = self.auction.set_reserve(ppm);
                 set.map_err(|error| KernelError::Protocol(error.to_string()))?;
                 self.config.reserve_ppm = ppm;
-                self.reconsider()
+                self.requeue_all()
             }
-            ToCell::Barrier => Ok(()),
-            ToCell::Stop { outcome, reason } => {
+            ControlMessage::Barrier => Ok(()),
+            ControlMessage::Stop { outcome, reason } => {
                 self.stopping = Some((outcome, reason));
                 Ok(())
             }
@@ -417,17 +420,18 @@ impl Cell {
     fn await_barrier(&mut self) -> Result<()> {
         loop {
             let mut passed = false;
-            for frame in self.pipe.receive()? {
+            for frame in self.socket.receive()? {
                 for message in parse(&frame).map_err(KernelError::Protocol)? {
-                    passed |= matches!(message, ToCell::Barrier | ToCell::Stop { .. });
-                    self.obey(message)?;
+                    passed |=
+                        matches!(message, ControlMessage::Barrier | ControlMessage::Stop { .. });
+                    self.handle_message(message)?;
                 }
             }
-            self.pipe.flush();
-            if passed || self.pipe.is_closed() {
+            self.socket.flush();
+            if passed || self.socket.is_closed() {
                 return Ok(());
             }
-            self.pipe.wait(1_000_000_000, &[]);
+            self.socket.wait(1_000_000_000, &[]);
         }
     }
 
@@ -439,7 +443,7 @@ impl Cell {
             // Processes that exited or woke early leave stale timers, which may not expire for
             // days.
             let processes = &self.processes;
-            self.wheel.retain(|timer| is_awaited(&processes[timer.owner as usize], timer));
+            self.wheel.retain(|timer| is_timer_current(&processes[timer.owner as usize], timer));
             self.timers_max = TIMERS_MIN.max(2 * self.wheel.len());
         }
         let owner = u32::try_from(index).unwrap_or(u32::MAX);
@@ -463,14 +467,14 @@ impl Cell {
     fn on_timer(&mut self, timer: Timer, now: u64) -> Result<()> {
         let index = timer.owner as usize;
         let process = &self.processes[index];
-        if !is_awaited(process, &timer) {
+        if !is_timer_current(process, &timer) {
             return Ok(());
         }
         match timer.kind {
-            timer_kind::WAKE if process.foreign.is_some() => self.look_at_tree(index),
+            timer_kind::WAKE if process.tree.is_some() => self.poll_idle_tree(index),
             timer_kind::WAKE => self.wake(index),
             timer_kind::RENT => self.collect_rent(index, now),
-            _ => self.end(index, "deadline", "its deadline passed".to_owned(), None),
+            _ => self.terminate(index, "deadline", "its deadline passed".to_owned(), None),
         }
     }
 
@@ -483,22 +487,22 @@ impl Cell {
         let floor_ppm = self.auction.floor_ppm(bidder).map_err(bug)?;
         let quantum_uj = self.quantum_uj(head);
         let process = &self.processes[head];
-        let books = process.shared.books();
-        let terms = BidTerms {
-            explicit_ppm: books.bid_ppm,
-            urgency_millis: books.urgency_millis,
-            usual_millis: process.usual_millis,
+        let billing = process.shared.billing();
+        let terms = BidInputs {
+            explicit_ppm: billing.bid_ppm,
+            urgency_millis: billing.urgency_millis,
+            base_urgency_millis: process.base_urgency_millis,
             account_credits: self.accounts[account].spendable(),
-            head_credits: process.counted,
+            head_credits: process.queued_credits,
             horizon_uj: process.horizon_uj,
             quantum_uj,
             floor_ppm,
         };
-        drop(books);
+        drop(billing);
         let bid = bid(terms);
         if bid.weight_ppm != self.accounts[account].weight_ppm {
             self.accounts[account].weight_ppm = bid.weight_ppm;
-            let quality_ppm = self.accounts[account].entered_quality_ppm();
+            let quality_ppm = self.accounts[account].effective_quality_ppm();
             self.auction.set_quality(bidder, quality_ppm).map_err(bug)?;
         }
         let entered = self.auction.bid(bidder, bid.ppm).map_err(bug)?;
@@ -508,8 +512,8 @@ impl Cell {
 
     /// Estimated energy of a process's next quantum, µJ.
     fn quantum_uj(&self, index: usize) -> u64 {
-        if self.config.timed && self.processes[index].foreign.is_none() {
-            return self.turn_uj();
+        if self.config.timed && self.processes[index].tree.is_none() {
+            return self.min_timed_slice_uj();
         }
         let process = &self.processes[index];
         let quanta = u64::from(self.config.slice_quanta.max(1));
@@ -526,7 +530,7 @@ impl Cell {
 
     fn cpu_ns(&self) -> u64 {
         let own_ns = thread_cpu_ns().saturating_sub(self.totals.loop_cpu_start_ns);
-        own_ns + self.totals.others_ns
+        own_ns + self.totals.tree_cpu_ns
     }
 
     fn report(&mut self, last: bool) -> EpochReport {
@@ -534,12 +538,12 @@ impl Cell {
             price_mean_ppm: self.epoch_price.take_ppm().unwrap_or(0),
             last,
             events: std::mem::take(&mut self.events),
-            ..self.figures()
+            ..self.metrics()
         }
     }
 
     /// Builds a report of the cumulative metrics, without the epoch's events and mean price.
-    fn figures(&self) -> EpochReport {
+    fn metrics(&self) -> EpochReport {
         let totals = self.totals;
         EpochReport {
             cell: self.config.cell,
@@ -565,11 +569,11 @@ impl Cell {
 }
 
 /// Returns whether `timer` still applies to the process now stored at its owner index.
-fn is_awaited(process: &Process, timer: &Timer) -> bool {
-    let is_its_own = !process.is_dead() && process.generation == timer.generation;
-    is_its_own
+fn is_timer_current(process: &Process, timer: &Timer) -> bool {
+    let same_process = !process.has_exited() && process.generation == timer.generation;
+    same_process
         && match timer.kind {
-            timer_kind::WAKE => process.life == (Life::Blocked { until_ns: timer.at_ns }),
+            timer_kind::WAKE => process.state == (ProcessState::Blocked { until_ns: timer.at_ns }),
             timer_kind::RENT => process.rent_timer_ns == timer.at_ns,
             _ => true,
         }

@@ -37,8 +37,8 @@ impl Clock {
     pub fn now_ns(&self) -> u64 {
         match self {
             Self::Wall { start, start_ns } => {
-                let passed_ns = u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX);
-                start_ns.saturating_add(passed_ns)
+                let elapsed_ns = u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX);
+                start_ns.saturating_add(elapsed_ns)
             }
             Self::Virtual { now_ns } => *now_ns,
         }

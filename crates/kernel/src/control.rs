@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use crate::energy::EnergyModel;
-use crate::foreign::ForeignTerms;
-use crate::inference::InferenceTerms;
+use crate::inference::InferencePolicy;
+use crate::process_tree::ProcessTreeConfig;
 use crate::purse::PPM;
-use crate::requests::RequestTerms;
+use crate::requests::RequestPolicy;
 
 /// Cell configuration, sent by the parent as the first frame.
 #[derive(Clone, Debug, Deserialize)]
@@ -142,32 +142,32 @@ pub struct Spawn {
     pub rewards_open: bool,
     /// Limits and prices for outbound requests. `None` denies all requests.
     #[serde(default)]
-    pub request_terms: Option<RequestTerms>,
+    pub request_terms: Option<RequestPolicy>,
     /// Models and inference orders available to the process.
     #[serde(default)]
-    pub inference_terms: Option<InferenceTerms>,
+    pub inference_terms: Option<InferencePolicy>,
     /// Credits staked on each result report.
     #[serde(default)]
     pub report_stake: u64,
     /// Bid quality multiplier of the process's account, in ppm.
-    #[serde(default = "quality_one")]
+    #[serde(default = "default_quality_ppm")]
     pub quality_ppm: u64,
     /// Streams that the process is paid to predict.
     #[serde(default)]
     pub questions: Vec<StreamQuestion>,
     /// Set if the workload is a native process tree instead of a Wasm module.
     #[serde(default)]
-    pub tree: Option<ForeignTerms>,
+    pub tree: Option<ProcessTreeConfig>,
 }
 
-fn quality_one() -> u64 {
+fn default_quality_ppm() -> u64 {
     PPM
 }
 
 /// A control message from the parent to a cell.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
-pub enum ToCell {
+pub enum ControlMessage {
     /// Start a process.
     Spawn(Box<Spawn>),
     /// Add credits to a purse.
@@ -496,7 +496,7 @@ impl CellEvent {
 ///
 /// # Errors
 /// The decoder's error message if the frame is malformed.
-pub fn parse(frame: &[u8]) -> Result<Vec<ToCell>, String> {
+pub fn parse(frame: &[u8]) -> Result<Vec<ControlMessage>, String> {
     rmp_serde::from_slice(frame).map_err(|error| error.to_string())
 }
 
@@ -504,7 +504,8 @@ pub fn parse(frame: &[u8]) -> Result<Vec<ToCell>, String> {
 #[must_use]
 pub fn encode(report: &EpochReport) -> Vec<u8> {
     let mut frame = vec![0; 4];
-    // Numbers, texts and bytes always encode, and `REPORT_EVENT_BYTES` keeps the length far below 4 GiB.
+    // Numbers, texts and bytes always encode, and `REPORT_EVENT_BYTES` keeps the length far below 4
+    // GiB.
     let encoded = rmp_serde::encode::write_named(&mut frame, report);
     debug_assert!(encoded.is_ok(), "a report encodes");
     let length = u32::try_from(frame.len() - 4).unwrap_or(0);

@@ -72,11 +72,11 @@ impl EnergyModel {
 
 /// Turns picojoules into whole microjoules and carries the remainder, so nothing is rounded away.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Carry {
+pub struct EnergyAccumulator {
     remainder_pj: u64,
 }
 
-impl Carry {
+impl EnergyAccumulator {
     /// Adds `pj` and returns the whole microjoules accumulated, keeping the remainder.
     pub fn take_uj(&mut self, pj: u64) -> u64 {
         let total = self.remainder_pj.saturating_add(pj);
@@ -93,8 +93,8 @@ mod tests {
     proptest! {
         /// The microjoules returned add up to the total input, rounded down.
         #[test]
-        fn carry_conserves(parts in prop::collection::vec(0u64..10_000_000_000, 0..64)) {
-            let mut carry = Carry::default();
+        fn accumulator_conserves_energy(parts in prop::collection::vec(0u64..10_000_000_000, 0..64)) {
+            let mut carry = EnergyAccumulator::default();
             let taken: u64 = parts.iter().map(|&pj| carry.take_uj(pj)).sum();
             prop_assert_eq!(taken, parts.iter().sum::<u64>() / PJ_PER_UJ);
         }

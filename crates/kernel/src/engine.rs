@@ -8,7 +8,7 @@ use wasmtime::{
 };
 
 use crate::error::{KernelError, Result};
-use crate::prices::operator_cost;
+use crate::fuel_costs::operator_cost;
 use crate::signal_mask;
 
 /// Wasmtime version, recorded in receipts and run reports.
@@ -31,7 +31,7 @@ const INSTANCE_BYTES_MAX: usize = 32 << 20;
 pub enum Metering {
     /// Every operator consumes fuel.
     Fuel,
-    /// Code runs without fuel and is preempted by a timer ([`crate::timed`]).
+    /// Code runs without fuel and is preempted by a timer ([`crate::preemption`]).
     Timed,
     /// No metering. Used only as a baseline for measuring metering overhead.
     Off,
@@ -73,7 +73,7 @@ pub fn engine(options: EngineOptions<'_>) -> Result<Engine> {
         .wasm_threads(true)
         .shared_memory(false)
         .collector(Collector::DeferredReferenceCounting)
-        // Timed preemption is unsound with backtraces; `WayOut::find` checks this.
+        // Timed preemption is unsound with backtraces; `Trampoline::find` checks this.
         .wasm_backtrace_max_frames(None)
         .generate_address_map(false)
         .max_wasm_stack(WASM_STACK_BYTES_MAX)

@@ -24,10 +24,10 @@
 //! Code offsets in custom sections (DWARF, branch hints) are not adjusted. Branch hints are
 //! dropped, and backtraces are disabled (`engine.rs`).
 
+mod allocator_detection;
+mod block_size;
 mod body;
-mod find;
 mod sections;
-mod size;
 
 #[cfg(test)]
 mod tests;
@@ -48,7 +48,7 @@ pub const IMAGE_END_EXPORT: &str = "maxwell:image-end";
 
 /// A module whose allocator has been instrumented.
 #[derive(Clone, Debug)]
-pub struct Rewritten {
+pub struct InstrumentedModule {
     /// The new module.
     pub wasm: Vec<u8>,
     /// Names of the instrumented functions, in index order.
@@ -59,8 +59,8 @@ pub struct Rewritten {
 ///
 /// # Errors
 /// [`crate::KernelError::InvalidModule`] if `wasm` cannot be parsed.
-pub fn rewrite(wasm: &[u8]) -> Result<Option<Rewritten>> {
-    let found = find::find(wasm).map_err(crate::error::invalid_module)?;
-    let Some(plan) = found.plan() else { return Ok(None) };
-    sections::assemble(wasm, &found, &plan).map_err(crate::error::invalid_module).map(Some)
+pub fn rewrite(wasm: &[u8]) -> Result<Option<InstrumentedModule>> {
+    let scan = allocator_detection::scan_module(wasm).map_err(crate::error::invalid_module)?;
+    let Some(plan) = scan.plan() else { return Ok(None) };
+    sections::assemble(wasm, &scan, &plan).map_err(crate::error::invalid_module).map(Some)
 }

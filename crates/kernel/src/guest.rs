@@ -21,16 +21,16 @@ use crate::clock::realtime_ns;
 use crate::engine::TABLE_ELEMENTS_MAX;
 use crate::erasure::{FREED_EXPORT, IMAGE_END_EXPORT, IMAGE_START_EXPORT};
 use crate::error::{KernelError, Result};
-use crate::inference::InferenceTerms;
+use crate::fuel_costs::{HOST_BYTE_FUEL, HOST_CALL_FUEL};
+use crate::inference::InferencePolicy;
 use crate::pages;
 use crate::pause::{Pause, PauseFuture, PauseSlot};
-use crate::prices::{HOST_BYTE_FUEL, HOST_CALL_FUEL};
+use crate::preemption::rewrite::START_EXPORT;
+use crate::preemption::{CodeRanges, Trampoline, preemptor};
 use crate::purse::{BOND_PER_KIB, Purse};
 use crate::rent::{RentMeter, RentRates};
-use crate::requests::RequestTerms;
-use crate::shared::{CellShared, GuestShared};
-use crate::timed::rewrite::START_EXPORT;
-use crate::timed::{Code, WayOut, turn};
+use crate::requests::RequestPolicy;
+use crate::shared_state::{CellShared, GuestShared};
 use crate::wasi::{Exit, WasiConfig, WasiContext, WasiView};
 
 /// Fuel a store starts with; at 100 units a nanosecond it lasts 1,400 years.
@@ -43,7 +43,7 @@ const VIRTUAL_EPOCH_NS: u64 = 1_767_225_600_000_000_000;
 
 /// The final state of a terminated guest.
 #[derive(Debug)]
-pub struct GuestEnd {
+pub struct GuestResult {
     /// Why the guest terminated.
     pub exit: GuestExit,
     /// Number of nonzero 4 KiB pages at exit.
@@ -70,7 +70,7 @@ pub enum GuestExit {
 }
 
 /// The running guest.
-pub type GuestFuture = Pin<Box<dyn Future<Output = GuestEnd> + Send>>;
+pub type GuestFuture = Pin<Box<dyn Future<Output = GuestResult> + Send>>;
 
 /// The error that the call hook returns to terminate a guest.
 #[derive(Debug, thiserror::Error)]
@@ -85,7 +85,7 @@ pub struct GuestState {
     pub(crate) pause: PauseSlot,
     quantum_fuel: u64,
     /// Address ranges of the compiled code. Set only under timed metering.
-    pub(crate) code: Option<Arc<Code>>,
+    pub(crate) code: Option<Arc<CodeRanges>>,
     memory_bytes_max: u64,
     /// Fuel remaining when usage was last recorded.
     fuel_left: u64,
@@ -98,7 +98,7 @@ pub struct GuestState {
     last_growth: u64,
     /// Combined size of linear memory and the exception heap, in bytes.
     memory_bytes: u64,
-    memory_refused: Option<Refusal>,
+    growth_denied: Option<GrowthDenial>,
     memory: Option<Memory>,
     /// The memory that host calls use.
     named_memory: Option<Memory>,
@@ -113,9 +113,9 @@ pub struct GuestState {
     /// Whether to hash the guest's memory on exit.
     pub(crate) digest_memory: bool,
     /// Limits and prices for outbound requests. `None` denies all requests.
-    pub(crate) request_terms: Option<RequestTerms>,
+    pub(crate) request_terms: Option<RequestPolicy>,
     /// Models available to the guest and their prepayment amounts.
-    pub(crate) inference_terms: Option<Arc<InferenceTerms>>,
+    pub(crate) inference_terms: Option<Arc<InferencePolicy>>,
 }
 
 /// Adds to a single-writer counter, avoiding the locked instruction that `fetch_add` uses.
@@ -126,13 +126,13 @@ fn add(counter: &AtomicU64, more: u64) -> u64 {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Refusal {
+enum GrowthDenial {
     Limit,
-    Money,
+    Funds,
 }
 
 /// Arguments for [`GuestState::new`].
-pub struct GuestParts {
+pub struct GuestConfig {
     /// The guest's WASI context.
     pub wasi: WasiContext,
     /// Per-process state shared with the scheduler.
@@ -150,7 +150,7 @@ pub struct GuestParts {
 impl GuestState {
     /// Creates the state for a new store.
     #[must_use]
-    pub fn new(parts: GuestParts) -> Self {
+    pub fn new(parts: GuestConfig) -> Self {
         Self {
             wasi: parts.wasi,
             shared: parts.shared,
@@ -166,7 +166,7 @@ impl GuestState {
             host_fuel: 0,
             last_growth: 0,
             memory_bytes: 0,
-            memory_refused: None,
+            growth_denied: None,
             memory: None,
             named_memory: None,
             freed_counter: None,
@@ -183,12 +183,12 @@ impl GuestState {
     ///
     /// # Errors
     /// [`KernelError::Setup`], which indicates a bug.
-    pub fn idle() -> Result<Self> {
+    pub fn placeholder() -> Result<Self> {
         let wasi = WasiContext::new(WasiConfig::default())
             .map_err(|error| KernelError::Setup(error.to_string()))?;
         let rates = RentRates { per_process: 0, per_mib: 0 };
         let shared = GuestShared::new(Purse::default(), RentMeter::new(rates, 0), 0, None);
-        Ok(Self::new(GuestParts {
+        Ok(Self::new(GuestConfig {
             wasi,
             shared: Arc::new(shared),
             cell: Arc::new(CellShared::new(None, 0)),
@@ -208,15 +208,15 @@ impl GuestState {
     /// Zeroes whole pages of `memory`, which must be this guest's, and stops their rent.
     pub(crate) fn discard(&mut self, memory: &mut [u8], pages: (usize, usize)) {
         let now_ns = self.cell.now_ns();
-        let cleared = self.shared.given_back().clear(memory, pages, self.image.end, now_ns);
-        self.shared.discarded.fetch_add(cleared.held * PAGE, Relaxed);
-        if cleared.given_back > 0 {
-            self.shared.books().resize(cleared.given_back * PAGE, 0, now_ns);
+        let cleared = self.shared.discarded_pages().clear(memory, pages, self.image.end, now_ns);
+        self.shared.discarded.fetch_add(cleared.nonzero * PAGE, Relaxed);
+        if cleared.released > 0 {
+            self.shared.billing().resize(cleared.released * PAGE, 0, now_ns);
         }
     }
 
     /// Records the fuel consumed since the last call.
-    fn book(&mut self, fuel_left: u64) {
+    fn record_fuel(&mut self, fuel_left: u64) {
         let used = self.fuel_left.saturating_sub(fuel_left);
         self.fuel_left = fuel_left;
         add(&self.shared.fuel, used);
@@ -244,11 +244,11 @@ impl WasiView for GuestState {
         self.host_fuel += HOST_CALL_FUEL.saturating_add(bytes.saturating_mul(HOST_BYTE_FUEL));
     }
 
-    fn known_memory(&self) -> Option<Memory> {
+    fn cached_memory(&self) -> Option<Memory> {
         self.named_memory
     }
 
-    fn host_time(&mut self, ns: u64) {
+    fn record_host_time(&mut self, ns: u64) {
         add(&self.shared.host_ns, ns);
     }
 
@@ -274,11 +274,11 @@ impl WasiView for GuestState {
 
     /// Scans discarded pages for reuse, because no scan runs while the guest is blocked.
     fn before_wait(caller: &mut Caller<'_, Self>) {
-        let pages = caller.data().shared.given_back().pages();
+        let pages = caller.data().shared.discarded_pages().pages();
         if pages > 0 {
             // Charge for the scan so that a guest cannot trigger free scans with short waits.
             caller.data_mut().host_fuel += pages.saturating_mul(8 * HOST_BYTE_FUEL);
-            look_at_discarded(&mut caller.as_context_mut());
+            scan_discarded(&mut caller.as_context_mut());
         }
     }
 }
@@ -297,11 +297,11 @@ impl ResourceLimiter for GuestState {
         let bytes = (desired - current) as u64;
         let total = self.memory_bytes.saturating_add(bytes);
         if total > self.memory_bytes_max {
-            self.memory_refused = Some(Refusal::Limit);
+            self.growth_denied = Some(GrowthDenial::Limit);
             return Ok(false);
         }
-        if !self.shared.books().grow(bytes, true, self.cell.now_ns()) {
-            self.memory_refused = Some(Refusal::Money);
+        if !self.shared.billing().grow(bytes, true, self.cell.now_ns()) {
+            self.growth_denied = Some(GrowthDenial::Funds);
             return Ok(false);
         }
         self.last_growth = bytes;
@@ -311,8 +311,8 @@ impl ResourceLimiter for GuestState {
 
     fn memory_grow_failed(&mut self, _: wasmtime::Error) -> wasmtime::Result<()> {
         self.memory_bytes = self.memory_bytes.saturating_sub(self.last_growth);
-        self.shared.books().shrink(std::mem::take(&mut self.last_growth), true);
-        self.memory_refused = Some(Refusal::Limit);
+        self.shared.billing().shrink(std::mem::take(&mut self.last_growth), true);
+        self.growth_denied = Some(GrowthDenial::Limit);
         Ok(())
     }
 
@@ -327,13 +327,13 @@ impl ResourceLimiter for GuestState {
             return Ok(false);
         }
         let bytes = ((desired - current) as u64).saturating_mul(TABLE_ELEMENT_BYTES);
-        let grown = self.shared.books().grow(bytes, false, self.cell.now_ns());
+        let grown = self.shared.billing().grow(bytes, false, self.cell.now_ns());
         self.last_growth = if grown { bytes } else { 0 };
         Ok(grown)
     }
 
     fn table_grow_failed(&mut self, _: wasmtime::Error) -> wasmtime::Result<()> {
-        self.shared.books().shrink(std::mem::take(&mut self.last_growth), false);
+        self.shared.billing().shrink(std::mem::take(&mut self.last_growth), false);
         Ok(())
     }
 
@@ -357,8 +357,8 @@ fn hook(mut context: StoreContextMut<'_, GuestState>, call: CallHook) -> wasmtim
     }
     let fuel_left = context.get_fuel()?;
     if call.entering_host() {
-        note_freed(&mut context);
-        context.data_mut().book(fuel_left);
+        record_freed(&mut context);
+        context.data_mut().record_fuel(fuel_left);
         return Ok(());
     }
     let state = context.data_mut();
@@ -372,9 +372,9 @@ fn hook(mut context: StoreContextMut<'_, GuestState>, call: CallHook) -> wasmtim
         return Ok(());
     }
     let fuel_left = fuel_left.saturating_sub(host_fuel);
-    state.book(fuel_left);
-    if new_quantum && state.shared.given_back().is_due(state.cell.now_ns()) {
-        look_at_discarded(&mut context);
+    state.record_fuel(fuel_left);
+    if new_quantum && state.shared.discarded_pages().is_due(state.cell.now_ns()) {
+        scan_discarded(&mut context);
     }
     let state = context.data_mut();
     if new_quantum {
@@ -395,7 +395,7 @@ fn hook(mut context: StoreContextMut<'_, GuestState>, call: CallHook) -> wasmtim
 }
 
 /// Reads the counter of freed bytes.
-fn note_freed(context: &mut StoreContextMut<'_, GuestState>) {
+fn record_freed(context: &mut StoreContextMut<'_, GuestState>) {
     if let Some(counter) = context.data().freed_counter {
         let freed = counter.get(&mut *context).i64().unwrap_or(0);
         context.data().shared.freed.store(freed.cast_unsigned(), Relaxed);
@@ -403,13 +403,13 @@ fn note_freed(context: &mut StoreContextMut<'_, GuestState>) {
 }
 
 /// Resumes charging rent for discarded pages that are nonzero again.
-fn look_at_discarded(context: &mut StoreContextMut<'_, GuestState>) {
+fn scan_discarded(context: &mut StoreContextMut<'_, GuestState>) {
     let Some(memory) = context.data().memory else { return };
     let (bytes, state) = memory.data_and_store_mut(&mut *context);
     let now_ns = state.cell.now_ns();
-    let touched = state.shared.given_back().look(bytes, !state.cell.is_virtual(), now_ns);
+    let touched = state.shared.discarded_pages().scan(bytes, !state.cell.is_virtual(), now_ns);
     if touched > 0 {
-        state.shared.books().resize(0, touched * PAGE, now_ns);
+        state.shared.billing().resize(0, touched * PAGE, now_ns);
     }
 }
 
@@ -428,27 +428,27 @@ impl CallHookHandler<GuestState> for TimedHook {
         Self: 'event,
     {
         if call.entering_host() {
-            turn::enter_host();
-            note_freed(&mut context);
-            return Box::pin(Nothing);
+            preemptor::enter_host();
+            record_freed(&mut context);
+            return Box::pin(ReadyOk);
         }
         let state = context.data();
         if state.shared.kill.load(Relaxed) {
             return Box::pin(ready(Err(Killed.into())));
         }
-        if state.shared.given_back().is_due(state.cell.now_ns()) {
-            look_at_discarded(&mut context);
+        if state.shared.discarded_pages().is_due(state.cell.now_ns()) {
+            scan_discarded(&mut context);
         }
-        if !turn::leave_host() {
-            return Box::pin(Nothing);
+        if !preemptor::leave_host() {
+            return Box::pin(ReadyOk);
         }
         Box::pin(async move {
             loop {
-                turn::Pass::default().await;
+                preemptor::YieldOnce::default().await;
                 if context.data().shared.kill.load(Relaxed) {
                     return Err(Killed.into());
                 }
-                if !turn::leave_host() {
+                if !preemptor::leave_host() {
                     return Ok(());
                 }
             }
@@ -460,9 +460,9 @@ type HookFuture<'event> = Pin<Box<dyn Future<Output = wasmtime::Result<()>> + Se
 
 /// An immediately ready future for the hook's fast path. It is zero-sized, so boxing it does not
 /// allocate.
-struct Nothing;
+struct ReadyOk;
 
-impl Future for Nothing {
+impl Future for ReadyOk {
     type Output = wasmtime::Result<()>;
 
     fn poll(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Self::Output> {
@@ -489,7 +489,7 @@ pub fn start(pre: InstancePre<GuestState>, state: GuestState) -> GuestFuture {
 /// The guest returns from its host call or yield directly into the call hook, which terminates it.
 /// Its clock reads `u64::MAX` by then, so no sleep continues.
 #[must_use]
-pub fn end(mut guest: GuestFuture) -> Option<GuestEnd> {
+pub fn end(mut guest: GuestFuture) -> Option<GuestResult> {
     /// Safety margin: one poll is enough for every existing host call.
     const POLLS: u32 = 3;
     let mut context = Context::from_waker(Waker::noop());
@@ -499,7 +499,7 @@ pub fn end(mut guest: GuestFuture) -> Option<GuestEnd> {
     })
 }
 
-async fn run(pre: InstancePre<GuestState>, state: GuestState) -> GuestEnd {
+async fn run(pre: InstancePre<GuestState>, state: GuestState) -> GuestResult {
     let quantum_fuel = state.quantum_fuel;
     let mut store = Store::new(pre.module().engine(), state);
     store.limiter(|state| state);
@@ -516,16 +516,16 @@ async fn run(pre: InstancePre<GuestState>, state: GuestState) -> GuestEnd {
         },
         Err(error) => GuestExit::Trapped(error.to_string()),
     };
-    note_freed(&mut store.as_context_mut());
+    record_freed(&mut store.as_context_mut());
     let fuel_left = store.get_fuel().ok();
     let state = store.data_mut();
     let host_fuel = std::mem::take(&mut state.host_fuel);
     if let Some(fuel_left) = fuel_left {
-        state.book(fuel_left.saturating_sub(host_fuel));
+        state.record_fuel(fuel_left.saturating_sub(host_fuel));
     }
     let unsupported = state.wasi.unsupported().map(str::to_owned).collect();
     let memory_digest = store.data().digest_memory.then(|| memory_digest(&store));
-    GuestEnd { exit, pages_erased: pages_erased(&store), unsupported, memory_digest }
+    GuestResult { exit, pages_erased: pages_erased(&store), unsupported, memory_digest }
 }
 
 fn prepare(store: &mut Store<GuestState>, quantum_fuel: u64, fuel: u64) -> Result<()> {
@@ -550,8 +550,8 @@ async fn call(
     (state.memory, state.named_memory) = (memory, named_memory);
     find_counters(store, &instance);
     if let Some(code) = store.data().code.clone() {
-        let way_out = WayOut::find(&mut *store, &instance, code)?;
-        let _ = store.data().shared.way_out.set(way_out);
+        let trampoline = Trampoline::find(&mut *store, &instance, code)?;
+        let _ = store.data().shared.trampoline.set(trampoline);
         if let Ok(start) = instance.get_typed_func::<(), ()>(&mut *store, START_EXPORT) {
             start.call_async(&mut *store, ()).await?;
         }
@@ -582,10 +582,10 @@ fn classify(error: &wasmtime::Error, state: &GuestState) -> GuestExit {
     let text =
         error.downcast_ref::<Trap>().map_or_else(|| format!("{error:#}"), ToString::to_string);
     // A program aborts when allocation fails, which every known libc implements as `unreachable`.
-    let gave_up = matches!(error.downcast_ref::<Trap>(), Some(Trap::UnreachableCodeReached) | None);
-    match state.memory_refused {
-        Some(Refusal::Limit) if gave_up => GuestExit::OutOfMemory(text),
-        Some(Refusal::Money) if gave_up => GuestExit::CannotPayMemory(text),
+    let aborted = matches!(error.downcast_ref::<Trap>(), Some(Trap::UnreachableCodeReached) | None);
+    match state.growth_denied {
+        Some(GrowthDenial::Limit) if aborted => GuestExit::OutOfMemory(text),
+        Some(GrowthDenial::Funds) if aborted => GuestExit::CannotPayMemory(text),
         _ => GuestExit::Trapped(text),
     }
 }
@@ -603,14 +603,14 @@ fn memory_digest(store: &Store<GuestState>) -> u64 {
 /// function trapped) counts in full, which is what its bond covers.
 fn pages_erased(store: &Store<GuestState>) -> u64 {
     let Some(memory) = store.data().memory else {
-        let bonded = store.data().shared.books().purse.bond / BOND_PER_KIB;
+        let bonded = store.data().shared.billing().purse.bond / BOND_PER_KIB;
         return bonded.div_ceil(pages::PAGE_BYTES as u64 / 1024);
     };
     // Page residency is not deterministic, so deterministic runs do not use the pagemap.
-    let ask_machine = !store.data().cell.is_virtual();
+    let use_pagemap = !store.data().cell.is_virtual();
     let bytes = memory.data(store.as_context());
     // The exception heap cannot be read, so it counts in full, as it did for the bond.
     let heap_bytes = store.data().memory_bytes.saturating_sub(bytes.len() as u64);
-    let image = ask_machine.then_some(&store.data().image);
-    pages::nonzero(bytes, image) + heap_bytes.div_ceil(PAGE)
+    let image = use_pagemap.then_some(&store.data().image);
+    pages::count_nonzero(bytes, image) + heap_bytes.div_ceil(PAGE)
 }

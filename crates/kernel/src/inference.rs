@@ -4,11 +4,11 @@ use serde::Deserialize;
 
 /// The models and orders available to a process, with their prepayment amounts.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
-pub struct InferenceTerms {
+pub struct InferencePolicy {
     /// Models that the process may run.
-    pub models: Vec<ModelTerms>,
+    pub models: Vec<ModelConfig>,
     /// Rewards that issue inference orders.
-    pub orders: Vec<OrderTerms>,
+    pub orders: Vec<OrderConfig>,
     /// Maximum energy for verifying a claim and its proof, in µJ.
     pub deliver_uj: u64,
     /// Maximum size of a delivery (a claim with its proof, or sums), in bytes.
@@ -19,7 +19,7 @@ pub struct InferenceTerms {
 
 /// Limits and costs of one registered model.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
-pub struct ModelTerms {
+pub struct ModelConfig {
     /// Model name in the fleet file.
     pub name: String,
     /// Model digest, as 64 lower-case hexadecimal digits.
@@ -29,12 +29,12 @@ pub struct ModelTerms {
     /// Maximum number of inputs per call.
     pub batch_max: u64,
     /// Verification tiers that the host supports for this model.
-    pub tiers: Vec<TierTerms>,
+    pub tiers: Vec<TierCost>,
 }
 
 /// A reward that issues inference orders.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
-pub struct OrderTerms {
+pub struct OrderConfig {
     /// Index in the process's list of rewards.
     pub reward: i32,
     /// Order size, in bytes. Smaller buffers are rejected up front, so a guest cannot cause unpaid
@@ -44,7 +44,7 @@ pub struct OrderTerms {
 
 /// Energy prepaid for an inference at one verification tier.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
-pub struct TierTerms {
+pub struct TierCost {
     /// Verification tier: 0, 3 or 4.
     pub tier: i32,
     /// Fixed energy per call, in µJ.

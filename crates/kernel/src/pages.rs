@@ -23,7 +23,7 @@ static PAGEMAP: Mutex<Option<(u32, Option<Arc<File>>)>> = Mutex::new(None);
 /// file-backed and can be nonzero without being resident, so they are always read. If the pagemap
 /// is unavailable or `image` is `None`, every page is read.
 #[must_use]
-pub fn nonzero(memory: &[u8], image: Option<&Range<u64>>) -> u64 {
+pub fn count_nonzero(memory: &[u8], image: Option<&Range<u64>>) -> u64 {
     match image {
         Some(image) => with_pagemap(|map| count(memory, image, map)),
         None => count(memory, &(0..0), None),
@@ -31,10 +31,10 @@ pub fn nonzero(memory: &[u8], image: Option<&Range<u64>>) -> u64 {
 }
 
 fn with_pagemap<R>(read: impl FnOnce(Option<&File>) -> R) -> R {
-    let here = std::process::id();
+    let pid = std::process::id();
     let mut known = PAGEMAP.lock().unwrap_or_else(PoisonError::into_inner);
-    if known.as_ref().is_none_or(|(process, _)| *process != here) {
-        *known = Some((here, File::open("/proc/self/pagemap").ok().map(Arc::new)));
+    if known.as_ref().is_none_or(|(process, _)| *process != pid) {
+        *known = Some((pid, File::open("/proc/self/pagemap").ok().map(Arc::new)));
     }
     let map = known.as_ref().and_then(|(_, map)| map.clone());
     drop(known);
@@ -53,8 +53,8 @@ fn count(memory: &[u8], image: &Range<u64>, pagemap: Option<&File>) -> u64 {
         let backed = pagemap.is_some_and(|map| read_entries(map, chunk, known));
         for (index, page) in chunk.chunks(PAGE_BYTES).enumerate() {
             let in_image = image.contains(&(first + index as u64));
-            let may_hold = in_image || !backed || is_backed(known, index);
-            if may_hold && holds_something(page) {
+            let may_be_nonzero = in_image || !backed || is_backed(known, index);
+            if may_be_nonzero && is_nonzero(page) {
                 count += 1;
             }
         }
@@ -63,28 +63,28 @@ fn count(memory: &[u8], image: &Range<u64>, pagemap: Option<&File>) -> u64 {
 }
 
 /// Zeroes the page-aligned range `memory[start..end]` and returns how many pages were nonzero.
-/// Pages at or after `fresh_from`, the offset where anonymous memory begins, are released to the
-/// OS.
-pub(crate) fn clear(memory: &mut [u8], (start, end): (usize, usize), fresh_from: u64) -> u64 {
+/// Pages at or after `anonymous_from`, the offset where anonymous memory begins, are released to
+/// the OS.
+pub(crate) fn clear(memory: &mut [u8], (start, end): (usize, usize), anonymous_from: u64) -> u64 {
     let range = &mut memory[start..end];
-    let held = range.chunks(PAGE_BYTES).filter(|page| holds_something(page)).count() as u64;
-    let fresh_from = usize::try_from(fresh_from).unwrap_or(usize::MAX);
-    let split = fresh_from.saturating_sub(start).next_multiple_of(PAGE_BYTES).min(range.len());
-    let (image, fresh) = range.split_at_mut(split);
+    let nonzero_pages = range.chunks(PAGE_BYTES).filter(|page| is_nonzero(page)).count() as u64;
+    let anonymous_from = usize::try_from(anonymous_from).unwrap_or(usize::MAX);
+    let split = anonymous_from.saturating_sub(start).next_multiple_of(PAGE_BYTES).min(range.len());
+    let (image, anonymous) = range.split_at_mut(split);
     image.fill(0);
-    if held > 0 && !give_back(fresh) {
-        fresh.fill(0);
+    if nonzero_pages > 0 && !release(anonymous) {
+        anonymous.fill(0);
     }
-    held
+    nonzero_pages
 }
 
 /// Releases whole pages with `MADV_DONTNEED`, after which they read as zero. Returns whether it
 /// succeeded.
 #[allow(unsafe_code)]
-fn give_back(pages: &mut [u8]) -> bool {
-    let whole =
+fn release(pages: &mut [u8]) -> bool {
+    let is_aligned =
         pages.as_ptr().align_offset(PAGE_BYTES) == 0 && pages.len().is_multiple_of(PAGE_BYTES);
-    if pages.is_empty() || !whole {
+    if pages.is_empty() || !is_aligned {
         return false;
     }
     let advice = rustix::mm::Advice::LinuxDontNeed;
@@ -97,8 +97,8 @@ fn give_back(pages: &mut [u8]) -> bool {
 }
 
 /// Clears the bits of nonzero pages in the bitmap `bits` and returns how many were cleared.
-pub(crate) fn take_touched(memory: &[u8], bits: &mut [u64], ask_machine: bool) -> u64 {
-    if !ask_machine {
+pub(crate) fn take_touched(memory: &[u8], bits: &mut [u64], use_pagemap: bool) -> u64 {
+    if !use_pagemap {
         return touched(memory, bits, None);
     }
     with_pagemap(|map| touched(memory, bits, map))
@@ -117,8 +117,8 @@ fn touched(memory: &[u8], bits: &mut [u64], pagemap: Option<&File>) -> u64 {
         for (index, page) in chunk.chunks(PAGE_BYTES).enumerate() {
             let Some(word) = words.get_mut(index / 64) else { break };
             let bit = 1 << (index % 64);
-            let may_hold = *word & bit != 0 && (!backed || is_backed(known, index));
-            if may_hold && holds_something(page) {
+            let may_be_nonzero = *word & bit != 0 && (!backed || is_backed(known, index));
+            if may_be_nonzero && is_nonzero(page) {
                 *word &= !bit;
                 count += 1;
             }
@@ -138,7 +138,7 @@ fn is_backed(entries: &[u8], index: usize) -> bool {
     u64::from_ne_bytes(entry) & PRESENT_OR_SWAPPED != 0
 }
 
-fn holds_something(page: &[u8]) -> bool {
+fn is_nonzero(page: &[u8]) -> bool {
     // A slice comparison compiles to `memcmp`, which handles about 30 bytes per cycle.
     page != &[0; PAGE_BYTES][..page.len()]
 }
@@ -148,15 +148,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_pages_that_hold_something() {
+    fn counts_nonzero_pages() {
         let mut memory = vec![0u8; 100 * PAGE_BYTES];
         let start = memory.as_ptr().align_offset(PAGE_BYTES);
         let pages = &mut memory[start..start + 64 * PAGE_BYTES];
-        assert_eq!(nonzero(pages, Some(&(0..0))), 0);
+        assert_eq!(count_nonzero(pages, Some(&(0..0))), 0);
         for page in [0, 7, 63] {
             pages[page * PAGE_BYTES + 4095] = 1;
         }
-        assert_eq!(nonzero(pages, Some(&(0..0))), 3);
-        assert_eq!(nonzero(pages, None), 3);
+        assert_eq!(count_nonzero(pages, Some(&(0..0))), 3);
+        assert_eq!(count_nonzero(pages, None), 3);
     }
 }

@@ -26,7 +26,7 @@ pub enum Pause {
         guest_ns: u64,
     },
     /// The guest waits for space in its output queue.
-    Room,
+    OutputFull,
 }
 
 /// Passes the reason for a pause from a guest to the scheduler.
@@ -57,7 +57,7 @@ impl PauseSlot {
             1 => Pause::Yield,
             2 => Pause::Until { guest_ns },
             3 => Pause::Input { guest_ns },
-            _ => Pause::Room,
+            _ => Pause::OutputFull,
         })
     }
 
@@ -66,7 +66,7 @@ impl PauseSlot {
             Pause::Yield => (1, 0),
             Pause::Until { guest_ns } => (2, guest_ns),
             Pause::Input { guest_ns } => (3, guest_ns),
-            Pause::Room => (4, 0),
+            Pause::OutputFull => (4, 0),
         };
         self.0.guest_ns.store(guest_ns, Relaxed);
         self.0.kind.store(kind, Relaxed);
@@ -101,14 +101,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_is_taken_once_and_whole() {
+    fn pause_reason_round_trips_and_is_cleared() {
         let slot = PauseSlot::default();
         let (late, later) = (1 << 63, u64::MAX);
         for pause in [
             Pause::Yield,
             Pause::Until { guest_ns: late },
             Pause::Input { guest_ns: later },
-            Pause::Room,
+            Pause::OutputFull,
         ] {
             slot.put(pause);
             assert_eq!((slot.take(), slot.take()), (Some(pause), None));

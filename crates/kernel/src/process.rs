@@ -4,24 +4,24 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
 use crate::control::Spawn;
-use crate::energy::Carry;
-use crate::foreign::Foreign;
+use crate::energy::EnergyAccumulator;
 use crate::guest::{GuestFuture, GuestState};
 use crate::pause::{Pause, PauseSlot};
-use crate::shared::GuestShared;
+use crate::preemption::CodeRanges;
+use crate::process_tree::ProcessTree;
+use crate::shared_state::GuestShared;
+use crate::slice_budget::SliceBudget;
 use crate::slots::{Record, state};
-use crate::timed::Code;
 use crate::wasi::OutputQueue;
-use crate::wins::Wins;
 
 /// Initial estimate of slice duration, in ns.
 pub const FIRST_SLICE_NS: u64 = 200_000;
 
 /// Scheduling state of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Life {
+pub enum ProcessState {
     /// Created but not yet started.
-    Born,
+    Created,
     /// Runnable and waiting for a slice.
     Ready,
     /// Sleeps until a time on the cell's clock.
@@ -30,14 +30,14 @@ pub enum Life {
         until_ns: u64,
     },
     /// Cannot afford a slice, or bids below the floor.
-    Broke,
+    Unfunded,
     /// Terminated.
-    Dead,
+    Exited,
 }
 
 /// Monotonic usage counters of a process.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Meters {
+pub struct UsageCounters {
     /// Metered energy, µJ.
     pub energy_uj: u64,
     /// Metered energy that the purse could not pay for, in µJ.
@@ -64,11 +64,11 @@ pub struct Meters {
 
 /// A module ready to be instantiated on this cell.
 #[derive(Clone)]
-pub struct Prepared {
+pub struct PreparedModule {
     /// The linked module, which needs only a store to be instantiated.
     pub instance: wasmtime::InstancePre<GuestState>,
     /// Address ranges of the compiled code. Set only under timed metering.
-    pub code: Option<Arc<Code>>,
+    pub code: Option<Arc<CodeRanges>>,
 }
 
 /// A Wasm guest or native process tree scheduled by a cell.
@@ -88,37 +88,37 @@ pub struct Process {
     /// Stdin relay socket, if input is relayed.
     pub relay: Option<Arc<UnixStream>>,
     /// The stdio condition that the process is blocked on, if any.
-    pub awaits: Option<Pause>,
+    pub blocked_on: Option<Pause>,
     /// When the process last blocked, in ns.
     pub blocked_ns: u64,
     /// Data needed to start the guest. Consumed by the first slice.
-    pub birth: Option<Box<(Box<Spawn>, Prepared, GuestState)>>,
+    pub pending_start: Option<Box<(Box<Spawn>, PreparedModule, GuestState)>>,
     /// The guest's future, once started.
     pub guest: Option<GuestFuture>,
     /// The process tree, if the workload is a native command.
-    pub foreign: Option<Foreign>,
+    pub tree: Option<ProcessTree>,
     /// Number of times this table entry was reused. Identifies stale timers.
     pub generation: u32,
     /// Scheduling state.
-    pub life: Life,
+    pub state: ProcessState,
     /// Usage counters.
-    pub meters: Meters,
+    pub meters: UsageCounters,
     /// Sub-microjoule energy remainder carried to the next slice.
-    pub carry: Carry,
+    pub carry: EnergyAccumulator,
     /// Moving average of slice duration, in ns.
     pub slice_ns: u64,
     /// CPU time won at auction but not yet used.
-    pub wins: Wins,
+    pub slice_budget: SliceBudget,
     /// CPU time left before the process is treated as CPU-bound, in ns. Reset on start and wakeup.
-    pub short_ns: u64,
+    pub short_task_ns: u64,
     /// Whether the guest made host calls since its events were last collected.
-    pub has_called: bool,
+    pub made_host_calls: bool,
     /// Fuel charged ahead by a bulk operator that has not run yet.
     pub pending_fuel: u64,
     /// Energy over which automatic bidding spreads the budget, in µJ.
     pub horizon_uj: u64,
     /// Configured urgency, in thousandths.
-    pub usual_millis: u32,
+    pub base_urgency_millis: u32,
     /// Last bid entered, ppm.
     pub bid_ppm: u64,
     /// Last price paid, ppm.
@@ -132,22 +132,23 @@ pub struct Process {
     /// Time limit measured from spawn, in ns.
     pub deadline_ns: Option<u64>,
     /// This process's contribution to its account's total of spendable credits.
-    pub counted: u64,
+    pub queued_credits: u64,
 }
 
 impl Process {
     /// Creates the entry for a Wasm guest that has not started.
     #[must_use]
     pub fn new(
-        birth: (Box<Spawn>, Prepared, GuestState),
+        pending_start: (Box<Spawn>, PreparedModule, GuestState),
         account: usize,
         pause: PauseSlot,
         now_ns: u64,
     ) -> Self {
-        let (shared, output) = (Arc::clone(&birth.2.shared), birth.2.wasi.output().clone());
-        let mut process = Self::placed(&birth.0, account, shared, output, now_ns);
+        let (shared, output) =
+            (Arc::clone(&pending_start.2.shared), pending_start.2.wasi.output().clone());
+        let mut process = Self::with_defaults(&pending_start.0, account, shared, output, now_ns);
         process.pause = pause;
-        process.birth = Some(Box::new(birth));
+        process.pending_start = Some(Box::new(pending_start));
         process
     }
 
@@ -157,17 +158,17 @@ impl Process {
         spawn: &Spawn,
         account: usize,
         shared: GuestShared,
-        foreign: Foreign,
+        tree: ProcessTree,
         now_ns: u64,
     ) -> Self {
         let output = OutputQueue::new(0);
-        let mut process = Self::placed(spawn, account, Arc::new(shared), output, now_ns);
-        process.foreign = Some(foreign);
-        process.life = Life::Ready;
+        let mut process = Self::with_defaults(spawn, account, Arc::new(shared), output, now_ns);
+        process.tree = Some(tree);
+        process.state = ProcessState::Ready;
         process
     }
 
-    fn placed(
+    fn with_defaults(
         spawn: &Spawn,
         account: usize,
         shared: Arc<GuestShared>,
@@ -182,71 +183,71 @@ impl Process {
             pause: PauseSlot::default(),
             output,
             relay: None,
-            awaits: None,
+            blocked_on: None,
             blocked_ns: 0,
             horizon_uj: spawn.horizon_uj.max(1),
-            usual_millis: spawn.urgency_millis,
+            base_urgency_millis: spawn.urgency_millis,
             deadline_ns: spawn.deadline_ns,
-            birth: None,
+            pending_start: None,
             guest: None,
-            foreign: None,
+            tree: None,
             generation: 0,
-            life: Life::Born,
-            meters: Meters::default(),
-            carry: Carry::default(),
+            state: ProcessState::Created,
+            meters: UsageCounters::default(),
+            carry: EnergyAccumulator::default(),
             slice_ns: FIRST_SLICE_NS,
-            wins: Wins::default(),
-            short_ns: 0,
-            has_called: false,
+            slice_budget: SliceBudget::default(),
+            short_task_ns: 0,
+            made_host_calls: false,
             pending_fuel: 0,
             bid_ppm: 0,
             price_ppm: 0,
             born_ns: now_ns,
             died_ns: 0,
             rent_timer_ns: u64::MAX,
-            counted: 0,
+            queued_credits: 0,
         }
     }
 
     /// Returns whether the process has terminated.
     #[must_use]
-    pub fn is_dead(&self) -> bool {
-        self.life == Life::Dead
+    pub fn has_exited(&self) -> bool {
+        self.state == ProcessState::Exited
     }
 
     /// Builds the record to publish in the process's shared-memory slot.
     #[must_use]
     pub fn record(&self) -> Record {
-        let books = self.shared.books();
-        let byte_ns = books.rent.byte_ns();
+        let billing = self.shared.billing();
+        let byte_ns = billing.rent.byte_ns();
         let meters = &self.meters;
         Record {
-            purse: books.purse,
+            purse: billing.purse,
             pid: u64::from(self.pid),
-            state: match self.life {
-                Life::Born => state::BORN,
-                Life::Ready => state::READY,
-                Life::Blocked { .. } => state::BLOCKED,
-                Life::Broke => state::BROKE,
-                Life::Dead => state::DEAD,
+            state: match self.state {
+                ProcessState::Created => state::CREATED,
+                ProcessState::Ready => state::READY,
+                ProcessState::Blocked { .. } => state::BLOCKED,
+                ProcessState::Unfunded => state::UNFUNDED,
+                ProcessState::Exited => state::EXITED,
             },
             energy_uj: meters.energy_uj,
             uncollected_uj: meters.uncollected_uj,
-            rent_unpaid: books.rent_unpaid,
+            rent_unpaid: billing.rent_unpaid,
             fuel: meters.fuel,
             cpu_ns: meters.cpu_ns,
             bytes: meters.bytes,
             calls: meters.calls,
             slices: meters.slices,
             wins: meters.slices,
-            memory_bytes: books.rent.resident_bytes(),
-            memory_bytes_max: books.rent.resident_bytes_max(),
+            memory_bytes: billing.rent.resident_bytes(),
+            memory_bytes_max: billing.rent.resident_bytes_max(),
             memory_byte_ns_low: low(byte_ns),
             memory_byte_ns_high: low(byte_ns >> 64),
             erased_bits: meters.erased_bits,
-            freed_bytes: books.tax.freed_bytes(),
-            discarded_bytes: books.tax.discarded_bytes(),
-            tax_unpaid: books.tax_unpaid,
+            freed_bytes: billing.tax.freed_bytes(),
+            discarded_bytes: billing.tax.discarded_bytes(),
+            tax_unpaid: billing.tax_unpaid,
             bid_ppm: self.bid_ppm,
             price_ppm: self.price_ppm,
             born_ns: self.born_ns,

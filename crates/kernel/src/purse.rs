@@ -132,7 +132,7 @@ impl Purse {
 
     /// Pays the final erasure tax from the bond, then the free balance, and releases the remaining
     /// bond. Returns the amount paid.
-    pub fn bury(&mut self, credits: u64) -> u64 {
+    pub fn settle_bond(&mut self, credits: u64) -> u64 {
         let available = self.bond + self.free;
         let paid = credits.min(available);
         self.free = available - paid;
@@ -175,12 +175,12 @@ impl Purse {
     /// Hands a stake to the parent immediately. Returns `false` if less than `runway` would remain
     /// free.
     #[must_use]
-    pub fn stake_away(&mut self, credits: u64, runway: u64) -> bool {
-        credits == 0 || self.lock_stake(credits, runway) && self.lose_stake(credits) == credits
+    pub fn pay_stake(&mut self, credits: u64, runway: u64) -> bool {
+        credits == 0 || self.lock_stake(credits, runway) && self.forfeit_stake(credits) == credits
     }
 
     /// Forfeits up to `credits` of the locked stake and returns the amount forfeited.
-    pub fn lose_stake(&mut self, credits: u64) -> u64 {
+    pub fn forfeit_stake(&mut self, credits: u64) -> u64 {
         let amount = credits.min(self.stake);
         self.stake -= amount;
         self.staked += amount;
@@ -188,7 +188,7 @@ impl Purse {
     }
 
     /// Refunds the free balance to the funder and returns the amount.
-    pub fn give_back(&mut self) -> u64 {
+    pub fn refund(&mut self) -> u64 {
         debug_assert_eq!((self.escrow, self.bond, self.stake), (0, 0, 0), "settle first");
         let rest = self.free;
         self.free = 0;
@@ -219,7 +219,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[derive(Clone, Debug)]
-    enum Move {
+    enum Operation {
         Fund(u64),
         Slice { escrow: u64, uj: u64, price_ppm: u64 },
         Rent(u64),
@@ -232,23 +232,23 @@ mod tests {
         Lose(u64),
     }
 
-    fn moves() -> impl Strategy<Value = Vec<Move>> {
+    fn operations() -> impl Strategy<Value = Vec<Operation>> {
         let amount = 0u64..1 << 40;
         let one = prop_oneof![
-            amount.clone().prop_map(Move::Fund),
+            amount.clone().prop_map(Operation::Fund),
             (amount.clone(), amount.clone(), 1_000_000u64..256_000_000)
-                .prop_map(|(escrow, uj, price_ppm)| Move::Slice { escrow, uj, price_ppm }),
-            amount.clone().prop_map(Move::Rent),
-            amount.clone().prop_map(Move::Tax),
+                .prop_map(|(escrow, uj, price_ppm)| Operation::Slice { escrow, uj, price_ppm }),
+            amount.clone().prop_map(Operation::Rent),
+            amount.clone().prop_map(Operation::Tax),
             (amount.clone(), amount.clone())
-                .prop_map(|(credits, runway)| Move::Lock { credits, runway }),
-            amount.clone().prop_map(Move::Unlock),
+                .prop_map(|(credits, runway)| Operation::Lock { credits, runway }),
+            amount.clone().prop_map(Operation::Unlock),
             (amount.clone(), amount.clone())
-                .prop_map(|(credits, runway)| Move::Send { credits, runway }),
+                .prop_map(|(credits, runway)| Operation::Send { credits, runway }),
             (amount.clone(), amount.clone())
-                .prop_map(|(credits, runway)| Move::Stake { credits, runway }),
-            amount.clone().prop_map(Move::Unstake),
-            amount.prop_map(Move::Lose),
+                .prop_map(|(credits, runway)| Operation::Stake { credits, runway }),
+            amount.clone().prop_map(Operation::Unstake),
+            amount.prop_map(Operation::Lose),
         ];
         prop::collection::vec(one, 0..64)
     }
@@ -257,47 +257,47 @@ mod tests {
         /// Random operations conserve credits at every step, and the final settlement empties the
         /// purse.
         #[test]
-        fn purse_conserves(moves in moves(), tax in 0u64..1 << 40) {
+        fn purse_conserves_credits(operations in operations(), tax in 0u64..1 << 40) {
             let mut purse = Purse::default();
-            for step in moves {
+            for step in operations {
                 match step {
-                    Move::Fund(credits) => prop_assert!(purse.fund(credits)),
-                    Move::Slice { escrow, uj, price_ppm } => {
+                    Operation::Fund(credits) => prop_assert!(purse.fund(credits)),
+                    Operation::Slice { escrow, uj, price_ppm } => {
                         purse.open_escrow(escrow);
                         prop_assert!(purse.is_conserved());
                         let bill = purse.close_escrow(uj, price_ppm);
                         prop_assert_eq!(bill.burned + bill.uncollected_uj, uj);
                     }
-                    Move::Rent(credits) => {
+                    Operation::Rent(credits) => {
                         let free = purse.free;
                         let unpaid = purse.pay_rent(credits);
                         prop_assert!(unpaid == 0 || purse.free == 0);
                         prop_assert_eq!(free - purse.free + unpaid, credits);
                     }
-                    Move::Tax(credits) => {
+                    Operation::Tax(credits) => {
                         let before = purse;
                         let unpaid = purse.pay_tax(credits);
                         prop_assert!(unpaid == 0 || purse.free == 0);
                         prop_assert_eq!(purse.tax - before.tax + unpaid, credits);
                     }
-                    Move::Lock { credits, runway } => {
+                    Operation::Lock { credits, runway } => {
                         let before = purse;
                         if !purse.lock_bond(credits, runway) { prop_assert_eq!(before, purse); }
                     }
-                    Move::Unlock(credits) => purse.unlock_bond(credits),
-                    Move::Send { credits, runway } => { let _ = purse.send(credits, runway); }
-                    Move::Stake { credits, runway } => {
+                    Operation::Unlock(credits) => purse.unlock_bond(credits),
+                    Operation::Send { credits, runway } => { let _ = purse.send(credits, runway); }
+                    Operation::Stake { credits, runway } => {
                         let before = purse;
                         if !purse.lock_stake(credits, runway) { prop_assert_eq!(before, purse); }
                     }
-                    Move::Unstake(credits) => purse.unlock_stake(credits),
-                    Move::Lose(credits) => prop_assert!(purse.lose_stake(credits) <= credits),
+                    Operation::Unstake(credits) => purse.unlock_stake(credits),
+                    Operation::Lose(credits) => prop_assert!(purse.forfeit_stake(credits) <= credits),
                 }
                 prop_assert!(purse.is_conserved());
             }
             purse.unlock_stake(u64::MAX);
-            purse.bury(tax);
-            purse.give_back();
+            purse.settle_bond(tax);
+            purse.refund();
             prop_assert!(purse.is_conserved());
             prop_assert_eq!((purse.free, purse.bond, purse.escrow), (0, 0, 0));
         }

@@ -112,7 +112,7 @@ impl RentMeter {
     /// Returns the time at which a balance of `free` credits stops covering the current rent, in
     /// ns.
     #[must_use]
-    pub fn broke_at_ns(&self, free: u64) -> u64 {
+    pub fn bankrupt_at_ns(&self, free: u64) -> u64 {
         let rate = self.rate(self.resident_bytes);
         if rate == 0 {
             return u64::MAX;
@@ -154,7 +154,7 @@ mod tests {
         fn deadline_is_exact(bytes in 0u64..1 << 32, free in 0u64..1 << 34, start in 0u64..1 << 40) {
             let mut meter = RentMeter::new(RATES, start);
             meter.set_resident(bytes);
-            let at = meter.broke_at_ns(free);
+            let at = meter.bankrupt_at_ns(free);
             prop_assert!(meter.is_payable_until(at - 1, free));
             prop_assert!(!meter.is_payable_until(at, free));
             let mut early = meter;
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gibibyte_costs_what_the_contract_says() {
+    fn rent_for_one_gib_matches_documented_rate() {
         let mut meter = RentMeter::new(RATES, 0);
         meter.set_resident(1 << 30);
         assert_eq!(meter.accrue(1_000_000_000), 2_000 + 400 * 1024);

@@ -6,7 +6,7 @@ use crate::inference::Inference;
 
 /// Limits and prices for a process's outbound requests.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
-pub struct RequestTerms {
+pub struct RequestPolicy {
     /// Base price per request, in credits.
     pub credits_per_request: u64,
     /// Price per KiB of request and response combined, with the size rounded up.
@@ -19,7 +19,7 @@ pub struct RequestTerms {
     pub timeout_ns: u64,
 }
 
-impl RequestTerms {
+impl RequestPolicy {
     /// Returns the maximum cost of a request of `bytes` bytes, in credits.
     #[must_use]
     pub fn credits_max(&self, bytes: u64) -> u64 {
@@ -43,7 +43,7 @@ pub struct Request {
 
 /// The payload of a request from a guest to the parent.
 #[derive(Debug)]
-pub enum Asked {
+pub enum RequestPayload {
     /// An outbound request.
     Outbound(Vec<u8>),
     /// An `order`, `infer` or `deliver` call.
@@ -54,20 +54,20 @@ pub enum Asked {
 #[derive(Debug)]
 pub enum RequestState {
     /// Not yet sent to the broker.
-    Asked(Asked),
+    Queued(RequestPayload),
     /// Sent to the broker and awaiting a response.
     Sent,
     /// Completed with a response body or an errno.
-    Answered(Result<Vec<u8>, i32>),
+    Completed(Result<Vec<u8>, i32>),
 }
 
 #[cfg(test)]
 mod tests {
-    use super::RequestTerms;
+    use super::RequestPolicy;
 
     #[test]
-    fn the_price_in_advance_covers_the_longest_answer() {
-        let terms = RequestTerms {
+    fn prepayment_covers_largest_response() {
+        let terms = RequestPolicy {
             credits_per_request: 1_000,
             credits_per_kib: 10,
             request_bytes_max: 4_096,

@@ -116,7 +116,7 @@ pub mod state {
     /// The slot is free.
     pub const FREE: u64 = 0;
     /// Created but not yet started.
-    pub const BORN: u64 = 1;
+    pub const CREATED: u64 = 1;
     /// Waiting for a slice.
     pub const READY: u64 = 2;
     /// In a slice.
@@ -124,9 +124,9 @@ pub mod state {
     /// Sleeping.
     pub const BLOCKED: u64 = 4;
     /// Terminated and fully settled.
-    pub const DEAD: u64 = 5;
+    pub const EXITED: u64 = 5;
     /// Cannot afford a slice and pays rent from its runway.
-    pub const BROKE: u64 = 6;
+    pub const UNFUNDED: u64 = 6;
 }
 
 /// The lease under which a node may run cluster jobs.
@@ -256,7 +256,8 @@ impl Slots {
 
     /// Sets the node's lease. Only the parent may call this. Epochs wrap modulo 1,048,575.
     pub fn set_lease(&self, epoch: u64, until_ms: u64) {
-        self.word(LEASE_WORD).store(until_ms << EPOCH_BITS | short(epoch), Ordering::Relaxed);
+        self.word(LEASE_WORD)
+            .store(until_ms << EPOCH_BITS | encode_epoch(epoch), Ordering::Relaxed);
     }
 
     /// Returns the lease epoch of the process in `slot`, or 0 if it is not a cluster job.
@@ -267,7 +268,7 @@ impl Slots {
 
     /// Sets the lease epoch of the process in `slot`. Only the parent may call this.
     pub fn set_epoch(&self, slot: usize, epoch: u64) {
-        let word = if epoch == 0 { 0 } else { short(epoch) };
+        let word = if epoch == 0 { 0 } else { encode_epoch(epoch) };
         self.word(HEADER_WORDS + slot * SLOT_WORDS + EPOCH_WORD).store(word, Ordering::Relaxed);
     }
 
@@ -311,24 +312,24 @@ impl Slots {
     }
 }
 
-/// Prefetches every cache line of `thing` without blocking.
+/// Prefetches every cache line of `value` without blocking.
 #[allow(unsafe_code)]
-pub(crate) fn prefetch<T>(thing: &T) {
+pub(crate) fn prefetch<T>(value: &T) {
     #[cfg(target_arch = "x86_64")]
     for offset in (0..size_of::<T>().max(1)).step_by(64) {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-        let line = std::ptr::from_ref(thing).cast::<i8>().wrapping_add(offset);
+        let line = std::ptr::from_ref(value).cast::<i8>().wrapping_add(offset);
         // SAFETY: a prefetch is a hint: it reads and writes no memory, raises no fault for any
         // address, and these addresses lie within a live object. SSE is part of every x86-64.
         // JUSTIFICATION: no safe form exists, and the slice loop waits for memory most of its time.
         unsafe { _mm_prefetch::<_MM_HINT_T0>(line) };
     }
     #[cfg(not(target_arch = "x86_64"))]
-    let _ = thing;
+    let _ = value;
 }
 
 /// Maps an epoch to its stored form, which is never 0.
-fn short(epoch: u64) -> u64 {
+fn encode_epoch(epoch: u64) -> u64 {
     epoch % ((1 << EPOCH_BITS) - 1) + 1
 }
 
@@ -352,9 +353,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_published_is_read() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("slots");
+    fn published_record_round_trips() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let path = temp_dir.path().join("slots");
         let slots = Slots::create(&path, 3).unwrap();
         let other = Slots::open(&path).unwrap();
         slots.publish(2, &record(7));
@@ -366,8 +367,8 @@ mod tests {
     /// A reader never sees a partial record while another thread publishes continuously.
     #[test]
     fn a_record_is_never_torn() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("slots");
+        let temp_dir = tempfile::tempdir().unwrap();
+        let path = temp_dir.path().join("slots");
         let writer = Slots::create(&path, 1).unwrap();
         let reader = Slots::open(&path).unwrap();
         std::thread::scope(|scope| {
@@ -380,9 +381,9 @@ mod tests {
     }
 
     #[test]
-    fn torn_and_foreign_files_are_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("slots");
+    fn truncated_and_invalid_files_are_rejected() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let path = temp_dir.path().join("slots");
         std::fs::write(&path, b"short").unwrap();
         assert!(matches!(Slots::open(&path), Err(KernelError::Protocol(_))));
         std::fs::write(&path, vec![0; bytes(1)]).unwrap();

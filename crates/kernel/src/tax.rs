@@ -1,6 +1,6 @@
 //! Accrues the erasure tax on memory that a running guest frees or discards, in exact integers.
 //!
-//! The tax on pages that are still nonzero at exit is paid separately, by `Purse::bury`.
+//! The tax on pages that are still nonzero at exit is paid separately, by `Purse::settle_bond`.
 
 use crate::purse::BOND_PER_KIB;
 
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mebibyte_costs_what_the_contract_says() {
+    fn tax_for_one_mib_matches_documented_rate() {
         assert_eq!(TaxMeter::default().accrue(1 << 20, 0), 4_096);
     }
 }

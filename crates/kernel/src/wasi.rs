@@ -46,8 +46,8 @@ mod paths;
 mod poll;
 mod process;
 mod random;
+mod read_write;
 mod streams;
-mod transfer;
 mod unsupported;
 
 use std::path::PathBuf;
@@ -59,7 +59,7 @@ use crate::pause::{Pause, PauseFuture};
 pub use context::{WasiContext, WasiError};
 pub use input::{Input, RELAY_BYTES_MAX, Relay};
 pub use linker::add_to_linker;
-pub use output::{OutputQueue, Piece, Stream};
+pub use output::{OutputChunk, OutputQueue, Stream};
 pub use process::Exit;
 
 /// Per-process services that WASI calls need. Implemented by the store's data.
@@ -69,11 +69,11 @@ pub trait WasiView: Send + 'static {
     /// Charges one host call that moved `bytes` between guest and host.
     fn charge(&mut self, bytes: u64);
     /// Returns the cached `memory` export, if available, to avoid a lookup by name.
-    fn known_memory(&self) -> Option<Memory> {
+    fn cached_memory(&self) -> Option<Memory> {
         None
     }
     /// Records the wall time of a host call that may have waited for disk I/O.
-    fn host_time(&mut self, ns: u64) {
+    fn record_host_time(&mut self, ns: u64) {
         let _ = ns;
     }
     /// The guest's monotonic clock, ns.

@@ -6,7 +6,7 @@ use maxwell_kernel::admission;
 use maxwell_kernel::engine::Metering;
 use pyo3::prelude::*;
 
-use crate::errors::guarded;
+use crate::errors::call_without_gil;
 
 /// Module metadata collected during admission.
 #[pyclass(frozen, get_all, module = "maxwell._native")]
@@ -42,7 +42,7 @@ impl From<admission::ModuleInfo> for ModuleInfo {
 
 #[pyfunction]
 pub(crate) fn inspect(py: Python<'_>, wasm: Vec<u8>) -> PyResult<ModuleInfo> {
-    guarded(py, move || admission::inspect(&wasm)).map(Into::into)
+    call_without_gil(py, move || admission::inspect(&wasm)).map(Into::into)
 }
 
 #[pyfunction]
@@ -60,6 +60,6 @@ pub(crate) fn admit(
         (false, true) => Metering::Fuel,
         (false, false) => Metering::Off,
     };
-    guarded(py, move || admission::admit(&wasm, &artifact, metering, cache_dir.as_deref()))
+    call_without_gil(py, move || admission::admit(&wasm, &artifact, metering, cache_dir.as_deref()))
         .map(Into::into)
 }

@@ -6,7 +6,7 @@ use std::os::unix::net::UnixStream;
 use maxwell_kernel::{KernelError, cell};
 use pyo3::prelude::*;
 
-use crate::errors::guarded;
+use crate::errors::call_without_gil;
 
 /// Runs a cell until the parent stops it or disconnects. Takes ownership of the socket `fd`.
 #[pyfunction]
@@ -19,5 +19,5 @@ pub(crate) fn run_cell(py: Python<'_>, fd: RawFd) -> PyResult<()> {
     // this process closes or uses it.
     // JUSTIFICATION: a descriptor inherited from the parent process has no safe owner yet.
     let owned = unsafe { OwnedFd::from_raw_fd(fd) };
-    guarded(py, move || cell::run(UnixStream::from(owned)))
+    call_without_gil(py, move || cell::run(UnixStream::from(owned)))
 }

@@ -48,15 +48,15 @@ pub(crate) fn detached<T: Send>(
 }
 
 /// Runs `work` without the GIL and raises errors as `KernelError`. A panic has kind `bug`.
-pub(crate) fn guarded<T: Send>(
+pub(crate) fn call_without_gil<T: Send>(
     py: Python<'_>,
     work: impl FnOnce() -> Result<T, Kernel> + Send,
 ) -> PyResult<T> {
     match detached(py, work) {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(error)) => Err(to_py(&error)),
-        Err(said) => {
-            Err(KernelError::new_err(("bug", format!("BUG: the kernel panicked: {said}"))))
+        Err(message) => {
+            Err(KernelError::new_err(("bug", format!("BUG: the kernel panicked: {message}"))))
         }
     }
 }

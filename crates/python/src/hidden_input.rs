@@ -4,10 +4,10 @@ use maxwell_proofs::{Header, ProofError, Seed, Statement, commit_input, merkle::
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
-use crate::proofs::{ProofModel, guarded, integers, to_bytes};
+use crate::proofs::{ProofModel, call_without_gil, integers, to_bytes};
 
 /// Proof, output, commitment and seed.
-type Proved<'py> =
+type ProofTuple<'py> =
     (Bound<'py, PyBytes>, Bound<'py, PyBytes>, Bound<'py, PyBytes>, Bound<'py, PyBytes>);
 
 #[pyfunction]
@@ -18,9 +18,10 @@ pub(crate) fn proof_prove_hidden_input<'py>(
     input: &[u8],
     context: &[u8],
     batch: usize,
-) -> PyResult<Proved<'py>> {
-    let proof =
-        guarded(py, || model.prepared().prove_hidden_input(&integers(input)?, batch, context))?;
+) -> PyResult<ProofTuple<'py>> {
+    let proof = call_without_gil(py, || {
+        model.prepared().prove_hidden_input(&integers(input)?, batch, context)
+    })?;
     Ok((
         PyBytes::new(py, &proof.bytes),
         PyBytes::new(py, &to_bytes(&proof.output)),
@@ -40,7 +41,7 @@ pub(crate) fn proof_verify_hidden_input(
     context: &[u8],
     batch: usize,
 ) -> PyResult<()> {
-    guarded(py, || {
+    call_without_gil(py, || {
         let header = Header::from_bytes(header)?;
         let commitment: &Digest = fixed(commitment, "a commitment")?;
         let output = integers(output)?;
@@ -58,7 +59,7 @@ pub(crate) fn proof_commit_input<'py>(
     seed: &[u8],
     batch: usize,
 ) -> PyResult<Bound<'py, PyBytes>> {
-    let commitment = guarded(py, || {
+    let commitment = call_without_gil(py, || {
         let header = Header::from_bytes(header)?;
         let seed: &Seed = fixed(seed, "a seed")?;
         commit_input(&header, &integers(input)?, batch, seed)

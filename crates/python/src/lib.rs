@@ -16,9 +16,9 @@ use pyo3::prelude::*;
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("KernelError", module.py().get_type::<errors::KernelError>())?;
     module.add("ENGINE_VERSION", maxwell_kernel::engine::ENGINE_VERSION)?;
-    module.add("PRICE_TABLE_VERSION", maxwell_kernel::prices::PRICE_TABLE_VERSION)?;
-    module.add("HOST_CALL_FUEL", maxwell_kernel::prices::HOST_CALL_FUEL)?;
-    module.add("HOST_BYTE_FUEL", maxwell_kernel::prices::HOST_BYTE_FUEL)?;
+    module.add("PRICE_TABLE_VERSION", maxwell_kernel::fuel_costs::PRICE_TABLE_VERSION)?;
+    module.add("HOST_CALL_FUEL", maxwell_kernel::fuel_costs::HOST_CALL_FUEL)?;
+    module.add("HOST_BYTE_FUEL", maxwell_kernel::fuel_costs::HOST_BYTE_FUEL)?;
     module.add_class::<admission::ModuleInfo>()?;
     module.add_class::<slots::Slot>()?;
     module.add_class::<slots::Slots>()?;

@@ -2,17 +2,17 @@
 //! tests.
 
 use maxwell_kernel::engine::Metering;
-use maxwell_kernel::solo::{self, SoloOptions};
-use maxwell_kernel::trial::{self, TrialOptions};
+use maxwell_kernel::preemption_stress::{self, StressOptions};
+use maxwell_kernel::standalone::{self, StandaloneOptions};
 use maxwell_kernel::wasi::{Preopen, RandomSource, WasiConfig};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
-use crate::errors::guarded;
+use crate::errors::call_without_gil;
 
 /// Resource usage and output of a standalone guest run.
 #[pyclass(frozen, module = "maxwell._native")]
-pub(crate) struct Measurement(solo::Measurement);
+pub(crate) struct Measurement(standalone::Measurement);
 
 #[pymethods]
 impl Measurement {
@@ -89,25 +89,26 @@ pub(crate) fn measure(
     counted: bool,
     at_once: usize,
 ) -> PyResult<Vec<Measurement>> {
-    let options = SoloOptions {
-        wasi: world(args, dirs, env),
+    let options = StandaloneOptions {
+        wasi: wasi_config(args, dirs, env),
         quantum_fuel: if metered { quantum_fuel.max(1) } else { 0 },
         fuel_max: fuel_max.unwrap_or(u64::MAX),
         store_fuel,
         calls_max: calls_max.unwrap_or(u64::MAX),
         wall_ns_max: wall_ns_max.unwrap_or(u64::MAX),
         digest_memory,
-        ..SoloOptions::default()
+        ..StandaloneOptions::default()
     };
     let metering = if metered { Metering::Fuel } else { Metering::Off };
-    let measured = guarded(py, move || {
-        let (engine, module) = solo::compile(&wasm, metering, counted)?;
+    let measured = call_without_gil(py, move || {
+        let (engine, module) = standalone::compile(&wasm, metering, counted)?;
         let mut measured = Vec::new();
         for _ in 0..repeat {
             if at_once > 1 {
-                measured.extend(solo::measure_at_once(&engine, &module, &options, at_once)?);
+                measured
+                    .extend(standalone::measure_concurrently(&engine, &module, &options, at_once)?);
             } else {
-                measured.push(solo::measure(&engine, &module, &options)?);
+                measured.push(standalone::measure(&engine, &module, &options)?);
             }
         }
         Ok(measured)
@@ -115,7 +116,7 @@ pub(crate) fn measure(
     Ok(measured.into_iter().map(Measurement).collect())
 }
 
-fn world(
+fn wasi_config(
     args: Vec<String>,
     dirs: Vec<(String, std::path::PathBuf, bool)>,
     env: Vec<(String, String)>,
@@ -149,8 +150,8 @@ pub(crate) fn end_at_random(
     seed: u64,
     cache_dir: Option<std::path::PathBuf>,
 ) -> PyResult<(u64, u64, u64, Vec<(String, Vec<u8>)>)> {
-    let wasi = world(args, dirs, env);
-    let options = TrialOptions { wasi, kills, life_ns_max, whole_every, seed, cache_dir };
-    let done = guarded(py, move || trial::end_at_random(&wasm, options))?;
-    Ok((done.killed, done.interrupted, done.before, done.whole))
+    let wasi = wasi_config(args, dirs, env);
+    let options = StressOptions { wasi, kills, life_ns_max, whole_every, seed, cache_dir };
+    let result = call_without_gil(py, move || preemption_stress::end_at_random(&wasm, options))?;
+    Ok((result.killed, result.interrupted, result.exited_early, result.completed))
 }

@@ -30,14 +30,14 @@ fn to_py(error: &ProofError) -> PyErr {
 }
 
 /// Runs `work` without the GIL and raises errors as `ProofFailure`. A panic has kind `bug`.
-pub(crate) fn guarded<T: Send>(
+pub(crate) fn call_without_gil<T: Send>(
     py: Python<'_>,
     work: impl FnOnce() -> Result<T, ProofError> + Send,
 ) -> PyResult<T> {
     match detached(py, work) {
-        Ok(done) => done.map_err(|error| to_py(&error)),
-        Err(said) => {
-            Err(ProofFailure::new_err(("bug", format!("BUG: the prover panicked: {said}"))))
+        Ok(result) => result.map_err(|error| to_py(&error)),
+        Err(message) => {
+            Err(ProofFailure::new_err(("bug", format!("BUG: the prover panicked: {message}"))))
         }
     }
 }
@@ -80,7 +80,7 @@ impl ProofModel {
         opened: u32,
         security: u32,
     ) -> PyResult<Self> {
-        let prepared = guarded(py, || {
+        let prepared = call_without_gil(py, || {
             let security = Security::of_bits(security).ok_or_else(|| {
                 ProofError::InvalidModel(format!("{security} bits of security are not offered"))
             })?;
@@ -96,7 +96,7 @@ impl ProofModel {
     }
 
     fn link<'py>(&self, py: Python<'py>, newer: &Self) -> PyResult<Bound<'py, PyBytes>> {
-        let proof = guarded(py, || self.prepared.link(&newer.prepared))?;
+        let proof = call_without_gil(py, || self.prepared.link(&newer.prepared))?;
         Ok(PyBytes::new(py, &proof))
     }
 
@@ -122,7 +122,7 @@ impl ProofModel {
         input: &[u8],
         batch: usize,
     ) -> PyResult<Bound<'py, PyBytes>> {
-        let output = guarded(py, || self.prepared.run(&integers(input)?, batch))?;
+        let output = call_without_gil(py, || self.prepared.run(&integers(input)?, batch))?;
         Ok(PyBytes::new(py, &to_bytes(&output)))
     }
 
@@ -134,7 +134,8 @@ impl ProofModel {
         context: &[u8],
         batch: usize,
     ) -> PyResult<(Bound<'py, PyBytes>, Bound<'py, PyBytes>)> {
-        let proof = guarded(py, || self.prepared.prove(&integers(input)?, batch, context))?;
+        let proof =
+            call_without_gil(py, || self.prepared.prove(&integers(input)?, batch, context))?;
         Ok((PyBytes::new(py, &proof.bytes), PyBytes::new(py, &to_bytes(&proof.output))))
     }
 }
@@ -150,7 +151,7 @@ pub(crate) fn proof_verify(
     context: &[u8],
     batch: usize,
 ) -> PyResult<()> {
-    guarded(py, || {
+    call_without_gil(py, || {
         let header = Header::from_bytes(header)?;
         let (input, output) = (integers(input)?, integers(output)?);
         verifier::verify(
@@ -163,7 +164,7 @@ pub(crate) fn proof_verify(
 
 #[pyfunction]
 pub(crate) fn proof_digest<'py>(py: Python<'py>, header: &[u8]) -> PyResult<Bound<'py, PyBytes>> {
-    let digest = guarded(py, || Header::from_bytes(header).map(|header| header.digest()))?;
+    let digest = call_without_gil(py, || Header::from_bytes(header).map(|header| header.digest()))?;
     Ok(PyBytes::new(py, &digest))
 }
 
@@ -174,7 +175,7 @@ pub(crate) fn proof_verify_link(
     new: &[u8],
     proof: &[u8],
 ) -> PyResult<()> {
-    guarded(py, || {
+    call_without_gil(py, || {
         let (old, new) = (Header::from_bytes(old)?, Header::from_bytes(new)?);
         verifier::verify_link(&old, &new, proof)
     })

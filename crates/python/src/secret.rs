@@ -4,7 +4,7 @@ use maxwell_proofs::ProofError;
 use maxwell_proofs::freivalds::Secret;
 use pyo3::prelude::*;
 
-use crate::proofs::{guarded, integers};
+use crate::proofs::{call_without_gil, integers};
 
 /// The secret check vector for one weight matrix. Immutable, so checks can run without the GIL.
 #[pyclass(frozen, module = "maxwell._native")]
@@ -16,7 +16,7 @@ pub(crate) struct SecretVector {
 impl SecretVector {
     #[new]
     fn new(py: Python<'_>, weights: &[u8], bias: &[u8], seed: [u8; 32]) -> PyResult<Self> {
-        let secret = guarded(py, || {
+        let secret = call_without_gil(py, || {
             let (words, rest) = bias.as_chunks::<8>();
             if !rest.is_empty() {
                 return Err(ProofError::InvalidData("bias is not int64".to_owned()));

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use maxwell_kernel::slots;
 use pyo3::prelude::*;
 
-use crate::errors::{guarded, to_py};
+use crate::errors::{call_without_gil, to_py};
 
 macro_rules! slot {
     ($($field:ident),* $(,)?) => {
@@ -89,12 +89,12 @@ pub(crate) struct Slots(slots::Slots);
 impl Slots {
     #[staticmethod]
     fn create(py: Python<'_>, path: PathBuf, capacity: usize) -> PyResult<Self> {
-        guarded(py, move || slots::Slots::create(&path, capacity)).map(Self)
+        call_without_gil(py, move || slots::Slots::create(&path, capacity)).map(Self)
     }
 
     #[staticmethod]
     fn open(py: Python<'_>, path: PathBuf) -> PyResult<Self> {
-        guarded(py, move || slots::Slots::open(&path)).map(Self)
+        call_without_gil(py, move || slots::Slots::open(&path)).map(Self)
     }
 
     #[getter]

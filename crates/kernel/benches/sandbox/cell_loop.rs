@@ -95,8 +95,9 @@ fn receive(parent: &mut UnixStream) -> Report {
 /// Measures the same overhead as `benches/market_cost.py`, but in-process and excluding the parent.
 pub fn bench(smoke: bool) {
     let (processes, epochs) = if smoke { (8, 2) } else { (1_000, 30) };
-    let folder = tempfile::tempdir().expect("a folder for the run");
-    let (slots_path, artifact) = (folder.path().join("slots"), folder.path().join("spin.cwasm"));
+    let temp_dir = tempfile::tempdir().expect("a folder for the run");
+    let (slots_path, artifact) =
+        (temp_dir.path().join("slots"), temp_dir.path().join("spin.cwasm"));
     let _slots = Slots::create(&slots_path, processes as usize + 1).expect("shared memory");
     let wasm = wat::parse_str(guests::SPIN).expect("the module is well-formed");
     admission::admit(&wasm, &artifact, Metering::Fuel, None).expect("the module is admitted");
@@ -169,9 +170,9 @@ fn report(reports: &[Report], smoke: bool) {
             continue;
         }
         let inside = last.slice_ns - first.slice_ns;
-        let beside = (last.cpu_ns - first.cpu_ns).saturating_sub(inside) as f64 / slices as f64;
-        if beside < best.cpu {
-            best = Cost { wall: beside, cpu: beside };
+        let overhead = (last.cpu_ns - first.cpu_ns).saturating_sub(inside) as f64 / slices as f64;
+        if overhead < best.cpu {
+            best = Cost { wall: overhead, cpu: overhead };
             slice_ns = inside as f64 / slices as f64;
         }
     }

@@ -5,13 +5,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};
 
 use maxwell_kernel::engine::{EngineOptions, Metering, engine};
-use maxwell_kernel::guest::{self, GuestEnd, GuestExit, GuestFuture, GuestParts, GuestState};
-use maxwell_kernel::imports;
+use maxwell_kernel::guest::{self, GuestConfig, GuestExit, GuestFuture, GuestResult, GuestState};
+use maxwell_kernel::host_calls;
 use maxwell_kernel::pause::PauseSlot;
-use maxwell_kernel::process::Prepared;
+use maxwell_kernel::process::PreparedModule;
 use maxwell_kernel::purse::Purse;
 use maxwell_kernel::rent::{RentMeter, RentRates};
-use maxwell_kernel::shared::{CellShared, GuestShared, OUTPUT_BYTES_MAX};
+use maxwell_kernel::shared_state::{CellShared, GuestShared, OUTPUT_BYTES_MAX};
 use maxwell_kernel::wasi::{RandomSource, WasiConfig, WasiContext};
 
 /// Increments a counter in memory forever. One iteration is seven operators, or 40 fuel.
@@ -37,7 +37,7 @@ const QUANTUM: u64 = 800_000;
 
 /// A pre-linked module on an engine with the pooling allocator.
 pub struct Module {
-    prepared: Prepared,
+    prepared: PreparedModule,
     cell: Arc<CellShared>,
 }
 
@@ -49,13 +49,13 @@ impl Module {
         let engine = engine(options).expect("address space for the pool");
         let wasm = wat::parse_str(wat).expect("the module is well-formed");
         let module = wasmtime::Module::new(&engine, wasm).expect("the module compiles");
-        let linker = imports::linker(&engine).expect("the imports are well-formed");
+        let linker = host_calls::linker(&engine).expect("the imports are well-formed");
         let prepared = linker.instantiate_pre(&module).expect("it imports nothing");
-        let prepared = Prepared { instance: prepared, code: None };
+        let prepared = PreparedModule { instance: prepared, code: None };
         Self { prepared, cell: Arc::new(CellShared::new(None, 1_000_000)) }
     }
 
-    /// Creates a guest as `Cell::spawn` and `Cell::be_born` do.
+    /// Creates a guest as `Cell::spawn` and `Cell::start_guest` do.
     fn start(&self, quantum_fuel: u64) -> Parked {
         let mut purse = Purse::default();
         assert!(purse.fund(1 << 40), "an empty purse takes 2^40 credits");
@@ -68,7 +68,7 @@ impl Module {
             ..WasiConfig::default()
         });
         let pause = PauseSlot::default();
-        let state = GuestState::new(GuestParts {
+        let state = GuestState::new(GuestConfig {
             wasi: wasi.expect("no folders, short arguments"),
             shared: Arc::clone(&shared),
             cell: Arc::clone(&self.cell),
@@ -87,7 +87,7 @@ impl Module {
     }
 
     /// Runs a guest to completion in one quantum.
-    pub fn live(&self) -> GuestEnd {
+    pub fn run_to_completion(&self) -> GuestResult {
         let mut guest = self.start(QUANTUM);
         let end = guest.poll().expect("it ends in its first quantum");
         assert_eq!(end.exit, GuestExit::Exited(0), "it ends well");
@@ -103,7 +103,7 @@ pub struct Parked {
 }
 
 impl Parked {
-    fn poll(&mut self) -> Option<GuestEnd> {
+    fn poll(&mut self) -> Option<GuestResult> {
         self.shared.generation.fetch_add(1, Relaxed);
         match self.future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(end) => Some(end),
@@ -118,7 +118,7 @@ impl Parked {
         self.shared.fuel.load(Relaxed)
     }
 
-    /// Kills the guest as `Cell::end` does.
+    /// Kills the guest as `Cell::terminate` does.
     pub fn kill(mut self) {
         self.shared.kill.store(true, Relaxed);
         let end = self.poll().expect("the hook ends it");

@@ -24,7 +24,7 @@ impl Cost {
 /// How often an operation is repeated.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    pub blocks: u32,
+    pub batches: u32,
     /// Operations per batch.
     pub operations: u32,
 }
@@ -32,7 +32,7 @@ pub struct Plan {
 /// Returns the time per operation in the fastest batch.
 pub fn measure(plan: &Plan, mut operation: impl FnMut()) -> Cost {
     let mut best = Cost::worst();
-    for _ in 0..plan.blocks {
+    for _ in 0..plan.batches {
         let (cpu, wall) = (thread_cpu_ns(), Instant::now());
         for _ in 0..plan.operations {
             operation();
@@ -51,24 +51,24 @@ fn number(value: f64) -> String {
 
 /// The cost of the closest equivalent operating-system operation.
 #[derive(Clone, Copy, Debug)]
-pub struct Peer {
+pub struct Baseline {
     pub name: &'static str,
     pub cost: Cost,
 }
 
 /// Prints one result as JSON, with `what` as its description. `bound` is the optional target, as a
 /// multiple of the baseline.
-pub fn print(bench: &str, what: &str, ours: Cost, peer: Option<Peer>, bound: Option<f64>) {
-    let target = bound.zip(peer).map(|(bound, peer)| bound * peer.cost.wall);
+pub fn print(bench: &str, what: &str, cost: Cost, baseline: Option<Baseline>, bound: Option<f64>) {
+    let target = bound.zip(baseline).map(|(bound, baseline)| bound * baseline.cost.wall);
     println!(
         "{{\"bench\":\"{bench}\",\"value\":{},\"unit\":\"ns\",\"target\":{},\"peer\":{},\
          \"peer_value\":{},\"ok\":{},\"target_times_peer\":{},\"what\":\"{what}\",\"cpu_value\":{}}}",
-        number(ours.wall),
+        number(cost.wall),
         target.map_or("null".to_owned(), number),
-        peer.map_or("null".to_owned(), |peer| format!("\"{}\"", peer.name)),
-        peer.map_or("null".to_owned(), |peer| number(peer.cost.wall)),
-        target.is_none_or(|target| ours.wall <= target),
+        baseline.map_or("null".to_owned(), |baseline| format!("\"{}\"", baseline.name)),
+        baseline.map_or("null".to_owned(), |baseline| number(baseline.cost.wall)),
+        target.is_none_or(|target| cost.wall <= target),
         bound.map_or("null".to_owned(), |bound| bound.to_string()),
-        number(ours.cpu),
+        number(cost.cpu),
     );
 }

@@ -2,11 +2,11 @@
 
 use super::Cell;
 use crate::control::{EpochReport, REPORT_EVENT_BYTES, encode};
+use crate::control_socket::BACKLOG_BYTES_MAX;
 use crate::error::Result;
-use crate::pipe::BACKLOG_BYTES_MAX;
 
 /// Report interval of a daemon's cell while it has no processes, in ns.
-const DOZE_NS: u64 = 1_000_000_000;
+const IDLE_REPORT_NS: u64 = 1_000_000_000;
 
 impl Cell {
     /// Sends the epoch report. In deterministic mode, also waits for the parent's barrier.
@@ -22,41 +22,42 @@ impl Cell {
         };
         if self.config.dozes && self.alive.is_empty() && self.events.is_empty() {
             // A longer epoch does not delay new processes: spawn messages are handled immediately.
-            self.next_epoch_ns = self.next_epoch_ns.max(now.saturating_add(DOZE_NS));
+            self.next_epoch_ns = self.next_epoch_ns.max(now.saturating_add(IDLE_REPORT_NS));
         }
-        self.gather();
-        self.attend_streams()?;
+        self.collect_from_guests();
+        self.poll_stdio()?;
         self.send_report(false);
         if self.clock.is_virtual() {
             self.await_barrier()?;
         } else {
-            self.pipe.flush();
+            self.socket.flush();
         }
         Ok(())
     }
 
-    fn gather(&mut self) {
+    fn collect_from_guests(&mut self) {
         let mut callers = std::mem::take(&mut self.callers);
         // Report in spawn order, regardless of which process ran first.
         callers.sort_unstable_by_key(|&index| self.processes[index].pid);
         callers.dedup();
         // If the parent falls behind, leave guest data in its bounded queues, which then reject
         // results and block writers. Exit and payment events are still sent.
-        let (keeps_up, is_heard) = (self.pipe.backlog() <= BACKLOG_BYTES_MAX, self.is_heard());
+        let (can_send_events, can_send_output) =
+            (self.socket.backlog() <= BACKLOG_BYTES_MAX, self.can_send_output());
         callers.retain(|&index| {
             // An exited process was already flushed on exit.
-            if self.processes[index].is_dead() {
+            if self.processes[index].has_exited() {
                 return false;
             }
-            if keeps_up {
-                self.take_sayings(index);
+            if can_send_events {
+                self.collect_events(index);
             }
-            if is_heard {
+            if can_send_output {
                 self.take_output(index);
             }
-            let stays = !(keeps_up && is_heard);
-            self.processes[index].has_called = stays;
-            stays
+            let still_pending = !(can_send_events && can_send_output);
+            self.processes[index].made_host_calls = still_pending;
+            still_pending
         });
         self.callers = callers;
     }
@@ -66,11 +67,11 @@ impl Cell {
         if report.price_mean_ppm > 0 {
             self.shared.set_price_ppm(report.price_mean_ppm);
         }
-        self.send_in_parts(report);
+        self.send_chunked(report);
     }
 
-    pub(super) fn send_in_parts(&mut self, mut report: EpochReport) {
-        let (is_last, goes_on) = (report.last, report.more);
+    pub(super) fn send_chunked(&mut self, mut report: EpochReport) {
+        let (is_last, is_partial) = (report.last, report.more);
         // Split the events across several reports to bound the frame size.
         let mut rest = std::mem::take(&mut report.events).into_iter().peekable();
         loop {
@@ -81,11 +82,11 @@ impl Cell {
             }) {
                 report.events.push(event);
             }
-            let is_whole = rest.peek().is_none();
-            report.more = goes_on || !is_whole;
-            report.last = is_last && is_whole;
-            self.pipe.send(&encode(&report));
-            if is_whole {
+            let is_final_chunk = rest.peek().is_none();
+            report.more = is_partial || !is_final_chunk;
+            report.last = is_last && is_final_chunk;
+            self.socket.send(&encode(&report));
+            if is_final_chunk {
                 return;
             }
             report.events.clear();
@@ -95,16 +96,16 @@ impl Cell {
     /// Terminates all processes and sends the final report.
     pub(super) fn stop(&mut self, outcome: &str, reason: &str) -> Result<()> {
         for index in self.alive.clone() {
-            self.end(index, outcome, reason.to_owned(), None)?;
+            self.terminate(index, outcome, reason.to_owned(), None)?;
         }
         self.epoch += 1;
         let now = self.clock.now_ns();
-        self.book_overhead(now);
+        self.record_overhead(now);
         self.send_report(true);
         // No timeout: a suspended parent eventually resumes, and one that exits closes the socket.
-        while self.pipe.backlog() > 0 && !self.pipe.is_closed() {
-            self.pipe.wait(1_000_000_000, &[]);
-            self.pipe.flush();
+        while self.socket.backlog() > 0 && !self.socket.is_closed() {
+            self.socket.wait(1_000_000_000, &[]);
+            self.socket.flush();
         }
         Ok(())
     }

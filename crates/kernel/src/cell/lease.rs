@@ -10,76 +10,76 @@ use maxwell_market::Decision;
 use super::{Cell, timer_kind};
 use crate::clock::boottime_ms;
 use crate::error::Result;
-use crate::process::Life;
+use crate::process::ProcessState;
 
 /// Interval at which a paused job's lease is rechecked, in ns.
-const LOOK_NS: u64 = 50_000_000;
+const RECHECK_NS: u64 = 50_000_000;
 
 impl Cell {
     /// Returns the auction winner's process index if it is a job with an expired lease.
-    pub(super) fn lapsed_winner(&self, decision: &Decision) -> Option<usize> {
+    pub(super) fn expired_winner(&self, decision: &Decision) -> Option<usize> {
         self.slots.lease()?;
         let account = self.bidder_account.get(decision.winner.index() as usize)?;
-        self.accounts[*account].head().filter(|&index| self.has_lapsed(index))
+        self.accounts[*account].head().filter(|&index| self.is_lease_expired(index))
     }
 
     /// Returns whether a process is a cluster job with an expired lease.
-    fn has_lapsed(&self, index: usize) -> bool {
+    fn is_lease_expired(&self, index: usize) -> bool {
         let Some(lease) = self.slots.lease() else { return false };
         let epoch = self.slots.epoch(self.processes[index].slot);
         epoch != 0 && (epoch != lease.epoch || boottime_ms() >= lease.until_ms)
     }
 
     /// Pauses a job with an expired lease and schedules a recheck.
-    pub(super) fn put_off(&mut self, index: usize) -> Result<()> {
-        self.leave_queue(index);
+    pub(super) fn pause_for_lease(&mut self, index: usize) -> Result<()> {
+        self.dequeue_process(index);
         self.refresh_bid(self.processes[index].account)?;
-        if let Some(foreign) = self.processes[index].foreign.as_mut() {
-            foreign.is_put_off = true;
+        if let Some(tree) = self.processes[index].tree.as_mut() {
+            tree.is_lease_paused = true;
         }
-        self.look_later(index);
+        self.schedule_lease_check(index);
         Ok(())
     }
 
     /// Freezes an idle tree whose lease expired, or resumes one whose lease was renewed. Returns
     /// whether either case applied.
-    pub(super) fn put_tree_off(&mut self, index: usize) -> Result<bool> {
-        let has_lapsed = self.has_lapsed(index);
-        let Some(foreign) = self.processes[index].foreign.as_mut() else { return Ok(false) };
-        let was_put_off = std::mem::replace(&mut foreign.is_put_off, has_lapsed);
-        if has_lapsed {
-            if !was_put_off {
-                foreign.run(false);
+    pub(super) fn apply_lease_to_tree(&mut self, index: usize) -> Result<bool> {
+        let is_lease_expired = self.is_lease_expired(index);
+        let Some(tree) = self.processes[index].tree.as_mut() else { return Ok(false) };
+        let was_lease_paused = std::mem::replace(&mut tree.is_lease_paused, is_lease_expired);
+        if is_lease_expired {
+            if !was_lease_paused {
+                tree.set_running(false);
             }
-            self.look_later(index);
-        } else if was_put_off {
+            self.schedule_lease_check(index);
+        } else if was_lease_paused {
             self.wake(index)?;
         }
-        Ok(has_lapsed || was_put_off)
+        Ok(is_lease_expired || was_lease_paused)
     }
 
     /// Freezes idle trees as soon as their lease expires. They are thawed and could wake at any
     /// time.
-    pub(super) fn attend_lease(&mut self) -> Result<()> {
+    pub(super) fn check_lease(&mut self) -> Result<()> {
         let Some(lease) = self.slots.lease() else { return Ok(()) };
-        let is_over = boottime_ms() >= lease.until_ms;
-        if std::mem::replace(&mut self.is_lease_over, is_over) || !is_over {
+        let expired = boottime_ms() >= lease.until_ms;
+        if std::mem::replace(&mut self.lease_expired, expired) || !expired {
             return Ok(());
         }
         for index in self.alive.clone() {
             let process = &self.processes[index];
-            if process.foreign.is_some() && matches!(process.life, Life::Blocked { .. }) {
-                self.put_tree_off(index)?;
+            if process.tree.is_some() && matches!(process.state, ProcessState::Blocked { .. }) {
+                self.apply_lease_to_tree(index)?;
             }
         }
         Ok(())
     }
 
-    fn look_later(&mut self, index: usize) {
+    fn schedule_lease_check(&mut self, index: usize) {
         let now = self.clock.now_ns();
-        let until_ns = now.saturating_add(LOOK_NS);
+        let until_ns = now.saturating_add(RECHECK_NS);
         let process = &mut self.processes[index];
-        process.life = Life::Blocked { until_ns };
+        process.state = ProcessState::Blocked { until_ns };
         process.blocked_ns = now;
         self.arm(index, timer_kind::WAKE, until_ns);
         self.arm_rent(index, now);

@@ -5,14 +5,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::{Cell, bug, timer_kind};
 use crate::control::CellEvent;
 use crate::error::Result;
-use crate::process::Life;
+use crate::process::ProcessState;
 use crate::purse::charge_credits;
 use crate::requests::RequestState;
 
 /// Maximum interval between rent collections, in ns. Bounds the rent lost if the cell is killed.
-const RENT_NS_MAX: u64 = 1_000_000_000;
+const RENT_INTERVAL_NS: u64 = 1_000_000_000;
 /// Granularity to which routine rent checks are coalesced, in ns.
-const RENT_LOOK_NS: u64 = 1 << 24;
+const RENT_CHECK_GRANULARITY_NS: u64 = 1 << 24;
 
 impl Cell {
     /// Enqueues a process if it can afford a quantum. Otherwise it waits, paying rent from its
@@ -22,22 +22,22 @@ impl Cell {
         let floor_ppm = self.auction.floor_ppm(self.accounts[account].bidder).map_err(bug)?;
         let needed = charge_credits(self.quantum_uj(index), floor_ppm);
         let process = &mut self.processes[index];
-        let books = process.shared.books();
-        let spendable = books.spendable();
+        let billing = process.shared.billing();
+        let spendable = billing.spendable();
         // An explicit bid below the floor stays out of the queue so that it cannot block the
         // account's other processes.
-        let bids = books.bid_ppm.is_none_or(|ppm| ppm >= floor_ppm);
-        drop(books);
-        process.counted = spendable;
+        let bids = billing.bid_ppm.is_none_or(|ppm| ppm >= floor_ppm);
+        drop(billing);
+        process.queued_credits = spendable;
         if spendable >= needed && bids {
-            if process.life != Life::Born {
-                process.life = Life::Ready;
+            if process.state != ProcessState::Created {
+                process.state = ProcessState::Ready;
             }
             let energy = process.meters.energy_uj;
-            self.accounts[account].enter(index, energy, spendable);
+            self.accounts[account].enqueue(index, energy, spendable);
         } else {
-            process.life = Life::Broke;
-            self.set_short(index, 0);
+            process.state = ProcessState::Unfunded;
+            self.set_short_task_ns(index, 0);
         }
         self.arm_rent(index, now);
         self.refresh_bid(account)?;
@@ -46,11 +46,14 @@ impl Cell {
     }
 
     /// Re-evaluates which processes are eligible to bid after the reserve price changes.
-    pub(super) fn reconsider(&mut self) -> Result<()> {
+    pub(super) fn requeue_all(&mut self) -> Result<()> {
         let now = self.clock.now_ns();
         for index in self.alive.clone() {
-            if matches!(self.processes[index].life, Life::Ready | Life::Born | Life::Broke) {
-                self.leave_queue(index);
+            if matches!(
+                self.processes[index].state,
+                ProcessState::Ready | ProcessState::Created | ProcessState::Unfunded
+            ) {
+                self.dequeue_process(index);
                 self.make_ready(index, now)?;
             }
         }
@@ -58,11 +61,11 @@ impl Cell {
     }
 
     /// Removes a process from its account's run queue.
-    pub(super) fn leave_queue(&mut self, index: usize) {
+    pub(super) fn dequeue_process(&mut self, index: usize) {
         let process = &self.processes[index];
-        let (account, energy, counted) =
-            (process.account, process.meters.energy_uj, process.counted);
-        self.accounts[account].leave(index, energy, counted);
+        let (account, energy, queued_credits) =
+            (process.account, process.meters.energy_uj, process.queued_credits);
+        self.accounts[account].dequeue(index, energy, queued_credits);
     }
 
     /// Blocks a process until its guest clock reaches `guest_ns`.
@@ -73,14 +76,14 @@ impl Cell {
             return self.make_ready(index, now);
         }
         // An indefinite sleep is added to the virtual clock on wakeup instead.
-        let is_endless = guest_ns == u64::MAX;
-        if self.shared.is_virtual() && !is_endless {
+        let is_indefinite = guest_ns == u64::MAX;
+        if self.shared.is_virtual() && !is_indefinite {
             process.shared.slept_ns.fetch_add(wait, Relaxed);
         }
-        let until_ns = if is_endless { u64::MAX } else { now.saturating_add(wait) };
-        process.life = Life::Blocked { until_ns };
+        let until_ns = if is_indefinite { u64::MAX } else { now.saturating_add(wait) };
+        process.state = ProcessState::Blocked { until_ns };
         process.blocked_ns = now;
-        self.set_short(index, 0);
+        self.set_short_task_ns(index, 0);
         self.arm(index, timer_kind::WAKE, until_ns);
         self.arm_rent(index, now);
         self.publish(index);
@@ -88,31 +91,37 @@ impl Cell {
     }
 
     pub(super) fn wake(&mut self, index: usize) -> Result<()> {
-        self.processes[index].life = Life::Ready;
-        self.processes[index].awaits = None;
+        self.processes[index].state = ProcessState::Ready;
+        self.processes[index].blocked_on = None;
         self.begin_task(index);
         let now = self.clock.now_ns();
         self.make_ready(index, now)
     }
 
     /// Delivers a response to a guest and wakes it. Late responses are dropped.
-    pub(super) fn answer(&mut self, pid: u32, id: u64, errno: i32, data: Vec<u8>) -> Result<()> {
+    pub(super) fn deliver_response(
+        &mut self,
+        pid: u32,
+        id: u64,
+        errno: i32,
+        data: Vec<u8>,
+    ) -> Result<()> {
         let Some(&index) = self.by_pid.get(&pid) else { return Ok(()) };
         let process = &self.processes[index];
-        let mut books = process.shared.books();
-        let Some(request) = books.request.as_mut().filter(|request| request.id == id) else {
+        let mut billing = process.shared.billing();
+        let Some(request) = billing.request.as_mut().filter(|request| request.id == id) else {
             return Ok(());
         };
-        request.state = RequestState::Answered(if errno == 0 { Ok(data) } else { Err(errno) });
+        request.state = RequestState::Completed(if errno == 0 { Ok(data) } else { Err(errno) });
         let awaited = request.awaited;
-        drop(books);
+        drop(billing);
         if awaited { self.wake_early(index) } else { Ok(()) }
     }
 
     /// Wakes a blocked process before its deadline. Does nothing if it is not blocked.
     pub(super) fn wake_early(&mut self, index: usize) -> Result<()> {
         let process = &self.processes[index];
-        let Life::Blocked { until_ns } = process.life else { return Ok(()) };
+        let ProcessState::Blocked { until_ns } = process.state else { return Ok(()) };
         if self.shared.is_virtual() {
             let now = self.clock.now_ns();
             if until_ns == u64::MAX {
@@ -129,51 +138,52 @@ impl Cell {
     /// first.
     pub(super) fn arm_rent(&mut self, index: usize, now: u64) {
         let process = &self.processes[index];
-        let books = process.shared.books();
+        let billing = process.shared.billing();
         let armed = process.rent_timer_ns;
-        let latest =
-            self.rent_look_ns(books.rent.paid_until_ns().max(now.saturating_sub(RENT_NS_MAX)));
+        let latest = self.next_rent_check_ns(
+            billing.rent.paid_until_ns().max(now.saturating_sub(RENT_INTERVAL_NS)),
+        );
         // Keep an existing timer that fires early enough; it re-arms itself if the process is still
         // solvent.
-        let pays = |ns| books.rent.is_payable_until(ns, books.purse.free);
+        let pays = |ns| billing.rent.is_payable_until(ns, billing.purse.free);
         if armed > now && armed <= latest && pays(armed - 1) {
             return;
         }
-        let at_ns = books.rent.broke_at_ns(books.purse.free).min(latest);
-        drop(books);
+        let at_ns = billing.rent.bankrupt_at_ns(billing.purse.free).min(latest);
+        drop(billing);
         self.processes[index].rent_timer_ns = at_ns;
         self.arm(index, timer_kind::RENT, at_ns);
     }
 
     /// Returns the time of the next routine check for rent last paid at `paid_ns`.
     ///
-    /// The check is due after `RENT_NS_MAX`, rounded up so that checks coalesce: advancing the
+    /// The check is due after `RENT_INTERVAL_NS`, rounded up so that checks coalesce: advancing the
     /// timer wheel costs more than the checks do. A timer also cuts a timed slice short, so timed
     /// cells round up to the end of an epoch, which ends the slice anyway.
-    fn rent_look_ns(&self, paid_ns: u64) -> u64 {
-        let due_ns = paid_ns.saturating_add(RENT_NS_MAX);
+    fn next_rent_check_ns(&self, paid_ns: u64) -> u64 {
+        let due_ns = paid_ns.saturating_add(RENT_INTERVAL_NS);
         if self.config.timed {
             let epochs = due_ns.saturating_sub(self.next_epoch_ns).div_ceil(self.config.epoch_ns);
             return self.next_epoch_ns.saturating_add(epochs.saturating_mul(self.config.epoch_ns));
         }
-        due_ns.checked_next_multiple_of(RENT_LOOK_NS).unwrap_or(u64::MAX)
+        due_ns.checked_next_multiple_of(RENT_CHECK_GRANULARITY_NS).unwrap_or(u64::MAX)
     }
 
     pub(super) fn collect_rent(&mut self, index: usize, now: u64) -> Result<()> {
         self.processes[index].rent_timer_ns = u64::MAX;
-        if self.paid_rent_lately(index, now) {
+        if self.paid_rent_recently(index, now) {
             self.arm_rent(index, now);
             return Ok(());
         }
-        if !self.processes[index].shared.books().pay_rent(now) {
-            return self.end_bankrupt(index);
+        if !self.processes[index].shared.billing().pay_rent(now) {
+            return self.terminate_bankrupt(index);
         }
-        match self.processes[index].life {
-            Life::Ready | Life::Born | Life::Broke => {
-                self.leave_queue(index);
+        match self.processes[index].state {
+            ProcessState::Ready | ProcessState::Created | ProcessState::Unfunded => {
+                self.dequeue_process(index);
                 self.make_ready(index, now)
             }
-            Life::Blocked { .. } | Life::Dead => {
+            ProcessState::Blocked { .. } | ProcessState::Exited => {
                 self.arm_rent(index, now);
                 self.publish(index);
                 Ok(())
@@ -183,22 +193,22 @@ impl Cell {
 
     /// Returns whether a runnable process is solvent and paid rent recently. If so, its last slice
     /// already refreshed its bid and slot.
-    fn paid_rent_lately(&self, index: usize, now: u64) -> bool {
+    fn paid_rent_recently(&self, index: usize, now: u64) -> bool {
         let process = &self.processes[index];
-        let books = process.shared.books();
-        let since_ns = now.saturating_sub(books.rent.paid_until_ns());
-        process.life == Life::Ready
-            && since_ns < RENT_NS_MAX / 2
-            && books.rent.is_payable_until(now, books.purse.free)
+        let billing = process.shared.billing();
+        let since_ns = now.saturating_sub(billing.rent.paid_until_ns());
+        process.state == ProcessState::Ready
+            && since_ns < RENT_INTERVAL_NS / 2
+            && billing.rent.is_payable_until(now, billing.purse.free)
     }
 
     pub(super) fn fund(&mut self, pid: u32, credits: u64) -> Result<()> {
         let index = self.by_pid.get(&pid).copied();
-        let Some(index) = index.filter(|&index| !self.processes[index].is_dead()) else {
+        let Some(index) = index.filter(|&index| !self.processes[index].has_exited()) else {
             self.events.push(CellEvent::Unknown { pid, credits });
             return Ok(());
         };
-        if !self.processes[index].shared.books().purse.fund(credits) {
+        if !self.processes[index].shared.billing().purse.fund(credits) {
             self.events.push(CellEvent::Unknown { pid, credits });
             return Ok(());
         }
@@ -208,30 +218,30 @@ impl Cell {
     /// Takes up to `requested` credits out of a purse and replies at once: a model call is waiting.
     pub(super) fn withdraw(&mut self, pid: u32, requested: u64) -> Result<()> {
         let index = self.by_pid.get(&pid).copied();
-        let Some(index) = index.filter(|&index| !self.processes[index].is_dead()) else {
+        let Some(index) = index.filter(|&index| !self.processes[index].has_exited()) else {
             return Ok(());
         };
-        let mut books = self.processes[index].shared.books();
-        let available = requested.min(books.spendable());
-        let credits = if books.purse.send(available, 0) { available } else { 0 };
-        drop(books);
+        let mut billing = self.processes[index].shared.billing();
+        let available = requested.min(billing.spendable());
+        let credits = if billing.purse.send(available, 0) { available } else { 0 };
+        drop(billing);
         // The parent checks the reply against the slot, so the slot is published first.
         self.purse_changed(index)?;
         self.events.push(CellEvent::Withdrawn { pid, requested, credits });
-        self.send_part();
+        self.send_partial_report();
         Ok(())
     }
 
     /// Updates the bid, the rent timer and the slot after the parent changed a purse.
     fn purse_changed(&mut self, index: usize) -> Result<()> {
         let now = self.clock.now_ns();
-        match self.processes[index].life {
-            Life::Ready | Life::Born | Life::Broke => {
-                self.leave_queue(index);
+        match self.processes[index].state {
+            ProcessState::Ready | ProcessState::Created | ProcessState::Unfunded => {
+                self.dequeue_process(index);
                 self.processes[index].rent_timer_ns = u64::MAX;
                 self.make_ready(index, now)
             }
-            Life::Blocked { .. } | Life::Dead => {
+            ProcessState::Blocked { .. } | ProcessState::Exited => {
                 self.processes[index].rent_timer_ns = u64::MAX;
                 self.arm_rent(index, now);
                 self.publish(index);
@@ -243,19 +253,19 @@ impl Cell {
     /// Returns a process that has not started to the parent, for placement on an idle cell.
     pub(super) fn revoke(&mut self, pid: u32) -> Result<()> {
         let Some(&index) = self.by_pid.get(&pid) else { return Ok(()) };
-        if self.processes[index].birth.is_none() {
+        if self.processes[index].pending_start.is_none() {
             return Ok(());
         }
-        self.leave_queue(index);
+        self.dequeue_process(index);
         let now = self.clock.now_ns();
         let process = &mut self.processes[index];
-        process.birth = None;
-        process.life = Life::Dead;
+        process.pending_start = None;
+        process.state = ProcessState::Exited;
         process.died_ns = now;
         // The process never ran, so it owes nothing and its whole balance moves with it.
-        process.shared.books().purse.give_back();
+        process.shared.billing().purse.refund();
         let account = process.account;
-        self.bury(index);
+        self.release_entry(index);
         self.events.push(CellEvent::Revoked { pid });
         self.refresh_bid(account)
     }
@@ -269,24 +279,27 @@ impl Cell {
     ) -> Result<()> {
         let Some(&index) = self.by_pid.get(&pid) else { return Ok(()) };
         let process = &mut self.processes[index];
-        let mut books = process.shared.books();
-        books.bid_ppm = bid_ppm;
+        let mut billing = process.shared.billing();
+        billing.bid_ppm = bid_ppm;
         if let Some(urgency_millis) = urgency_millis {
-            process.usual_millis = urgency_millis;
-            books.urgency_millis = urgency_millis;
+            process.base_urgency_millis = urgency_millis;
+            billing.urgency_millis = urgency_millis;
         }
-        drop(books);
-        if matches!(process.life, Life::Ready | Life::Born | Life::Broke) {
-            self.leave_queue(index);
+        drop(billing);
+        if matches!(
+            process.state,
+            ProcessState::Ready | ProcessState::Created | ProcessState::Unfunded
+        ) {
+            self.dequeue_process(index);
             let now = self.clock.now_ns();
             return self.make_ready(index, now);
         }
         // An idle tree is thawed and can use a little CPU without winning, so freeze it if its bid
         // is below the reserve.
-        if let Some(foreign) = &process.foreign
+        if let Some(tree) = &process.tree
             && bid_ppm.is_some_and(|ppm| ppm < self.config.reserve_ppm)
         {
-            foreign.run(false);
+            tree.set_running(false);
             return self.wake_early(index);
         }
         Ok(())

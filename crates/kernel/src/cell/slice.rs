@@ -10,27 +10,27 @@ use crate::clock::thread_cpu_ns;
 use crate::control::CellEvent;
 use crate::energy::Usage;
 use crate::error::{KernelError, Result};
-use crate::guest::{self, GuestEnd};
+use crate::guest::{self, GuestResult};
 use crate::pause::Pause;
-use crate::process::Life;
+use crate::process::ProcessState;
 use crate::purse::charge_credits;
 use crate::slots::prefetch;
 
 /// Slices shorter than this are assumed not to include OS preemption, which lasts longer.
-pub(super) const SUSPICIOUS_NS_MIN: u64 = 300_000;
+pub(super) const STEAL_CHECK_NS_MIN: u64 = 300_000;
 /// Slices longer than this always read thread CPU time; the 250 ns cost is then negligible.
-const SUSPICIOUS_NS_MAX: u64 = 1_000_000;
+const STEAL_CHECK_NS_MAX: u64 = 1_000_000;
 /// Host calls that took longer than this in a slice may have waited for a disk.
-const WAITING_NS_MIN: u64 = 20_000;
+const IO_WAIT_NS_MIN: u64 = 20_000;
 
 /// Why a slice ended.
 pub(super) enum SliceEnd {
     /// The guest terminated.
-    Ended(GuestEnd),
+    Ended(GuestResult),
     /// The guest blocked or yielded.
     Paused(Pause),
     /// The slice's quanta or escrow ran out.
-    Spent,
+    Expired,
 }
 
 /// Outcome and timing of a slice.
@@ -54,12 +54,12 @@ impl Cell {
             // The account has no runnable process, so withdraw its stale bid.
             return self.auction.sleep(decision.winner).map_err(bug);
         };
-        if self.processes[index].foreign.is_some() {
-            self.set_short(index, 0);
-            return self.win_block(index, &decision);
+        if self.processes[index].tree.is_some() {
+            self.set_short_task_ns(index, 0);
+            return self.credit_tree_win(index, &decision);
         }
         let slice = if self.config.timed {
-            match self.run_turn(index, &mut decision)? {
+            match self.run_timed_slice(index, &mut decision)? {
                 Some(slice) => slice,
                 None => return Ok(()),
             }
@@ -68,7 +68,7 @@ impl Cell {
             self.run_quanta(index, &decision, escrow)
         };
         self.settle(index, &decision, slice)?;
-        self.pass_output(index)
+        self.flush_output(index)
     }
 
     fn open_escrow(&mut self, index: usize, price_ppm: u64) -> u64 {
@@ -79,8 +79,8 @@ impl Cell {
         let fuel = slice_fuel.saturating_add(process.pending_fuel);
         let ns = process.slice_ns.saturating_mul(2).saturating_add(pending_ns);
         let estimate = charge_credits(config.model.estimate_uj(fuel, ns), price_ppm);
-        let mut books = process.shared.books();
-        let spendable = books.spendable();
+        let mut billing = process.shared.billing();
+        let spendable = billing.spendable();
         let mut amount = estimate;
         if estimate > spendable / 2 {
             // With slow quanta the estimate could lock the whole purse, leaving nothing for memory
@@ -88,17 +88,17 @@ impl Cell {
             let quantum = charge_credits(self.quantum_uj(index), price_ppm);
             amount = estimate.min((spendable / 2).max(quantum).min(spendable));
         }
-        books.purse.open_escrow(amount)
+        billing.purse.open_escrow(amount)
     }
 
     /// Polls the guest quantum by quantum while its escrow pays for the next one.
     fn run_quanta(&mut self, index: usize, decision: &Decision, escrow: u64) -> Slice {
         let started = self.processes[index].guest.is_some();
         let start_ns = self.clock.now_ns();
-        self.book_overhead(start_ns);
+        self.record_overhead(start_ns);
         self.shared.set_now_ns(start_ns);
         if !started {
-            self.be_born(index, start_ns);
+            self.start_guest(index, start_ns);
         }
         let virtual_time = self.clock.is_virtual();
         let (quantum_fuel, quanta_max) =
@@ -136,10 +136,10 @@ impl Cell {
             let next = model.estimate_uj(fuel - billed + quantum_fuel, ns.saturating_add(next_ns));
             if quanta >= quanta_max || charge_credits(next, decision.price_ppm) > escrow {
                 process.pending_fuel = ahead;
-                let end = SliceEnd::Spent;
+                let end = SliceEnd::Expired;
                 return Slice { end, start_ns, end_ns: now, quanta, cpu_ns: None };
             }
-            self.fetch_ahead(decision.runner_up, quanta);
+            self.prefetch_runner_up(decision.runner_up, quanta);
         }
     }
 
@@ -147,7 +147,7 @@ impl Cell {
     ///
     /// With a thousand processes, that state has left the CPU caches since its last slice, and the
     /// serial cache misses would cost more than the auction itself.
-    pub(super) fn fetch_ahead(&self, next: Option<BidderId>, quanta: u64) {
+    pub(super) fn prefetch_runner_up(&self, next: Option<BidderId>, quanta: u64) {
         if quanta > 2 {
             return;
         }
@@ -165,13 +165,13 @@ impl Cell {
     }
 
     /// Creates the guest's future on its first slice.
-    pub(super) fn be_born(&mut self, index: usize, now: u64) {
+    pub(super) fn start_guest(&mut self, index: usize, now: u64) {
         let process = &mut self.processes[index];
-        if let Some(birth) = process.birth.take() {
-            let (_, prepared, mut state) = *birth;
+        if let Some(pending_start) = process.pending_start.take() {
+            let (_, prepared, mut state) = *pending_start;
             state.code = prepared.code;
             process.guest = Some(guest::start(prepared.instance, state));
-            process.life = Life::Ready;
+            process.state = ProcessState::Ready;
             self.events.push(CellEvent::Started { pid: process.pid, t_ns: now });
         }
     }
@@ -184,20 +184,20 @@ impl Cell {
         let now = if self.clock.is_virtual() { self.clock.now_ns() } else { slice.end_ns };
         self.boundary_ns = now;
         let before = self.processes[index].meters.energy_uj;
-        let counted = self.processes[index].counted;
+        let queued_credits = self.processes[index].queued_credits;
         let account = self.processes[index].account;
         let process = &mut self.processes[index];
         let uj = process.carry.take_uj(self.config.model.slice_pj(usage));
-        let mut books = process.shared.books();
-        let bill = books.purse.close_escrow(uj, decision.price_ppm);
-        let rent_paid = books.pay_rent(now);
-        let solvent = process.shared.pay_tax(&mut books) && rent_paid;
-        if !books.purse.is_conserved() {
-            let purse = books.purse;
+        let mut billing = process.shared.billing();
+        let bill = billing.purse.close_escrow(uj, decision.price_ppm);
+        let rent_paid = billing.pay_rent(now);
+        let solvent = process.shared.pay_tax(&mut billing) && rent_paid;
+        if !billing.purse.is_conserved() {
+            let purse = billing.purse;
             return Err(KernelError::Bug(format!("a purse lost money: {purse:?}")));
         }
-        let bid_changed = std::mem::take(&mut books.bid_changed);
-        drop(books);
+        let bid_changed = std::mem::take(&mut billing.bid_changed);
+        drop(billing);
         process.meters.energy_uj += uj;
         process.meters.uncollected_uj += bill.uncollected_uj;
         process.meters.slices += 1;
@@ -208,21 +208,21 @@ impl Cell {
         for word in [u64::from(pid), decision.price_ppm, usage.fuel, bill.burned + bill.premium] {
             self.totals.mix(word);
         }
-        self.accounts[account].leave(index, before, counted);
+        self.accounts[account].dequeue(index, before, queued_credits);
         let _ = bid_changed;
         if !solvent {
             self.refresh_bid(account)?;
             if let SliceEnd::Ended(end) = slice.end {
                 return self.finish(index, end);
             }
-            return self.end_bankrupt(index);
+            return self.terminate_bankrupt(index);
         }
         match slice.end {
             SliceEnd::Ended(end) => {
                 self.refresh_bid(account)?;
                 self.finish(index, end)
             }
-            SliceEnd::Paused(pause @ (Pause::Input { .. } | Pause::Room)) => {
+            SliceEnd::Paused(pause @ (Pause::Input { .. } | Pause::OutputFull)) => {
                 self.refresh_bid(account)?;
                 self.await_stream(index, pause, now)
             }
@@ -230,7 +230,7 @@ impl Cell {
                 self.refresh_bid(account)?;
                 self.block(index, guest_ns, now)
             }
-            SliceEnd::Paused(Pause::Yield) | SliceEnd::Spent => self.make_ready(index, now),
+            SliceEnd::Paused(Pause::Yield) | SliceEnd::Expired => self.make_ready(index, now),
         }
     }
 
@@ -253,15 +253,15 @@ impl Cell {
             self.clock.advance(ns);
             ns
         } else {
-            slice.cpu_ns.unwrap_or_else(|| self.own_ns(index, slice))
+            slice.cpu_ns.unwrap_or_else(|| self.slice_cpu_ns(index, slice))
         };
         // Virtual time is a function of fuel; billing it again would charge fuel twice.
         usage.ns = if self.clock.is_virtual() { 0 } else { ns };
         self.mean_slice_ns = (self.mean_slice_ns - self.mean_slice_ns / 64 + ns / 64).max(1_000);
         let process = &mut self.processes[index];
         process.meters.cpu_ns += ns;
-        if usage.calls > 0 && !process.has_called {
-            process.has_called = true;
+        if usage.calls > 0 && !process.made_host_calls {
+            process.made_host_calls = true;
             self.callers.push(index);
         }
         self.totals.slice_ns += ns;
@@ -276,22 +276,22 @@ impl Cell {
     /// A long or unexpectedly slow slice may have been preempted, and one with slow host calls may
     /// have waited for disk I/O. Neither uses as much energy as computing, so these slices are
     /// checked against thread CPU time. Short compute-only slices skip that system call.
-    fn own_ns(&mut self, index: usize, slice: &Slice) -> u64 {
+    fn slice_cpu_ns(&mut self, index: usize, slice: &Slice) -> u64 {
         let ns = slice.end_ns - slice.start_ns;
         let process = &mut self.processes[index];
         let host_ns = process.shared.host_ns.load(Relaxed);
         let in_host_ns = host_ns - std::mem::replace(&mut process.meters.host_ns, host_ns);
         let expected = process.slice_ns;
-        let suspicious = expected.saturating_mul(2).clamp(SUSPICIOUS_NS_MIN, SUSPICIOUS_NS_MAX);
-        if ns < suspicious && in_host_ns < WAITING_NS_MIN {
+        let threshold_ns = expected.saturating_mul(2).clamp(STEAL_CHECK_NS_MIN, STEAL_CHECK_NS_MAX);
+        if ns < threshold_ns && in_host_ns < IO_WAIT_NS_MIN {
             return ns;
         }
         let cpu = thread_cpu_ns();
         let stolen = self.totals.take_stolen_ns(cpu, slice.end_ns, ns);
-        self.totals.anchor_cpu_ns = cpu;
+        self.totals.baseline_cpu_ns = cpu;
         // Reread the clock: the OS often preempts on a system call, and that time belongs to no
         // slice.
-        self.totals.anchor_ns = self.clock.now_ns();
+        self.totals.baseline_ns = self.clock.now_ns();
         ns - stolen
     }
 }

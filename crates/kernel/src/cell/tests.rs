@@ -8,22 +8,22 @@ use std::os::unix::net::UnixStream;
 use super::*;
 use crate::control::Spawn;
 use crate::energy::EnergyModel;
-use crate::foreign::{ForeignTerms, HoldTerms};
+use crate::process_tree::{FreezerConfig, ProcessTreeConfig};
 use crate::slots::state;
 
 const EPOCH_NS: u64 = 100_000_000;
 const CORE_PJ_PER_NS: u64 = 5_000;
 
-struct Trees {
+struct Fixture {
     cell: Cell,
-    folder: tempfile::TempDir,
+    temp_dir: tempfile::TempDir,
     _parent: UnixStream,
 }
 
-impl Trees {
+impl Fixture {
     fn new(deterministic: bool) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let slots_path = folder.path().join("slots");
+        let temp_dir = tempfile::tempdir().unwrap();
+        let slots_path = temp_dir.path().join("slots");
         Slots::create(&slots_path, 4).unwrap();
         let (ours, theirs) = UnixStream::pair().unwrap();
         let model = EnergyModel {
@@ -55,19 +55,19 @@ impl Trees {
             timed: false,
             slice_ns: None,
         };
-        let cell = Cell::new(config, Pipe::new(ours).unwrap()).unwrap();
-        write(folder.path().join("usage"), "0").unwrap();
-        write(folder.path().join("freezer"), "0").unwrap();
-        Self { cell, folder, _parent: theirs }
+        let cell = Cell::new(config, ControlSocket::new(ours).unwrap()).unwrap();
+        write(temp_dir.path().join("usage"), "0").unwrap();
+        write(temp_dir.path().join("freezer"), "0").unwrap();
+        Self { cell, temp_dir, _parent: theirs }
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.temp_dir.path().join(name)
     }
 
     /// Spawns a process tree with no CPU usage.
     fn spawn(&mut self, pid: u32, deadline_ns: Option<u64>) {
-        let hold = HoldTerms::Group {
+        let hold = FreezerConfig::Group {
             freezer: self.path("freezer"),
             frozen: "1".to_owned(),
             thawed: "0".to_owned(),
@@ -97,14 +97,14 @@ impl Trees {
             report_stake: 0,
             quality_ppm: 1_000_000,
             questions: Vec::new(),
-            tree: Some(ForeignTerms { hold, core_pj_per_ns: CORE_PJ_PER_NS }),
+            tree: Some(ProcessTreeConfig { hold, core_pj_per_ns: CORE_PJ_PER_NS }),
         };
         self.cell.spawn(Box::new(spawn)).unwrap();
     }
 
     /// Runs the only tree's first burst, during which it is detected as idle.
-    fn fall_asleep(&mut self) {
-        while !matches!(self.cell.processes[0].life, Life::Blocked { .. }) {
+    fn run_until_idle(&mut self) {
+        while !matches!(self.cell.processes[0].state, ProcessState::Blocked { .. }) {
             let decision = self.cell.auction.decide().unwrap();
             self.cell.run_slice(decision).unwrap();
         }
@@ -112,66 +112,66 @@ impl Trees {
 
     fn kill(&mut self, pid: u32, cpu_ns: Option<u64>) {
         let (outcome, reason) = ("killed".to_owned(), String::new());
-        let kill = ToCell::Kill { pid, outcome, reason, exit_code: None, cpu_ns };
-        self.cell.obey(kill).unwrap();
+        let kill = ControlMessage::Kill { pid, outcome, reason, exit_code: None, cpu_ns };
+        self.cell.handle_message(kill).unwrap();
     }
 }
 
 /// A tree that blocks for a long time is polled rarely and still pays rent.
 #[test]
-fn a_tree_that_sleeps_is_looked_at_less_and_less() {
-    let mut trees = Trees::new(true);
-    trees.spawn(1, None);
-    trees.fall_asleep();
-    let mut looks = 0;
-    while trees.cell.clock.now_ns() < 10_000_000_000 {
-        let now = trees.cell.clock.now_ns();
-        let next = trees.cell.wheel.next_ns();
-        trees.cell.clock.advance(next.saturating_sub(now));
-        trees.cell.expire(next.max(now)).unwrap();
-        looks += 1;
+fn idle_tree_polling_backs_off() {
+    let mut fixture = Fixture::new(true);
+    fixture.spawn(1, None);
+    fixture.run_until_idle();
+    let mut polls = 0;
+    while fixture.cell.clock.now_ns() < 10_000_000_000 {
+        let now = fixture.cell.clock.now_ns();
+        let next = fixture.cell.wheel.next_ns();
+        fixture.cell.clock.advance(next.saturating_sub(now));
+        fixture.cell.expire(next.max(now)).unwrap();
+        polls += 1;
     }
-    assert!(looks < 500, "{looks} looks in 10 s");
-    let rent = trees.cell.slots.read(1).unwrap().purse.rent;
+    assert!(polls < 500, "{polls} polls in 10 s");
+    let rent = fixture.cell.slots.read(1).unwrap().purse.rent;
     assert!((18_000..=20_000).contains(&rent), "{rent} credits of rent for 10 s");
 }
 
 /// Exited processes leak no timers, table entries or files, even with distant deadlines.
 #[test]
-fn nothing_is_kept_of_the_dead() {
-    let mut trees = Trees::new(true);
+fn exited_processes_leak_no_resources() {
+    let mut fixture = Fixture::new(true);
     for pid in 1..=5_000 {
-        trees.spawn(pid, Some(86_400_000_000_000));
-        trees.kill(pid, None);
-        trees.cell.events.clear();
+        fixture.spawn(pid, Some(86_400_000_000_000));
+        fixture.kill(pid, None);
+        fixture.cell.events.clear();
     }
-    assert!(trees.cell.wheel.len() <= TIMERS_MIN, "{} timers", trees.cell.wheel.len());
-    assert_eq!((trees.cell.processes.len(), trees.cell.by_pid.len()), (1, 0));
-    assert!(trees.cell.processes[0].foreign.is_none(), "its files are open");
-    assert_eq!(trees.cell.slots.read(1).unwrap().state, state::DEAD);
+    assert!(fixture.cell.wheel.len() <= TIMERS_MIN, "{} timers", fixture.cell.wheel.len());
+    assert_eq!((fixture.cell.processes.len(), fixture.cell.by_pid.len()), (1, 0));
+    assert!(fixture.cell.processes[0].tree.is_none(), "its files are open");
+    assert_eq!(fixture.cell.slots.read(1).unwrap().state, state::EXITED);
 }
 
 /// A command is billed in full even if its cgroup is removed before the cell learns of its exit.
 #[test]
-fn the_last_block_of_a_tree_is_paid() {
-    let mut trees = Trees::new(true);
-    trees.spawn(1, None);
-    trees.fall_asleep();
-    remove_file(trees.path("usage")).unwrap();
-    write(trees.path("usage"), "").unwrap();
-    trees.kill(1, Some(7_000_000));
-    let record = trees.cell.slots.read(1).unwrap();
+fn final_cpu_time_of_tree_is_billed() {
+    let mut fixture = Fixture::new(true);
+    fixture.spawn(1, None);
+    fixture.run_until_idle();
+    remove_file(fixture.path("usage")).unwrap();
+    write(fixture.path("usage"), "").unwrap();
+    fixture.kill(1, Some(7_000_000));
+    let record = fixture.cell.slots.read(1).unwrap();
     assert_eq!((record.cpu_ns, record.energy_uj), (7_000_000, 35_000));
     assert_eq!(record.purse.burned, 35_000);
 }
 
 /// The reported CPU time includes process trees, so cell overhead is the excess over slice time.
 #[test]
-fn a_cells_cpu_time_has_that_of_its_trees() {
-    let mut trees = Trees::new(false);
-    trees.spawn(1, None);
-    trees.kill(1, Some(7_000_000_000));
-    let figures = trees.cell.figures();
-    assert_eq!(figures.slice_ns, 7_000_000_000);
-    assert!(figures.cpu_ns > figures.slice_ns);
+fn cell_cpu_time_includes_process_trees() {
+    let mut fixture = Fixture::new(false);
+    fixture.spawn(1, None);
+    fixture.kill(1, Some(7_000_000_000));
+    let metrics = fixture.cell.metrics();
+    assert_eq!(metrics.slice_ns, 7_000_000_000);
+    assert!(metrics.cpu_ns > metrics.slice_ns);
 }

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use wasm_encoder::{ConstExpr, Encode, Module, RawSection};
 use wasmparser::{BinaryReader, BinaryReaderError, Parser, Payload};
 
-use super::body::{self, Shared};
-use super::find::{Found, Plan};
-use super::{FREED_EXPORT, IMAGE_END_EXPORT, IMAGE_START_EXPORT, Rewritten};
+use super::allocator_detection::{ModuleScan, Plan};
+use super::body::{self, Instrumentation};
+use super::{FREED_EXPORT, IMAGE_END_EXPORT, IMAGE_START_EXPORT, InstrumentedModule};
 
 type Result<T> = std::result::Result<T, BinaryReaderError>;
 
@@ -23,7 +23,11 @@ const I64: u8 = 0x7e;
 const KIND_GLOBAL: u8 = 3;
 
 /// Assembles the new module.
-pub(super) fn assemble(wasm: &[u8], found: &Found<'_>, plan: &Plan) -> Result<Rewritten> {
+pub(super) fn assemble(
+    wasm: &[u8],
+    scan: &ModuleScan<'_>,
+    plan: &Plan,
+) -> Result<InstrumentedModule> {
     let mut module = Module::new();
     let mut added = [(GLOBAL, false), (EXPORT, false)];
     let mut counted = Vec::new();
@@ -35,27 +39,27 @@ pub(super) fn assemble(wasm: &[u8], found: &Found<'_>, plan: &Plan) -> Result<Re
             continue;
         }
         let data = &wasm[range];
-        for (ours, done) in &mut added {
-            if !*done && id != CUSTOM && rank(id) > rank(*ours) {
-                push(&mut module, *ours, &extended(*ours, empty, found, plan)?);
+        for (added_id, done) in &mut added {
+            if !*done && id != CUSTOM && rank(id) > rank(*added_id) {
+                push(&mut module, *added_id, &extend_section(*added_id, empty, scan, plan)?);
                 *done = true;
             }
-            *done |= *ours == id;
+            *done |= *added_id == id;
         }
         match id {
-            GLOBAL | EXPORT => push(&mut module, id, &extended(id, data, found, plan)?),
+            GLOBAL | EXPORT => push(&mut module, id, &extend_section(id, data, scan, plan)?),
             CODE => {
-                let bodies = rewrite_bodies(found, plan)?;
-                counted = bodies.keys().map(|&index| found.name_of(index)).collect();
-                push(&mut module, id, &code(data, found.imported(), &bodies)?);
+                let bodies = rewrite_bodies(scan, plan)?;
+                counted = bodies.keys().map(|&index| scan.name_of(index)).collect();
+                push(&mut module, id, &code(data, scan.imported(), &bodies)?);
             }
             _ => push(&mut module, id, data),
         }
     }
     for (id, _) in added.into_iter().filter(|(_, done)| !done) {
-        push(&mut module, id, &extended(id, empty, found, plan)?);
+        push(&mut module, id, &extend_section(id, empty, scan, plan)?);
     }
-    Ok(Rewritten { wasm: module.finish(), counted })
+    Ok(InstrumentedModule { wasm: module.finish(), counted })
 }
 
 fn rank(id: u8) -> usize {
@@ -67,7 +71,7 @@ fn push(module: &mut Module, id: u8, data: &[u8]) {
 }
 
 /// Appends the three added entries to a global or export section.
-fn extended(id: u8, data: &[u8], found: &Found<'_>, plan: &Plan) -> Result<Vec<u8>> {
+fn extend_section(id: u8, data: &[u8], scan: &ModuleScan<'_>, plan: &Plan) -> Result<Vec<u8>> {
     let mut reader = BinaryReader::new(data, 0);
     let count = reader.read_var_u32()?;
     let mut new = Vec::with_capacity(data.len() + 64);
@@ -80,7 +84,7 @@ fn extended(id: u8, data: &[u8], found: &Found<'_>, plan: &Plan) -> Result<Vec<u
         }
     } else {
         let names = [FREED_EXPORT, IMAGE_START_EXPORT, IMAGE_END_EXPORT];
-        for (name, index) in names.into_iter().zip(found.globals..) {
+        for (name, index) in names.into_iter().zip(scan.globals..) {
             name.encode(&mut new);
             new.push(KIND_GLOBAL);
             index.encode(&mut new);
@@ -90,12 +94,12 @@ fn extended(id: u8, data: &[u8], found: &Found<'_>, plan: &Plan) -> Result<Vec<u
 }
 
 /// Returns the instrumented bodies, by function index.
-fn rewrite_bodies(found: &Found<'_>, plan: &Plan) -> Result<BTreeMap<u32, Vec<u8>>> {
-    let shared = Shared { counter: found.globals, layout: plan.layout };
+fn rewrite_bodies(scan: &ModuleScan<'_>, plan: &Plan) -> Result<BTreeMap<u32, Vec<u8>>> {
+    let instrumentation = Instrumentation { counter: scan.globals, layout: plan.layout };
     let mut bodies = BTreeMap::new();
     for (&index, &role) in &plan.counted {
-        let Some(old) = found.body(index) else { continue };
-        if let Some(new) = body::rewrite(old, role, shared)? {
+        let Some(old) = scan.body(index) else { continue };
+        if let Some(new) = body::rewrite(old, role, instrumentation)? {
             bodies.insert(index, new);
         }
     }

@@ -13,21 +13,23 @@ fn native() -> &'static Engine {
 }
 
 /// An instantiated module whose exports tests call directly.
-struct Running {
+struct TestInstance {
     store: Store<()>,
     instance: Instance,
 }
 
-impl Running {
-    fn of(wasm: &[u8]) -> Self {
+impl TestInstance {
+    fn new(wasm: &[u8]) -> Self {
         let module = Module::new(native(), wasm).unwrap();
         let mut store = Store::new(module.engine(), ());
         let instance = Instance::new(&mut store, &module, &[]).unwrap();
         Self { store, instance }
     }
 
-    fn counted(text: &str) -> Self {
-        Self::of(&rewrite(&wat::parse_str(text).unwrap()).unwrap().expect("a module to count").wasm)
+    fn instrumented(text: &str) -> Self {
+        Self::new(
+            &rewrite(&wat::parse_str(text).unwrap()).unwrap().expect("a module to count").wasm,
+        )
     }
 
     fn call(&mut self, name: &str, arguments: &[u32]) -> Result<Option<u32>, String> {
@@ -35,11 +37,11 @@ impl Running {
         let arguments: Vec<Val> =
             arguments.iter().map(|&argument| Val::I32(argument.cast_signed())).collect();
         let results = function.ty(&self.store).results().len();
-        let mut answers = vec![Val::I32(0); results];
+        let mut values = vec![Val::I32(0); results];
         function
-            .call(&mut self.store, &arguments, &mut answers)
+            .call(&mut self.store, &arguments, &mut values)
             .map_err(|error| format!("{error:#}"))?;
-        Ok(answers.first().and_then(Val::i32).map(i32::cast_unsigned))
+        Ok(values.first().and_then(Val::i32).map(i32::cast_unsigned))
     }
 
     fn global(&mut self, name: &str) -> i64 {
@@ -121,7 +123,7 @@ fn chunk(size: u32) -> u64 {
 
 #[test]
 fn dlmalloc_frees_are_counted_once() {
-    let mut guest = Running::counted(DLMALLOC);
+    let mut guest = TestInstance::instrumented(DLMALLOC);
     guest.write(992, chunk(60));
     guest.call("free", &[1000]).unwrap();
     assert_eq!(guest.freed(), 60, "`free` calls `dlfree`: the innermost counts");
@@ -136,7 +138,7 @@ fn dlmalloc_frees_are_counted_once() {
 #[test]
 fn realloc_counts_what_shrinks_or_moves() {
     for new_size in [7, 9, 11] {
-        let mut guest = Running::counted(DLMALLOC);
+        let mut guest = TestInstance::instrumented(DLMALLOC);
         let mut expected = 0;
         guest.write(992, chunk(1020));
         // The block moved.
@@ -159,7 +161,7 @@ fn realloc_counts_what_shrinks_or_moves() {
         assert_eq!(guest.call("realloc", &[0, new_size]), Ok(Some(3000)));
         assert_eq!(guest.freed(), expected, "from null, new size {new_size}");
     }
-    let mut guest = Running::counted(DLMALLOC);
+    let mut guest = TestInstance::instrumented(DLMALLOC);
     guest.write(992, chunk(1020));
     guest.write(0, 0);
     guest.call("realloc", &[1000, 0]).unwrap();
@@ -167,8 +169,8 @@ fn realloc_counts_what_shrinks_or_moves() {
 }
 
 #[test]
-fn sizes_come_from_arguments_where_there_are_some() {
-    let mut guest = Running::counted(
+fn sized_deallocators_use_size_argument() {
+    let mut guest = TestInstance::instrumented(
         r#"(module (memory (export "memory") 1)
             (func $_RNvCs1234_7___rustc14___rust_dealloc (export "a") (param i32 i32 i32))
             (func $__rdl_realloc (export "b") (param i32 i32 i32 i32) (result i32) local.get 0)
@@ -193,12 +195,12 @@ fn other_layouts_are_recognised() {
         (func (export "free") (param i32)
             local.get 0
             if local.get 0 i32.const -8 i32.add i64.load i64.const 5 i64.shr_u drop end))"#;
-    let mut guest = Running::counted(zig);
+    let mut guest = TestInstance::instrumented(zig);
     guest.write(992, 333 << 5 | 4);
     guest.call("free", &[1000]).unwrap();
     assert_eq!(guest.freed(), 333);
 
-    let mut guest = Running::counted(
+    let mut guest = TestInstance::instrumented(
         r#"(module (memory (export "memory") 1) (func (export "emmalloc_free") (param i32)))"#,
     );
     guest.write(992, 72 << 32);
@@ -206,14 +208,14 @@ fn other_layouts_are_recognised() {
     guest.call("emmalloc_free", &[2000]).unwrap();
     assert_eq!(guest.freed(), 64);
 
-    let mut guest = Running::counted(
+    let mut guest = TestInstance::instrumented(
         r#"(module (memory (export "memory") 1) (func (export "__free") (param i32)))"#,
     );
     guest.write(992, 51 << 32);
     guest.call("__free", &[1000]).unwrap();
     assert_eq!(guest.freed(), 48);
 
-    let mut guest = Running::counted(
+    let mut guest = TestInstance::instrumented(
         r#"(module (memory (export "memory") 1)
             (func (export "malloc_usable_size") (param i32) (result i32) i32.const 24)
             (func (export "free") (param i32)))"#,
@@ -223,8 +225,8 @@ fn other_layouts_are_recognised() {
 }
 
 #[test]
-fn tail_calls_and_exceptions_keep_their_meaning() {
-    let mut guest = Running::counted(
+fn tail_calls_and_exceptions_are_preserved() {
+    let mut guest = TestInstance::instrumented(
         r#"(module (memory (export "memory") 1) (tag $t (param i32))
             (type $answer (func (param i32) (result i32)))
             (table 1 funcref) (elem (i32.const 0) $answer)
@@ -252,9 +254,9 @@ fn tail_calls_and_exceptions_keep_their_meaning() {
                     end
                 end))"#,
     );
-    for (new_size, answer) in [(5, 640), (6, 704), (7, 768)] {
+    for (new_size, result) in [(5, 640), (6, 704), (7, 768)] {
         let before = guest.freed();
-        assert_eq!(guest.call("__rust_realloc", &[64, 10, 1, new_size]), Ok(Some(answer)));
+        assert_eq!(guest.call("__rust_realloc", &[64, 10, 1, new_size]), Ok(Some(result)));
         assert_eq!(guest.freed(), before + 10);
     }
 }
@@ -277,23 +279,23 @@ fn modules_without_a_known_allocator_count_nothing() {
 }
 
 #[test]
-fn a_module_says_where_its_data_lies() {
+fn module_exports_data_segment_range() {
     for (data, image) in [
         ("", (0, 0)),
         (r#"(data (i32.const 70) "abc") (data (i32.const 9) "x") (data "passive")"#, (9, 73)),
         (r#"(data (i32.const 500) "") (data (i32.const 70) "abc")"#, (70, 73)),
         (r#"(data (i32.add (i32.const 5) (i32.const 6)) "x")"#, (0, -1)),
     ] {
-        let mut module = Running::counted(&format!("(module (memory 1) {data})"));
-        let found = (module.global(IMAGE_START_EXPORT), module.global(IMAGE_END_EXPORT));
-        assert_eq!(found, image, "{data}");
+        let mut module = TestInstance::instrumented(&format!("(module (memory 1) {data})"));
+        let scan = (module.global(IMAGE_START_EXPORT), module.global(IMAGE_END_EXPORT));
+        assert_eq!(scan, image, "{data}");
     }
 }
 
 /// Instrumentation is deterministic, selects only the innermost functions and preserves custom
 /// sections.
 #[test]
-fn the_rest_of_a_module_is_kept() {
+fn instrumentation_preserves_rest_of_module() {
     let wasm = wat::parse_str(DLMALLOC).unwrap();
     let rewritten = rewrite(&wasm).unwrap().unwrap();
     assert_eq!(rewritten.counted, ["dlfree", "realloc"]);
@@ -322,7 +324,7 @@ proptest! {
         sizes in prop::collection::vec(any::<u32>(), 8),
     ) {
         let wasm = wat::parse_str(DLMALLOC).unwrap();
-        let (mut plain, mut counted) = (Running::of(&wasm), Running::counted(DLMALLOC));
+        let (mut plain, mut counted) = (TestInstance::new(&wasm), TestInstance::instrumented(DLMALLOC));
         for &(at, word) in &words {
             plain.write(at * 8, word);
             counted.write(at * 8, word);
@@ -478,15 +480,15 @@ fn is_valid(wasm: &[u8]) -> Result<(), String> {
 }
 
 /// Calls `realloc` and returns the result or trap, the final memory and the freed-bytes count.
-fn bounded(
+fn run_realloc(
     wasm: &[u8],
     arguments: [u32; 2],
 ) -> (Result<Option<u32>, String>, Vec<u8>, Option<i64>) {
-    let mut guest = Running::of(wasm);
-    let answer = guest.call("f", &arguments);
+    let mut guest = TestInstance::new(wasm);
+    let result = guest.call("f", &arguments);
     let has_counter = guest.instance.get_global(&mut guest.store, FREED_EXPORT).is_some();
     let freed = has_counter.then(|| guest.freed());
-    (answer, guest.memory(), freed)
+    (result, guest.memory(), freed)
 }
 
 proptest! {
@@ -495,19 +497,19 @@ proptest! {
     /// Instrumentation preserves results, traps and memory for random `realloc` bodies with blocks,
     /// loops, branch tables, returns, tail calls, exceptions, SIMD and two tables.
     #[test]
-    fn any_code_keeps_its_meaning(code in code(), arguments in [0u32..3000, 0u32..200]) {
+    fn instrumentation_preserves_semantics(code in code(), arguments in [0u32..3000, 0u32..200]) {
         let wasm = wat::parse_str(module_with(&code)).unwrap();
         prop_assert_eq!(is_valid(&wasm), Ok(()));
         let rewritten = rewrite(&wasm).unwrap().expect("it has a realloc");
         prop_assert_eq!(&rewritten.counted, &["realloc"]);
         prop_assert_eq!(is_valid(&rewritten.wasm), Ok(()));
-        let (plain, plain_memory, _) = bounded(&wasm, arguments);
-        let (counted, counted_memory, freed) = bounded(&rewritten.wasm, arguments);
+        let (plain, plain_memory, _) = run_realloc(&wasm, arguments);
+        let (counted, counted_memory, freed) = run_realloc(&rewritten.wasm, arguments);
         prop_assert_eq!(&plain, &counted);
         prop_assert_eq!(plain_memory, counted_memory);
         let [pointer, new_size] = arguments;
-        let moved = counted.is_ok_and(|answer| {
-            answer != Some(pointer) && (answer != Some(0) || new_size == 0)
+        let moved = counted.is_ok_and(|result| {
+            result != Some(pointer) && (result != Some(0) || new_size == 0)
         });
         let expected = if moved && pointer >= 8 { 48 } else { 0 };
         prop_assert_eq!(freed, Some(expected));
@@ -517,7 +519,7 @@ proptest! {
 proptest! {
     /// Mutated and truncated modules do not cause a panic.
     #[test]
-    fn torn_modules_do_not_panic(
+    fn corrupt_modules_do_not_panic(
         edits in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),
         cut in any::<prop::sample::Index>(),
     ) {

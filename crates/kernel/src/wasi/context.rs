@@ -14,7 +14,7 @@ use super::args::StringTable;
 use super::descriptors::{Descriptor, Descriptors, Directory};
 use super::errno::Errno;
 use super::input::Stdin;
-use super::metadata::Identity;
+use super::metadata::SyntheticInode;
 use super::output::{OutputQueue, Stream};
 use super::unsupported::Unsupported;
 use super::{Preopen, WasiConfig, limits, random};
@@ -86,7 +86,7 @@ pub struct WasiContext {
     /// Number of writes that failed with `EPIPE`.
     pub(super) broken_writes: u32,
     pub(super) random: ChaCha20Rng,
-    pub(super) disk: DiskBudget,
+    pub(super) disk: DiskQuota,
     pub(super) deterministic: bool,
     unsupported: [bool; Unsupported::ALL.len()],
 }
@@ -113,7 +113,7 @@ impl WasiContext {
             output: OutputQueue::new(config.output_bytes_max),
             broken_writes: 0,
             random,
-            disk: DiskBudget { written_bytes: 0, bytes_max: config.disk_bytes_max },
+            disk: DiskQuota { written_bytes: 0, bytes_max: config.disk_bytes_max },
             deterministic: config.deterministic,
             unsupported: [false; Unsupported::ALL.len()],
         })
@@ -130,7 +130,7 @@ impl WasiContext {
         Unsupported::ALL
             .into_iter()
             .zip(self.unsupported)
-            .filter_map(|(call, noted)| noted.then_some(call.name()))
+            .filter_map(|(call, attempted)| attempted.then_some(call.name()))
     }
 
     /// Bytes written to files so far, with [`limits::ENTRY_BYTES`] for each entry created.
@@ -145,9 +145,9 @@ impl WasiContext {
         self.descriptors.open()
     }
 
-    pub(super) fn note_unsupported(&mut self, call: Unsupported) {
-        for (noted, candidate) in self.unsupported.iter_mut().zip(Unsupported::ALL) {
-            *noted |= candidate == call;
+    pub(super) fn record_unsupported(&mut self, call: Unsupported) {
+        for (attempted, candidate) in self.unsupported.iter_mut().zip(Unsupported::ALL) {
+            *attempted |= candidate == call;
         }
     }
 }
@@ -174,9 +174,9 @@ fn open_descriptors(preopens: &[Preopen], open_max: usize) -> Result<Descriptors
     for (index, preopen) in preopens.iter().enumerate() {
         let guest_path = preopen.guest_path.clone();
         let length_max = limits::PATH_BYTES_MAX as usize;
-        let twice = preopens[..index].iter().any(|other| other.guest_path == guest_path);
+        let is_duplicate = preopens[..index].iter().any(|other| other.guest_path == guest_path);
         let bad = guest_path.is_empty() || guest_path.len() > length_max;
-        if twice || bad || guest_path.contains('\0') {
+        if is_duplicate || bad || guest_path.contains('\0') {
             return Err(WasiError::GuestPath { guest_path });
         }
         let dir = open_directory(&preopen.host_path).map_err(|source| WasiError::Preopen {
@@ -184,7 +184,7 @@ fn open_descriptors(preopens: &[Preopen], open_max: usize) -> Result<Descriptors
             guest_path: guest_path.clone(),
             source,
         })?;
-        let identity = Identity::preopen(&guest_path);
+        let identity = SyntheticInode::preopen(&guest_path);
         let read_only = preopen.read_only;
         let preopen = Some(guest_path);
         let directory = Directory { dir, preopen, read_only, identity, listing: None };
@@ -202,12 +202,12 @@ fn open_directory(path: &Path) -> io::Result<Dir> {
 
 /// A process's disk write quota.
 #[derive(Debug)]
-pub(super) struct DiskBudget {
+pub(super) struct DiskQuota {
     written_bytes: u64,
     bytes_max: u64,
 }
 
-impl DiskBudget {
+impl DiskQuota {
     pub(super) fn bytes_max(&self) -> u64 {
         self.bytes_max
     }
@@ -222,7 +222,7 @@ impl DiskBudget {
     }
 
     /// Records a write that [`check`](Self::check) allowed.
-    pub(super) fn book(&mut self, bytes: u64) {
+    pub(super) fn record_write(&mut self, bytes: u64) {
         self.written_bytes = self.written_bytes.saturating_add(bytes);
         assert!(self.written_bytes <= self.bytes_max, "BUG: unchecked disk write");
     }

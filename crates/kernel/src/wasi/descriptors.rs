@@ -8,7 +8,7 @@ use cap_std::fs::{Dir, File};
 
 use super::directories::Listing;
 use super::errno::Errno;
-use super::metadata::Identity;
+use super::metadata::SyntheticInode;
 use super::output::Stream;
 
 /// The resource that a file descriptor refers to.
@@ -29,7 +29,7 @@ pub(super) struct OpenFile {
     pub(super) read_only: bool,
     /// `fdflags` as the guest set them; `APPEND` is also set on the host's descriptor.
     pub(super) flags: u16,
-    pub(super) identity: Identity,
+    pub(super) identity: SyntheticInode,
 }
 
 /// An open directory, which confines the paths resolved against it.
@@ -38,7 +38,7 @@ pub(super) struct Directory {
     /// The guest path, if the directory is a preopen.
     pub(super) preopen: Option<String>,
     pub(super) read_only: bool,
-    pub(super) identity: Identity,
+    pub(super) identity: SyntheticInode,
     /// Snapshot of the entries, taken when the guest started listing them.
     pub(super) listing: Option<Listing>,
 }
@@ -110,12 +110,12 @@ impl Descriptors {
     }
 
     /// Returns `EMFILE` if the table is full. Call before opening anything on the host.
-    pub(super) fn check_room(&self) -> Result<(), Errno> {
+    pub(super) fn check_capacity(&self) -> Result<(), Errno> {
         if self.open < self.open_max { Ok(()) } else { Err(Errno::Mfile) }
     }
 
     pub(super) fn insert(&mut self, descriptor: Descriptor) -> Result<u32, Errno> {
-        self.check_room()?;
+        self.check_capacity()?;
         let free = self.slots.iter().skip(STREAMS).position(Option::is_none);
         let fd = free.map_or(self.slots.len(), |index| STREAMS + index);
         let number = u32::try_from(fd).map_err(|_| Errno::Mfile)?;

@@ -94,10 +94,11 @@ pub(super) fn fd_readdir(
 
 /// Evicts all cached listings if adding `bytes` would exceed the limit.
 fn evict(context: &mut WasiContext, bytes: usize) {
-    let listed = |directory: &Directory| directory.listing.as_ref().map_or(0, |kept| kept.bytes);
-    let kept: usize =
+    let listed =
+        |directory: &Directory| directory.listing.as_ref().map_or(0, |cached| cached.bytes);
+    let cached: usize =
         context.descriptors.directories_mut().map(|directory| listed(directory)).sum();
-    if kept + bytes > limits::LISTING_BYTES_MAX {
+    if cached + bytes > limits::LISTING_BYTES_MAX {
         for directory in context.descriptors.directories_mut() {
             directory.listing = None;
         }

@@ -9,7 +9,7 @@ use super::context::WasiContext;
 use super::descriptors::{Descriptor, OpenFile};
 use super::errno::Errno;
 use super::memory::GuestMemory;
-use super::metadata::{Kind, Status, timestamps};
+use super::metadata::{FileStat, Kind, timestamps};
 use super::output::Stream;
 
 /// `fdflags`: writes go to the end of the file.
@@ -95,7 +95,7 @@ pub(super) fn fd_allocate(
     context.disk.check(length)?;
     check_end(file, offset, end, context.disk.bytes_max())?;
     fallocate(file.file.as_fd(), FallocateFlags::empty(), offset, length)?;
-    context.disk.book(length);
+    context.disk.record_write(length);
     Ok(())
 }
 
@@ -188,10 +188,10 @@ pub(super) fn fd_filestat_get(
     memory.check(result, 64)?;
     let hidden = |identity| context.deterministic.then_some(identity);
     let status = match context.descriptors.get(fd)? {
-        Descriptor::Stdin | Descriptor::Output(_) => Status::stream(),
-        Descriptor::File(file) => Status::new(&file.file.metadata()?, hidden(file.identity)),
+        Descriptor::Stdin | Descriptor::Output(_) => FileStat::stream(),
+        Descriptor::File(file) => FileStat::new(&file.file.metadata()?, hidden(file.identity)),
         Descriptor::Directory(directory) => {
-            Status::new(&directory.dir.dir_metadata()?, hidden(directory.identity))
+            FileStat::new(&directory.dir.dir_metadata()?, hidden(directory.identity))
         }
     };
     memory.write(result, &status.encode())
@@ -209,7 +209,7 @@ pub(super) fn fd_filestat_set_size(
     let growth = size_bytes.saturating_sub(file.file.metadata()?.len());
     context.disk.check(growth)?;
     file.file.set_len(size_bytes)?;
-    context.disk.book(growth);
+    context.disk.record_write(growth);
     Ok(())
 }
 

@@ -53,7 +53,7 @@ pub struct Relay {
 pub(super) enum Stdin {
     Buffer(Buffer),
     File(File),
-    Relay(Relayed),
+    Relay(RelayReader),
 }
 
 /// Buffered input. The bytes from `offset` on are unread.
@@ -77,13 +77,13 @@ impl Buffer {
 }
 
 #[derive(Debug)]
-pub(super) struct Relayed {
+pub(super) struct RelayReader {
     relay: Relay,
     buffer: Buffer,
-    has_asked: bool,
-    has_ended: bool,
+    request_pending: bool,
+    at_eof: bool,
     /// Whether reads block so that the guest cannot observe arrival timing (deterministic mode).
-    patient: bool,
+    blocking: bool,
 }
 
 impl Stdin {
@@ -91,12 +91,12 @@ impl Stdin {
         Ok(match input {
             Input::Bytes(bytes) => Self::Buffer(Buffer { bytes, offset: 0 }),
             Input::File(path) => Self::File(File::open(path)?),
-            Input::Relay(relay) => Self::Relay(Relayed {
+            Input::Relay(relay) => Self::Relay(RelayReader {
                 relay,
                 buffer: Buffer::default(),
-                has_asked: false,
-                has_ended: false,
-                patient: deterministic,
+                request_pending: false,
+                at_eof: false,
+                blocking: deterministic,
             }),
         })
     }
@@ -124,7 +124,7 @@ impl Stdin {
             Self::Relay(relayed) => {
                 let count = if relayed.is_ready() { relayed.buffer.rest().len() } else { 0 };
                 // The buffered amount depends on timing, so deterministic mode hides it.
-                if relayed.patient { count.min(1) as u64 } else { count as u64 }
+                if relayed.blocking { count.min(1) as u64 } else { count as u64 }
             }
         })
     }
@@ -138,23 +138,23 @@ impl Stdin {
     }
 }
 
-impl Relayed {
+impl RelayReader {
     fn is_ready(&mut self) -> bool {
-        if self.buffer.rest().is_empty() && !self.has_ended {
+        if self.buffer.rest().is_empty() && !self.at_eof {
             self.receive();
         }
-        self.has_ended || !self.buffer.rest().is_empty()
+        self.at_eof || !self.buffer.rest().is_empty()
     }
 
     /// Requests a message unless one is outstanding, and reads it if it has arrived.
     fn receive(&mut self) {
         let mut socket = &*self.relay.socket;
-        if !self.has_asked {
+        if !self.request_pending {
             // Treat a disconnected peer as EOF.
-            self.has_ended = socket.write(&[1]).is_err();
-            self.has_asked = true;
+            self.at_eof = socket.write(&[1]).is_err();
+            self.request_pending = true;
         }
-        if self.patient {
+        if self.blocking {
             while poll(&mut [PollFd::new(&socket.as_fd(), PollFlags::IN)], None).is_err() {}
         }
         self.buffer.offset = 0;
@@ -162,11 +162,11 @@ impl Relayed {
         let received = socket.read(&mut self.buffer.bytes);
         self.buffer.bytes.truncate(*received.as_ref().unwrap_or(&0));
         match received {
-            Ok(count) => (self.has_asked, self.has_ended) = (false, count == 0),
+            Ok(count) => (self.request_pending, self.at_eof) = (false, count == 0),
             Err(error) => {
                 let later =
                     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted);
-                self.has_ended |= !later;
+                self.at_eof |= !later;
             }
         }
     }
@@ -175,8 +175,8 @@ impl Relayed {
     /// of a terminal line.
     fn read(&mut self, target: &mut [u8]) -> usize {
         let mut done = self.buffer.read(target);
-        while self.patient && done < target.len() && !(self.relay.terminal && done > 0) {
-            if !self.is_ready() || self.has_ended {
+        while self.blocking && done < target.len() && !(self.relay.terminal && done > 0) {
+            if !self.is_ready() || self.at_eof {
                 break;
             }
             done += self.buffer.read(&mut target[done..]);
@@ -193,25 +193,25 @@ mod tests {
 
     use super::*;
 
-    fn relay(terminal: bool, patient: bool) -> (UnixStream, Stdin) {
+    fn relay(terminal: bool, blocking: bool) -> (UnixStream, Stdin) {
         let (ours, theirs) =
             socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)
                 .unwrap();
         let socket = UnixStream::from(theirs);
         socket.set_nonblocking(true).unwrap();
         let relay = Relay { socket: Arc::new(socket), terminal };
-        (UnixStream::from(ours), Stdin::open(Input::Relay(relay), patient).unwrap())
+        (UnixStream::from(ours), Stdin::open(Input::Relay(relay), blocking).unwrap())
     }
 
     #[test]
-    fn nothing_is_asked_for_before_the_guest_reads_and_then_once() {
+    fn relay_requests_input_lazily_and_once() {
         let (mut parent, mut stdin) = relay(false, false);
         parent.set_nonblocking(true).unwrap();
-        let mut asked = [0; 8];
-        assert!(parent.read(&mut asked).is_err());
+        let mut requested = [0; 8];
+        assert!(parent.read(&mut requested).is_err());
         assert!(!stdin.is_ready() && !stdin.is_ready());
-        assert_eq!(parent.read(&mut asked).unwrap(), 1);
-        assert!(parent.read(&mut asked).is_err());
+        assert_eq!(parent.read(&mut requested).unwrap(), 1);
+        assert!(parent.read(&mut requested).is_err());
         parent.write_all(b"hello").unwrap();
         assert!(stdin.is_ready());
         let mut target = [0; 3];
@@ -226,7 +226,7 @@ mod tests {
 
     /// A deterministic guest reads the same data however the input is split into messages.
     #[test]
-    fn a_deterministic_read_does_not_show_when_bytes_came() {
+    fn deterministic_read_hides_message_boundaries() {
         let text: Vec<u8> = (0..=255).cycle().take(10_000).collect();
         for cut in [1, 7, 999, 10_000] {
             let (mut parent, mut stdin) = relay(false, true);
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_of_a_terminal_is_a_read() {
+    fn terminal_read_returns_one_line() {
         let (mut parent, mut stdin) = relay(true, true);
         parent.write_all(b"one\n").unwrap();
         parent.write_all(b"two\n").unwrap();

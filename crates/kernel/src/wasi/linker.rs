@@ -8,11 +8,11 @@ use super::memory::{GuestBytes, GuestMemory};
 use super::paths::{GuestPath, OpenRequest, TimesRequest};
 use super::poll::PollRequest;
 use super::process::Exit;
-use super::transfer::Transfer;
+use super::read_write::Transfer;
 use super::unsupported::Unsupported;
 use super::{WasiContext, WasiView};
 use super::{
-    args, clocks, directories, errno::Errno, files, paths, poll, random, streams, transfer,
+    args, clocks, directories, errno::Errno, files, paths, poll, random, read_write, streams,
     unsupported,
 };
 
@@ -48,7 +48,7 @@ pub(super) fn charged<T: WasiView, R>(
 }
 
 /// Like [`charged`], but without charging. Used to complete a call that was already charged.
-pub(super) fn free<T: WasiView, R>(
+pub(super) fn uncharged<T: WasiView, R>(
     caller: &mut Caller<'_, T>,
     call: impl FnOnce(&mut T, &mut GuestMemory<'_>) -> R,
 ) -> R {
@@ -59,7 +59,7 @@ fn with_memory<T: WasiView, R>(
     caller: &mut Caller<'_, T>,
     call: impl FnOnce(&mut T, &mut GuestMemory<'_>) -> R,
 ) -> R {
-    let known = caller.data().known_memory();
+    let known = caller.data().cached_memory();
     match known.or_else(|| caller.get_export("memory").and_then(Extern::into_memory)) {
         Some(memory) => {
             let (bytes, view) = memory.data_and_store_mut(caller);
@@ -70,7 +70,7 @@ fn with_memory<T: WasiView, R>(
 }
 
 /// Runs and charges a call that never waits for disk I/O.
-fn quick<T: WasiView>(
+fn sync_call<T: WasiView>(
     caller: &mut Caller<'_, T>,
     call: impl FnOnce(&mut WasiContext, &mut GuestMemory<'_>) -> Result<(), Errno>,
 ) -> u32 {
@@ -78,14 +78,14 @@ fn quick<T: WasiView>(
 }
 
 /// Runs and charges a call that may wait for disk I/O, and records its wall time.
-fn plain<T: WasiView>(
+fn io_call<T: WasiView>(
     caller: &mut Caller<'_, T>,
     call: impl FnOnce(&mut WasiContext, &mut GuestMemory<'_>) -> Result<(), Errno>,
 ) -> u32 {
     let start = std::time::Instant::now();
-    let code = quick(caller, call);
+    let code = sync_call(caller, call);
     let ns = u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX);
-    caller.data_mut().host_time(ns);
+    caller.data_mut().record_host_time(ns);
     code
 }
 
@@ -104,12 +104,12 @@ fn path(fd: u32, pointer: u32, length: u32) -> GuestPath {
     GuestPath { fd, path: buffer(pointer, length) }
 }
 
-/// Defines `$name` as a [`plain`] call.
+/// Defines `$name` as a [`io_call`] call.
 macro_rules! define {
     ($linker:expr, $name:literal, |$context:ident, $memory:ident, $($arg:ident: $type:ty),*|
      $call:expr) => {
         $linker.func_wrap(MODULE, $name, |mut caller: Caller<'_, T>, $($arg: $type),*| {
-            plain(&mut caller, |$context, $memory| $call)
+            io_call(&mut caller, |$context, $memory| $call)
         })?;
     };
 }
@@ -246,7 +246,7 @@ fn link_transfers<T: WasiView>(linker: &mut Linker<T>) -> Result<()> {
             Box::new(async move {
                 streams::await_input(&mut caller, fd).await;
                 let transfer = Transfer { vectors, count, result };
-                plain(&mut caller, |c, m| transfer::fd_read(c, m, fd, transfer))
+                io_call(&mut caller, |c, m| read_write::fd_read(c, m, fd, transfer))
             })
         },
     )?;
@@ -257,12 +257,14 @@ fn link_transfers<T: WasiView>(linker: &mut Linker<T>) -> Result<()> {
             Box::new(async move {
                 let transfer = Transfer { vectors, count, result };
                 if !streams::is_output(&mut caller, fd) {
-                    return Ok(plain(&mut caller, |c, m| transfer::fd_write(c, m, fd, transfer)));
+                    return Ok(io_call(&mut caller, |c, m| {
+                        read_write::fd_write(c, m, fd, transfer)
+                    }));
                 }
                 // Hot path: line-buffered output is the most frequent call in most programs.
-                streams::await_room(&mut caller).await;
-                let code = quick(&mut caller, |c, m| transfer::fd_write(c, m, fd, transfer));
-                streams::check_reader(&mut caller).map(|()| code)
+                streams::await_output_space(&mut caller).await;
+                let code = sync_call(&mut caller, |c, m| read_write::fd_write(c, m, fd, transfer));
+                streams::check_broken_pipe(&mut caller).map(|()| code)
             })
         },
     )?;
@@ -273,7 +275,7 @@ fn link_transfers<T: WasiView>(linker: &mut Linker<T>) -> Result<()> {
                                  count: u32,
                                  offset: u64,
                                  result: u32| {
-        transfer::fd_pread(c, m, fd, Transfer { vectors, count, result }, offset)
+        read_write::fd_pread(c, m, fd, Transfer { vectors, count, result }, offset)
     });
     define!(linker, "fd_pwrite", |c,
                                   m,
@@ -282,7 +284,7 @@ fn link_transfers<T: WasiView>(linker: &mut Linker<T>) -> Result<()> {
                                   count: u32,
                                   offset: u64,
                                   result: u32| {
-        transfer::fd_pwrite(c, m, fd, Transfer { vectors, count, result }, offset)
+        read_write::fd_pwrite(c, m, fd, Transfer { vectors, count, result }, offset)
     });
     define!(linker, "fd_seek", |c, m, fd: u32, delta: i64, whence: u32, result: u32| {
         files::fd_seek(c, m, fd, delta, whence, result)

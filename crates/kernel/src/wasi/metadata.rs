@@ -41,12 +41,12 @@ impl Kind {
 /// A synthetic inode number for deterministic mode: the FNV-1a hash of the guest path's components.
 /// Hard links to one file get different numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Identity(u64);
+pub(super) struct SyntheticInode(u64);
 
 const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
 
-impl Identity {
+impl SyntheticInode {
     pub(super) fn preopen(guest_path: &str) -> Self {
         Self(FNV_OFFSET).component(guest_path.trim_end_matches('/').as_bytes())
     }
@@ -80,7 +80,7 @@ impl Identity {
 
 /// WASI's `filestat`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Status {
+pub(super) struct FileStat {
     device: u64,
     inode: u64,
     kind: Kind,
@@ -91,7 +91,7 @@ pub(super) struct Status {
     changed_ns: u64,
 }
 
-impl Status {
+impl FileStat {
     /// Returns the metadata reported for stdio.
     pub(super) fn stream() -> Self {
         Self {
@@ -107,9 +107,9 @@ impl Status {
     }
 
     /// Converts host metadata. If a synthetic inode is given, masks all host-dependent values.
-    pub(super) fn new(metadata: &Metadata, hidden_by: Option<Identity>) -> Self {
+    pub(super) fn new(metadata: &Metadata, synthetic_inode: Option<SyntheticInode>) -> Self {
         let kind = Kind::new(metadata.file_type());
-        if let Some(identity) = hidden_by {
+        if let Some(identity) = synthetic_inode {
             let size_bytes = if kind == Kind::Directory { 0 } else { metadata.len() };
             return Self { inode: identity.inode(), kind, size_bytes, ..Self::stream() };
         }

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Overhead counted per chunk, in bytes. Bounds the chunk count when a guest alternates one-byte
 /// writes between the streams.
-const PIECE_BYTES: usize = 64;
+const CHUNK_OVERHEAD_BYTES: usize = 64;
 
 /// One of a guest's two output streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub enum Stream {
 
 /// Consecutive bytes that a guest wrote to one stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Piece {
+pub struct OutputChunk {
     /// The destination stream.
     pub stream: Stream,
     /// The bytes written.
@@ -37,7 +37,7 @@ pub struct OutputQueue(Arc<Mutex<Queue>>);
 
 #[derive(Debug)]
 struct Queue {
-    pieces: Vec<Piece>,
+    chunks: Vec<OutputChunk>,
     pending_bytes: usize,
     bytes_max: usize,
     written_bytes: u64,
@@ -48,7 +48,7 @@ struct Queue {
 impl OutputQueue {
     pub(crate) fn new(bytes_max: usize) -> Self {
         Self(Arc::new(Mutex::new(Queue {
-            pieces: Vec::new(),
+            chunks: Vec::new(),
             pending_bytes: 0,
             bytes_max,
             written_bytes: 0,
@@ -77,18 +77,19 @@ impl OutputQueue {
 
     /// Drains the queue in write order.
     #[must_use]
-    pub fn take(&self) -> Vec<Piece> {
+    pub fn take(&self) -> Vec<OutputChunk> {
         let mut queue = self.lock();
         queue.pending_bytes = 0;
-        std::mem::take(&mut queue.pieces)
+        std::mem::take(&mut queue.chunks)
     }
 
     /// Closes `stream`: its queued output is dropped and further writes fail.
     pub fn close(&self, stream: Stream) {
         let mut queue = self.lock();
         queue.closed[stream as usize] = true;
-        queue.pieces.retain(|piece| piece.stream != stream);
-        queue.pending_bytes = queue.pieces.iter().map(|piece| piece.data.len() + PIECE_BYTES).sum();
+        queue.chunks.retain(|chunk| chunk.stream != stream);
+        queue.pending_bytes =
+            queue.chunks.iter().map(|chunk| chunk.data.len() + CHUNK_OVERHEAD_BYTES).sum();
     }
 
     pub(super) fn is_closed(&self, stream: Stream) -> bool {
@@ -99,11 +100,11 @@ impl OutputQueue {
         let mut queue = self.lock();
         queue.written_bytes = queue.written_bytes.saturating_add(bytes.len() as u64);
         queue.pending_bytes += bytes.len();
-        match queue.pieces.last_mut().filter(|last| last.stream == stream) {
+        match queue.chunks.last_mut().filter(|last| last.stream == stream) {
             Some(last) => last.data.extend_from_slice(bytes),
             None => {
-                queue.pending_bytes += PIECE_BYTES;
-                queue.pieces.push(Piece { stream, data: bytes.to_vec() });
+                queue.pending_bytes += CHUNK_OVERHEAD_BYTES;
+                queue.chunks.push(OutputChunk { stream, data: bytes.to_vec() });
             }
         }
     }

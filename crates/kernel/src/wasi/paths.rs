@@ -13,7 +13,7 @@ use super::errno::Errno;
 use super::files::{FLAG_APPEND, HOST_FLAGS, RIGHT_READ, RIGHT_WRITE, fdflags};
 use super::limits;
 use super::memory::{GuestBytes, GuestMemory};
-use super::metadata::{Status, timestamps};
+use super::metadata::{FileStat, timestamps};
 
 /// A path and its base directory descriptor.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +53,7 @@ pub(super) fn path_open(
     result: u32,
 ) -> Result<(), Errno> {
     memory.check(result, 4)?;
-    context.descriptors.check_room()?;
+    context.descriptors.check_capacity()?;
     let path = memory.path(at.path)?;
     let plan = OpenPlan::new(request)?;
     let directory = context.descriptors.directory(at.fd)?;
@@ -81,7 +81,7 @@ pub(super) fn path_open(
         return Err(Errno::Acces);
     };
     if created {
-        context.disk.book(limits::ENTRY_BYTES);
+        context.disk.record_write(limits::ENTRY_BYTES);
     }
     let fd = context.descriptors.insert(descriptor)?;
     memory.write_u32(result, fd)
@@ -102,13 +102,13 @@ struct OpenPlan {
 
 impl OpenPlan {
     fn new(request: OpenRequest) -> Result<Self, Errno> {
-        let asked = |flag| request.oflags & flag != 0;
+        let requested = |flag| request.oflags & flag != 0;
         let plan = Self {
             follow: follow(request.lookup)?,
-            create: asked(O_CREATE),
-            exclusive: asked(O_CREATE) && asked(O_EXCLUSIVE),
-            truncate: asked(O_TRUNCATE),
-            directory: asked(O_DIRECTORY),
+            create: requested(O_CREATE),
+            exclusive: requested(O_CREATE) && requested(O_EXCLUSIVE),
+            truncate: requested(O_TRUNCATE),
+            directory: requested(O_DIRECTORY),
             readable: request.rights & RIGHT_READ != 0,
             writable: request.rights & RIGHT_WRITE != 0,
             flags: fdflags(request.fdflags)?,
@@ -188,7 +188,7 @@ pub(super) fn path_create_directory(
     directory.check_writable()?;
     context.disk.check(limits::ENTRY_BYTES)?;
     directory.dir.create_dir(path)?;
-    context.disk.book(limits::ENTRY_BYTES);
+    context.disk.record_write(limits::ENTRY_BYTES);
     Ok(())
 }
 
@@ -205,8 +205,9 @@ pub(super) fn path_filestat_get(
     let directory = context.descriptors.directory(at.fd)?;
     let dir = &directory.dir;
     let metadata = if follow { dir.metadata(&path) } else { dir.symlink_metadata(&path) }?;
-    let hidden_by = context.deterministic.then(|| directory.identity.resolve(dir, &path, follow));
-    memory.write(result, &Status::new(&metadata, hidden_by).encode())
+    let synthetic_inode =
+        context.deterministic.then(|| directory.identity.resolve(dir, &path, follow));
+    memory.write(result, &FileStat::new(&metadata, synthetic_inode).encode())
 }
 
 /// `path_filestat_set_times`' times and flags.
@@ -268,7 +269,7 @@ pub(super) fn path_link(
     new_directory.check_writable()?;
     context.disk.check(limits::ENTRY_BYTES)?;
     old_directory.dir.hard_link(old_path, &new_directory.dir, new_path)?;
-    context.disk.book(limits::ENTRY_BYTES);
+    context.disk.record_write(limits::ENTRY_BYTES);
     Ok(())
 }
 
@@ -330,7 +331,7 @@ pub(super) fn path_symlink(
     }
     context.disk.check(limits::ENTRY_BYTES)?;
     directory.dir.symlink(target, path)?;
-    context.disk.book(limits::ENTRY_BYTES);
+    context.disk.record_write(limits::ENTRY_BYTES);
     Ok(())
 }
 

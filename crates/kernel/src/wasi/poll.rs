@@ -11,7 +11,7 @@ use super::context::WasiContext;
 use super::descriptors::Descriptor;
 use super::errno::Errno;
 use super::limits;
-use super::linker::{charged, free};
+use super::linker::{charged, uncharged};
 use super::memory::GuestMemory;
 use crate::pause::Pause;
 
@@ -77,16 +77,16 @@ pub(super) async fn poll_oneoff<T: WasiView>(
     let guest_ns = deadlines.min().unwrap_or(0);
     let reads = subscriptions.iter().any(|subscription| matches!(subscription.state, State::Input));
     let pause = if reads { Pause::Input { guest_ns } } else { Pause::Until { guest_ns } };
-    let is_over =
+    let is_ready =
         |view: &mut T| view.monotonic_ns() >= guest_ns || (reads && view.wasi().stdin.is_ready());
-    if !is_over(caller.data_mut()) {
+    if !is_ready(caller.data_mut()) {
         T::before_wait(caller);
     }
-    while !is_over(caller.data_mut()) {
+    while !is_ready(caller.data_mut()) {
         let pause = caller.data_mut().pause(pause);
         pause.await;
     }
-    free(caller, |view, memory| finish(view, memory, request, &subscriptions))
+    uncharged(caller, |view, memory| finish(view, memory, request, &subscriptions))
 }
 
 /// Reads the subscriptions and bounds-checks the event buffer. Counts the bytes of both up front,

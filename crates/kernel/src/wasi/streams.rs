@@ -25,8 +25,8 @@ pub(super) fn is_output<T: WasiView>(caller: &mut Caller<'_, T>, fd: u32) -> boo
 }
 
 /// Waits until the output queue has space.
-pub(super) async fn await_room<T: WasiView>(caller: &mut Caller<'_, T>) {
-    await_while(caller, Pause::Room, |wasi| wasi.output.is_full()).await;
+pub(super) async fn await_output_space<T: WasiView>(caller: &mut Caller<'_, T>) {
+    await_while(caller, Pause::OutputFull, |wasi| wasi.output.is_full()).await;
 }
 
 async fn await_while<T: WasiView>(
@@ -46,7 +46,7 @@ async fn await_while<T: WasiView>(
 }
 
 /// Terminates a guest that keeps writing to a closed stream.
-pub(super) fn check_reader<T: WasiView>(caller: &mut Caller<'_, T>) -> wasmtime::Result<()> {
+pub(super) fn check_broken_pipe<T: WasiView>(caller: &mut Caller<'_, T>) -> wasmtime::Result<()> {
     if caller.data_mut().wasi().broken_writes < limits::BROKEN_WRITES_MAX {
         return Ok(());
     }

@@ -37,20 +37,20 @@ impl Unsupported {
 }
 
 pub(super) fn proc_raise(context: &mut WasiContext) -> Result<(), Errno> {
-    context.note_unsupported(Unsupported::ProcRaise);
+    context.record_unsupported(Unsupported::ProcRaise);
     Err(Errno::Nosys)
 }
 
 /// Returns `ENOTSUP`: rights are not stored, so they cannot be dropped.
 pub(super) fn fd_fdstat_set_rights(context: &mut WasiContext, fd: u32) -> Result<(), Errno> {
     context.descriptors.get(fd)?;
-    context.note_unsupported(Unsupported::FdFdstatSetRights);
+    context.record_unsupported(Unsupported::FdFdstatSetRights);
     Err(Errno::Notsup)
 }
 
 /// Implements all `sock_*` calls: returns `ENOTSOCK` for any open descriptor.
 pub(super) fn socket(context: &mut WasiContext, call: Unsupported, fd: u32) -> Result<(), Errno> {
-    context.note_unsupported(call);
+    context.record_unsupported(call);
     context.descriptors.get(fd)?;
     Err(Errno::Notsock)
 }

@@ -12,7 +12,7 @@ const MONOTONIC: u32 = 1;
 const ABSOLUTE: u16 = 1;
 
 #[test]
-fn the_clocks_are_the_views() {
+fn clocks_come_from_wasi_view() {
     let mut guest = Guest::new(WasiConfig::default());
     guest.clock_ns.store(123, Ordering::Relaxed);
     for (id, expected) in [(0, EPOCH_NS + 123), (1, 123)] {
@@ -98,7 +98,7 @@ fn a_sleep_lasts_until_its_deadline_on_either_clock() {
 }
 
 #[test]
-fn the_past_and_zero_are_over_at_once() {
+fn expired_timeouts_return_immediately() {
     let cases = [(MONOTONIC, 0, 0), (MONOTONIC, 999, ABSOLUTE), (REALTIME, EPOCH_NS, ABSOLUTE)];
     for (id, timeout_ns, flags) in cases {
         let mut guest = Guest::new(WasiConfig::default());
@@ -109,7 +109,7 @@ fn the_past_and_zero_are_over_at_once() {
 }
 
 #[test]
-fn a_sleep_without_end_waits_for_the_end_of_the_clock() {
+fn infinite_timeout_saturates() {
     let mut guest = Guest::new(WasiConfig::default());
     guest.clock_ns.store(1_000, Ordering::Relaxed);
     assert_eq!(poll(&mut guest, &[clock(1, MONOTONIC, u64::MAX, 0)]).unwrap().len(), 1);
@@ -117,7 +117,7 @@ fn a_sleep_without_end_waits_for_the_end_of_the_clock() {
 }
 
 #[test]
-fn the_earliest_deadline_wins_and_ties_come_together() {
+fn poll_reports_all_earliest_deadlines() {
     let mut guest = Guest::new(WasiConfig::default());
     let subscriptions = [
         clock(1, MONOTONIC, 300, 0),
@@ -131,7 +131,7 @@ fn the_earliest_deadline_wins_and_ties_come_together() {
 }
 
 #[test]
-fn descriptors_are_ready_at_once_and_clocks_with_them_are_not_waited_for() {
+fn poll_returns_immediately_for_ready_descriptors() {
     let mut sandbox = Sandbox::with(|config| config.stdin = b"12345".to_vec().into());
     std::fs::write(sandbox.host("file"), "0123456789").unwrap();
     let guest = &mut sandbox.guest;
@@ -158,7 +158,7 @@ fn descriptors_are_ready_at_once_and_clocks_with_them_are_not_waited_for() {
 }
 
 #[test]
-fn what_cannot_be_waited_for_is_an_event_with_an_error() {
+fn invalid_subscriptions_yield_error_events() {
     let mut sandbox = Sandbox::new();
     let guest = &mut sandbox.guest;
     let fd = guest.open("file", CREATE, READ).unwrap();
@@ -196,7 +196,7 @@ fn malformed_polls_are_invalid() {
 
 /// Events may overwrite the subscriptions: those were copied when the call began.
 #[test]
-fn events_may_lie_over_subscriptions() {
+fn events_may_overlap_subscriptions() {
     let mut guest = Guest::new(WasiConfig::default());
     guest.put(VECTORS, [clock(1, MONOTONIC, 5, 0), clock(2, MONOTONIC, 5, 0)].as_flattened());
     let args = [i64::from(VECTORS), i64::from(VECTORS), 2, i64::from(RESULT)];

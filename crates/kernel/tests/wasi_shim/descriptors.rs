@@ -5,7 +5,7 @@ use maxwell_kernel::wasi::Stream;
 use super::harness::*;
 
 #[test]
-fn the_lowest_free_number_is_given() {
+fn lowest_free_descriptor_is_allocated() {
     let mut sandbox = Sandbox::new();
     let guest = &mut sandbox.guest;
     for fd in 4..8 {
@@ -19,7 +19,7 @@ fn the_lowest_free_number_is_given() {
 }
 
 #[test]
-fn open_files_are_bounded_and_come_free_again() {
+fn open_file_limit_is_enforced_until_close() {
     let mut sandbox = Sandbox::with(|config| config.open_files_max = 6);
     let guest = &mut sandbox.guest;
     assert_eq!(guest.open("file", CREATE, READ | WRITE), Ok(4));
@@ -45,7 +45,7 @@ fn no_configuration_opens_more_than_256() {
 }
 
 #[test]
-fn renumbering_moves_over_what_is_open() {
+fn renumber_replaces_open_descriptor() {
     let mut sandbox = Sandbox::new();
     let guest = &mut sandbox.guest;
     let fd = guest.open("file", CREATE, READ | WRITE).unwrap();
@@ -61,7 +61,7 @@ fn renumbering_moves_over_what_is_open() {
 
 /// Reproduces how Yosys redirects and restores stdout around ABC.
 #[test]
-fn a_stream_moves_away_and_back() {
+fn stdout_can_be_redirected_and_restored() {
     let mut sandbox = Sandbox::new();
     let guest = &mut sandbox.guest;
     let capture = i64::from(guest.open("capture", CREATE, READ | WRITE).unwrap());
@@ -106,7 +106,7 @@ fn preopens_are_found_by_name() {
 
 /// Every `fd_*` call returns `EBADF` for a closed descriptor and for `u32::MAX`.
 #[test]
-fn closed_descriptors_are_bad_everywhere() {
+fn closed_descriptors_return_ebadf() {
     let mut sandbox = Sandbox::new();
     let guest = &mut sandbox.guest;
     guest.put(PATH, b"file");

@@ -8,14 +8,14 @@ use super::harness::*;
 /// Creates a fixed directory tree. `reverse` changes its creation order, times, inodes and link
 /// counts.
 fn tree(reverse: bool) -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
-    let inside = folder.path().join("inside");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let inside = temp_dir.path().join("inside");
     std::fs::create_dir_all(inside.join("sub")).unwrap();
     let mut names: Vec<String> = (0..30).map(|index| format!("file-{index}")).collect();
     names.push("sub/inner".to_owned());
     if reverse {
         for index in 0..10 {
-            std::fs::write(folder.path().join(format!("other-{index}")), "").unwrap();
+            std::fs::write(temp_dir.path().join(format!("other-{index}")), "").unwrap();
         }
         names.reverse();
     }
@@ -28,13 +28,13 @@ fn tree(reverse: bool) -> tempfile::TempDir {
     }
     std::os::unix::fs::symlink("sub/inner", inside.join("link")).unwrap();
     if reverse {
-        std::fs::hard_link(inside.join("file-3"), folder.path().join("elsewhere")).unwrap();
+        std::fs::hard_link(inside.join("file-3"), temp_dir.path().join("elsewhere")).unwrap();
     }
-    folder
+    temp_dir
 }
 
 /// Returns everything that the guest can observe: listings, file metadata and random bytes.
-fn look(sandbox: &mut Sandbox) -> Vec<u8> {
+fn observe(sandbox: &mut Sandbox) -> Vec<u8> {
     let guest = &mut sandbox.guest;
     let mut seen = Vec::new();
     let sub = guest.open("sub", DIRECTORY, READ).unwrap();
@@ -60,16 +60,16 @@ fn look(sandbox: &mut Sandbox) -> Vec<u8> {
 }
 
 #[test]
-fn the_hosts_accidents_do_not_show() {
-    let looks: Vec<Vec<u8>> = [false, true]
+fn host_metadata_is_masked() {
+    let observations: Vec<Vec<u8>> = [false, true]
         .map(|reverse| {
             let mut sandbox = Sandbox::over(tree(reverse), |config| config.deterministic = true);
-            look(&mut sandbox)
+            observe(&mut sandbox)
         })
         .to_vec();
-    assert_eq!(looks[0], looks[1]);
+    assert_eq!(observations[0], observations[1]);
     let plain: Vec<Vec<u8>> =
-        [false, true].map(|reverse| look(&mut Sandbox::over(tree(reverse), |_| {}))).to_vec();
+        [false, true].map(|reverse| observe(&mut Sandbox::over(tree(reverse), |_| {}))).to_vec();
     assert_ne!(plain[0], plain[1], "the trees do differ");
 }
 
@@ -81,7 +81,7 @@ fn inode(guest: &mut Guest, fd: u32, path: &str, lookup: i64) -> u64 {
 }
 
 #[test]
-fn one_file_has_one_number_by_every_path_and_call() {
+fn inode_is_consistent_across_paths_and_calls() {
     let mut sandbox = Sandbox::over(tree(false), |config| config.deterministic = true);
     let guest = &mut sandbox.guest;
     let number = inode(guest, 3, "sub/inner", 0);

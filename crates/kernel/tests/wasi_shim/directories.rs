@@ -100,7 +100,7 @@ fn every_buffer_size_lists_the_same() {
 
 /// libc treats a short read as the end of the directory, so large buffers must not be capped.
 #[test]
-fn a_large_buffer_takes_the_whole_listing() {
+fn large_buffer_receives_entire_listing() {
     let mut sandbox = Sandbox::new();
     for index in 0..5_000 {
         std::fs::write(sandbox.host(&format!("{index:0240}")), "").unwrap();
@@ -122,7 +122,7 @@ fn any_cookie_is_safe() {
 }
 
 #[test]
-fn a_listing_begun_is_not_shifted_by_removals() {
+fn removal_does_not_shift_open_listing() {
     let mut sandbox = Sandbox::new();
     for name in ["a", "b", "c", "d"] {
         std::fs::write(sandbox.host(name), "").unwrap();

@@ -22,7 +22,7 @@ fn at(guest: &mut Guest, call: &str, fd: u32, length: u32, offset: i64) -> Resul
 }
 
 #[test]
-fn what_is_written_is_read() {
+fn file_data_round_trips() {
     let mut sandbox = Sandbox::new();
     let guest = &mut sandbox.guest;
     let fd = guest.open("file", CREATE, READ | WRITE).unwrap();
@@ -82,7 +82,7 @@ fn appending_goes_to_the_end_until_it_is_turned_off() {
 }
 
 #[test]
-fn descriptors_do_what_they_were_opened_for() {
+fn access_mode_is_enforced() {
     let mut sandbox = Sandbox::new();
     std::fs::write(sandbox.host("file"), "contents").unwrap();
     let guest = &mut sandbox.guest;
@@ -105,7 +105,7 @@ fn descriptors_do_what_they_were_opened_for() {
 }
 
 #[test]
-fn sizes_change() {
+fn files_can_be_resized() {
     let mut sandbox = Sandbox::new();
     let guest = &mut sandbox.guest;
     let fd = guest.open("file", CREATE, READ | WRITE).unwrap();
@@ -148,7 +148,7 @@ fn truncating_and_creating_follow_their_flags() {
 }
 
 #[test]
-fn times_are_shown_and_set() {
+fn timestamps_can_be_read_and_set() {
     let mut sandbox = Sandbox::new();
     std::fs::write(sandbox.host("file"), "contents").unwrap();
     let guest = &mut sandbox.guest;
@@ -176,7 +176,7 @@ fn times_are_shown_and_set() {
 }
 
 #[test]
-fn a_link_and_its_target_have_times_of_their_own() {
+fn symlink_and_target_have_separate_times() {
     let mut sandbox = Sandbox::new();
     std::fs::create_dir(sandbox.host("d")).unwrap();
     std::fs::write(sandbox.host("d/file"), "contents").unwrap();
@@ -227,7 +227,7 @@ fn the_disk_budget_counts_bytes_and_entries() {
 
 /// A guest cannot create a sparse file larger than its disk quota.
 #[test]
-fn holes_stay_within_the_budget() {
+fn sparse_files_respect_disk_quota() {
     let mut sandbox = Sandbox::with(|config| config.disk_bytes_max = 10_000);
     std::fs::write(sandbox.host("large"), vec![b'x'; 20_000]).unwrap();
     let guest = &mut sandbox.guest;

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 
 use maxwell_kernel::pause::{Pause, PauseFuture, PauseSlot};
 use maxwell_kernel::wasi::{
-    OutputQueue, Piece, Preopen, RandomSource, Stream, WasiConfig, WasiContext, WasiView,
+    OutputChunk, OutputQueue, Preopen, RandomSource, Stream, WasiConfig, WasiContext, WasiView,
     add_to_linker,
 };
 use tempfile::TempDir;
@@ -154,20 +154,20 @@ pub(crate) struct Guest {
 /// Captured guest output. The queue is drained when the guest blocks on it or a test reads it.
 pub(crate) struct Output {
     pub(crate) queue: OutputQueue,
-    read: Vec<Piece>,
+    read: Vec<OutputChunk>,
 }
 
 impl Output {
     /// Returns all output since the last call, in write order.
-    pub(crate) fn pieces(&mut self) -> Vec<Piece> {
+    pub(crate) fn chunks(&mut self) -> Vec<OutputChunk> {
         self.read();
         std::mem::take(&mut self.read)
     }
 
     /// Drains both streams and returns the bytes written to `stream`.
     pub(crate) fn take(&mut self, stream: Stream) -> Vec<u8> {
-        let pieces = self.pieces().into_iter().filter(|piece| piece.stream == stream);
-        pieces.flat_map(|piece| piece.data).collect()
+        let chunks = self.chunks().into_iter().filter(|chunk| chunk.stream == stream);
+        chunks.flat_map(|chunk| chunk.data).collect()
     }
 
     fn read(&mut self) {
@@ -239,7 +239,7 @@ impl Guest {
         add_to_linker(&mut linker).unwrap();
         let mut pauses = Vec::new();
         let start = linker.instantiate_async(&mut store, &module);
-        let instance = block(&slot, &clock_ns, &mut pauses, None, start).unwrap();
+        let instance = block_on(&slot, &clock_ns, &mut pauses, None, start).unwrap();
         let memory = instance.get_memory(&mut store, "memory");
         Self { store, instance, memory, slot, clock_ns, pauses, output }
     }
@@ -262,7 +262,7 @@ impl Guest {
         let before = self.store.data().charges.len();
         let call = func.call_async(&mut self.store, &parameters, &mut results);
         let outcome =
-            block(&self.slot, &self.clock_ns, &mut self.pauses, Some(&mut self.output), call);
+            block_on(&self.slot, &self.clock_ns, &mut self.pauses, Some(&mut self.output), call);
         assert_eq!(self.store.data().charges.len(), before + 1, "{name} is charged once");
         outcome?;
         Ok(results[0].unwrap_i32().cast_unsigned())
@@ -372,7 +372,7 @@ impl Guest {
 }
 
 /// Polls a call to completion, resolving each pause as the scheduler would.
-fn block<R>(
+fn block_on<R>(
     slot: &PauseSlot,
     clock_ns: &AtomicU64,
     pauses: &mut Vec<Pause>,
@@ -387,7 +387,7 @@ fn block<R>(
         let pause = slot.take().expect("nothing but a pause suspends these guests");
         match pause {
             Pause::Until { guest_ns } => clock_ns.store(guest_ns, Ordering::Relaxed),
-            Pause::Room => output.as_mut().expect("only these calls print").read(),
+            Pause::OutputFull => output.as_mut().expect("only these calls print").read(),
             Pause::Yield | Pause::Input { .. } => {}
         }
         pauses.push(pause);
@@ -396,13 +396,13 @@ fn block<R>(
 
 /// Polls a call that never pauses.
 pub(crate) fn finish<R>(call: impl Future<Output = R>) -> R {
-    block(&PauseSlot::default(), &AtomicU64::default(), &mut Vec::new(), None, call)
+    block_on(&PauseSlot::default(), &AtomicU64::default(), &mut Vec::new(), None, call)
 }
 
 /// A directory on the host and a guest that has it open as `/`, descriptor 3.
 pub(crate) struct Sandbox {
     pub(crate) guest: Guest,
-    folder: TempDir,
+    temp_dir: TempDir,
 }
 
 impl Sandbox {
@@ -412,36 +412,36 @@ impl Sandbox {
 
     /// Creates a sandbox, applying `change` to the default configuration.
     pub(crate) fn with(change: impl FnOnce(&mut WasiConfig)) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::create_dir(folder.path().join("inside")).unwrap();
+        let temp_dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(temp_dir.path().join("inside")).unwrap();
         let mut config = WasiConfig {
-            preopens: vec![preopen("/", &folder.path().join("inside"))],
+            preopens: vec![preopen("/", &temp_dir.path().join("inside"))],
             random: RandomSource::Seeded([7; 32]),
             ..WasiConfig::default()
         };
         change(&mut config);
-        Self { guest: Guest::new(config), folder }
+        Self { guest: Guest::new(config), temp_dir }
     }
 
     /// Creates a sandbox in an existing temporary directory.
-    pub(crate) fn over(folder: TempDir, change: impl FnOnce(&mut WasiConfig)) -> Self {
+    pub(crate) fn over(temp_dir: TempDir, change: impl FnOnce(&mut WasiConfig)) -> Self {
         let mut config = WasiConfig {
-            preopens: vec![preopen("/", &folder.path().join("inside"))],
+            preopens: vec![preopen("/", &temp_dir.path().join("inside"))],
             random: RandomSource::Seeded([7; 32]),
             ..WasiConfig::default()
         };
         change(&mut config);
-        Self { guest: Guest::new(config), folder }
+        Self { guest: Guest::new(config), temp_dir }
     }
 
     /// Returns the host path of a file inside the guest's root.
     pub(crate) fn host(&self, path: &str) -> PathBuf {
-        self.folder.path().join("inside").join(path)
+        self.temp_dir.path().join("inside").join(path)
     }
 
     /// Returns a host path outside the guest's root.
     pub(crate) fn outside(&self, path: &str) -> PathBuf {
-        self.folder.path().join(path)
+        self.temp_dir.path().join(path)
     }
 }
 

@@ -37,7 +37,7 @@ const ESCAPES: [&str; 12] = [
 ];
 
 #[test]
-fn no_path_leads_out() {
+fn paths_cannot_escape_preopen() {
     let mut sandbox = sandbox();
     let guest = &mut sandbox.guest;
     for path in ESCAPES {
@@ -57,7 +57,7 @@ fn no_path_leads_out() {
 
 /// Calls that do not follow a final link still cannot escape through an intermediate link or `..`.
 #[test]
-fn no_change_happens_outside() {
+fn mutations_cannot_escape_preopen() {
     let mut sandbox = sandbox();
     let guest = &mut sandbox.guest;
     let outside = ["../secret", "vault/new", "d/../../secret", "/tmp/new", "root/tmp/new"];
@@ -85,7 +85,7 @@ fn no_change_happens_outside() {
 
 /// Paths relative to an opened directory cannot reach its parent.
 #[test]
-fn an_opened_directory_is_a_root_of_its_own() {
+fn opened_directory_confines_paths() {
     let mut sandbox = sandbox();
     let guest = &mut sandbox.guest;
     let fd = guest.open("d", DIRECTORY, READ).unwrap();
@@ -94,7 +94,7 @@ fn an_opened_directory_is_a_root_of_its_own() {
 }
 
 #[test]
-fn links_inside_are_followed_when_asked() {
+fn symlinks_respect_follow_flag() {
     let mut sandbox = sandbox();
     let guest = &mut sandbox.guest;
     assert!(guest.open_with(3, "good", [1, 0, READ, 0]).is_ok());
@@ -137,7 +137,7 @@ fn links_are_made_and_read() {
 }
 
 #[test]
-fn renames_replace() {
+fn rename_replaces_target() {
     let mut sandbox = sandbox();
     std::fs::write(sandbox.host("other"), "other").unwrap();
     let guest = &mut sandbox.guest;
@@ -152,7 +152,7 @@ fn renames_replace() {
 
 /// Opening a FIFO or socket fails without blocking.
 #[test]
-fn what_is_no_file_is_refused() {
+fn fifos_and_sockets_are_rejected() {
     let mut sandbox = sandbox();
     let pipe = sandbox.host("pipe");
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
@@ -180,11 +180,11 @@ fn devices_are_refused() {
 
 #[test]
 fn read_only_preopens_refuse_every_change() {
-    let folder = tempfile::tempdir().unwrap();
-    let inside = folder.path().join("inside");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let inside = temp_dir.path().join("inside");
     std::fs::create_dir_all(inside.join("d")).unwrap();
     std::fs::write(inside.join("file"), "contents").unwrap();
-    let mut sandbox = Sandbox::over(folder, |config| {
+    let mut sandbox = Sandbox::over(temp_dir, |config| {
         let writable = preopen("/w", &config.preopens[0].host_path);
         config.preopens[0].read_only = true;
         config.preopens.push(writable);

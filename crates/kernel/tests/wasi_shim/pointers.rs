@@ -107,7 +107,7 @@ fn results_that_straddle_the_end_of_memory_fault() {
 }
 
 #[test]
-fn lengths_that_leave_memory_fault() {
+fn out_of_bounds_lengths_fault() {
     let mut sandbox = sandbox();
     let guest = &mut sandbox.guest;
     let (path, result) = (i64::from(PATH), i64::from(RESULT));
@@ -158,7 +158,7 @@ fn pointers_need_no_alignment() {
 
 /// A read may overwrite the array of buffers that it is using: each buffer is checked again.
 #[test]
-fn a_read_over_its_own_vectors_stays_in_memory() {
+fn read_overwriting_its_iovecs_stays_in_bounds() {
     let mut sandbox = sandbox();
     let hostile = [MEMORY_BYTES - 1, 100].map(u32::to_le_bytes).concat();
     std::fs::write(sandbox.host("file"), [&hostile[..], b"never arrives"].concat()).unwrap();

@@ -38,7 +38,7 @@ fn arguments_and_environment_arrive_in_order() {
 }
 
 #[test]
-fn nothing_is_given_by_default() {
+fn default_config_is_empty() {
     let mut guest = Guest::new(WasiConfig::default());
     let sizes = [i64::from(RESULT), i64::from(RESULT + 4)];
     for call in ["args_sizes_get", "environ_sizes_get"] {
@@ -96,7 +96,7 @@ fn yielding_pauses_once() {
 }
 
 #[test]
-fn unserved_calls_are_refused_and_named_once() {
+fn unsupported_calls_fail_and_are_recorded_once() {
     let mut guest = Guest::new(WasiConfig::default());
     assert_eq!(guest.unsupported(), [""; 0]);
     for _ in 0..2 {
@@ -119,39 +119,42 @@ fn unserved_calls_are_refused_and_named_once() {
     assert_eq!(guest.unsupported(), named);
 }
 
-fn refusal(change: impl FnOnce(&mut WasiConfig)) -> WasiError {
+fn config_error(change: impl FnOnce(&mut WasiConfig)) -> WasiError {
     let mut config = WasiConfig::default();
     change(&mut config);
     WasiContext::new(config).err().unwrap()
 }
 
 #[test]
-fn configurations_are_refused_with_what_and_where() {
+fn invalid_configs_return_specific_errors() {
     let missing = Preopen {
         guest_path: "/data".to_owned(),
         host_path: PathBuf::from("/nowhere/at/all"),
         read_only: false,
     };
-    let error = refusal(|config| config.preopens = vec![missing.clone()]);
+    let error = config_error(|config| config.preopens = vec![missing.clone()]);
     let text = error.to_string();
     assert!(text.contains("/nowhere/at/all") && text.contains("/data"), "{text}");
     assert!(matches!(error, WasiError::Preopen { .. }));
 
     let here = Preopen { host_path: PathBuf::from("."), ..missing };
     let twice = vec![here.clone(), here.clone()];
-    assert!(matches!(refusal(|c| c.preopens = twice), WasiError::GuestPath { .. }));
+    assert!(matches!(config_error(|c| c.preopens = twice), WasiError::GuestPath { .. }));
     let file = Preopen { host_path: PathBuf::from("/proc/self/exe"), ..here.clone() };
-    assert!(matches!(refusal(|c| c.preopens = vec![file]), WasiError::Preopen { .. }));
+    assert!(matches!(config_error(|c| c.preopens = vec![file]), WasiError::Preopen { .. }));
     for guest_path in ["", "nul\0"] {
         let bad = Preopen { guest_path: guest_path.to_owned(), ..here.clone() };
-        assert!(matches!(refusal(|c| c.preopens = vec![bad]), WasiError::GuestPath { .. }));
+        assert!(matches!(config_error(|c| c.preopens = vec![bad]), WasiError::GuestPath { .. }));
     }
     let nul = || vec!["nul\0".to_owned()];
-    assert!(matches!(refusal(|c| c.args = nul()), WasiError::Strings { what: "arguments", .. }));
+    assert!(matches!(
+        config_error(|c| c.args = nul()),
+        WasiError::Strings { what: "arguments", .. }
+    ));
     let large = vec!["x".repeat(1 << 20)];
-    assert!(matches!(refusal(|c| c.args = large), WasiError::Strings { .. }));
+    assert!(matches!(config_error(|c| c.args = large), WasiError::Strings { .. }));
     let pair = vec![("NAME".to_owned(), "nul\0".to_owned())];
-    assert!(matches!(refusal(|c| c.env = pair), WasiError::Strings { .. }));
-    assert!(matches!(refusal(|c| c.open_files_max = 2), WasiError::OpenFiles { .. }));
-    assert!(matches!(refusal(|c| c.open_files_max = 257), WasiError::OpenFiles { .. }));
+    assert!(matches!(config_error(|c| c.env = pair), WasiError::Strings { .. }));
+    assert!(matches!(config_error(|c| c.open_files_max = 2), WasiError::OpenFiles { .. }));
+    assert!(matches!(config_error(|c| c.open_files_max = 257), WasiError::OpenFiles { .. }));
 }

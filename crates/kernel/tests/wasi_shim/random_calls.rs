@@ -59,7 +59,7 @@ fn call() -> impl Strategy<Value = (&'static str, Vec<i64>)> {
             .collect();
         (arguments, path_pair(), path_pair(), 3_i64..7).prop_map(
             move |(mut arguments, first, second, fd)| {
-                aim(name, &mut arguments, [first, second], fd);
+                make_well_formed(name, &mut arguments, [first, second], fd);
                 (name, arguments)
             },
         )
@@ -67,7 +67,7 @@ fn call() -> impl Strategy<Value = (&'static str, Vec<i64>)> {
 }
 
 /// Makes half of the calls on paths well formed, so that they reach the file system.
-fn aim(name: &str, arguments: &mut [i64], [first, second]: [(i64, i64); 2], fd: i64) {
+fn make_well_formed(name: &str, arguments: &mut [i64], [first, second]: [(i64, i64); 2], fd: i64) {
     let (at, other) = match name {
         "path_open" | "path_filestat_get" | "path_filestat_set_times" => (2, None),
         "path_link" => (2, Some(5)),
@@ -92,13 +92,13 @@ fn aim(name: &str, arguments: &mut [i64], [first, second]: [(i64, i64); 2], fd: 
 }
 
 fn sandbox(read_only: bool) -> Sandbox {
-    let folder = tempfile::tempdir().unwrap();
-    let inside = folder.path().join("inside");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let inside = temp_dir.path().join("inside");
     std::fs::create_dir_all(inside.join("d")).unwrap();
     std::fs::write(inside.join("file"), "contents").unwrap();
-    std::fs::write(folder.path().join("secret"), "secret").unwrap();
+    std::fs::write(temp_dir.path().join("secret"), "secret").unwrap();
     std::os::unix::fs::symlink("../secret", inside.join("link")).unwrap();
-    let mut sandbox = Sandbox::over(folder, |config| {
+    let mut sandbox = Sandbox::over(temp_dir, |config| {
         config.disk_bytes_max = 1 << 20;
         config.open_files_max = 16;
         config.stdin = vec![b'x'; 100].into();
@@ -115,7 +115,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
-    fn nothing_breaks(calls in prop::collection::vec(call(), 1..120), read_only: bool) {
+    fn random_calls_preserve_isolation(calls in prop::collection::vec(call(), 1..120), read_only: bool) {
         let mut sandbox = sandbox(read_only);
         for (name, arguments) in calls {
             let outcome = sandbox.guest.try_call(name, &arguments);

@@ -65,7 +65,7 @@ fn measure() -> [Cost; 3] {
 
 /// Small calls are charged a constant number of bytes however often they are repeated.
 #[test]
-fn small_calls_stay_small() {
+fn small_calls_have_constant_charge() {
     let bytes = measure().map(|cost| (cost.name, cost.bytes));
     // A timestamp; one iovec, its data and the byte count; the random bytes.
     let expected = [

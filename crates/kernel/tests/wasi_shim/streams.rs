@@ -1,7 +1,7 @@
 //! Standard input, output and error.
 
 use maxwell_kernel::pause::Pause;
-use maxwell_kernel::wasi::{Exit, Input, Piece, Stream, WasiConfig};
+use maxwell_kernel::wasi::{Exit, Input, OutputChunk, Stream, WasiConfig};
 
 use super::harness::*;
 
@@ -13,20 +13,20 @@ fn output_keeps_the_order_of_both_streams() {
     assert_eq!(guest.write(1, b"put"), Ok(3));
     assert_eq!(guest.write(2, b"error"), Ok(5));
     assert_eq!(guest.write(1, b"more"), Ok(4));
-    let piece = |stream, data: &[u8]| Piece { stream, data: data.to_vec() };
+    let chunk = |stream, data: &[u8]| OutputChunk { stream, data: data.to_vec() };
     let expected = [
-        piece(Stream::Stdout, b"output"),
-        piece(Stream::Stderr, b"error"),
-        piece(Stream::Stdout, b"more"),
+        chunk(Stream::Stdout, b"output"),
+        chunk(Stream::Stderr, b"error"),
+        chunk(Stream::Stdout, b"more"),
     ];
-    assert_eq!(guest.output.pieces(), expected);
-    assert_eq!(guest.output.pieces(), []);
+    assert_eq!(guest.output.chunks(), expected);
+    assert_eq!(guest.output.chunks(), []);
     assert_eq!(guest.output.queue.written_bytes(), 15);
 }
 
 /// A guest blocks when its output queue is full, and no output is lost.
 #[test]
-fn what_does_not_fit_waits_until_it_is_read() {
+fn write_blocks_while_output_queue_is_full() {
     let config = WasiConfig { output_bytes_max: 200, ..WasiConfig::default() };
     let mut guest = Guest::new(config);
     let mut printed = Vec::new();
@@ -36,13 +36,15 @@ fn what_does_not_fit_waits_until_it_is_read() {
         printed.extend_from_slice(text.as_bytes());
         assert!(guest.output.queue.pending_bytes() < 200 + text.len() + 64);
     }
-    assert!(guest.pauses.len() > 10 && guest.pauses.iter().all(|pause| *pause == Pause::Room));
+    assert!(
+        guest.pauses.len() > 10 && guest.pauses.iter().all(|pause| *pause == Pause::OutputFull)
+    );
     assert_eq!(guest.output.take(Stream::Stdout), printed);
 }
 
 /// Writes to a closed stream return `EPIPE`. A guest that keeps writing exits as if by `SIGPIPE`.
 #[test]
-fn nobody_reads_any_more() {
+fn closed_stream_returns_epipe_then_terminates_guest() {
     let mut guest = Guest::new(WasiConfig::default());
     assert_eq!(guest.write(1, b"lost"), Ok(4));
     guest.output.queue.close(Stream::Stdout);
@@ -50,14 +52,14 @@ fn nobody_reads_any_more() {
         assert_eq!(guest.write(1, b"x"), Err(EPIPE));
     }
     assert_eq!(guest.write(2, b"still read"), Ok(10));
-    assert_eq!(guest.output.pieces().len(), 1);
+    assert_eq!(guest.output.chunks().len(), 1);
     let args = [1, i64::from(VECTORS), 1, i64::from(RESULT)];
     let end = guest.try_call("fd_write", &args).unwrap_err();
     assert_eq!(end.downcast_ref::<Exit>(), Some(&Exit(141)));
 }
 
 #[test]
-fn a_scattered_write_is_one_stream_of_bytes() {
+fn vectored_write_concatenates_buffers() {
     let mut guest = Guest::new(WasiConfig::default());
     guest.put(BUFFER, b"abcdef");
     guest.put_vectors(&[(BUFFER + 3, 3), (BUFFER, 0), (BUFFER, 3), (BUFFER + 5, 1)]);
@@ -80,7 +82,7 @@ fn one_call_moves_one_mebibyte_at_most() {
 }
 
 #[test]
-fn input_ends() {
+fn stdin_reaches_eof() {
     let config = WasiConfig { stdin: b"0123456789".to_vec().into(), ..WasiConfig::default() };
     let mut guest = Guest::new(config);
     guest.put_vectors(&[(BUFFER, 2), (BUFFER + 2, 2)]);
@@ -121,8 +123,8 @@ fn streams_have_a_direction_and_no_offset() {
 
 #[test]
 fn input_comes_from_a_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("input");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let path = temp_dir.path().join("input");
     std::fs::write(&path, "from a file").unwrap();
     let config = |path: &std::path::Path| WasiConfig {
         stdin: Input::File(path.to_owned()),
@@ -132,6 +134,6 @@ fn input_comes_from_a_file() {
     assert_eq!(guest.read(0, 5), Ok(b"from ".to_vec()));
     assert_eq!(guest.read(0, 100), Ok(b"a file".to_vec()));
     assert_eq!(guest.read(0, 100), Ok(vec![]));
-    let missing = config(&folder.path().join("missing"));
+    let missing = config(&temp_dir.path().join("missing"));
     assert!(maxwell_kernel::wasi::WasiContext::new(missing).is_err());
 }

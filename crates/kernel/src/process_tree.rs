@@ -1,0 +1,106 @@
+//! A native command and its descendants, scheduled by a cell as one process.
+//!
+//! A process tree has no fuel or quanta. It runs whenever it is not frozen and is billed for the
+//! CPU time that Linux reports. The parent handles its startup, output and termination.
+
+mod freezer;
+
+use serde::Deserialize;
+
+use freezer::Freezer;
+pub use freezer::FreezerConfig;
+
+/// How to freeze a process tree and price its CPU time.
+#[derive(Clone, Debug, Deserialize)]
+pub struct ProcessTreeConfig {
+    /// The freezing mechanism.
+    pub hold: FreezerConfig,
+    /// Energy of a busy core, pJ per ns.
+    pub core_pj_per_ns: u64,
+}
+
+/// Freezer and CPU accounting state of a native process tree.
+#[derive(Debug)]
+pub struct ProcessTree {
+    freezer: Freezer,
+    core_pj_per_ns: u64,
+    /// Cumulative CPU time at the last sample, in ns.
+    sampled_ns: u64,
+    /// Cumulative CPU time already charged, in ns.
+    charged_ns: u64,
+    /// Whether any thread was active at the last sample, if known.
+    is_busy: Option<bool>,
+    /// Current polling interval while the tree is idle, in ns.
+    pub idle_poll_ns: u64,
+    /// Whether the tree's first burst has started.
+    pub has_started: bool,
+    /// Whether the tree is frozen because the node's lease expired.
+    pub is_lease_paused: bool,
+}
+
+impl ProcessTree {
+    /// Attaches to a process tree and freezes it until its first burst.
+    #[must_use]
+    pub fn new(config: ProcessTreeConfig) -> Self {
+        let tree = Self {
+            freezer: Freezer::new(config.hold),
+            core_pj_per_ns: config.core_pj_per_ns,
+            sampled_ns: 0,
+            charged_ns: 0,
+            is_busy: None,
+            idle_poll_ns: 0,
+            has_started: false,
+            is_lease_paused: false,
+        };
+        tree.set_running(false);
+        tree
+    }
+
+    /// Energy of a busy core, pJ per ns.
+    #[must_use]
+    pub fn core_pj_per_ns(&self) -> u64 {
+        self.core_pj_per_ns
+    }
+
+    /// Thaws (`true`) or freezes (`false`) the tree. Has no effect on exited processes.
+    pub fn set_running(&self, running: bool) {
+        self.freezer.set_running(running);
+    }
+
+    /// Samples the tree and returns its uncharged CPU time, in ns. After a failed read, a later
+    /// sample picks up the usage.
+    pub fn sample(&mut self) -> u64 {
+        let sample = self.freezer.sample();
+        self.is_busy = sample.is_busy;
+        self.record_cpu_ns(sample.cpu_ns.unwrap_or(0));
+        self.sampled_ns - self.charged_ns
+    }
+
+    /// Records a reading of the tree's cumulative CPU time, in ns. Lower readings are ignored.
+    pub fn record_cpu_ns(&mut self, cpu_ns: u64) {
+        self.sampled_ns = self.sampled_ns.max(cpu_ns);
+    }
+
+    /// Returns the sampled but uncharged CPU time in ns, and marks it as charged.
+    pub fn take_used_ns(&mut self) -> u64 {
+        self.sampled_ns - std::mem::replace(&mut self.charged_ns, self.sampled_ns)
+    }
+
+    /// Returns whether CPU time resolution is much finer than a burst. Without cgroups it is one
+    /// clock tick.
+    #[must_use]
+    pub fn is_exact(&self) -> bool {
+        self.is_busy.is_none()
+    }
+
+    /// Returns whether the tree was idle at the last sample. With cgroups, that means `used_ns <
+    /// least_ns` and no runnable thread.
+    #[must_use]
+    pub fn is_idle(&self, used_ns: u64, min_ns: u64) -> bool {
+        match self.is_busy {
+            Some(busy) => !busy,
+            // Under contention, a tree may be runnable and still get little CPU time.
+            None => used_ns < min_ns && !self.freezer.has_runnable_thread(),
+        }
+    }
+}
