@@ -1,6 +1,6 @@
 """Fixed-point information arithmetic: logarithms and probabilities in units of 2^-32.
 
-The kernel scores streams as it delivers them (`crates/kernel/src/questions`). This module mirrors
+The kernel scores streams as it delivers them (`crates/kernel/src/predictions`). This module mirrors
 that arithmetic for predicates, which the parent process resolves, and for verifying a run from its
 events without the kernel. See docs/decisions/0012-information.md.
 """

@@ -1,9 +1,9 @@
 """The process driver: runs Linux commands under supervisors, scheduled by the auction.
 
 A cell runs a command's process tree for the time blocks it wins and charges the CPU time that Linux
-reports (`crates/kernel/src/cell/blocks.rs`). This subsystem starts the command, reads its output,
-reports its memory use, sends SIGTERM while it can still pay for a clean shutdown, and kills the
-tree when its purse is empty.
+reports (`crates/kernel/src/cell/tree_scheduling.rs`). This subsystem starts the command, reads
+its output, reports its memory use, sends SIGTERM while it can still pay for a clean shutdown,
+and kills the tree when its purse is empty.
 """
 
 from __future__ import annotations
