@@ -78,18 +78,18 @@ def children_ns() -> int:
 
 def run(processes: int, seconds: float, folder: Path) -> Cost:
     """Runs a fleet of busy loops and measures the cost of its receipts."""
-    from maxwell.engine.subsystems.receipts import Receipts
+    from maxwell.engine.subsystems.receipts import RunReceipts
     from maxwell.receipts.store import read_file
     from maxwell.receipts.verify import Verifier
 
     running, once = Stopwatch(), Stopwatch()
     originals = {
-        name: getattr(Receipts, name)
+        name: getattr(RunReceipts, name)
         for name in ("__init__", "open", "epoch", "end", "finish", "close", "write_summary")
     }
     for name, method in originals.items():
         watch = once if name in {"__init__", "open"} else running
-        setattr(Receipts, name, watch.around(method))
+        setattr(RunReceipts, name, watch.around(method))
     try:
         tables: dict[str, object] = {
             "node": {"cells": CELLS, "budget": f"{30 * processes} J", "duration": f"{seconds} s"},
@@ -110,7 +110,7 @@ def run(processes: int, seconds: float, folder: Path) -> Cost:
         report.save(folder)
     finally:
         for name, method in originals.items():
-            setattr(Receipts, name, method)
+            setattr(RunReceipts, name, method)
     state = Verifier().read(read_file(folder / "receipts.cbor"))
     size = (folder / "receipts.cbor").stat().st_size
     return Cost(

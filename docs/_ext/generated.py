@@ -10,7 +10,7 @@ from docutils.statemachine import StringList
 from sphinx.application import Sphinx
 from sphinx.util.docutils import SphinxDirective
 
-from maxwell.cli.benchmark_tables import FIGURES
+from maxwell.cli.benchmark_tables import RESULTS_FILE
 from maxwell.cli.manual import GENERATED, SCHEMA
 
 
@@ -25,7 +25,7 @@ class Generated(SphinxDirective):
         if self.name == "maxwell-schema":
             self.env.note_dependency(str(SCHEMA.resolve()))
         if self.name == "maxwell-bench":
-            self.env.note_dependency(str(FIGURES.resolve()))
+            self.env.note_dependency(str(RESULTS_FILE.resolve()))
         parent = nodes.section()
         parent.document = self.state.document
         text = list(GENERATED[self.name](*self.arguments))

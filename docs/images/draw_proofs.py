@@ -15,7 +15,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "benches"))
 
 from harness.onnx_cases import title as case_title
 from maxwell.cli.benchmark_tables import quantity
-from maxwell.util.machine import day_and_machine
+from maxwell.util.machine import machine_label
 
 PICTURE: Final = Path(__file__).resolve().parent / "proofs.svg"
 TABLE: Final = PICTURE.parents[1] / "measurements" / "ezkl" / "table.md"
@@ -88,7 +88,7 @@ def table(results: list[dict[str, Any]], machine: dict[str, Any]) -> str:
         cells.append(quantity(ours["zk"]["proof_bytes"], "bytes"))
         cells.append(quantity(peer["proof_bytes"], "bytes") if peer else "")
         lines.append(f"| {' | '.join(cells)} |")
-    on = day_and_machine(machine["date"], machine["cpu"], machine["cores"])
+    on = machine_label(machine["date"], machine["cpu"], machine["cores"])
     return "\n".join([*lines, "", f"`make bench-ezkl`, {on}.", ""])
 
 

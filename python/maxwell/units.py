@@ -17,6 +17,9 @@ from typing import Final
 
 from maxwell.errors import ConfigError, near_miss
 
+NS_PER_S: Final = 1_000_000_000
+PPM: Final = 1_000_000  # A ratio of one, in parts per million.
+
 # Largest values accepted: far above any machine, far below u64 so that sums and products with
 # ppm stay in the kernel's types. 10^12 J would run a kilowatt server for 30 years.
 ENERGY_UJ_MAX: Final = 10**18

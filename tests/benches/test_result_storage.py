@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from maxwell.cli.benchmark_tables import measured
+from maxwell.cli.benchmark_tables import render_benchmark
 from support.program import HANG_S
 
 REPOSITORY = Path(__file__).resolve().parents[2]
@@ -47,7 +47,7 @@ def test_benchmark_replaces_only_its_own_results(file: Path) -> None:
     assert machine["command"] == "make bench BENCH=heat_cost"
     printed = [json.loads(line) for line in result.stdout.splitlines()]
     assert {"of": "heat_cost"} | printed[1] == measurement
-    shown = "\n".join(measured("heat_cost", file))
+    shown = "\n".join(render_benchmark("heat_cost", file))
     assert measurement["what"] in shown
     assert machine["date"] in shown
 

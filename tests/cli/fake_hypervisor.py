@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, get_args
 
 import msgspec
 
-from maxwell.config.prices import settle_prices
+from maxwell.config.prices import resolve_prices
 from maxwell.observe.report import Report
 from maxwell.records.events import EventLog
 from maxwell.records.view import NodeView, Outcome
@@ -45,7 +45,7 @@ class FakeHypervisor(ModuleType):
     def priced_fleet(self, config: FleetConfig, **callbacks: Callable[..., None]) -> FleetConfig:
         """Prices every result at a microjoule."""
         del callbacks
-        return settle_prices(config, {reward.name: 1 for reward in config.rewards})
+        return resolve_prices(config, {reward.name: 1 for reward in config.rewards})
 
     def run_fleet(
         self,

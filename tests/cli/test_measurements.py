@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from maxwell.cli.benchmark_tables import FIGURES, measured, quantity
+from maxwell.cli.benchmark_tables import RESULTS_FILE, quantity, render_benchmark
 
 MACHINE = {
     "of": "b", "bench": "machine", "date": "2026-12-18", "command": "make bench BENCH=b",
@@ -25,7 +25,7 @@ def measurement(bench: str, value: float | None, unit: str, **more: Any) -> dict
 def render(tmp_path: Path, *lines: dict[str, Any]) -> list[str]:
     file = tmp_path / "bench.jsonl"
     file.write_text("".join(json.dumps(line) + "\n" for line in lines), encoding="utf-8")
-    return list(measured("b", file))
+    return list(render_benchmark("b", file))
 
 
 def test_table_shows_baselines_and_targets(tmp_path: Path) -> None:
@@ -78,7 +78,7 @@ def test_a_bench_that_never_ran_says_how_to_run_it(tmp_path: Path, exists: bool)
     file = tmp_path / "bench.jsonl"
     if exists:
         file.touch()
-    first, last = measured("market/decision", file)
+    first, last = render_benchmark("market/decision", file)
     assert "`make bench BENCH=market/decision`" in first
     assert last == ""
 
@@ -95,6 +95,6 @@ def test_quantities_have_three_digits(value: float, unit: str, text: str) -> Non
 
 def test_stored_results_render_as_tables() -> None:
     """Each benchmark in the results file renders as a table."""
-    stored = FIGURES.read_text(encoding="utf-8").splitlines() if FIGURES.exists() else []
+    stored = RESULTS_FILE.read_text(encoding="utf-8").splitlines() if RESULTS_FILE.exists() else []
     for name in {json.loads(line)["of"] for line in stored}:
-        assert any("|---|" in line for line in measured(name))
+        assert any("|---|" in line for line in render_benchmark(name))

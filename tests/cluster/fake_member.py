@@ -27,11 +27,11 @@ class FakeMember:
 
     def __init__(self, *, recovers_at_ms: int = 0, buffers_writes: bool = True) -> None:
         self.store = FakeStore()
-        self.core = Reconciler("a", "id-a", draw=Random(1))
-        self.core.epoch = 1
+        self.reconciler = Reconciler("a", "id-a", rng=Random(1))
+        self.reconciler.epoch = 1
         for name, room_mw in (("a", 0), ("b", 1_000_000)):
             row = NodeRow(name=name, id=f"id-{name}", epoch=1, headroom_mw=room_mw)
-            self.core.on_node_update(row, 1, 0)
+            self.reconciler.on_node_update(row, 1, 0)
         self.clock_ms = 0
         self.recovers_at_ms, self.buffers_writes = recovers_at_ms, buffers_writes
         self.delayed_writes: list[actions.WriteJob] = []
@@ -45,16 +45,16 @@ class FakeMember:
 
     @property
     def jobs(self) -> dict[str, JobRow]:
-        return self.core.jobs
+        return self.reconciler.jobs
 
     @property
-    def money(self) -> Any:
+    def billing(self) -> Any:
         return self
 
     def now_ms(self) -> int:
         return self.clock_ms
 
-    async def is_living(self, name: str) -> bool:
+    async def is_live(self, name: str) -> bool:
         return name in self.pinned_names
 
     async def reserve(self, account: str, credits: int) -> str:
@@ -73,14 +73,14 @@ class FakeMember:
             self.clock_ms += 5_000
         else:
             revision = self.store.write("job", action.row, action.last)
-        self.core.on_write_result(action, revision, self.clock_ms)
+        self.reconciler.on_write_result(action, revision, self.clock_ms)
         return revision
 
-    async def until(self, is_so: Callable[[], bool], *, within_s: float) -> bool:
-        self.clock_ms += int(within_s * 1_000)
+    async def wait_until(self, predicate: Callable[[], bool], *, timeout_s: float) -> bool:
+        self.clock_ms += int(timeout_s * 1_000)
         if self.clock_ms >= self.recovers_at_ms:
             self.deliver_updates()
-        return is_so()
+        return predicate()
 
     def deliver_updates(self) -> None:
         """Applies delayed writes and delivers all rows to the reconciler."""
@@ -89,4 +89,4 @@ class FakeMember:
         self.delayed_writes.clear()
         for (_, name), (row, revision) in self.store.rows.items():
             assert isinstance(row, JobRow)
-            self.core.on_job_update(name, row, revision, self.clock_ms)
+            self.reconciler.on_job_update(name, row, revision, self.clock_ms)

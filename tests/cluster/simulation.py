@@ -58,7 +58,7 @@ class Node:
         self.boot()
 
     def boot(self) -> None:
-        self.core = Reconciler(self.name, f"id-{self.name}", draw=self.simulation.rng)
+        self.core = Reconciler(self.name, f"id-{self.name}", rng=self.simulation.rng)
         self.core.metrics = NodeRow(
             name=self.name,
             id=f"id-{self.name}",
@@ -122,7 +122,7 @@ class Node:
                     process.has_ended = process.was_killed = True
                     self.core.on_exited(name, fence, "stopped")
             case actions.Renew(name, epoch):
-                self.processes[name, self.core.guests[name].fence].epoch = epoch
+                self.processes[name, self.core.attempts[name].fence].epoch = epoch
 
     def running(self) -> Iterator[tuple[str, int, Process]]:
         """Yields the processes allowed to run, checking the lease even just after a resume."""
@@ -245,7 +245,7 @@ class Simulation:
 
     def submit(self, name: str) -> None:
         available = [
-            n for n in self.nodes if not (n.is_dead or n.is_stopped) and n.core.holds(n.now)
+            n for n in self.nodes if not (n.is_dead or n.is_stopped) and n.core.has_lease(n.now)
         ]
         if not available:
             self.schedule(1_000, lambda: self.submit(name))
@@ -259,7 +259,7 @@ class Simulation:
             restart=self.rng.choice(["never", "lost"]),
             grants=tuple(f"{name}-{i}" for i in range(40)),
         )
-        action = home.core.submit(row, home.core.pick(row))
+        action = home.core.submit(row, home.core.pick_node(row))
         if action is not None:
             self.send(home, action)
         self.schedule(20_000, lambda: self.retry_submit(name))

@@ -36,12 +36,12 @@ def run_billing_pass(home: FakeMember, billing: RemoteBilling) -> JobRow:
 
     async def once() -> None:
         await billing.poll()
-        for action in home.core.reconcile(home.clock_ms):
+        for action in home.reconciler.reconcile(home.clock_ms):
             await home.write(cast("Any", action))
 
     asyncio.run(once())
     home.deliver_updates()
-    return home.core.jobs["rep"]
+    return home.reconciler.jobs["rep"]
 
 
 @pytest.mark.parametrize("is_paid", [False, True])
@@ -56,8 +56,8 @@ def test_reservation_survives_store_rollback(*, is_paid: bool) -> None:
     if is_paid:  # An attempt used the grant between billing passes.
         asyncio.run(billing.pay(Bill("grant-1", 5)))
     home.store.rows["job", "rep"] = (row, 1)
-    home.core.on_rollback(home.clock_ms)
+    home.reconciler.on_rollback(home.clock_ms)
     home.deliver_updates()
-    assert home.core.jobs["rep"].grants == ()
+    assert home.reconciler.jobs["rep"].grants == ()
     (grant,) = run_billing_pass(home, billing).grants
     assert home.open_grants == {grant}

@@ -27,7 +27,7 @@ if "maxwell.cli.api_main" in sys.orig_argv:
                 raise KeyError("injected")
             return original(self, *args)
         setattr(JobDirectories, method, faulty)
-    for method in ("unpack", "save", "bring_back"):
+    for method in ("unpack", "save", "write_back"):
         inject(method)
 """
 
@@ -71,14 +71,14 @@ def test_virtual_environment_runs(pair, tmp_path):
     assert (tmp_path / "res").exists()
 
 
-@pytest.mark.parametrize("method", ["unpack", "save", "bring_back"])
+@pytest.mark.parametrize("method", ["unpack", "save", "write_back"])
 def test_unexpected_exception_ends_only_that_job(pair, tmp_path, method):
     client, name = pair[0].client, f"fail-{method}"
     (tmp_path / name).mkdir()
     with suppress(MaxwellError):  # Raised if the job fails before `submit` returns.
         client.submit(["touch", "res"], name=name, cwd=tmp_path / name, carry=True)
     ended = client.process(name).wait()
-    assert ended.outcome == ("finished" if method == "bring_back" else "lost")
+    assert ended.outcome == ("finished" if method == "write_back" else "lost")
     assert "injected" in f"{ended.reason} {ended.warnings}"
     assert client.submit(["true"], cwd=tmp_path, carry=True).wait().outcome == "finished"
 

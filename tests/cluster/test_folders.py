@@ -42,10 +42,10 @@ class Job:
         if script:
             sh(self.work, script)
         digest, warnings = self.directories.save("j.1")
-        self.directories.drop("j.1")
+        self.directories.remove("j.1")
         assert not os.path.lexists(self.work)
         if digest:
-            warnings += self.directories.bring_back(digest, self.sent, self.home)
+            warnings += self.directories.write_back(digest, self.sent, self.home)
         assert not list(self.outside.iterdir())
         return "\n".join(warnings)
 

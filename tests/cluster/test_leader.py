@@ -13,8 +13,8 @@ from cluster.accounting import check_accounting
 from cluster.nodes import Member
 from cluster.probe_job import ProbeJob
 from cluster.replicated_cluster import ReplicatedCluster, replicated_cluster
-from maxwell.cluster.demo import FILE
-from maxwell.cluster.node_api import drain, lose_fan
+from maxwell.cluster.demo import NODE_CONFIG
+from maxwell.cluster.node_api import drain, fail_fan
 from maxwell.errors import MaxwellError
 from support.program import await_true
 
@@ -91,7 +91,7 @@ def await_progress(generators: list[LoadGenerator]) -> None:
 def test_leader_crash_during_migration(tmp_path: Path, *, is_hot: bool) -> None:
     """Migration is triggered by a drain or by a fan failure."""
     file = tmp_path / "node.toml"
-    file.write_text(FILE)
+    file.write_text(NODE_CONFIG)
     with replicated_cluster(tmp_path, str(file)) as replicated:
         a, b, _ = replicated.members
         jobs: dict[str, ProbeJob] = {}
@@ -104,7 +104,7 @@ def test_leader_crash_during_migration(tmp_path: Path, *, is_hot: bool) -> None:
         await_true("all jobs have started", lambda: all(job.length for job in jobs.values()))
         leader = replicated.leader()
         if is_hot:
-            b.client.ask(lose_fan("b"))
+            b.client.ask(fail_fan("b"))
             await_true("it is too hot", lambda: b.nodes()["b"].heat in ("distress", "asleep"))
         else:
             a.client.ask(drain("b", on=True))

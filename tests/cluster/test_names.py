@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from maxwell.cluster.core import actions
-from maxwell.cluster.core.placement import choose
+from maxwell.cluster.core.placement import choose_node
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.rows import JobRow, NodeRow
 from maxwell.cluster.core.state import NameClaim
@@ -20,7 +20,7 @@ OTHER = NodeRow(name="b", id="id-b", epoch=1, bound=("same",))
 @pytest.mark.parametrize("is_first", [True, False])
 def test_first_name_claim_wins(*, is_first: bool) -> None:
     """A job and a pinned process on another node claim the same name concurrently."""
-    node = Reconciler("a", "id-a", draw=Random(1))
+    node = Reconciler("a", "id-a", rng=Random(1))
     (heartbeat,) = node.reconcile(1)
     assert isinstance(heartbeat, actions.WriteNode)
     node.on_write_result(heartbeat, 1, 1)
@@ -39,13 +39,13 @@ def test_first_name_claim_wins(*, is_first: bool) -> None:
 
 
 def test_fenced_node_releases_names() -> None:
-    node = Reconciler("a", "id-a", draw=Random(1))
+    node = Reconciler("a", "id-a", rng=Random(1))
     node.on_node_update(OTHER, 1, 0)
-    assert node.bound["same"] == NameClaim("b", 1)
+    assert node.name_claims["same"] == NameClaim("b", 1)
     node.on_node_update(
         NodeRow(name="b", id="id-b", epoch=1, state="fenced", bound=("same",)), 2, 0
     )
-    assert node.bound == {}
+    assert node.name_claims == {}
 
 
 def test_free_local_core_is_preferred_unless_peer_is_cheaper() -> None:
@@ -53,9 +53,9 @@ def test_free_local_core_is_preferred_unless_peer_is_cheaper() -> None:
     other = NodeRow(name="b", id="b", epoch=1, cells=2, headroom_mw=12_000)
     cheap = NodeRow(name="c", id="c", epoch=1, headroom_mw=9_000, price_ppm=500_000)
     rng = Random(1)
-    assert choose([local, other], {}, rng, "a") == "a"
-    assert choose([local, other], {"a": 2}, rng, "a") == "b"
-    assert choose([local, cheap], {}, rng, "a") == "c"
+    assert choose_node([local, other], {}, rng, "a") == "a"
+    assert choose_node([local, other], {"a": 2}, rng, "a") == "b"
+    assert choose_node([local, cheap], {}, rng, "a") == "c"
 
 
 def test_attempt_journal_survives_restart(tmp_path: Path) -> None:

@@ -16,8 +16,8 @@ from cluster.hosts import Link, NamespacedCluster, namespaced_cluster
 from cluster.nodes import Member
 from cluster.probe_job import ProbeJob
 from maxwell.api.models import Process
-from maxwell.cluster.demo import FILE
-from maxwell.cluster.node_api import lose_fan
+from maxwell.cluster.demo import NODE_CONFIG
+from maxwell.cluster.node_api import fail_fan
 from support.program import await_true
 
 pytestmark = pytest.mark.slow
@@ -119,14 +119,14 @@ def test_failover_from_unresponsive_server(hosts: NamespacedCluster, tmp_path: P
 
 def test_isolated_hot_node_pauses_jobs(tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
-    file.write_text(FILE)
+    file.write_text(NODE_CONFIG)
     with namespaced_cluster(tmp_path, str(file)) as found:
         a, b, _ = found.members
         names: list[str] = []
         while len(names) < 6 or len(jobs_on_b(a)) < 2:
             names.append(a.client.submit("samples:spin.wasm", funds="1 kJ", restart="lost").name)
         found.hosts.disconnect("b", "nodes")
-        b.client.ask(lose_fan("b"))
+        b.client.ask(fail_fan("b"))
         hot = jobs_on_b(a)
         await_true("it is too hot", lambda: a.nodes()["b"].heat in ("distress", "asleep"))
         await_true(

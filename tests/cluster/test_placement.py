@@ -11,7 +11,7 @@ from maxwell.cluster.core.rows import JobRow, NodeRow
 
 
 def test_burst_of_jobs_is_spread_across_nodes() -> None:
-    reconciler = Reconciler("a", "id-a", draw=Random(1))
+    reconciler = Reconciler("a", "id-a", rng=Random(1))
     for name in ("b", "c", "a"):
         reconciler.metrics = NodeRow(
             name=name, id=f"id-{name}", epoch=1, headroom_mw=6_000, cells=1
@@ -22,7 +22,7 @@ def test_burst_of_jobs_is_spread_across_nodes() -> None:
     assigned: Counter[str] = Counter()
     for number in range(24):
         job = JobRow(name=f"j{number}", id=f"j{number}", home="a", work="{}", grants=("grant",))
-        target = reconciler.pick(job)
+        target = reconciler.pick_node(job)
         assigned[target] += 1
         write = reconciler.submit(job, target)
         assert write is not None

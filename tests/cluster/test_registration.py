@@ -24,9 +24,7 @@ def job(id_: str = "one") -> JobRow:
 
 
 def register(home: FakeMember, row: JobRow, *, is_named: bool = True) -> JobRow:
-    return asyncio.run(
-        JobRegistration(home.member, home.is_living).register(row, is_named=is_named)
-    )
+    return asyncio.run(JobRegistration(home.member, home.is_live).register(row, is_named=is_named))
 
 
 def names(home: FakeMember) -> list[str]:
@@ -51,7 +49,7 @@ def test_registration_is_idempotent() -> None:
     assert names(home) == ["rep", "rep-2"]
 
     async def twice() -> set[str]:
-        registration = JobRegistration(home.member, home.is_living)
+        registration = JobRegistration(home.member, home.is_live)
         requests = (registration.register(job("new"), is_named=False) for _ in range(2))
         return {row.name for row in await asyncio.gather(*requests)}
 
@@ -65,7 +63,9 @@ def test_withdrawn_job_never_runs() -> None:
         register(home, job())
     assert home.open_grants == set()
     home.deliver_updates()
-    (write,) = [action for action in home.core.reconcile(home.clock_ms) if action.row.name == "rep"]
+    (write,) = [
+        action for action in home.reconciler.reconcile(home.clock_ms) if action.row.name == "rep"
+    ]
     assert write.row.state == "ended"
 
 

@@ -14,7 +14,7 @@ from maxwell.daemon.http.responses import json_response
 
 
 def test_slow_response_keeps_its_status(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(relay, "WHOLE_S", 0)  # Force streaming.
+    monkeypatch.setattr(relay, "STREAM_AFTER_S", 0)  # Force streaming.
 
     async def app(scope, receive, send) -> None:
         for _ in range(100):

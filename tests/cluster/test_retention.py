@@ -38,9 +38,9 @@ def test_only_unused_files_expire(tmp_path, monkeypatch, is_connected, has_lease
 
     member = Member(
         is_connected=is_connected,
-        core=SimpleNamespace(holds=lambda _: has_lease),
+        reconciler=SimpleNamespace(has_lease=lambda _: has_lease),
         now_ms=int,
-        folders=JobDirectories(tmp_path / "jobs", uploads),
+        directories=JobDirectories(tmp_path / "jobs", uploads),
     )
     with pytest.raises(IndexError):
         asyncio.run(files.JobFiles(member, uploads).retain())

@@ -12,7 +12,7 @@ import pytest
 from maxwell.cluster.core.actions import WriteNode
 from maxwell.cluster.core.rows import NodeRow
 from maxwell.cluster.transport.jetstream import STREAM, ClusterStore, connect
-from maxwell.cluster.transport.local_server import LocalServer, check_program
+from maxwell.cluster.transport.local_server import LocalServer, verify_checksum
 from maxwell.cluster.transport.relay import Relay
 from maxwell.daemon.http.certificate import self_signed_certificate
 from maxwell.daemon.http.responses import json_response
@@ -99,5 +99,5 @@ def test_modified_server_binary_is_rejected(tmp_path: Path) -> None:
     program = tmp_path / "nats-server"
     program.write_bytes(b"\x7fELF something else")
     with pytest.raises(ConfigError, match="not the NATS server") as raised:
-        check_program(program)
+        verify_checksum(program)
     assert raised.value.code == "MX2033"

@@ -15,9 +15,9 @@ from maxwell.cluster.jobs.heat import ThermalMigration
 
 def test_low_power_job_migrates_off_sleeping_node() -> None:
     home = cast("Any", FakeMember())
-    home.guests = SimpleNamespace(is_frozen=lambda name: name == "frozen")
+    home.local_jobs = SimpleNamespace(is_frozen=lambda name: name == "frozen")
     home.wake = lambda: None
-    core = home.core
+    core = home.reconciler
     core.on_node_update(replace(core.nodes["a"], heat="asleep"), 2, 0)
     for number, (name, restart) in enumerate(
         [("light", "lost"), ("frozen", "lost"), ("once", "never")]
@@ -29,7 +29,7 @@ def test_low_power_job_migrates_off_sleeping_node() -> None:
     ThermalMigration(
         home, ClusterConfig(url=""), cast("Any", None), key=bytes(32)
     ).migrate_remaining()
-    assert {name: guest.target for name, guest in core.guests.items()} == {
+    assert {name: guest.target for name, guest in core.attempts.items()} == {
         "light": "b",
         "frozen": "",
         "once": "",

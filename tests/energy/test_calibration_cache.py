@@ -36,7 +36,7 @@ def fake_cpu(monkeypatch, tmp_path):
     monkeypatch.setattr(
         calibration, "time", SimpleNamespace(time=time.time, monotonic_ns=fake_cpu.clock)
     )
-    monkeypatch.setattr(calibration, "_own_ns", fake_cpu.clock)
+    monkeypatch.setattr(calibration, "_own_cpu_ns", fake_cpu.clock)
     monkeypatch.setattr(calibration, "HostPaths", lambda: Host(sysfs=tmp_path, procfs=tmp_path))
     monkeypatch.setattr(calibration, "measure_kernel", fake_cpu.measure)
     return fake_cpu
@@ -45,10 +45,10 @@ def fake_cpu(monkeypatch, tmp_path):
 def backdate_calibration(seconds):
     """Backdates the cached calibration."""
     old = calibration.load_measurement(
-        calibration.KIND, calibration._key(counters=True), Calibration
+        calibration.KIND, calibration._cache_key(counters=True), Calibration
     )
     changed = msgspec.structs.replace(old, measured_s=old.measured_s - seconds)
-    calibration.store_measurement(calibration.KIND, calibration._key(counters=True), changed)
+    calibration.store_measurement(calibration.KIND, calibration._cache_key(counters=True), changed)
 
 
 def test_calibration_is_cached_for_thirty_days(fake_cpu):
@@ -128,7 +128,7 @@ def test_corrupt_cached_calibration_is_replaced(fake_cpu):
     model = EnergyModel.modelled()
     calibration.store_measurement(
         calibration.KIND,
-        calibration._key(counters=True),
+        calibration._cache_key(counters=True),
         {"switch_ns": 1, "picoseconds_per_fuel": 1, "fitted": {**msgspec.to_builtins(model),
          "core_power_mw": -1}},
     )  # fmt: skip
@@ -143,9 +143,9 @@ def fitted_model(idle_mw):
 def test_cached_idle_power_only_decreases():
     found = Calibration(switch_ns=1, picoseconds_per_fuel=20, fitted=fitted_model(70_000))
     found = msgspec.structs.replace(found, measured_s=int(time.time()))
-    calibration.store_measurement(calibration.KIND, calibration._key(counters=True), found)
-    calibration.keep_idle(10_000)
-    calibration.keep_idle(40_000)
+    calibration.store_measurement(calibration.KIND, calibration._cache_key(counters=True), found)
+    calibration.lower_cached_idle(10_000)
+    calibration.lower_cached_idle(40_000)
     assert calibration.energy_model().idle_power_mw == 10_000
     assert calibration.energy_model(NodeConfig(idle_power_mw=3)).idle_power_mw == 3
     assert calibration.energy_model().idle_power_mw == 10_000

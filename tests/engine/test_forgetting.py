@@ -14,7 +14,7 @@ from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.journal import Journal
 from maxwell.engine.core.process import ProcessEntry
 from maxwell.engine.core.workdir import child_environment
-from maxwell.engine.drivers.wasm.admission import Admissions
+from maxwell.engine.drivers.wasm.admission import ModuleCompiler
 from maxwell.errors import LedgerError
 from maxwell.modules import resolve_module
 from maxwell.util.cache_dir import cache_dir
@@ -40,7 +40,7 @@ class EngineHarness:
         )
         self.engine.announce()
         environ = child_environment()
-        admissions = Admissions(
+        admissions = ModuleCompiler(
             self.engine.compiled_folder,
             cache_dir(environ),
             environ,

@@ -351,11 +351,11 @@ def test_copy_can_be_interrupted(tmp_path: Path) -> None:
     (directory / "file").write_bytes(bytes(3 << 20))
     checks: list[int] = []
 
-    def give_up() -> bool:
+    def is_cancelled() -> bool:
         checks.append(1)
         return len(checks) == 2
 
-    directories = DirectoryCopies(tmp_path / "place", tmp_path, print, give_up=give_up)
+    directories = DirectoryCopies(tmp_path / "place", tmp_path, print, is_cancelled=is_cancelled)
     with pytest.raises(KeyboardInterrupt):
         directories.copy_of("w", directory)
     assert len(checks) == 2

@@ -9,7 +9,7 @@ import sys
 import pytest
 
 import maxwell
-from executor.meters import METERS_HERE
+from executor.meters import AVAILABLE_METERS
 from maxwell.api.state_dir import read_connection_info
 from maxwell.executor.handle import SupervisorHandle
 from support.guests import wasm, write
@@ -93,7 +93,7 @@ def test_foreground_command_inherits_all_but_sigterm_and_sigchld(tmp_path):
     assert not {signal.SIGTERM, signal.SIGCHLD} & (blocked | ignored)
 
 
-@pytest.mark.parametrize("meter", METERS_HERE)
+@pytest.mark.parametrize("meter", AVAILABLE_METERS)
 @pytest.mark.parametrize("kill_watchdog", [False, True])
 def test_job_ends_with_its_supervisor_when_sigchld_is_ignored(meter, kill_watchdog):
     if kill_watchdog and meter == "process-group":

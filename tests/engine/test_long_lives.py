@@ -22,7 +22,7 @@ from maxwell.engine.cell_engine import CellEngine
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.journal import Journal
 from maxwell.engine.core.workdir import child_environment
-from maxwell.engine.drivers.wasm.admission import Admissions
+from maxwell.engine.drivers.wasm.admission import ModuleCompiler
 from maxwell.util.cache_dir import cache_dir
 from outbound.conftest import Server, server
 from support.guests import write
@@ -60,7 +60,7 @@ class EngineHarness:
         self.engine = CellEngine(stack, fleet, journal, clock=clock, processes_max=CONCURRENCY)
         self.engine.announce()
         environ = child_environment()
-        admissions = Admissions(
+        admissions = ModuleCompiler(
             self.engine.compiled_folder,
             cache_dir(environ),
             environ,

@@ -29,7 +29,7 @@ def test_cleanup_keeps_similarly_named_user_directory(
     (user_dir / "thesis.txt").write_text("precious")
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     with WorkDir() as work_dir:
-        assert sorted(tmp_path.iterdir()) == sorted([user_dir, work_dir.folder])
+        assert sorted(tmp_path.iterdir()) == sorted([user_dir, work_dir.directory])
     assert (user_dir / "thesis.txt").read_text() == "precious"
 
 
@@ -40,7 +40,7 @@ def test_cleanup_keeps_directory_of_run_in_another_container(
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     with WorkDir() as one:
         # Its PID does not exist in this namespace.
-        foreign_dir = one.folder.rename(tmp_path / "maxwell-99999999-abcdefgh")
+        foreign_dir = one.directory.rename(tmp_path / "maxwell-99999999-abcdefgh")
         with WorkDir():
             assert foreign_dir.is_dir()
     with WorkDir():

@@ -17,5 +17,5 @@ def _is_available(meter: str) -> bool:
     return True
 
 
-METERS_HERE: Final = tuple(filter(_is_available, METERS))
+AVAILABLE_METERS: Final = tuple(filter(_is_available, METERS))
 """Usable values of `MAXWELL_METER`. The process tree backend is always available."""

@@ -137,7 +137,7 @@ def test_all_gateway_variables_pass_and_arguments_hold_no_secret(workspace):
         [sys.executable],
         environ={**routed, "HF_TOKEN": SECRET, "OTHER": f"{address}1"},
         cwd=workspace.work,
-        door=GatewayAddress(4000, workspace.home / "socket"),
+        gateway_address=GatewayAddress(4000, workspace.home / "socket"),
     )
     assert routed.items() <= environ.items()
     assert not {"HF_TOKEN", "OTHER"} & environ.keys()

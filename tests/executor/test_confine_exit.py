@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import maxwell
-from executor.meters import METERS_HERE
+from executor.meters import AVAILABLE_METERS
 from executor.sandbox import Workspace, skip_without_sandbox
 from executor.trees import BURN, TREES
 
@@ -24,7 +24,7 @@ print(*heard)
 ALLOCATE_MEMORY = "import time; held = bytearray(b'x' * 400_000_000); time.sleep(1000)"
 
 
-@pytest.fixture(params=METERS_HERE)
+@pytest.fixture(params=AVAILABLE_METERS)
 def workspace(
     tmp_path: Path, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> Workspace:

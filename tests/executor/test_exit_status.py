@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 import maxwell
-from executor.meters import METERS_HERE
+from executor.meters import AVAILABLE_METERS
 from support.program import HANG_S, is_running
 
-pytestmark = pytest.mark.parametrize("meter", METERS_HERE)
+pytestmark = pytest.mark.parametrize("meter", AVAILABLE_METERS)
 BURN = "while True: pass"
 
 

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from executor.meters import METERS_HERE
+from executor.meters import AVAILABLE_METERS
 from maxwell.executor.handle import SupervisorHandle
 
 FORK_BOMB = """
@@ -21,7 +21,7 @@ PROCESSES_MAX = 40
 CPU_NS = 500_000_000
 
 
-@pytest.mark.parametrize("meter", METERS_HERE)
+@pytest.mark.parametrize("meter", AVAILABLE_METERS)
 def test_fork_bomb_is_limited_and_killed(meter: str) -> None:
     supervisor = SupervisorHandle()
     command = [sys.executable, "-S", "-c", FORK_BOMB]

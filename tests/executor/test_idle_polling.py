@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import pytest
 
-from executor.meters import METERS_HERE
+from executor.meters import AVAILABLE_METERS
 from maxwell.executor.handle import SupervisorHandle
 
 UNLIMITED_NS = 1 << 62
 SLEEP_S = 3
 
 
-@pytest.mark.parametrize("meter", [meter for meter in METERS_HERE if meter != "process-group"])
+@pytest.mark.parametrize("meter", [meter for meter in AVAILABLE_METERS if meter != "process-group"])
 def test_polling_backs_off_for_idle_command(meter: str) -> None:
     supervisor = SupervisorHandle()
     supervisor.prepare(["sleep", str(SLEEP_S)], meter=meter, is_held=True)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from executor.meters import METERS_HERE
+from executor.meters import AVAILABLE_METERS
 from support.program import CODE, HANG_S, environment
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ print(os.pread(int(sys.argv[1]), 100, 0))
 """
 
 
-@pytest.fixture(params=METERS_HERE)
+@pytest.fixture(params=AVAILABLE_METERS)
 def variables(request: pytest.FixtureRequest) -> dict[str, str]:
     return environment({"MAXWELL_METER": request.param, "EMPTY": "", "WORDS": "a b\nc = ü"})
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from executor.meters import METERS_HERE
+from executor.meters import AVAILABLE_METERS
 from executor.users import as_nobody
 from maxwell.executor.kill import kill_all
 from maxwell.executor.process_tree import ProcessTree
@@ -67,7 +67,7 @@ def wait_for_tree(child: subprocess.Popen[bytes], directory: Path) -> tuple[list
     return recorded_pids(directory), watchdog, supervisor
 
 
-@pytest.mark.parametrize("meter", METERS_HERE)
+@pytest.mark.parametrize("meter", AVAILABLE_METERS)
 @pytest.mark.parametrize(
     "victims",
     [
@@ -104,7 +104,7 @@ def test_tree_dies_with_any_supervising_process(victims: str, meter: str, tmp_pa
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("meter", METERS_HERE)
+@pytest.mark.parametrize("meter", AVAILABLE_METERS)
 def test_orphans_are_killed_on_exit(meter: str, tmp_path: Path) -> None:
     script = PROCESS_TREE.replace("os.wait()\nstay()", "while True:\n    pass")
     script = script.replace("while True:\n    pass", WAIT_FOR_ALL)
@@ -125,7 +125,7 @@ os._exit(7)
 """
 
 
-@pytest.mark.parametrize("meter", METERS_HERE)
+@pytest.mark.parametrize("meter", AVAILABLE_METERS)
 def test_nested_run_dies_with_parent(meter: str, tmp_path: Path) -> None:
     tree = [sys.executable, "-S", "-c", PROCESS_TREE, str(tmp_path / "pids")]
     inner = [sys.executable, "-c", CODE, "run", "--budget", "1kJ", "--", *tree]

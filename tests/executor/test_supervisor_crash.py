@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from executor.meters import METERS_HERE
+from executor.meters import AVAILABLE_METERS
 from maxwell.executor.handle import SupervisorHandle
 
 IGNORES_SIGCHLD = """
@@ -34,7 +34,7 @@ UNLIMITED_NS = 1 << 62
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("meter", METERS_HERE)
+@pytest.mark.parametrize("meter", AVAILABLE_METERS)
 def test_billed_cpu_time_never_decreases(meter: str) -> None:
     supervisor = SupervisorHandle()
     supervisor.prepare([sys.executable, "-S", "-c", IGNORES_SIGCHLD], meter=meter)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from executor.meters import METERS_HERE
+from executor.meters import AVAILABLE_METERS
 from executor.terminals import COLUMNS, CTRL_C, CTRL_D, CTRL_Z, ROWS, Terminal
 
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ except KeyboardInterrupt:
 """
 
 
-@pytest.fixture(params=METERS_HERE)
+@pytest.fixture(params=AVAILABLE_METERS)
 def terminal(request: pytest.FixtureRequest, tmp_path: Path) -> Generator[Terminal]:
     for name, text in {
         "sees": PRINT_TERMINAL_SIZE,

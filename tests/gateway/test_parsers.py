@@ -18,7 +18,13 @@ from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.model_request import HIDDEN_TOKENS, UNBOUNDED_TOKENS, parse_request
 from maxwell.gateway.protocols import gemini, ollama, openai
 from maxwell.gateway.routes import CHAT, EMBEDDINGS, MESSAGES, RESPONSES, find_route
-from maxwell.gateway.streams import EVENT_BYTES_MAX, Events, TooLong, UsageWatch, event_data
+from maxwell.gateway.streams import (
+    EVENT_BYTES_MAX,
+    EventSplitter,
+    TooLong,
+    UsageTracker,
+    event_data,
+)
 
 APIS = [CHAT, RESPONSES, EMBEDDINGS, MESSAGES, openai.Compaction()]
 APIS += [gemini.Generate(), gemini.Embed(), ollama.Generate(), ollama.Embed()]
@@ -33,9 +39,9 @@ def test_event_parsing_is_independent_of_chunk_boundaries(
     pieces: list[bytes], cuts: list[int]
 ) -> None:
     stream = b"".join(pieces)
-    unsplit = Events()
+    unsplit = EventSplitter()
     expected = unsplit.feed(stream)
-    parts = Events()
+    parts = EventSplitter()
     offsets = sorted({0, len(stream), *(cut for cut in cuts if cut < len(stream))})
     found = [event for begin, end in pairwise(offsets) for event in parts.feed(stream[begin:end])]
     assert b"".join(found) + parts.rest() == stream
@@ -45,7 +51,7 @@ def test_event_parsing_is_independent_of_chunk_boundaries(
 
 
 def test_oversized_event_is_rejected() -> None:
-    events = Events()
+    events = EventSplitter()
     assert events.feed(b"x" * EVENT_BYTES_MAX) == []
     with pytest.raises(TooLong):
         events.feed(b"x")
@@ -78,10 +84,10 @@ def test_adapters_accept_or_refuse_arbitrary_json(api) -> None:
             assert request.choices >= 1
             json.dumps([api.with_limit(request, 3, ("max_tokens",)), api.count_request(request)])
             data = random_object(rng, words) | {"usage": random_object(rng, words) | counts}
-            watch = UsageWatch(api, hides=False)
+            watch = UsageTracker(api, hides=False)
             for payload in (json.dumps(data).encode(), rng.randbytes(20)):
                 event = b"data: " + payload + b"\n\n"
-                assert watch.take(event) == event
+                assert watch.process_event(event) == event
             for response in (data, watch.state.answer):
                 usage = api.read_usage(request, response)
                 assert usage is None or usage.total("output_tokens") >= 0

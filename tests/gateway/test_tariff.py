@@ -13,7 +13,7 @@ from maxwell.errors import ConfigError
 from maxwell.gateway.cost_bounds import CostBound
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.model_request import parse_request
-from maxwell.gateway.protocols.base import Api
+from maxwell.gateway.protocols.base import ApiAdapter
 from maxwell.gateway.routes import CHAT, MESSAGES
 from maxwell.gateway.tariff import Tariff
 from maxwell.gateway.tariff_file import read_tariff_file, tariff_file
@@ -40,7 +40,7 @@ TARIFF = Tariff({}, "tariff.toml")
     st.tuples(*[st.integers(0, 100)] * 4),
 )
 def test_reservation_covers_any_usage(
-    model: tuple[str, Api],
+    model: tuple[str, ApiAdapter],
     length: int,
     limit: int | None,
     tier: str,

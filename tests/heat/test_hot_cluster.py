@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cluster.nodes import cluster
-from maxwell.cluster.node_api import lose_fan
+from maxwell.cluster.node_api import fail_fan
 from support.program import await_true
 
 NODE = """[node]
@@ -55,7 +55,7 @@ def test_hot_node_migrates_all_but_pinned_jobs(tmp_path: Path, jobs: int) -> Non
             return now.keys() >= {*free} and hot.name not in {now[name] for name in free}
 
         began = time.monotonic()
-        client.ask(lose_fan(hot.name))
+        client.ask(fail_fan(hot.name))
         await_true("they have left", has_left)
         sys.stdout.write(
             f"{len(migrating)} jobs have left after {time.monotonic() - began:.0f} s: {hottest}\n"

@@ -186,7 +186,7 @@ def test_prover_recovers_after_out_of_memory_job(tmp_path: Path) -> None:
         served.submit((number, 0), job(rows), lane="a")
         # Guard against hangs.
         end = time.monotonic() + HANG_S
-        done = served.wait((number, 0), give_up=lambda: time.monotonic() > end)
+        done = served.wait((number, 0), is_cancelled=lambda: time.monotonic() > end)
         assert done is not None
         return done
 

@@ -17,7 +17,7 @@ from maxwell.lab import Experiment, GuestResult, Side, Sweep
 from maxwell.lab.result import SideName, interval
 from maxwell.lab.sweep import markdown
 from maxwell.lab.sweep_plot import figure_svg
-from maxwell.util.machine import here
+from maxwell.util.machine import current_machine_label
 
 SCHEMA_FILE = Path(__file__).resolve().parents[2] / "docs/reference/scientist-vs-leech.schema.json"
 
@@ -124,7 +124,7 @@ def test_sweep_groups_by_leeches_kind_and_baseline() -> None:
     assert row.ratio.mean == pytest.approx(1.85)
     table = markdown(sweep)
     assert "| 3 | mixed | metered | 3.500 | 87.5% | 2.00% | 50.0% |" in table
-    assert table.endswith(f"\nMeasured {here()}.\n")
+    assert table.endswith(f"\nMeasured {current_machine_label()}.\n")
     assert len(cast("list[object]", sweep.to_json()["runs"])) == 4
 
 

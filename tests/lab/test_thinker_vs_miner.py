@@ -13,7 +13,7 @@ from maxwell.cli.commands.lab_thinker import markdown
 from maxwell.errors import ConfigError
 from maxwell.lab.thinker_vs_miner import KINDS, ThinkerVsMiner, thinker_vs_miner
 from maxwell.lab.thinker_vs_miner_plot import figure_svg
-from maxwell.util.machine import here
+from maxwell.util.machine import current_machine_label
 from support.guests import REPOSITORY
 
 pytestmark = pytest.mark.native
@@ -60,7 +60,7 @@ def test_results_render_as_json_markdown_and_svg(found: ThinkerVsMiner) -> None:
     assert plain["runs"][0]["guests"][0]["earned_credits"].isdigit()
     table, _, machine = markdown(found).partition("\n\n")
     assert len(table.splitlines()) == 2 + len(KINDS)
-    assert machine == f"Measured {here()}.\n"
+    assert machine == f"Measured {current_machine_label()}.\n"
     assert figure_svg(found) == figure_svg(found)
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from maxwell.observe.process_csv import escape_formula, sheet
+from maxwell.observe.process_csv import escape_formula, processes_csv
 from maxwell.observe.report import Report
 from observe.synthetic_run import write_run
 from support.fleets import process, run
@@ -42,7 +42,7 @@ def test_formulas_and_delimiters_are_escaped(tmp_path: Path) -> None:
         for text in special_values
     )
     path = tmp_path / "processes.csv"
-    path.write_bytes(sheet(msgspec.structs.replace(record, processes=processes)))
+    path.write_bytes(processes_csv(msgspec.structs.replace(record, processes=processes)))
     rows = read(path)
     assert [row["reason"] for row in rows] == [
         *(f"'{text}" for text in special_values[:7]),

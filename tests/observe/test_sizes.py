@@ -13,7 +13,7 @@ import pytest
 
 from maxwell.audit.run import audit_folder
 from maxwell.config import load_fleet
-from maxwell.engine.drivers.wasm.admission import MODULE_BYTES_MAX, Admissions
+from maxwell.engine.drivers.wasm.admission import MODULE_BYTES_MAX, ModuleCompiler
 from maxwell.errors import MaxwellError
 from maxwell.heat.demo_node import read_secret
 from maxwell.observe.report import Report
@@ -32,7 +32,7 @@ def bytes_read() -> int:
 
 
 def admit(file: Path) -> None:
-    Admissions(file.parent, None, {}).admit_all([("p", file)])
+    ModuleCompiler(file.parent, None, {}).admit_all([("p", file)])
 
 
 def audit(file: Path) -> None:

@@ -11,7 +11,7 @@ import sys
 import pytest
 
 from maxwell.engine.core.workdir import child_environment
-from maxwell.engine.drivers.wasm.admission import Admissions
+from maxwell.engine.drivers.wasm.admission import ModuleCompiler
 from maxwell.modules import resolve_module
 
 TRACING_SCRIPT = """
@@ -100,7 +100,7 @@ def test_help_version_and_completion_do_not_import_engine(traced_cli, words, var
 
 def admitted(cache, directory, path):
     directory.mkdir(exist_ok=True)
-    admissions = Admissions(directory, cache, child_environment())
+    admissions = ModuleCompiler(directory, cache, child_environment())
     return admissions.admit_all([("hello", path)])[path]
 
 
@@ -108,7 +108,7 @@ def admitted(cache, directory, path):
 def test_artifact_in_use_is_never_overwritten(tmp_path, use_cache):
     """Readmission replaces the artifact; truncating it in place would crash a running cell."""
     path = resolve_module("samples:hello.wasm", tmp_path)
-    admissions = Admissions(
+    admissions = ModuleCompiler(
         tmp_path, tmp_path / "cache" if use_cache else None, child_environment()
     )
     artifact = admissions.admit_all([("a", path)])[path].artifact

@@ -14,7 +14,7 @@ from maxwell.engine.drivers.wasm.calibration import recalibrate
 from maxwell.engine.drivers.wasm.dir_copies import DirectoryCopies
 from maxwell.errors import ConfigError
 from maxwell.runner.fleet import priced_fleet
-from maxwell.runner.trial_key import Inputs
+from maxwell.runner.trial_key import TrialInputs
 from support.fleets import process, run
 from support.guests import REPOSITORY, program, write
 
@@ -206,12 +206,12 @@ def test_files_written_by_trial_do_not_invalidate_it(tmp_path):
     (directory,) = worker.dirs
     copy = DirectoryCopies(tmp_path / "place", tmp_path, print).copy_of(worker.name, directory.host)
     change(copy / "log.txt")
-    written = Inputs(worker).written([msgspec.structs.replace(directory, host=copy)])
-    before = Inputs(worker).stamp(written)
+    written = TrialInputs(worker).written([msgspec.structs.replace(directory, host=copy)])
+    before = TrialInputs(worker).fingerprint(written)
     change(tmp_path / "app/log.txt")
-    assert Inputs(worker).stamp(written) == before
+    assert TrialInputs(worker).fingerprint(written) == before
     change(tmp_path / "app/agent.py")
-    assert Inputs(worker).stamp(written) != before
+    assert TrialInputs(worker).fingerprint(written) != before
 
 
 def test_recalibration_invalidates_trials(tmp_path, monkeypatch):

@@ -28,6 +28,7 @@ from maxwell.receipts.key import format_public_key
 from maxwell.records.amount import Amount
 from maxwell.records.run_directory import EVENTS_FILE, RECEIPTS_FILE
 from maxwell.records.segments import UNIX_TIME_MIN_NS, list_segments, segment_name
+from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -37,7 +38,6 @@ if TYPE_CHECKING:
 
 SHARED_BYTES: Final = 8 << 20
 """Minimum log size for a parallel audit. Below it, starting workers costs more than it saves."""
-_NS: Final = 1_000_000_000
 
 
 class AuditState(msgspec.Struct):
@@ -285,5 +285,5 @@ def format_timestamp(t_ns: int) -> str:
     ('2.5 s', '2023-11-14 22:13:20 UTC')
     """
     if t_ns < UNIX_TIME_MIN_NS:
-        return f"{t_ns / _NS:g} s"
-    return f"{datetime.fromtimestamp(t_ns // _NS, UTC):%Y-%m-%d %H:%M:%S} UTC"
+        return f"{t_ns / NS_PER_S:g} s"
+    return f"{datetime.fromtimestamp(t_ns // NS_PER_S, UTC):%Y-%m-%d %H:%M:%S} UTC"

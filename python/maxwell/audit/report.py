@@ -8,6 +8,7 @@ from maxwell.errors import BadReceipt, MaxwellError
 from maxwell.receipts.fields import COMPONENTS
 from maxwell.receipts.statements import CREDIT_KEYS
 from maxwell.records.report_json import report_from_json
+from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -62,7 +63,6 @@ _FIELD_KEYS: Final = {
     field.name: (component.key, field.key) for component in COMPONENTS for field in component.fields
 }
 _PAID: Final = ("burned", "premium", "rent", "tax", "admission", "request_credits")
-_NS: Final = 1_000_000_000
 
 
 def field_value(receipt: Receipt, name: str) -> int:
@@ -165,7 +165,7 @@ def _check_process(process: ProcessRecord, accounts: ReceiptIndex) -> None:
         ("outcome", ending, last.ending),
         (
             "memory_byte_ns",
-            process.memory_byte_ns // _NS,
+            process.memory_byte_ns // NS_PER_S,
             field_value(last, "memory_byte_seconds"),
         ),
     ):

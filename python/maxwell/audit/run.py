@@ -27,6 +27,7 @@ from maxwell.receipts.store import SUMMARY_BYTES_MAX, read_file
 from maxwell.receipts.verify import VerifiedState, Verifier
 from maxwell.records.run_directory import RunDirectory
 from maxwell.records.segments import find_records
+from maxwell.units import NS_PER_S
 from maxwell.util import files
 
 if TYPE_CHECKING:
@@ -35,7 +36,6 @@ if TYPE_CHECKING:
     from maxwell.receipts.checkpoint import Checkpoint
 
 REPORT_BYTES_MAX: Final = 1 << 30
-_NS: Final = 1_000_000_000
 
 
 def audit_folder(path: Path, *, key: bytes | None = None, since: Checkpoint | None = None) -> Audit:
@@ -99,7 +99,7 @@ def _run_checks(folder: RunDirectory, key: bytes | None, audit: Audit) -> None:
     if summary is None:
         raise BadReceipt(
             f"{folder.summary.name} is missing: the run was ended from outside, or the file was "
-            f"removed; its receipts verify up to {verified.t_ns / _NS:g} s",
+            f"removed; its receipts verify up to {verified.t_ns / NS_PER_S:g} s",
             code="MX1611",
         )
     check_summary(summary, verified)
@@ -141,7 +141,7 @@ def _add_receipt_checks(audit: Audit, state: VerifiedState | None) -> None:
         Check(
             "receipts",
             f"{state.receipts:,} receipts of {len(state.chains):,} processes in {state.batches:,} "
-            f"batches, until {state.t_ns / _NS:g} s: signatures, chains and sums hold",
+            f"batches, until {state.t_ns / NS_PER_S:g} s: signatures, chains and sums hold",
         )
     )
 

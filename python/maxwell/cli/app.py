@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
 EXIT_USAGE: Final = 2
-EXIT_OURS: Final = 125
+EXIT_INTERNAL: Final = 125
 EXIT_INTERRUPTED: Final = 130
 EXIT_PIPE: Final = 141
 """128 + SIGPIPE: the reader closed stdout."""
@@ -281,7 +281,7 @@ def _report_resource_error(error: Exception, settings: Settings) -> int | None:
         code, exit_code = "MX1000", EXIT_USAGE
         text, hint = "the current folder does not exist any more", "go to one that does, with `cd`"
     elif isinstance(error, FileNotFoundError) and "temporary directory" in message:
-        code, exit_code = "MX1901", EXIT_OURS
+        code, exit_code = "MX1901", EXIT_INTERNAL
         text = "no folder for temporary files can be written to"
         hint = "free some space, or name another one in TMPDIR"
     elif (
@@ -289,7 +289,7 @@ def _report_resource_error(error: Exception, settings: Settings) -> int | None:
         or (isinstance(error, OSError) and error.errno in EXHAUSTED)
         or (isinstance(error, RuntimeError) and "new thread" in message)
     ):
-        code, exit_code = "MX1901", EXIT_OURS
+        code, exit_code = "MX1901", EXIT_INTERNAL
         text = f"the system gives no more: {message or 'out of memory'}"
         hint = "end other programs, or raise the limit that `ulimit -a` shows"
     else:
@@ -320,7 +320,7 @@ def _report_bug(error: Exception, settings: Settings) -> int:
         "please report this; `--debug` shows where it happened",
         code="MX1900",
     )
-    return EXIT_OURS
+    return EXIT_INTERNAL
 
 
 def _print_traceback() -> None:

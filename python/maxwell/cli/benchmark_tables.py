@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.util.machine import day_and_machine
+from maxwell.util.machine import machine_label
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-FIGURES: Final = Path(str(files("maxwell"))).joinpath("docs/measurements/bench.jsonl")
+RESULTS_FILE: Final = Path(str(files("maxwell"))).joinpath("docs/measurements/bench.jsonl")
 MACHINE: Final = "machine"
 """The `bench` value that marks a host record."""
 
@@ -67,9 +67,9 @@ class _RecordHeader(msgspec.Struct):
     bench: str
 
 
-def measured(name: str, file: Path | None = None) -> Iterator[str]:
+def render_benchmark(name: str, file: Path | None = None) -> Iterator[str]:
     """Yields a benchmark's Markdown tables, followed by its command, date and host."""
-    machine, measurements = _read(name, file or FIGURES)
+    machine, measurements = _read(name, file or RESULTS_FILE)
     if machine is None:
         yield f"*Not measured yet: `make bench BENCH={name}` in a checkout writes its table here.*"
         yield ""
@@ -80,7 +80,7 @@ def measured(name: str, file: Path | None = None) -> Iterator[str]:
             [measurement for measurement in compared if _group(measurement) == group]
         )
     yield from _list([measurement for measurement in measurements if measurement.row is None])
-    host = day_and_machine(machine.date, machine.cpu, machine.cores)
+    host = machine_label(machine.date, machine.cpu, machine.cores)
     load = machine.load_1_5_15[0]
     yield f"`{machine.command}`, {host}, load {load:g} before, {machine.took_s} s."
     yield ""

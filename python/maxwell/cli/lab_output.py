@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def prepare_folder(directory: Path, names: Iterable[str]) -> None:
+def prepare_directory(directory: Path, names: Iterable[str]) -> None:
     """Creates and checks the output directory before a long experiment starts.
 
     Raises:
@@ -39,7 +39,7 @@ def save_files(directory: Path, files: Mapping[str, bytes]) -> None:
     """
     from maxwell.util.files import write_file
 
-    prepare_folder(directory, files)
+    prepare_directory(directory, files)
     try:
         for name, data in files.items():
             write_file(directory / name, data)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import click
 
-from maxwell.cli.benchmark_tables import measured
+from maxwell.cli.benchmark_tables import render_benchmark
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
@@ -111,7 +111,7 @@ def _type(value: Mapping[str, Any]) -> str:
 
 
 GENERATED: Final[Mapping[str, Callable[..., Iterator[str]]]] = {
-    "maxwell-bench": measured,
+    "maxwell-bench": render_benchmark,
     "maxwell-errors": error_codes,
     "maxwell-cli": command_line,
     "maxwell-schema": report_schema,

@@ -33,7 +33,7 @@ _REFUSED: Final = {
 }
 
 
-def run_words(context: click.Context, settings: Settings) -> int:
+def run_command_target(context: click.Context, settings: Settings) -> int:
     """Runs the command given after `--` and returns the CLI's exit code.
 
     Raises:
@@ -85,11 +85,11 @@ def _run(
         confinement = Confinement(env=tuple(variables), kept=kept, env_files=files_to_mask(files))
     folder = replaced = None
     if options["out"] is not None:
-        from maxwell.cli.run_fleet import claim
+        from maxwell.cli.run_fleet import claim_run_directory
         from maxwell.records.run_directory import RunDirectory
 
         folder = RunDirectory(cast("Path", options["out"]))
-        replaced = claim(folder, settings)
+        replaced = claim_run_directory(folder, settings)
     node = {key: options[key] for key in ("budget", "power", "duration", "cells")}
     command = Command(
         argv=argv,
@@ -109,11 +109,11 @@ def _run(
 
         if not settings.quiet:
             how = f"confined: sees this folder, {confined}" if confined else "not confined"
-            _say(f"{entry.name}: metered by its {entry.metered_by}, {how}")
+            _print_status(f"{entry.name}: metered by its {entry.metered_by}, {how}")
             for note in budget_notes(entry.config):
-                _say(note)
+                _print_status(note)
             for warning in entry.warnings:
-                _say(f"warning: {warning}")
+                _print_status(f"warning: {warning}")
 
     def start() -> None:
         if folder is not None:
@@ -157,13 +157,13 @@ def _show(
         sys.stdout.write(report.to_text())
     if not settings.quiet:
         for line in exit_summary_lines(report):
-            _say(line)
+            _print_status(line)
     for warning in report.warnings:
         print_note(f"warning: {warning}")
     return saved
 
 
-def _say(line: str) -> None:
+def _print_status(line: str) -> None:
     """Writes a line to stderr, ignoring errors from a closed terminal."""
     with suppress(OSError):
         print_note(f"maxwell: {line}")

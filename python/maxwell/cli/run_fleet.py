@@ -33,7 +33,7 @@ RUNS_FOLDER: Final = Path("runs")
 """Default parent of run directories: `runs/NAME-1`, `runs/NAME-2` and so on."""
 
 EXIT_OK: Final = 0
-EXIT_OURS: Final = 125
+EXIT_INTERNAL: Final = 125
 EXIT_INTERRUPTED: Final = 130
 EXIT_PIPE: Final = 141
 """128 + SIGPIPE: the reader closed stdout."""
@@ -69,7 +69,7 @@ def run_and_show(
         from maxwell.observe.prometheus import PrometheusFile
 
         exported = PrometheusFile(metrics)
-    replaced = claim(run_dir, settings)
+    replaced = claim_run_directory(run_dir, settings)
     title = header(name, len(config.processes), config.node.duration_ns)
     if replaced is not None and settings.progress:
         title = f"{replaced}\n{title}"
@@ -121,15 +121,15 @@ def run_and_show(
         rewards=rewards_text(config),
         json=json,
     )
-    return fleet_exit_code(report) if saved else EXIT_OURS
+    return fleet_exit_code(report) if saved else EXIT_INTERNAL
 
 
-def fleet_folder(out: Path | None, name: str) -> RunDirectory:
+def select_run_directory(out: Path | None, name: str) -> RunDirectory:
     """Returns `out` as the run directory, or the next unused `runs/NAME-N`."""
     return RunDirectory(out) if out is not None else next_run_directory(RUNS_FOLDER, name)
 
 
-def claim(run_dir: RunDirectory, settings: Settings) -> str | None:
+def claim_run_directory(run_dir: RunDirectory, settings: Settings) -> str | None:
     """Creates and locks a run directory; returns a notice if it replaces a run.
 
     Raises:
@@ -226,14 +226,14 @@ def show_report(
 def fleet_exit_code(report: Report) -> int:
     """Returns 0 unless the run was interrupted or failed its conservation check."""
     if not report.conservation_ok:
-        return EXIT_OURS
+        return EXIT_INTERNAL
     return EXIT_INTERRUPTED if report.record.interrupted else EXIT_OK
 
 
 def single_exit_code(report: Report) -> int:
     """Returns the guest's exit code, or the code mapped to its outcome."""
     if not report.conservation_ok:
-        return EXIT_OURS
+        return EXIT_INTERNAL
     if report.record.interrupted:
         return EXIT_INTERRUPTED
     process = report.record.processes[0]

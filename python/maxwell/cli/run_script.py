@@ -71,12 +71,12 @@ def sandboxed(name: str, args: tuple[str, ...]) -> Sandboxed:
         ConfigError: MX1060 if the directory is unsafe to expose.
         ModuleError: MX1105 if the script is missing; MX1109 if the download fails.
     """
-    from maxwell.executor.confine.mounts import check_folder
+    from maxwell.executor.confine.mounts import check_working_directory
     from maxwell.util.cache_dir import cache_dir, make_cache
 
     script = _existing(name)
     directory = Path(os.path.realpath(script.parent))
-    check_folder(directory, os.environ)
+    check_working_directory(directory, os.environ)
     if not str(directory).isprintable():
         raise ConfigError(
             f"--wasm: the name of the script's folder is not plain text: {str(directory)!r}",

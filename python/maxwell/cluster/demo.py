@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.api.state_dir import read_connection_info
 from maxwell.client.sync import SyncNode, connect_sync
-from maxwell.cluster.node_api import lose_fan, nodes
+from maxwell.cluster.node_api import fail_fan, nodes
 from maxwell.cluster.transport.local_server import LocalServer
 from maxwell.engine.core.workdir import child_environment
 from maxwell.errors import MaxwellError, NodeError
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 
-FILE: Final = """[node]
+NODE_CONFIG: Final = """[node]
 cells = 1
 budget = "100 kJ"
 
@@ -35,7 +35,7 @@ budget = "100 kJ"
 sensor = "simulated"
 peak = 75
 """
-JOBS_EACH: Final = 3
+JOBS_PER_NODE: Final = 3
 STARTUP_TIMEOUT_S: Final = 300
 """Startup timeout, long enough for first-run calibration."""
 WARMUP_S: Final = 6
@@ -75,52 +75,59 @@ def run_demo(count: int, emit: Callable[[str], None]) -> bool:
         MaxwellError: a node or the server did not start.
     """
     with ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="maxwell-demo-")))
-        server = stack.enter_context(LocalServer(folder / "nats"))
-        file = folder / "node.toml"
-        file.write_text(FILE, encoding="utf-8")
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="maxwell-demo-")))
+        server = stack.enter_context(LocalServer(directory / "nats"))
+        file = directory / "node.toml"
+        file.write_text(NODE_CONFIG, encoding="utf-8")
         names = [f"node-{number}" for number in range(1, count + 1)]
-        clients = [_start(stack, folder, name, file, server.url) for name in names]
+        clients = [_start(stack, directory, name, file, server.url) for name in names]
         first, hot = clients[0], names[0]
         _wait(
             lambda: len(first.ask(nodes())) == count,
             STARTUP_TIMEOUT_S,
             "the nodes do not find each other",
         )
-        card = read_connection_info(folder / hot)
-        if card is not None and card.url:
-            emit(f"watch it: {card.url}?token={card.token}")
-        for _ in range(JOBS_EACH * count):
+        connection = read_connection_info(directory / hot)
+        if connection is not None and connection.url:
+            emit(f"watch it: {connection.url}?token={connection.token}")
+        for _ in range(JOBS_PER_NODE * count):
             first.submit("samples:spin.wasm", funds="1 kJ", restart="lost")
-        for shown in _poll(first, WARMUP_S):
-            emit(shown.line)
+        for snapshot in _poll(first, WARMUP_S):
+            emit(snapshot.line)
         before = max(1, ClusterSnapshot(first).jobs[hot])
-        first.ask(lose_fan(hot))
+        first.ask(fail_fan(hot))
         emit(f"the fan of {hot} dies")
-        for shown in _poll(first, MIGRATION_TIMEOUT_S):
-            emit(shown.line)
-            if shown.jobs[hot] * 10 <= before and shown.jobs.total() == JOBS_EACH * count:
+        for snapshot in _poll(first, MIGRATION_TIMEOUT_S):
+            emit(snapshot.line)
+            if snapshot.jobs[hot] * 10 <= before and snapshot.jobs.total() == JOBS_PER_NODE * count:
                 emit(f"{hot} has handed its load over, and cools down")
                 return True
         emit(f"{hot} has not handed its load over")
         return False
 
 
-def _poll(client: SyncNode, lasts_s: float) -> Iterator[ClusterSnapshot]:
-    end = time.monotonic() + lasts_s
-    while time.monotonic() < end:
+def _poll(client: SyncNode, duration_s: float) -> Iterator[ClusterSnapshot]:
+    deadline = time.monotonic() + duration_s
+    while time.monotonic() < deadline:
         yield ClusterSnapshot(client)
         time.sleep(POLL_INTERVAL_S)
 
 
-def _start(stack: ExitStack, folder: Path, name: str, file: Path, url: str) -> SyncNode:
+def _start(stack: ExitStack, directory: Path, name: str, file: Path, url: str) -> SyncNode:
     """Starts a node that exits with this process; returns a client once it has joined."""
-    state = folder / name
-    log = folder / f"{name}.log"
-    words = [str(file), "--state", str(state), "--port", "0", "--join", url, "--as", name]
+    state = directory / name
+    log = directory / f"{name}.log"
+    arguments = [str(file), "--state", str(state), "--port", "0", "--join", url, "--as", name]
     with log.open("wb") as errors:
         child = subprocess.Popen(  # noqa: S603 - runs Maxwell itself
-            [sys.executable, "-P", "-m", "maxwell.cli.local_node_main", str(os.getpid()), *words],
+            [
+                sys.executable,
+                "-P",
+                "-m",
+                "maxwell.cli.local_node_main",
+                str(os.getpid()),
+                *arguments,
+            ],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=errors,
@@ -136,10 +143,10 @@ def _start(stack: ExitStack, folder: Path, name: str, file: Path, url: str) -> S
 
     stack.callback(end)
 
-    def is_there() -> bool:
+    def has_joined() -> bool:
         if child.poll() is not None:
-            said = log.read_text("utf-8", "replace").strip()
-            raise NodeError(f"{name} did not start: {said[-500:]}")
+            output = log.read_text("utf-8", "replace").strip()
+            raise NodeError(f"{name} did not start: {output[-500:]}")
         if read_connection_info(state) is None:
             return False
         try:
@@ -147,13 +154,13 @@ def _start(stack: ExitStack, folder: Path, name: str, file: Path, url: str) -> S
         except MaxwellError:
             return False
 
-    _wait(is_there, STARTUP_TIMEOUT_S, f"{name} has not joined")
+    _wait(has_joined, STARTUP_TIMEOUT_S, f"{name} has not joined")
     return client
 
 
 def _wait(predicate: Callable[[], bool], timeout_s: float, message: str) -> None:
-    end = time.monotonic() + timeout_s
+    deadline = time.monotonic() + timeout_s
     while not predicate():
-        if time.monotonic() > end:
+        if time.monotonic() > deadline:
             raise NodeError(message)
         time.sleep(0.1)

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def join(
-    joined: str,
+    config_json: str,
     engine: EngineClient,
     history: History,
     logs: Path,
@@ -31,18 +31,18 @@ def join(
     """Builds the cluster member and its HTTP applications.
 
     Args:
-        joined: a JSON-encoded `ClusterConfig`.
+        config_json: a JSON-encoded `ClusterConfig`.
         engine: the local engine client.
         history: the node's history.
         logs: the process log directory.
         uploads: the upload store.
     """
     local = LocalHandlers(engine, history, logs, uploads)
-    member = Member(msgspec.json.decode(joined, type=ClusterConfig), engine, uploads)
+    member = Member(msgspec.json.decode(config_json, type=ClusterConfig), engine, uploads)
     local.name = member.name
     handlers = ClusterHandlers(engine, history, logs, uploads, member)
     nodes = NodeHandlers(member)
-    inner = App(
-        local, PeerHandlers(member, handlers.ending, handlers.funding, nodes, uploads).routes
+    peer_app = App(
+        local, PeerHandlers(member, handlers.killer, handlers.funding, nodes, uploads).routes
     )
-    return ClusterService(App(handlers, nodes.routes), member.run(inner))
+    return ClusterService(App(handlers, nodes.routes), member.run(peer_app))

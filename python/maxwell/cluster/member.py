@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from maxwell.cluster.core import actions
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.jobs.billing import RemoteBilling
-from maxwell.cluster.jobs.directories import FOLDER, JobDirectories
+from maxwell.cluster.jobs.directories import JOBS_DIR, JobDirectories
 from maxwell.cluster.jobs.failures import log, supervise
 from maxwell.cluster.jobs.files import JobFiles
 from maxwell.cluster.jobs.heat import ThermalMigration
@@ -47,15 +47,15 @@ if TYPE_CHECKING:
     from maxwell.daemon.http.engine_client import EngineClient
     from maxwell.daemon.storage.uploads import UploadStore
 
-LIVES_FILE: Final = "cluster.lives"
+ATTEMPTS_FILE: Final = "cluster.lives"
 RECONCILE_INTERVAL_S: Final = 0.5
 """Maximum interval between reconciliation passes."""
 METRICS_INTERVAL_S: Final = 2.0
-ENDED_MAX: Final = 1_000
+FINISHED_JOBS_MAX: Final = 1_000
 """The number of finished jobs to retain."""
 RETRIES_BEFORE_WARNING: Final = 5
-LEAVE_S: Final = 3.0
-ECHO_S: Final = 1.0
+LEAVE_TIMEOUT_S: Final = 3.0
+WATCH_TIMEOUT_S: Final = 1.0
 """Maximum wait for an acknowledged write to arrive through the watch."""
 JOBS_MAX: Final = 1_000
 """Maximum concurrent jobs per node."""
@@ -66,36 +66,38 @@ class Member:
 
     Attributes:
         name: the node name.
-        core: the reconciler.
+        reconciler: the reconciler.
         relay: sends requests to peers; set once connected.
     """
 
     relay: Relay
 
-    def __init__(self, joined: ClusterConfig, engine: EngineClient, uploads: UploadStore) -> None:
-        self._joined = joined
+    def __init__(self, config: ClusterConfig, engine: EngineClient, uploads: UploadStore) -> None:
+        self._config = config
         self._engine = engine
-        secret = _own_secret(Path(joined.state) / CLUSTER_KEY_FILE)
+        secret = _load_node_secret(Path(config.state) / CLUSTER_KEY_FILE)
         id_ = hashlib.sha256(b"maxwell node\n" + secret).hexdigest()[:32]
-        self.name: Final = joined.name or f"{_hostname()}-{id_[:4]}"
-        self.core: Final = Reconciler(self.name, id_, draw=SystemRandom(), room=self._room)
-        self._rows: ClusterStore | None = None
+        self.name: Final = config.name or f"{_hostname()}-{id_[:4]}"
+        self.reconciler: Final = Reconciler(
+            self.name, id_, rng=SystemRandom(), free_slots=self._free_slots
+        )
+        self._store: ClusterStore | None = None
         self._is_full = False
         """Whether the current out-of-storage condition has been logged."""
         self._is_denied = False
-        self._woken = asyncio.Event()
-        self._changed: set[asyncio.Event] = set()
-        self._writing: set[asyncio.Task[None]] = set()
+        self._wakeup = asyncio.Event()
+        self._waiters: set[asyncio.Event] = set()
+        self._write_tasks: set[asyncio.Task[None]] = set()
         self.files: Final = JobFiles(self, uploads)
-        self.folders: Final = JobDirectories(Path(joined.state) / FOLDER, uploads)
-        self.heat: Final = ThermalMigration(self, joined, engine, key=secret)
-        self.money: Final = RemoteBilling(self, engine)
-        self.bound: Final = PinnedProcesses(self, engine)
-        self.guests: Final = LocalJobs(
+        self.directories: Final = JobDirectories(Path(config.state) / JOBS_DIR, uploads)
+        self.thermal: Final = ThermalMigration(self, config, engine, key=secret)
+        self.billing: Final = RemoteBilling(self, engine)
+        self.pinned: Final = PinnedProcesses(self, engine)
+        self.local_jobs: Final = LocalJobs(
             self,
             engine,
             uploads=uploads,
-            lives=Path(joined.state) / LIVES_FILE,
+            lives=Path(config.state) / ATTEMPTS_FILE,
         )
 
     @staticmethod
@@ -106,138 +108,144 @@ class Member:
     @property
     def is_connected(self) -> bool:
         """Whether cluster state is synced and this node's name has no conflict."""
-        return self._is_synced and not self.core.has_name_conflict
+        return self._is_synced and not self.reconciler.has_name_conflict
 
     @property
     def jobs(self) -> dict[str, JobRow]:
         """All cluster jobs; empty while another node holds this node's name."""
-        return {} if self.core.has_name_conflict else self.core.jobs
+        return {} if self.reconciler.has_name_conflict else self.reconciler.jobs
 
-    def _room(self) -> int:
-        return JOBS_MAX - len(self.core.guests)
+    def _free_slots(self) -> int:
+        return JOBS_MAX - len(self.reconciler.attempts)
 
     async def run(self, app: ASGIApp) -> None:
         """Participates in the cluster until shutdown, serving peer requests with `app`."""
-        self.guests.adopt()
-        joining = asyncio.ensure_future(self._join())
+        self.local_jobs.adopt()
+        join_task = asyncio.ensure_future(self._join())
         ended = asyncio.ensure_future(self._engine.ended.wait())
-        await asyncio.wait([joining, ended], return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait([join_task, ended], return_when=asyncio.FIRST_COMPLETED)
         ended.cancel()
-        if not joining.done():
-            joining.cancel()  # The node stopped before it joined.
+        if not join_task.done():
+            join_task.cancel()  # The node stopped before it joined.
             return
-        client, rows = joining.result()
-        self._rows = rows
+        client, store = join_task.result()
+        self._store = store
         async with asyncio.TaskGroup() as tasks:
-            working = [
+            workers = [
                 tasks.create_task(work)
                 for work in (
-                    rows.listen(),
+                    store.listen(),
                     self._reconcile_loop(app),
-                    supervise("publishing metrics", self._measure),
-                    supervise("billing", self.money.run),
+                    supervise("publishing metrics", self._metrics_loop),
+                    supervise("billing", self.billing.run),
                     supervise("retaining job files", self.files.retain),
                     supervise("delivering results", self.files.deliver_results),
-                    self._heat(rows),
+                    self._run_thermal(store),
                 )
             ]
             await self._engine.ended.wait()
-            self.core.is_draining = True  # Do not reschedule jobs onto this node.
-            await self.guests.close()
-            for task in working[1:]:
+            self.reconciler.is_draining = True  # Do not reschedule jobs onto this node.
+            await self.local_jobs.close()
+            for task in workers[1:]:
                 task.cancel()
             with suppress(TimeoutError):
-                async with asyncio.timeout(LEAVE_S):
+                async with asyncio.timeout(LEAVE_TIMEOUT_S):
                     await self._leave()
-            rows.close()
-            working[0].cancel()
+            store.close()
+            workers[0].cancel()
         await client.close()
 
     async def _join(self) -> tuple[Client, ClusterStore]:
         """Connects to NATS and opens the stream, retrying indefinitely."""
         client = await self._connect()
-        await self.bound.start()
-        rows = ClusterStore(client, self._saw_node, self._saw_job, self._on_rollback, self.wake)
+        await self.pinned.start()
+        store = ClusterStore(
+            client, self._on_node_update, self._on_job_update, self._on_rollback, self.wake
+        )
         self.relay = Relay(client)
-        await _retry(rows.open, is_told=lambda: self._is_denied)
-        return client, rows
+        await _retry(store.open, is_logged=lambda: self._is_denied)
+        return client, store
 
-    async def _heat(self, rows: ClusterStore) -> None:
+    async def _run_thermal(self, store: ClusterStore) -> None:
         """Runs thermal control once this node holds a lease."""
-        if self._joined.heat is None:
+        if self._config.heat is None:
             return
-        await self.until(lambda: self.core.holds(self.now_ms()))
-        await self.heat.run(await rows.shared_key())
+        await self.wait_until(lambda: self.reconciler.has_lease(self.now_ms()))
+        await self.thermal.run(await store.shared_key())
 
     async def _connect(self) -> Client:
         is_logged = False
         while True:
             try:
-                return await connect(self._joined.url, self.name, on_denied=self._denied)
+                return await connect(
+                    self._config.url, self.name, on_denied=self._on_permission_denied
+                )
             except MaxwellError as error:
                 if not is_logged:
                     log(f"{error.message}; it tries again. {error.hint}")
                     is_logged = True
                 await asyncio.sleep(1)
 
-    def _denied(self, what: str) -> None:
+    def _on_permission_denied(self, violation: str) -> None:
         """Logs the first NATS permission violation."""
         if not self._is_denied:
             self._is_denied = True
             log(
-                f"the NATS server does not let this user be the node {self.name}: {what}. "
+                f"the NATS server does not let this user be the node {self.name}: {violation}. "
                 "`--as` must be the name that the user's permissions are for"
             )
 
     def drain(self, *, is_on: bool) -> NodeRow:
         """Starts or cancels draining this node, and returns its updated row."""
-        self.core.is_draining = is_on
-        self.heat.drain(is_on=is_on)
+        self.reconciler.is_draining = is_on
+        self.thermal.drain(is_on=is_on)
         if not is_on:
-            self.core.cancel_moves()
-        self.core.request_heartbeat()
+            self.reconciler.cancel_migrations()
+        self.reconciler.request_heartbeat()
         self.wake()
-        return replace(self.core.nodes[self.name], state="draining" if is_on else "up")
+        return replace(self.reconciler.nodes[self.name], state="draining" if is_on else "up")
 
     # Rows.
 
-    def _saw_node(self, row: NodeRow, revision: int) -> None:
-        self.core.on_node_update(row, revision, self.now_ms())
+    def _on_node_update(self, row: NodeRow, revision: int) -> None:
+        self.reconciler.on_node_update(row, revision, self.now_ms())
         self._notify()
 
-    def _saw_job(self, name: str, row: JobRow | None, revision: int) -> None:
-        self.core.on_job_update(name, row, revision, self.now_ms())
+    def _on_job_update(self, name: str, row: JobRow | None, revision: int) -> None:
+        self.reconciler.on_job_update(name, row, revision, self.now_ms())
         self._notify()
 
     def _on_rollback(self) -> None:
         log("the cluster's engine is older than it was: what this node knows is written again")
-        self.core.on_rollback(self.now_ms())
+        self.reconciler.on_rollback(self.now_ms())
 
     def wake(self) -> None:
         """Wakes the reconciler and all tasks waiting for state changes."""
-        self._woken.set()
+        self._wakeup.set()
         self._notify()
 
     def _notify(self) -> None:
         """Wakes tasks waiting for state changes, and the reconciler if it has work."""
-        if self.core.has_work:
-            self._woken.set()
-        for changed in self._changed:
+        if self.reconciler.has_work:
+            self._wakeup.set()
+        for changed in self._waiters:
             changed.set()
 
-    async def until(self, is_so: Callable[[], bool], *, within_s: float | None = None) -> bool:
+    async def wait_until(
+        self, predicate: Callable[[], bool], *, timeout_s: float | None = None
+    ) -> bool:
         """Waits for a condition on cluster state; returns False on timeout."""
         changed = asyncio.Event()
-        self._changed.add(changed)
+        self._waiters.add(changed)
         try:
-            async with asyncio.timeout(within_s):
-                while not is_so():
+            async with asyncio.timeout(timeout_s):
+                while not predicate():
                     await changed.wait()
                     changed.clear()
         except TimeoutError:
             return False
         finally:
-            self._changed.discard(changed)
+            self._waiters.discard(changed)
         return True
 
     async def write(self, action: actions.WriteNode | actions.WriteJob) -> int | None:
@@ -246,22 +254,24 @@ class Member:
         Raises:
             NodeError: MX2034 if JetStream is full.
         """
-        assert self._rows is not None
+        assert self._store is not None
         revision = None
         try:
-            revision = await self._rows.write(action)
+            revision = await self._store.write(action)
             self._is_full &= revision is None
-            if revision is not None and revision > self._rows.last_revision:
+            if revision is not None and revision > self._store.last_revision:
                 # Apply all earlier revisions first.
-                rows = self._rows
-                await self.until(lambda: rows.last_revision >= revision, within_s=ECHO_S)
+                store = self._store
+                await self.wait_until(
+                    lambda: store.last_revision >= revision, timeout_s=WATCH_TIMEOUT_S
+                )
         except NodeError as error:
             if not self._is_full:
                 self._is_full = True
                 log(f"{error.message}: jobs wait until it has; {error.hint}")
             raise
         finally:
-            self.core.on_write_result(action, revision, self.now_ms())
+            self.reconciler.on_write_result(action, revision, self.now_ms())
             self.wake()
         return revision
 
@@ -270,99 +280,105 @@ class Member:
     async def _reconcile_loop(self, app: ASGIApp) -> None:
         loop = asyncio.get_running_loop()
         # Wait for the initial sync.
-        await self.until(lambda: self._is_synced, within_s=5)
-        answering: Subscription | None = None
+        await self.wait_until(lambda: self._is_synced, timeout_s=5)
+        subscription: Subscription | None = None
         last_logged = ""
         while True:
-            self._woken.clear()
-            if self.core.has_name_conflict and answering is not None:
-                await answering.unsubscribe()
-                answering = None
-            elif not self.core.has_name_conflict and answering is None:
-                answering = await self.relay.serve(self.name, app)
-            decided = self.core.reconcile(self.now_ms())
-            self.guests.lease(self.core.lease)
-            for action in decided:
+            self._wakeup.clear()
+            if self.reconciler.has_name_conflict and subscription is not None:
+                await subscription.unsubscribe()
+                subscription = None
+            elif not self.reconciler.has_name_conflict and subscription is None:
+                subscription = await self.relay.serve(self.name, app)
+            planned = self.reconciler.reconcile(self.now_ms())
+            self.local_jobs.update_lease(self.reconciler.lease)
+            for action in planned:
                 self._execute(action)
             status = self._status_message() or last_logged
             if status != last_logged:
                 last_logged = status
                 log(status)
-            timer = loop.call_later(RECONCILE_INTERVAL_S, self._woken.set)
-            await self._woken.wait()
+            timer = loop.call_later(RECONCILE_INTERVAL_S, self._wakeup.set)
+            await self._wakeup.wait()
             timer.cancel()
 
     def _status_message(self) -> str:
         """Returns the membership status to log, or an empty string if unknown."""
-        if self.core.has_name_conflict:
+        if self.reconciler.has_name_conflict:
             return (
                 f"another node is called {self.name}, and this one takes no part: "
                 "`--as NAME` gives it another name"
             )
-        if self.core.holds(self.now_ms()):
-            return f"joined the cluster at {redact_url(self._joined.url)} as {self.name}"
+        if self.reconciler.has_lease(self.now_ms()):
+            return f"joined the cluster at {redact_url(self._config.url)} as {self.name}"
         return ""
 
     @property
     def _is_synced(self) -> bool:
-        return self._rows is not None and self._rows.is_synced
+        return self._store is not None and self._store.is_synced
 
     def _execute(self, action: actions.Action) -> None:
         match action:
             case actions.WriteNode() | actions.WriteJob():
                 task = asyncio.ensure_future(self._write_and_forget(action))
-                self._writing.add(task)
-                task.add_done_callback(self._writing.discard)
+                self._write_tasks.add(task)
+                task.add_done_callback(self._write_tasks.discard)
             case actions.Start(row):
-                self.guests.start(row)
+                self.local_jobs.start(row)
             case actions.Stop(name, fence, reason):
-                self.guests.stop(name, fence, reason)
+                self.local_jobs.stop(name, fence, reason)
             case actions.Renew(name, epoch):
-                self.guests.renew(name, epoch)
+                self.local_jobs.renew(name, epoch)
 
     async def _write_and_forget(self, action: actions.WriteNode | actions.WriteJob) -> None:
         with suppress(NodeError):  # Already logged; the reconciler retries.
             await self.write(action)
 
-    async def _measure(self) -> None:
+    async def _metrics_loop(self) -> None:
         """Periodically refreshes heartbeat metrics and prunes finished jobs."""
         while True:
             with suppress(MaxwellError):
                 node = (await self._engine.request(messages.GetNode(), messages.NodeInfo)).node
-                self.core.metrics = _with_metrics(self.core.metrics, node, self._joined.full_mw)
+                self.reconciler.metrics = _with_metrics(
+                    self.reconciler.metrics, node, self._config.full_mw
+                )
             await self._prune_jobs()
             await asyncio.sleep(METRICS_INTERVAL_S)
 
     async def _prune_jobs(self) -> None:
-        """Deletes this node's oldest finished jobs once the cluster has over `ENDED_MAX`."""
-        assert self._rows is not None
+        """Deletes this node's oldest finished jobs once the cluster has over `FINISHED_JOBS_MAX`."""
+        assert self._store is not None
         ended = [row for row in self.jobs.values() if row.state == "ended" and not row.lives]
-        own = [row for row in ended if row.home == self.name and not (row.grants or row.folder_at)]
-        for row in own[: max(0, len(ended) - ENDED_MAX)][:50]:
-            await self._rows.drop(row.name, self.core.revision_of(row.name))
+        prunable = [
+            row for row in ended if row.home == self.name and not (row.grants or row.folder_at)
+        ]
+        for row in prunable[: max(0, len(ended) - FINISHED_JOBS_MAX)][:50]:
+            await self._store.delete_job(row.name, self.reconciler.revision_of(row.name))
 
     async def _leave(self) -> None:
         """Releases jobs and leaves the cluster, so that peers need not wait for lease expiry."""
         while True:
-            for action in self.core.reconcile(self.now_ms()):
+            for action in self.reconciler.reconcile(self.now_ms()):
                 if isinstance(action, actions.WriteNode | actions.WriteJob):
                     self._execute(action)
-            if not self._writing:
+            if not self._write_tasks:
                 break
-            await asyncio.wait(self._writing)
-        if all(guest.state in ("ended", "refused") for guest in self.core.guests.values()):
-            action = self.core.leave()
+            await asyncio.wait(self._write_tasks)
+        if all(
+            attempt.state in ("ended", "refused") for attempt in self.reconciler.attempts.values()
+        ):
+            action = self.reconciler.leave()
             if action is not None:
                 await self._write_and_forget(action)
 
 
 def _with_metrics(before: NodeRow, node: api.Node, full_mw: int) -> NodeRow:
-    room_mw = full_mw if node.power_cap_mw is None else min(full_mw, node.power_cap_mw)
+    capacity_mw = full_mw if node.power_cap_mw is None else min(full_mw, node.power_cap_mw)
     return replace(
         before,
         cells=node.cells,
         price_ppm=max(1_000_000, node.price_ppm),
-        headroom_mw=max(0, room_mw - node.power_mw),
+        headroom_mw=max(0, capacity_mw - node.power_mw),
         power_mw=node.power_mw,
         version=__version__,
     )
@@ -374,7 +390,7 @@ def _hostname() -> str:
     return "".join(c if c.isascii() and c.isalnum() else "-" for c in name)[:40] or "node"
 
 
-def _own_secret(path: Path) -> bytes:
+def _load_node_secret(path: Path) -> bytes:
     """Loads the seed of this node's key, creating it on first use."""
     try:
         return bytes.fromhex(path.read_text("ascii"))
@@ -384,10 +400,10 @@ def _own_secret(path: Path) -> bytes:
         return secret
 
 
-async def _retry(work: Callable[[], object], *, is_told: Callable[[], bool]) -> None:
+async def _retry(work: Callable[[], object], *, is_logged: Callable[[], bool]) -> None:
     """Retries until success, since the NATS servers may still be electing a leader."""
     for tries in itertools.count(1):
-        if tries == RETRIES_BEFORE_WARNING and not is_told():
+        if tries == RETRIES_BEFORE_WARNING and not is_logged():
             log("the NATS server keeps no streams: is JetStream on, and may this node use it?")
         try:
             await work()  # type: ignore[misc]

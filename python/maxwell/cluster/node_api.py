@@ -51,6 +51,6 @@ def drain(name: str, *, on: bool) -> ApiRequest[ClusterNode]:
     )
 
 
-def lose_fan(name: str) -> ApiRequest[str]:
+def fail_fan(name: str) -> ApiRequest[str]:
     """Builds a request to simulate a fan failure."""
     return ApiRequest("POST", f"{NODES}/{name}/fan", str)

@@ -17,26 +17,26 @@ def node_lines(nodes: Sequence[ClusterNode], width: int | None) -> list[str]:
     """Returns a header followed by one line per node."""
     is_up = [node.state in ("up", "draining") for node in nodes]
 
-    def of_living(cells: list[str]) -> list[str]:
+    def if_up(cells: list[str]) -> list[str]:
         return [cell if up else "–" for cell, up in zip(cells, is_up, strict=True)]
 
     columns = [
         Column(title="name", cells=[node.name for node in nodes], rank=0, justify="left"),
         Column(title="state", cells=[_state(node) for node in nodes], rank=0, justify="left"),
         Column(title="cores", cells=[f"{node.cells:,}" for node in nodes], rank=3),
-        Column(title="price", cells=of_living([price(node.price_ppm) for node in nodes]), rank=1),
-        Column(title="power", cells=of_living([watts(node.power_mw) for node in nodes]), rank=1),
-        Column(title="room", cells=of_living([watts(node.headroom_mw) for node in nodes]), rank=1),
-        Column(title="heat", cells=of_living([_heat(node) for node in nodes]), rank=2),
-        Column(title="jobs", cells=of_living([f"{node.jobs:,}" for node in nodes]), rank=0),
+        Column(title="price", cells=if_up([price(node.price_ppm) for node in nodes]), rank=1),
+        Column(title="power", cells=if_up([watts(node.power_mw) for node in nodes]), rank=1),
+        Column(title="room", cells=if_up([watts(node.headroom_mw) for node in nodes]), rank=1),
+        Column(title="heat", cells=if_up([_heat(node) for node in nodes]), rank=2),
+        Column(title="jobs", cells=if_up([f"{node.jobs:,}" for node in nodes]), rank=0),
     ]
     return plain_lines(columns, width)
 
 
 def _state(node: ClusterNode) -> str:
     """Formats a node's state, adding its thermal state if abnormal."""
-    words = {"up": "up", "draining": "draining", "fenced": "dead", "left": "left"}[node.state]
-    return f"{words}, {node.heat}" if node.heat not in ("", "ok", "draining") else words
+    label = {"up": "up", "draining": "draining", "fenced": "dead", "left": "left"}[node.state]
+    return f"{label}, {node.heat}" if node.heat not in ("", "ok", "draining") else label
 
 
 def _heat(node: ClusterNode) -> str:

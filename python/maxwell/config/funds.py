@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from maxwell.config.prices import settle_prices
+from maxwell.config.prices import resolve_prices
 from maxwell.config.schema import AccountConfig, ProcessConfig
 
 if TYPE_CHECKING:
@@ -144,7 +144,7 @@ def fund_default_budgets(fleet: FleetConfig) -> FleetConfig:
         return fleet
     spare_uj = None
     if node.budget_uj is not None:
-        spare_uj = max(0, node.budget_uj - fleet.opening_uj - settle_prices(fleet, {}).escrows_uj)
+        spare_uj = max(0, node.budget_uj - fleet.opening_uj - resolve_prices(fleet, {}).escrows_uj)
     additions: Counter[str] = Counter()
     # The smallest limits come first, so that the others share what those cannot use.
     refilled.sort(key=lambda p: (p.energy_max_uj is None, p.energy_max_uj))

@@ -29,7 +29,7 @@ from maxwell.config.heat import HEAT_KEYS, read_heat
 from maxwell.config.models import read_model
 from maxwell.config.node import NODE_KEYS, read_node
 from maxwell.config.node_file import check_node_file
-from maxwell.config.prices import REWARD_KEYS, read_pay, settle_prices
+from maxwell.config.prices import REWARD_KEYS, read_pricing, resolve_prices
 from maxwell.config.processes import PROCESS_KEYS, read_process
 from maxwell.config.proof_options import is_proof, parse_proof
 from maxwell.config.question_options import is_question, parse_question
@@ -49,7 +49,7 @@ from maxwell.config.validation import FleetValidator
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from maxwell.config.validation import Use
+    from maxwell.config.validation import FleetUse
 
 DIGITS_MAX: Final = 64
 """Digit limit for converting a reward option to an integer count or bound."""
@@ -77,7 +77,7 @@ def load_fleet(
     path: Path | str,
     *,
     node_overrides: Mapping[str, object] | None = None,
-    use: Use = "run",
+    use: FleetUse = "run",
 ) -> FleetConfig:
     """Loads and validates a fleet file, expanding `count` into separate processes.
 
@@ -124,7 +124,7 @@ def parse_fleet(
     node_overrides: Mapping[str, object] | None = None,
     cpus: int | None = None,
     funds_uj_max: int | None = None,
-    use: Use = "run",
+    use: FleetUse = "run",
 ) -> FleetConfig:
     """Validates and expands a fleet given as plain data.
 
@@ -190,17 +190,17 @@ def parse_fleet(
     )
     if use == "run":
         fleet = fund_default_budgets(fleet)
-    fleet = fit_budget(settle_prices(fleet, {}), funded.by_default)
+    fleet = fit_budget(resolve_prices(fleet, {}), funded.by_default)
     if use == "node":
         # Drop the derived budget: a daemon without a budget mints credits over time.
         fleet = msgspec.structs.replace(fleet, node=node)
     validator = FleetValidator(
         fleet, errors, where=origin.name, tables=tables.by_name, unread=tables.unread, use=use
     )
-    validator.references()
+    validator.check_references()
     # After a parse error, totals would be computed from placeholder values.
     errors.raise_if_any()
-    validator.rules(cpu_count)
+    validator.check_limits(cpu_count)
     return fleet
 
 
@@ -220,7 +220,7 @@ def _read_sponsor(table: Table, rewards: Mapping[str, Sequence[RewardConfig]]) -
 def _read_reward(table: Table) -> RewardConfig:
     name = table.name()
     table.required("resolver", example='"prime"')
-    pay = read_pay(table)
+    pay = read_pricing(table)
     sponsor = table.name("sponsor")
     resolver = table.text("resolver", default="")
     options = {key: _int_if_integral(value) for key, value in table.rest().items()}

@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, Final, TypedDict
 
 import msgspec
 
+from maxwell.units import PPM
+
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
@@ -23,7 +25,6 @@ if TYPE_CHECKING:
 REWARD_KEYS: Final = ("pays", "trial", "results")
 RATIO_MAX: Final = 1_000
 RESULTS_MAX: Final = 10**12
-PPM: Final = 1_000_000
 
 _RATIO: Final = re.compile(r"\s*([0-9]{1,9}(?:\.[0-9]{1,9})?)\s*[x×]\s*", re.IGNORECASE)
 
@@ -37,7 +38,7 @@ class RewardPricing(TypedDict):
     results: int | None
 
 
-def read_pay(table: Table) -> RewardPricing:
+def read_pricing(table: Table) -> RewardPricing:
     """Parses a reward's pricing keys.
 
     Raises:
@@ -75,7 +76,7 @@ def read_pay(table: Table) -> RewardPricing:
     return RewardPricing(pays_credits=0, pays_over_cost_ppm=int(ppm), trial=trial, results=results)
 
 
-def settle_prices(fleet: FleetConfig, costs: Mapping[str, int]) -> FleetConfig:
+def resolve_prices(fleet: FleetConfig, costs: Mapping[str, int]) -> FleetConfig:
     """Derives reward prices, escrows and the budget from measured costs.
 
     Once every reward is priced, the returned fleet has a budget or a power cap.

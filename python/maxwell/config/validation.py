@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 BID_CAP_FACTOR: Final = 256
 """The market clamps bids to this many times the reserve."""
 INCOME_SHARES_PPM_MAX: Final = 1_000_000
-Use: TypeAlias = Literal["run", "node", "submission"]
+FleetUse: TypeAlias = Literal["run", "node", "submission"]
 """How a fleet is used: as a standalone run, as a daemon's configuration (no processes), or as a
 submission to a daemon, which validates references to its own resources.
 """
@@ -37,8 +37,8 @@ def check_fleet(fleet: FleetConfig, *, cpus: int | None = None, where: str = "fl
         ConfigError: MX1006 to MX1011 and MX1014; the first error, with the others attached.
     """
     validator = FleetValidator(fleet, ErrorCollector(), where=where)
-    validator.references()
-    validator.rules(cpus)
+    validator.check_references()
+    validator.check_limits(cpus)
 
 
 class FleetValidator:
@@ -58,7 +58,7 @@ class FleetValidator:
         where: str = "fleet",
         tables: Mapping[tuple[str, str], Table] | None = None,
         unread: Iterable[str] = (),
-        use: Use = "run",
+        use: FleetUse = "run",
     ) -> None:
         self._fleet = fleet
         self._errors = errors
@@ -67,7 +67,7 @@ class FleetValidator:
         self._unread = frozenset(unread)
         self._use = use
 
-    def references(self) -> None:
+    def check_references(self) -> None:
         """Checks that names are unique and that all references resolve."""
         self._check_unique_names()
         fleet = self._fleet
@@ -107,7 +107,7 @@ class FleetValidator:
                     text = f"a reward is listed twice: {duplicates[0]!r}"
                     self._add_error("process", name, key, text, "MX1007")
 
-    def rules(self, cpus: int | None) -> None:
+    def check_limits(self, cpus: int | None) -> None:
         """Checks limits and totals. The fleet must have parsed without errors.
 
         Args:

@@ -31,10 +31,11 @@ from maxwell.daemon.services.sponsors import with_node_prefix
 from maxwell.daemon.startup import open_and_recover
 from maxwell.daemon.storage.usage import RETENTION_DAYS
 from maxwell.engine.cell_engine import CellEngine, RecoveredState
-from maxwell.engine.core.clock import EPOCH_NS, NS, RunClock
+from maxwell.engine.core.clock import EPOCH_NS, RunClock
 from maxwell.engine.core.workdir import MARK_VARIABLE
 from maxwell.engine.drivers.wasm.calibration import energy_model
 from maxwell.errors import InternalError, NodeError
+from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Mapping
@@ -238,7 +239,7 @@ class Daemon:
                 dispatcher.drain()
             now = time.monotonic_ns()
             is_idle = dispatcher.is_idle
-            wait_s = IDLE_S if is_idle else max(0, next_epoch - now) / NS
+            wait_s = IDLE_S if is_idle else max(0, next_epoch - now) / NS_PER_S
             engine.poll(min(wait_s, IDLE_S))
             if not cells.open:
                 raise InternalError("no cell is left")

@@ -16,12 +16,12 @@ import msgspec
 
 from maxwell.energy.host_paths import HostPaths
 from maxwell.errors import InternalError
+from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 _CPUCLOCK_SCHED: Final = 2
-_NS: Final = 1_000_000_000
 _US: Final = 1_000_000
 
 
@@ -160,7 +160,7 @@ class CpuMeter:
 def _children_ns() -> int:
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     # The kernel gives whole microseconds, which a float holds exactly for three hundred years.
-    return sum(round(part * _US) * _NS // _US for part in (usage.ru_utime, usage.ru_stime))
+    return sum(round(part * _US) * NS_PER_S // _US for part in (usage.ru_utime, usage.ru_stime))
 
 
 def _stat_ns(host: HostPaths, pid: int) -> int | None:
@@ -174,4 +174,4 @@ def _stat_ns(host: HostPaths, pid: int) -> int | None:
     if len(fields) < 13 or not (fields[11].isdigit() and fields[12].isdigit()):
         return None
     ticks = int(fields[11]) + int(fields[12])
-    return ticks * _NS // os.sysconf("SC_CLK_TCK")
+    return ticks * NS_PER_S // os.sysconf("SC_CLK_TCK")

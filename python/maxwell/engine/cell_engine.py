@@ -17,16 +17,16 @@ from maxwell.engine.core.economy import Economy
 from maxwell.engine.core.power import NodeEnergy
 from maxwell.engine.core.process import ExitStatus
 from maxwell.engine.core.process_table import ProcessTable
-from maxwell.engine.core.protocol import Died, Output, Unknown
+from maxwell.engine.core.protocol import Output, ProcessExited, UnknownProcess
 from maxwell.engine.core.workdir import WorkDir, child_environment
-from maxwell.engine.drivers.wasm.calibration import run_model
+from maxwell.engine.drivers.wasm.calibration import select_energy_model
 from maxwell.engine.drivers.wasm.driver import WasmDriver
 from maxwell.engine.engine import Engine
 from maxwell.engine.placement import Placement
-from maxwell.engine.subsystems.income import Income
-from maxwell.engine.subsystems.information import Information
-from maxwell.engine.subsystems.outbound import Requests
-from maxwell.engine.subsystems.results import Results
+from maxwell.engine.subsystems.income import IncomeSubsystem
+from maxwell.engine.subsystems.information import PredictionSubsystem
+from maxwell.engine.subsystems.outbound import OutboundSubsystem
+from maxwell.engine.subsystems.results import ResultSubsystem
 from maxwell.engine.subsystems.stats import StatsSampler
 from maxwell.errors import InternalError
 from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS
@@ -46,8 +46,8 @@ if TYPE_CHECKING:
     from maxwell.engine.drivers.process.model_calls import CommandCalls
     from maxwell.engine.drivers.process.result_socket import Reports
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
-    from maxwell.engine.subsystems.inference import Inferences
-    from maxwell.engine.subsystems.stdin import Inputs
+    from maxwell.engine.subsystems.inference import InferenceSubsystem
+    from maxwell.engine.subsystems.stdin import StdinSubsystem
     from maxwell.engine.subsystems.thermal import ThermalSubsystem
     from maxwell.market.ledger import Ledger
     from maxwell.market.resolvers import Resolver
@@ -96,7 +96,7 @@ class CellEngine(Engine):
         super().__init__(fleet, journal, clock, is_run=processes_max is None)
         config = fleet.node
         self._config_warnings = fleet_warnings(fleet)
-        self.model, idle_is_sure, learns_idle = run_model(config, journal)
+        self.model, idle_is_sure, learns_idle = select_energy_model(config, journal)
         self.energy = NodeEnergy(
             self.model,
             virtual_ns=(lambda: clock.elapsed_ns) if clock.is_virtual else None,
@@ -111,7 +111,7 @@ class CellEngine(Engine):
             ledger=None if recovered is None else recovered.ledger,
         )
         self.thermal = self._make_thermal()
-        requests = Requests(self, fleet)
+        requests = OutboundSubsystem(self, fleet)
         self._workdir = stack.enter_context(
             WorkDir(meters=None if recovered is None else recovered.meters)
         )
@@ -141,12 +141,12 @@ class CellEngine(Engine):
         self.processes = ProcessTable(
             create_slots(self._workdir.slots, capacity), last_pid=last_pid
         )
-        self._results = Results(self, self.processes)
-        information = Information(
+        self._results = ResultSubsystem(self, self.processes)
+        information = PredictionSubsystem(
             self,
             self.processes,
             self._results,
-            self._workdir.folder,
+            self._workdir.directory,
             reference=config.quality_bits_per_joule,
         )
         for process in fleet.processes:
@@ -168,7 +168,9 @@ class CellEngine(Engine):
             duration_ns=config.duration_ns,
             heat=None if self.thermal is None else self.thermal.view,
         )
-        self.income = Income(self, self.processes, self.energy, accepts_jobs=not self._is_run)
+        self.income = IncomeSubsystem(
+            self, self.processes, self.energy, accepts_jobs=not self._is_run
+        )
         self._register(
             self.thermal,
             self.placement,
@@ -187,7 +189,7 @@ class CellEngine(Engine):
         self._start_cells(streams)
         clock.start()
         self.income.reading = self.energy.read()
-        self.stats.begin(self.reading)
+        self.stats.set_baseline(self.reading)
 
     @property
     def reading(self) -> NodeReading:
@@ -197,7 +199,7 @@ class CellEngine(Engine):
     @property
     def compiled_folder(self) -> Path:
         """The directory from which cells load compiled modules."""
-        return self._workdir.folder
+        return self._workdir.directory
 
     # Initialization.
 
@@ -213,31 +215,31 @@ class CellEngine(Engine):
 
     def _open_inferences(
         self, stack: ExitStack, is_cancelled: Callable[[], bool]
-    ) -> Inferences | None:
+    ) -> InferenceSubsystem | None:
         """Loads the fleet's models. The inference code is imported only if there are any."""
         if not self._fleet.models:
             return None
-        from maxwell.engine.subsystems.inference import Inferences
+        from maxwell.engine.subsystems.inference import InferenceSubsystem
 
         seed = self._fleet.node.seed
-        inferences = Inferences(
+        inferences = InferenceSubsystem(
             self,
             self._fleet,
             self.model,
-            folder=self._workdir.folder / "models",
+            folder=self._workdir.directory / "models",
             environ=child_environment(),
             epoch_ns=EPOCH_NS,
             secret=(lambda purpose: derived_key(seed, purpose)) if self.clock.is_virtual else None,
-            give_up=is_cancelled,
+            is_cancelled=is_cancelled,
         )
         stack.callback(inferences.close)
         self.energy.watch_prover(inferences.prover.cpu_ns, lambda: inferences.charged_uj)
         return inferences
 
-    def _open_inputs(self, stack: ExitStack) -> Inputs:
-        from maxwell.engine.subsystems.stdin import Inputs
+    def _open_inputs(self, stack: ExitStack) -> StdinSubsystem:
+        from maxwell.engine.subsystems.stdin import StdinSubsystem
 
-        inputs = Inputs(self._workdir.folder)
+        inputs = StdinSubsystem(self._workdir.directory)
         stack.callback(inputs.close)
         return inputs
 
@@ -255,7 +257,7 @@ class CellEngine(Engine):
             mode="fleet" if self._is_run else "node",
         )
         stack.callback(self.model_calls.close)
-        self._result_sockets = Reports(self, self._workdir.folder)
+        self._result_sockets = Reports(self, self._workdir.directory)
         stack.callback(self._result_sockets.close)
         commands = ProcessDriver(
             self,
@@ -300,7 +302,7 @@ class CellEngine(Engine):
         for cell in self.cell_pool:
             for report in cell.take_reports():
                 self.handle_report(report)
-            if not (cell.is_open or cell.given_up):
+            if not (cell.is_open or cell.is_abandoned):
                 self.handle_cell_crash(cell)
 
     def handle_report(self, report: EpochReport) -> None:
@@ -315,7 +317,7 @@ class CellEngine(Engine):
             self.placement.steal_work(self.cell_pool.cells[report.cell])
 
     def _handle_event(self, event: CellEvent) -> None:
-        if isinstance(event, Unknown):
+        if isinstance(event, UnknownProcess):
             return  # the credits stayed in the lease and were refunded when it closed
         entry = self.processes.known.get(event.pid)
         if entry is None:
@@ -326,7 +328,7 @@ class CellEngine(Engine):
             # The cell crashed before this event was read. The process's lease is already closed and
             # refunded.
             return
-        if isinstance(event, Died):
+        if isinstance(event, ProcessExited):
             outcome: Outcome = event.outcome  # type: ignore[assignment]
             status = ExitStatus(
                 outcome=outcome,
@@ -390,6 +392,6 @@ class CellEngine(Engine):
         self.income.on_settlement({})
         self._results.on_settlement({})
         self.economy.check({})
-        if not self.stats.is_shown:
+        if not self.stats.has_published:
             # Publish metrics once even if the run ended before its first settlement.
             self.stats.on_settlement({})

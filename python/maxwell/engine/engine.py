@@ -99,9 +99,9 @@ class Engine(ABC):
     def _make_signing(self) -> Subsystem | None:
         if self.journal.receipts is None:
             return None
-        from maxwell.engine.subsystems.receipts import Signing
+        from maxwell.engine.subsystems.receipts import ReceiptSubsystem
 
-        return Signing(self, self.processes, self.journal.receipts)
+        return ReceiptSubsystem(self, self.processes, self.journal.receipts)
 
     def driver_of(self, spec: ProcessConfig) -> Driver:
         return self.drivers[driver_name(spec)]

@@ -93,7 +93,7 @@ class Placement(Subsystem):
             return
         economy = self._engine.economy
         try:
-            credits = economy.place(entry)
+            credits = economy.open_lease(entry)
         except InsufficientEnergy as error:
             if economy.may_wait(entry):
                 return
@@ -184,7 +184,7 @@ class Placement(Subsystem):
 
     @staticmethod
     def _is_busy(cell: Cell) -> bool:
-        return cell.is_open and cell.last is not None and cell.last.runnable > 1
+        return cell.is_open and cell.last_report is not None and cell.last_report.runnable > 1
 
     def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
         """Handles a process starting, or being released by its cell for migration."""
@@ -223,8 +223,8 @@ class Placement(Subsystem):
             return
         self._processes.move(entry)
         credits, entry.parked_credits = credits - entry.parked_credits, 0
-        self.send(entry, economy.lease_again(entry, credits), min(cells, key=_runnable))
+        self.send(entry, economy.reopen_lease(entry, credits), min(cells, key=_runnable))
 
 
 def _runnable(cell: Cell) -> int:
-    return cell.last.runnable if cell.last is not None else 0
+    return cell.last_report.runnable if cell.last_report is not None else 0

@@ -192,9 +192,9 @@ class SupervisorHandle:
         """
         self._send("allow", ceiling_ns, notice_ns)
 
-    def signal(self, number: int, *, everybody: bool = False) -> None:
+    def signal(self, number: int, *, whole_tree: bool = False) -> None:
         """Sends a signal to the command, or to its whole tree."""
-        self._send("signal", int(number), everybody)
+        self._send("signal", int(number), whole_tree)
 
     def signal_tree(self, numbers: Iterable[int]) -> None:
         """Sends signals to the whole tree, in order."""
@@ -202,7 +202,7 @@ class SupervisorHandle:
             if number == signal.SIGKILL:
                 self.kill()
             else:
-                self.signal(number, everybody=True)
+                self.signal(number, whole_tree=True)
 
     def kill(self) -> None:
         """Kills the whole tree."""

@@ -21,19 +21,19 @@ def check_program(name: str, environ: Mapping[str, str], cwd: str | None) -> Non
     """Fails early if a program is missing or not executable. A later exec can still fail.
 
     Raises:
-        MaxwellError: see `cannot_start`.
+        MaxwellError: see `exec_error`.
     """
     if "/" in name:
         path = Path(cwd or "", name)
         if not path.exists():
-            raise cannot_start(name, errno.ENOENT, environ)
+            raise exec_error(name, errno.ENOENT, environ)
         if path.is_dir() or not os.access(path, os.X_OK):
-            raise cannot_start(name, errno.EACCES, environ)
+            raise exec_error(name, errno.EACCES, environ)
     elif shutil.which(name, path=environ.get("PATH", os.defpath)) is None:
-        raise cannot_start(name, errno.ENOENT, environ)
+        raise exec_error(name, errno.ENOENT, environ)
 
 
-def cannot_start(name: str, code: int, environ: Mapping[str, str]) -> MaxwellError:
+def exec_error(name: str, code: int, environ: Mapping[str, str]) -> MaxwellError:
     """Converts an exec errno to an error with a shell-compatible exit code."""
     if code == errno.ENOENT:
         if "/" in name:

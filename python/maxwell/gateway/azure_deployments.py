@@ -12,10 +12,10 @@ from urllib.parse import quote
 from maxwell.gateway.calls import Call
 from maxwell.gateway.control_protocol import TariffEntry
 from maxwell.gateway.model_request import ModelRequest
-from maxwell.gateway.prices import own_prices
-from maxwell.gateway.published_rates import Joules
+from maxwell.gateway.prices import prices_from_tariff
+from maxwell.gateway.published_rates import EnergyRates
 from maxwell.gateway.routes import CHAT, EMBEDDINGS, Route
-from maxwell.gateway.tariff import Terms
+from maxwell.gateway.tariff import ModelRates
 
 if TYPE_CHECKING:
     from aiohttp import web
@@ -30,8 +30,9 @@ _HIGHEST_PRICES: Final = TariffEntry(
     input_microusd=75_000_000, output_microusd=150_000_000, source="upper bound"
 )
 """The highest list prices of a chat model, GPT-4.5's."""
-_PROBE_RATES: Final = Terms(
-    own_prices("probe", _HIGHEST_PRICES, {}), Joules(0, 50_000_000, _HIGHEST_PRICES.source)
+_PROBE_RATES: Final = ModelRates(
+    prices_from_tariff("probe", _HIGHEST_PRICES, {}),
+    EnergyRates(0, 50_000_000, _HIGHEST_PRICES.source),
 )
 
 

@@ -13,11 +13,11 @@ from msgspec.structs import replace
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.json_values import as_object, as_objects, decode
 from maxwell.gateway.protocols.base import StreamState
-from maxwell.gateway.proxy_http import read_answer, to_client
+from maxwell.gateway.proxy_http import client_headers, read_response
 from maxwell.gateway.reservation import Reserved, Reserver
 from maxwell.gateway.retries import OutgoingBody
-from maxwell.gateway.settlement import price_usage, remember
-from maxwell.gateway.streams import Events, TooLong, UsageWatch
+from maxwell.gateway.settlement import cache_response_metadata, price_usage
+from maxwell.gateway.streams import EventSplitter, TooLong, UsageTracker
 from maxwell.records.model_bill import CallRecord
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.budget_client import BudgetClient
     from maxwell.gateway.model_request import ModelRequest
     from maxwell.gateway.routes import Route
-    from maxwell.gateway.tariff import Terms
+    from maxwell.gateway.tariff import ModelRates
     from maxwell.gateway.upstream import Upstream
 
 DRAIN_TIMEOUT_S: Final = 60.0
@@ -57,7 +57,7 @@ class Call:
         upstream: Upstream,
         budget_client: BudgetClient,
         *,
-        probe_terms: Terms | None = None,
+        probe_terms: ModelRates | None = None,
     ) -> None:
         assert route.api is not None
         self._request = request
@@ -69,7 +69,7 @@ class Call:
         self._is_probe = probe_terms is not None
         self._is_settled = False
 
-        def terms_of(model: str | None) -> Terms:
+        def terms_of(model: str | None) -> ModelRates:
             return probe_terms or upstream.terms(model)
 
         self._reserver = Reserver(request, route, parsed, upstream, terms_of)
@@ -122,7 +122,7 @@ class Call:
                     self._body.accept()
                     if reply.content_type in {_SSE, _NDJSON}:
                         return await self._stream(reply)
-                body = await read_answer(reply)
+                body = await read_response(reply)
                 if not self._body.adjust(reply.status, body):
                     return self._respond(reply, body)
 
@@ -141,25 +141,25 @@ class Call:
             if reply.status < 400:
                 location = reply.headers.get("location", "nowhere")[:200]
                 raise Refusal("unreachable", f"{self._upstream.address} redirects to {location}")
-        return web.Response(status=reply.status, body=body, headers=to_client(reply))
+        return web.Response(status=reply.status, body=body, headers=client_headers(reply))
 
     async def _stream(self, reply: aiohttp.ClientResponse) -> web.StreamResponse:
         """Forwards events as they arrive, and settles before the client sees the stream end."""
-        response = web.StreamResponse(status=reply.status, headers=to_client(reply))
-        events = Events(is_ndjson=reply.content_type == _NDJSON)
-        watch = UsageWatch(self._api, hides=self._parsed.hides_usage)
+        response = web.StreamResponse(status=reply.status, headers=client_headers(reply))
+        events = EventSplitter(is_ndjson=reply.content_type == _NDJSON)
+        watch = UsageTracker(self._api, hides=self._parsed.hides_usage)
         client = _ClientStream(self._request, response)
         try:
             await client.open()
             async for chunk in reply.content.iter_any():
-                forwarded = b"".join([watch.take(event) for event in events.feed(chunk)])
+                forwarded = b"".join([watch.process_event(event) for event in events.feed(chunk)])
                 if watch.state.complete:
                     self._settle_reported(watch.state, reply.content.total_bytes)
                 await client.write(forwarded)
                 if client.disconnected_s > DRAIN_TIMEOUT_S:
                     break
             else:
-                await client.write(watch.take(events.rest()))
+                await client.write(watch.process_event(events.rest()))
         except (aiohttp.ClientError, TimeoutError, TooLong):
             client.abort()
         finally:
@@ -173,7 +173,7 @@ class Call:
             return
         usage = self._api.read_usage(self._parsed, state.answer)
         if usage is not None and (state.finished or (state.failed and not state.unreported_bytes)):
-            remember(self._upstream, self._parsed, usage, self._reserver.digest)
+            cache_response_metadata(self._upstream, self._parsed, usage, self._reserver.digest)
             with suppress(ValueError):
                 record = price_usage(self._upstream, self._parsed, usage, self._reserver.at)
                 truncated = usage.hit_limit and self._body.is_lowered

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from datetime import datetime
 
-    from maxwell.gateway.tariff import Terms
+    from maxwell.gateway.tariff import ModelRates
 
 SHORTEST_TOKENS: Final = 256
 """Minimum output token limit, excluding thinking. A call that cannot afford it is rejected."""
@@ -23,7 +23,7 @@ DEFAULT_OUTPUT_MAX: Final = 128_000
 
 
 class _Pass(NamedTuple):
-    terms: Terms
+    terms: ModelRates
     input_tokens: int
     output_floor: int
     output_max: int
@@ -49,7 +49,7 @@ class CostBound:
     def __init__(
         self,
         request: ModelRequest,
-        terms_of: Callable[[str | None], Terms],
+        terms_of: Callable[[str | None], ModelRates],
         input_tokens: int,
         contexts: Sequence[dict[str, str]],
         at: datetime,

@@ -13,7 +13,7 @@ from aiohttp import web
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.json_values import as_object, as_text, decode
 from maxwell.gateway.model_request import parse_request
-from maxwell.gateway.proxy_http import read_answer, read_request, to_client
+from maxwell.gateway.proxy_http import client_headers, read_request, read_response
 from maxwell.gateway.routes import RESPONSES, Route
 
 if TYPE_CHECKING:
@@ -51,8 +51,8 @@ async def _send(
 ) -> tuple[web.Response, bytes]:
     try:
         async with await upstream.send(request, route.path, data or None) as response:
-            body = await read_answer(response)
-            headers = to_client(response)
+            body = await read_response(response)
+            headers = client_headers(response)
             if _UPLOAD_URL in headers:
                 # Gemini clients continue a resumable upload at this URL, without a key header.
                 url = f"http://{request.host}/{route.key}/{route.provider}{route.path}"

@@ -51,9 +51,9 @@ if TYPE_CHECKING:
     from maxwell.gateway.purse import Purse, Reservation
     from maxwell.records.model_bill import ModelBill
 
-PARTS_MAX: Final = 1_000
+SUB_BUDGETS_MAX: Final = 1_000
 """Maximum number of open sub-budgets; each uses a few hundred bytes."""
-SILENCE_S_MAX: Final = 600.0
+READ_TIMEOUT_S: Final = 600.0
 """Provider read timeout, matching the official SDKs."""
 _BACKLOG: Final = 128
 _READ_BYTES: Final = 1 << 16
@@ -86,7 +86,7 @@ class Gateway:
         purse: Purse,
         *,
         tariff: Path | None = None,
-        silence_s_max: float = SILENCE_S_MAX,
+        silence_s_max: float = READ_TIMEOUT_S,
         on_step: Callable[[CallStep], None] | None = None,
         has_socket: bool = True,
         owner: PurseOwner | None = None,
@@ -350,7 +350,7 @@ class Gateway:
     def _create_sub_budget(self, request: Split) -> None:
         parent = self._purses.get(request.purse)
         sub_budget = None
-        if parent is not None and len(self._purses) <= PARTS_MAX:
+        if parent is not None and len(self._purses) <= SUB_BUDGETS_MAX:
             sub_budget = parent.part(request.energy_uj, request.cost_microusd)
         if parent is None or sub_budget is None:
             self._send(Granted(request.id, None, _available(parent)))

@@ -15,7 +15,7 @@ from maxwell.gateway.json_values import Json
 from maxwell.gateway.published_rates import NAME_LENGTH_MAX
 
 if TYPE_CHECKING:
-    from maxwell.gateway.protocols.base import Api
+    from maxwell.gateway.protocols.base import ApiAdapter
 
 HIDDEN_TOKENS: Final = 1_000
 """Token allowance for provider-added input: chat template, tool and format instructions."""
@@ -92,7 +92,7 @@ class ModelRequest(msgspec.Struct, kw_only=True):
         return any(attempt.model != self.model for attempt in self.attempts)
 
 
-def parse_request(api: Api, data: bytes, model: str | None = None) -> ModelRequest:
+def parse_request(api: ApiAdapter, data: bytes, model: str | None = None) -> ModelRequest:
     """Parses a request body; `model` is the name in the URL, if there is one.
 
     Raises:

@@ -102,7 +102,7 @@ class Prices:
         return rate or Decimal(0)
 
 
-def own_prices(name: str, entry: TariffEntry, tiers: Mapping[str, TariffEntry]) -> Prices:
+def prices_from_tariff(name: str, entry: TariffEntry, tiers: Mapping[str, TariffEntry]) -> Prices:
     """Builds a price list from a tariff file's entry and its entries for service tiers."""
     variants = [
         PriceVariant({setting: tier}, _model_price(prices))

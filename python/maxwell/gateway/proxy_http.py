@@ -52,7 +52,7 @@ def find_proxy(address: str) -> str | None:
     return proxies.get(parts.scheme) or proxies.get("all")
 
 
-def to_provider(
+def upstream_headers(
     headers: Mapping[str, str], provider_headers: Mapping[str, str], *, forwards_credentials: bool
 ) -> CIMultiDict[str]:
     """Returns a client's headers with the provider's key in place of the gateway's.
@@ -73,7 +73,7 @@ def to_provider(
     return forwarded
 
 
-def to_client(response: ClientResponse) -> CIMultiDict[str]:
+def client_headers(response: ClientResponse) -> CIMultiDict[str]:
     """Returns a provider's response headers without connection-specific ones."""
     excluded = _HOP_BY_HOP | _STRIPPED_RESPONSE_HEADERS
     return CIMultiDict(
@@ -95,7 +95,7 @@ async def read_request(request: web.BaseRequest) -> bytes:
     return bytes(body)
 
 
-async def read_answer(response: ClientResponse) -> bytes:
+async def read_response(response: ClientResponse) -> bytes:
     """Reads the provider's response body into memory.
 
     Raises:

@@ -48,7 +48,7 @@ _OUTPUT_MAX: Final = (
 """
 
 
-class Joules(msgspec.Struct, frozen=True):
+class EnergyRates(msgspec.Struct, frozen=True):
     """A model's energy per call, per output token and per input token."""
 
     call_uj: int
@@ -60,7 +60,7 @@ class Joules(msgspec.Struct, frozen=True):
 def load() -> None:
     """Preloads the data, so that the first call does not wait for it."""
     find_prices("", "", "openai")
-    find_joules("")
+    find_energy_rates("")
 
 
 def find_prices(model: str, address: str, provider: str) -> Prices | None:
@@ -84,11 +84,11 @@ def _price_source() -> str:
 
 
 @cache
-def dearest_model(provider: str) -> str:
+def most_expensive_model(provider: str) -> str:
     """Returns a provider's most expensive model, preferring those with an energy estimate."""
     kinds, now = (["input_mtok"], ["output_mtok"]), datetime.now(UTC)
     return max(
-        (find_joules(m.id) is not None, Prices(m, "").rates_microusd(kinds, 1, {}, now), m.id)
+        (find_energy_rates(m.id) is not None, Prices(m, "").rates_microusd(kinds, 1, {}, now), m.id)
         for m in get_snapshot().find_provider(None, provider, None).models
         if not m.deprecated
     )[2]
@@ -100,7 +100,7 @@ def find_output_max(model: str) -> int | None:
     return next((tokens for pattern, tokens in _OUTPUT_MAX if re.match(pattern, name)), None)
 
 
-def find_joules(model: str) -> Joules | None:
+def find_energy_rates(model: str) -> EnergyRates | None:
     """Returns a model's energy estimate; None if it is unlisted or `ecologits` is missing."""
     try:
         from ecologits.model_repository import models
@@ -118,7 +118,7 @@ def find_joules(model: str) -> Joules | None:
         token_uj = (sum(high) - sum(low)) / 2 * _JOULES_PER_KWH * 1_000_000 / _TOKENS
         call_uj = sum(low) / 2 * _JOULES_PER_KWH * 1_000_000 - token_uj * _TOKENS
         spread = (low[1] - low[0]) / sum(low)
-        return Joules(
+        return EnergyRates(
             call_uj=max(0, ceil(call_uj)),
             token_uj=ceil(token_uj),
             source=f"ecologits {version('ecologits')}, ±{ceil(spread * 100)} %",
@@ -126,18 +126,18 @@ def find_joules(model: str) -> Joules | None:
     return None
 
 
-def nearest_joules(model: str) -> tuple[str, Joules] | None:
+def nearest_energy_rates(model: str) -> tuple[str, EnergyRates] | None:
     """Returns the most similarly named model and its energy estimate, for error hints."""
-    if not has_joules():
+    if not has_ecologits():
         return None
     from ecologits.model_repository import models
 
     name = near_miss(model, (m.name for m in models.list_models()))
-    found = None if name is None else find_joules(name)
+    found = None if name is None else find_energy_rates(name)
     return None if name is None or found is None else (name, found)
 
 
-def has_joules() -> bool:
+def has_ecologits() -> bool:
     """Returns whether `ecologits` is installed."""
     return find_spec("ecologits") is not None
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.gateway.shortfall import lacking
+from maxwell.gateway.shortfall import shortfall_text
 from maxwell.records.amount import NOTHING
 
 if TYPE_CHECKING:
@@ -40,6 +40,6 @@ class PurseOwner:
         """Returns the error message for a call that was rejected for insufficient funds."""
         text = (
             f"the run's budget does not allow this call: {refused.call.model} may need "
-            f"{lacking(refused.amount, refused.left)}"
+            f"{shortfall_text(refused.amount, refused.left)}"
         )
         return f"{text}; give this helper a larger part" if refused.purse else text

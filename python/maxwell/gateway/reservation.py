@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.control_protocol import ReserveMode
     from maxwell.gateway.model_request import ModelRequest
     from maxwell.gateway.routes import Route
-    from maxwell.gateway.tariff import Terms
+    from maxwell.gateway.tariff import ModelRates
     from maxwell.gateway.upstream import Upstream
     from maxwell.records.model_bill import CallRecord
 
@@ -75,7 +75,7 @@ class Reserver:
         route: Route,
         parsed: ModelRequest,
         upstream: Upstream,
-        terms_of: Callable[[str | None], Terms],
+        terms_of: Callable[[str | None], ModelRates],
     ) -> None:
         assert route.api is not None
         self._request = request

@@ -9,7 +9,7 @@ import msgspec
 
 if TYPE_CHECKING:
     from maxwell.gateway.model_request import ModelRequest
-    from maxwell.gateway.protocols.base import Api
+    from maxwell.gateway.protocols.base import ApiAdapter
     from maxwell.gateway.reservation import Reserved
     from maxwell.gateway.upstream import Upstream
 
@@ -33,7 +33,7 @@ class OutgoingBody:
     """
 
     def __init__(
-        self, api: Api, request: ModelRequest, upstream: Upstream, reserved: Reserved
+        self, api: ApiAdapter, request: ModelRequest, upstream: Upstream, reserved: Reserved
     ) -> None:
         self._api = api
         self._request = request

@@ -10,7 +10,7 @@ from maxwell.gateway.protocols import anthropic, gemini, ollama, openai
 from maxwell.gateway.providers import ANTHROPIC, GEMINI, OLLAMA, OPENAI, PROVIDERS
 
 if TYPE_CHECKING:
-    from maxwell.gateway.protocols.base import Api
+    from maxwell.gateway.protocols.base import ApiAdapter
 
 CHAT: Final = openai.Chat()
 RESPONSES: Final = openai.Responses()
@@ -28,7 +28,7 @@ _PREFIXES: Final = {
     GEMINI: r"(?:/v1(?:alpha|beta)?)?",
     OLLAMA: "/api",
 }
-_ENDPOINTS: Final[dict[str, list[tuple[str, str, Api | None]]]] = {
+_ENDPOINTS: Final[dict[str, list[tuple[str, str, ApiAdapter | None]]]] = {
     # Methods, path after the prefix, and adapter; free endpoints have no adapter.
     OPENAI: [
         ("POST", "/chat/completions", CHAT),
@@ -94,7 +94,7 @@ class Route(NamedTuple):
     path: str
     prefix: str = ""
     model: str | None = None
-    api: Api | None = None
+    api: ApiAdapter | None = None
     is_free: bool = False
 
 

@@ -15,11 +15,13 @@ if TYPE_CHECKING:
 
     from maxwell.gateway.model_request import ModelRequest
     from maxwell.gateway.protocols.base import Usage
-    from maxwell.gateway.tariff import Terms
+    from maxwell.gateway.tariff import ModelRates
     from maxwell.gateway.upstream import Upstream
 
 
-def remember(upstream: Upstream, request: ModelRequest, usage: Usage, digest: str) -> None:
+def cache_response_metadata(
+    upstream: Upstream, request: ModelRequest, usage: Usage, digest: str
+) -> None:
     """Records what a response reveals about stored input, account defaults and deployments."""
     upstream.history.forget(request.conversation)
     for name, tokens in usage.stored.items():
@@ -74,7 +76,7 @@ def price_usage(
     )
 
 
-def _resolve(upstream: Upstream, request: ModelRequest, reported: str) -> tuple[str, Terms]:
+def _resolve(upstream: Upstream, request: ModelRequest, reported: str) -> tuple[str, ModelRates]:
     """Returns the model name and rates to bill, given the model reported in a response."""
     requested = upstream.terms(request.model)
     if reported != request.model and _is_name(reported):

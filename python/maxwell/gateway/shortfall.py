@@ -10,11 +10,11 @@ if TYPE_CHECKING:
     from maxwell.records.amount import Amount
 
 
-def lacking(required: Amount, left: tuple[int | None, int | None]) -> str:
+def shortfall_text(required: Amount, left: tuple[int | None, int | None]) -> str:
     """Compares the cost of a call with the amount left, for each limit that it exceeds.
 
     >>> from maxwell.gateway.purse import Amount
-    >>> lacking(Amount(264_000_000, 900), (9_000_000, None))
+    >>> shortfall_text(Amount(264_000_000, 900), (9_000_000, None))
     'up to 264 J, and 9 J are left'
     """
     texts = [

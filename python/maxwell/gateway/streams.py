@@ -14,7 +14,7 @@ from maxwell.gateway.json_values import Json, as_object, decode
 from maxwell.gateway.protocols.base import StreamState
 
 if TYPE_CHECKING:
-    from maxwell.gateway.protocols.base import Api
+    from maxwell.gateway.protocols.base import ApiAdapter
 
 EVENT_BYTES_MAX: Final = 32 << 20
 """Event size limit. The Responses API's last event holds the whole response."""
@@ -27,7 +27,7 @@ class TooLong(Exception):
     """A stream event exceeds `EVENT_BYTES_MAX`."""
 
 
-class Events:
+class EventSplitter:
     """Splits a stream into events, each with its terminator."""
 
     def __init__(self, *, is_ndjson: bool = False) -> None:
@@ -60,7 +60,7 @@ class Events:
         return bytes(self._buffer)
 
 
-class UsageWatch:
+class UsageTracker:
     """Extracts token usage from a response stream as it is forwarded.
 
     Args:
@@ -68,12 +68,12 @@ class UsageWatch:
         hides: whether to strip usage from the events sent to the client.
     """
 
-    def __init__(self, api: Api, *, hides: bool) -> None:
+    def __init__(self, api: ApiAdapter, *, hides: bool) -> None:
         self._api = api
         self._hides = hides
         self.state = StreamState()
 
-    def take(self, event: bytes) -> bytes:
+    def process_event(self, event: bytes) -> bytes:
         """Processes an event and returns the bytes to forward, which may be empty."""
         data = event_data(event)
         if not data:

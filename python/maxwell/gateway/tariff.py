@@ -8,16 +8,16 @@ from urllib.parse import urlsplit
 
 from maxwell.gateway.control_protocol import TariffEntry
 from maxwell.gateway.error_responses import Refusal
-from maxwell.gateway.prices import Prices, own_prices
+from maxwell.gateway.prices import Prices, prices_from_tariff
 from maxwell.gateway.providers import AZURE, OLLAMA, OLLAMA_PORT, PROVIDERS
 from maxwell.gateway.published_rates import (
     NAME_LENGTH_MAX,
-    Joules,
-    find_joules,
+    EnergyRates,
+    find_energy_rates,
     find_output_max,
     find_prices,
-    has_joules,
-    nearest_joules,
+    has_ecologits,
+    nearest_energy_rates,
 )
 from maxwell.gateway.tariff_file import ENERGY_EXAMPLE, MONEY_EXAMPLE
 from maxwell.units import format_energy
@@ -28,10 +28,10 @@ if TYPE_CHECKING:
 
 _CACHED_MODELS: Final = 1_000
 _TIERS: Final = ("priority", "fast", "ultrafast", "flex", "scale")
-_LOCAL: Final = own_prices("local", TariffEntry(input_microusd=0, source="local model"), {})
+_LOCAL: Final = prices_from_tariff("local", TariffEntry(input_microusd=0, source="local model"), {})
 
 
-class Terms(NamedTuple):
+class ModelRates(NamedTuple):
     """A model's prices, energy rates and token limits. None means unknown.
 
     Attributes:
@@ -41,7 +41,7 @@ class Terms(NamedTuple):
     """
 
     prices: Prices | None
-    joules: Joules | None
+    joules: EnergyRates | None
     context_window: int | None = None
     output_max: int | None = None
     is_user_priced: bool = False
@@ -81,7 +81,13 @@ class Tariff:
         self.terms = lru_cache(_CACHED_MODELS)(self._look_up)
 
     def check(
-        self, terms: Terms, model: str, provider: str, requires: tuple[bool, bool], *, writes: bool
+        self,
+        terms: ModelRates,
+        model: str,
+        provider: str,
+        requires: tuple[bool, bool],
+        *,
+        writes: bool,
     ) -> None:
         """Checks that a model has the (energy estimate, price) that `requires` demands.
 
@@ -99,9 +105,9 @@ class Tariff:
         hint = ""
         if provider == AZURE and terms.prices is None:
             keys, hint = ['model = "…"'], ", naming the deployment's model"
-        elif no_energy and not has_joules():
+        elif no_energy and not has_ecologits():
             hint = f"; published estimates come with: {extra_command('models')}"
-        elif no_energy and writes and (near := nearest_joules(shown)) is not None:
+        elif no_energy and writes and (near := nearest_energy_rates(shown)) is not None:
             hint = f'; "{near[0]}" is estimated at {format_energy(near[1].token_uj)} a token'
         raise Refusal(
             "request",
@@ -109,7 +115,7 @@ class Tariff:
             f'Add this line to {self._file}: "{shown}" = {{ {", ".join(keys)} }}{hint}',
         )
 
-    def _look_up(self, model: str, provider: str, address: str) -> Terms:
+    def _look_up(self, model: str, provider: str, address: str) -> ModelRates:
         names = [model.lower(), model.lower().removesuffix(":latest")]
         alias = next((self._entries[name].model for name in names if name in self._entries), "")
         model = alias or model
@@ -118,9 +124,9 @@ class Tariff:
         else:
             prices = find_prices(model, address, PROVIDERS[provider].price_id or provider)
             listed_as = model if prices is None else prices.model_id
-        terms = Terms(
+        terms = ModelRates(
             prices,
-            find_joules(model) or find_joules(listed_as),
+            find_energy_rates(model) or find_energy_rates(listed_as),
             None if prices is None else prices.context_window,
             find_output_max(listed_as),
             is_user_priced=bool(alias),
@@ -131,16 +137,18 @@ class Tariff:
                 terms = self._apply(name, terms)
         return terms
 
-    def _apply(self, name: str, terms: Terms) -> Terms:
+    def _apply(self, name: str, terms: ModelRates) -> ModelRates:
         entry = self._entries[name]
         if entry.input_microusd is not None:
             found = {tier: self._entries.get(f"{name}@{tier}") for tier in _TIERS}
             # OpenAI has two names for this tier.
             found["fast"] = found["priority"] = found["fast"] or found["priority"]
             tiers = {k: v for k, v in found.items() if v and v.input_microusd is not None}
-            terms = terms._replace(prices=own_prices(name, entry, tiers), is_user_priced=True)
+            terms = terms._replace(
+                prices=prices_from_tariff(name, entry, tiers), is_user_priced=True
+            )
         if entry.input_uj is not None:
-            joules = Joules(entry.call_uj, entry.output_uj, entry.source, entry.input_uj)
+            joules = EnergyRates(entry.call_uj, entry.output_uj, entry.source, entry.input_uj)
             terms = terms._replace(joules=joules)
         return terms._replace(output_max=entry.output_tokens_max or terms.output_max)
 

@@ -15,8 +15,8 @@ import msgspec
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.json_values import as_count, as_object, decode
 from maxwell.gateway.providers import AZURE, OPENAI, OPENROUTER, PROVIDERS
-from maxwell.gateway.proxy_http import find_proxy, read_answer, to_provider
-from maxwell.gateway.published_rates import dearest_model
+from maxwell.gateway.proxy_http import find_proxy, read_response, upstream_headers
+from maxwell.gateway.published_rates import most_expensive_model
 from maxwell.gateway.token_history import TokenHistory
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from maxwell.gateway.control_protocol import Provider
     from maxwell.gateway.json_values import Json
-    from maxwell.gateway.tariff import Tariff, Terms
+    from maxwell.gateway.tariff import ModelRates, Tariff
 
 _MODELS_MAX: Final = 1_000
 _COUNT_TIMEOUT_S: Final = 30.0
@@ -92,14 +92,14 @@ class Upstream:
         """Returns the lock of a conversation or deployment."""
         return self._locks.setdefault(name, asyncio.Lock())
 
-    def listed(self, model: str) -> Terms:
+    def listed(self, model: str) -> ModelRates:
         """Returns a model's tariff rates without resolving learned deployment names."""
         return self._tariff.terms(model, self.name, self.address)
 
-    def terms(self, model: str | None) -> Terms:
+    def terms(self, model: str | None) -> ModelRates:
         """Returns the rates of a model or deployment. None selects the most expensive model."""
         if model is None:
-            return self.listed(dearest_model("anthropic"))
+            return self.listed(most_expensive_model("anthropic"))
         facts, terms = self.facts(model), self.listed(model)
         if facts.deployed:
             deployed = self.listed(facts.deployed)
@@ -125,7 +125,7 @@ class Upstream:
 
         `is_extra` marks a request that the gateway makes in addition to the client's.
         """
-        headers = to_provider(
+        headers = upstream_headers(
             request.headers,
             self._provider.headers,
             forwards_credentials=PROVIDERS[self.name].key_optional,
@@ -155,7 +155,7 @@ class Upstream:
                     request, path, msgspec.json.encode(body), is_extra=True
                 ) as response,
             ):
-                data = await read_answer(response)
+                data = await read_response(response)
         except (aiohttp.ClientError, TimeoutError, Refusal):
             return None
         # A 404 may only mean that this request names an unknown model or file.

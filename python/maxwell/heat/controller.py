@@ -25,13 +25,14 @@ from maxwell.heat.handover import HandoverProtocol
 from maxwell.heat.host_sensors import sensor_reader
 from maxwell.heat.node import HeatNode
 from maxwell.heat.peer_directory import PeerDirectory
-from maxwell.heat.price import LN_PRICE_MAX, PPM
+from maxwell.heat.price import LN_PRICE_MAX
 from maxwell.heat.scale import UNIT_MW, node_settings
 from maxwell.heat.settings import READING_PERIOD_MS
 from maxwell.heat.signing import Ed25519Signer, KeyRing
 from maxwell.heat.thermometer import TemperatureSource
 from maxwell.heat.transport.link import HELLO_MS, DatagramLink
 from maxwell.heat.wire import PACKET_BYTES_MAX
+from maxwell.units import PPM
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -14,13 +14,13 @@ from math import exp
 from typing import TYPE_CHECKING, Final
 
 from maxwell.heat.numeric import Number, at_least, at_most
+from maxwell.units import PPM
 
 if TYPE_CHECKING:
     from maxwell.heat.settings import HeatSettings
 
 LN_PRICE_MAX: Final = 5.5
 """ln 256, rounded down, because the auction clamps bids to 256 times the reserve price."""
-PPM: Final = 1_000_000
 SMALL_NODES, LARGE_NODES = 10, 40
 SMALL_PART: Final = 0.6
 

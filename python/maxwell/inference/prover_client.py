@@ -118,14 +118,14 @@ class Prover:
                     return item[1], False
             return None, self._running == key
 
-    def wait(self, key: JobKey, *, give_up: Callable[[], bool] = bool) -> JobResult | None:
+    def wait(self, key: JobKey, *, is_cancelled: Callable[[], bool] = bool) -> JobResult | None:
         """Blocks until a submitted job finishes, and consumes its result.
 
-        `give_up` is polled ten times per second so that a signal can interrupt the wait. If it
+        `is_cancelled` is polled ten times per second so that a signal can interrupt the wait. If it
         returns true, this method returns None.
         """
         with self._changed:
-            while not give_up():
+            while not is_cancelled():
                 for item in self._done:
                     if item[0] == key:
                         self._done.remove(item)

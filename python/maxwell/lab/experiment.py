@@ -139,7 +139,7 @@ def run_side(
 
     limit = WRONG_ANSWERS_MAX if patience == -1 else patience
     with WorkDir() as place:
-        folder = place.folder / "published"
+        folder = place.directory / "published"
         folder.mkdir()
         with Sponsor(plan, folder, patience=limit) as sponsor:
             if side in ("market", "equal-bids"):

@@ -10,7 +10,7 @@ from maxwell.lab.experiment import SIDES, scientist_vs_leech
 from maxwell.lab.plan import KINDS, Kind
 from maxwell.lab.result import BASELINE, OURS, Experiment, Interval, SideName, interval
 from maxwell.records.json_integers import JsonValue, to_json
-from maxwell.util.machine import here
+from maxwell.util.machine import current_machine_label
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -143,7 +143,7 @@ def markdown(found: Sweep) -> str:
     over = f"95 % intervals over seeds {', '.join(map(str, seeds))}"
     if len(seeds) == 1:
         over = f"Seed {seeds[0]}"
-    lines += ["", f"{over}. {_meter(found)}", "", f"Measured {here()}.", ""]
+    lines += ["", f"{over}. {_meter(found)}", "", f"Measured {current_machine_label()}.", ""]
     return "\n".join(lines)
 
 

@@ -19,6 +19,7 @@ import msgspec
 from maxwell.errors import ConfigError
 from maxwell.records.events import read_events
 from maxwell.records.json_integers import JsonValue, to_json
+from maxwell.units import NS_PER_S
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
@@ -40,7 +41,6 @@ _REQUIRED_MODEL: Final = "digits_cnn"
 _SMALLER: Final = "digits_mlp"
 _ROUNDS: Final = 100
 _MODULES: Final = {"looper": "spin", "miner": "leech"}
-_NS: Final = 1_000_000_000
 
 
 class InferenceGuestResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -196,7 +196,7 @@ def _sample_balances(purses: dict[str, list[tuple[int, int]]], t_ns: int, rows: 
     """Records each guest's balance at most twice per second."""
     for row in cast("list[list[str]]", rows):
         known = purses[row[0]]
-        if not known or t_ns - known[-1][0] >= _NS // 2:
+        if not known or t_ns - known[-1][0] >= NS_PER_S // 2:
             known.append((t_ns, int(row[4])))
 
 

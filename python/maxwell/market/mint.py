@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from maxwell.energy.model import IDLE_POWER_PER_CELL_MW_DEFAULT
 from maxwell.errors import ConfigError, InternalError
-from maxwell.units import format_energy, format_power
+from maxwell.units import PPM, format_energy, format_power
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from maxwell.config.schema import FleetConfig
     from maxwell.market.ledger import Ledger
 
-_PPM: Final = 1_000_000
 _PJ_PER_UJ: Final = 1_000_000
 
 
@@ -70,9 +69,9 @@ class PowerMint:
                 code="MX1013",
                 hint="raise --power, or set idle_power under [node] to what this machine draws",
             )
-        if min(shares_ppm.values(), default=0) < 0 or sum(shares_ppm.values()) > _PPM:
+        if min(shares_ppm.values(), default=0) < 0 or sum(shares_ppm.values()) > PPM:
             raise ConfigError(
-                f"income shares sum to {sum(shares_ppm.values()) / _PPM:g}",
+                f"income shares sum to {sum(shares_ppm.values()) / PPM:g}",
                 code="MX1014",
                 hint="each from 0 on, at most 1 in all",
             )
@@ -85,7 +84,7 @@ class PowerMint:
         self._minted_before = 0
         self._elapsed_ns = 0
         self._system_uj = 0
-        self._cap_ppm = _PPM
+        self._cap_ppm = PPM
         self._cap_pj = 0
         """Sub-microjoule remainder of the energy allowed by the cap."""
         self._granted_pj = 0
@@ -97,7 +96,7 @@ class PowerMint:
 
     def set_shares(self, shares_ppm: Mapping[str, int]) -> None:
         """Sets the accounts' income shares, effective from the end of the last epoch."""
-        assert sum(shares_ppm.values()) <= _PPM, "at most all of it"
+        assert sum(shares_ppm.values()) <= PPM, "at most all of it"
         self._base_pj = max(self._base_pj, self._granted_pj - self._system_uj * _PJ_PER_UJ)
         self._minted_before += sum(self._minted.values())
         self._shares_ppm = {name: share for name, share in shares_ppm.items() if share > 0}
@@ -105,7 +104,7 @@ class PowerMint:
 
     def set_cap(self, ppm: int) -> None:
         """Sets the fraction of the power cap to mint, effective from the end of the last epoch."""
-        assert 0 <= ppm <= _PPM, "a share"
+        assert 0 <= ppm <= PPM, "a share"
         self._cap_ppm = ppm
 
     def set_idle(self, idle_power_mw: int) -> None:
@@ -133,13 +132,13 @@ class PowerMint:
         delta_ns = elapsed_ns - self._elapsed_ns
         cap_uj, self._cap_pj = divmod(self._cap_pj + self._power_mw * delta_ns, _PJ_PER_UJ)
         ledger.sums.cap_uj += cap_uj
-        self._granted_pj += self._net_mw * delta_ns * self._cap_ppm // _PPM
+        self._granted_pj += self._net_mw * delta_ns * self._cap_ppm // PPM
         self._elapsed_ns = elapsed_ns
         self._system_uj = max(self._system_uj, system_uj)
         available_pj = max(0, self._granted_pj - self._system_uj * _PJ_PER_UJ - self._base_pj)
         income: dict[str, int] = {}
         for name, share in self._shares_ppm.items():
-            due = available_pj * share // (_PPM * _PJ_PER_UJ) - self._minted[name]
+            due = available_pj * share // (PPM * _PJ_PER_UJ) - self._minted[name]
             if due <= 0:
                 continue
             ledger.mint(due, line="power")

@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 from shlex import quote
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from maxwell.observe.explain_command import counterfactuals
 from maxwell.observe.model_calls import call_lines
-from maxwell.observe.number_format import ended, joules, price, share
-from maxwell.units import format_bytes, format_duration, format_energy
+from maxwell.observe.number_format import joules, outcome_text, price, share
+from maxwell.units import NS_PER_S, PPM, format_bytes, format_duration, format_energy
 
 if TYPE_CHECKING:
     from maxwell.observe.report import Report
     from maxwell.records.run import ProcessRecord
-
-_NS: Final = 1_000_000_000
-_PPM: Final = 1_000_000
 
 
 def exit_summary_lines(report: Report) -> list[str]:
@@ -46,7 +43,7 @@ def bill_lines(process: ProcessRecord, accuracy: str, *, is_conserved: bool) -> 
     lifetime_ns = process.died_ns - process.born_ns
     earned = f"earned {joules(process.earned_credits)}; " if process.earned_credits else ""
     lines = [
-        f"{process.name} {ended(process.outcome)}{code} after "
+        f"{process.name} {outcome_text(process.outcome)}{code} after "
         f"{format_duration(lifetime_ns)}{reason}",
         f"burned {joules(process.energy_uj)} ({accuracy}) in {_usage_text(process)}; "
         f"memory {format_bytes(process.memory_bytes_max)}",
@@ -60,7 +57,7 @@ def bill_lines(process: ProcessRecord, accuracy: str, *, is_conserved: bool) -> 
         limit = format_energy(process.energy_max_uj)
         lines.append(f"the job has used {format_energy(process.used_uj)} of --energy-max {limit}")
     if process.metered_by:
-        lines += counterfactuals(process, process.paid_credits * _NS // max(1, lifetime_ns))
+        lines += counterfactuals(process, process.paid_credits * NS_PER_S // max(1, lifetime_ns))
     return lines
 
 
@@ -69,7 +66,7 @@ def _usage_text(process: ProcessRecord) -> str:
     if process.metered_by:
         return f"{format_duration(process.cpu_ns)} of CPU time"
     burned = process.energy_uj - process.uncollected_uj
-    mean_ppm = _PPM * (burned + process.premium_credits) // burned if burned else _PPM
+    mean_ppm = PPM * (burned + process.premium_credits) // burned if burned else PPM
     noun = "slice" if process.slices == 1 else "slices"
     return f"{process.slices:,} {noun} at {price(mean_ppm)} credits/µJ"
 

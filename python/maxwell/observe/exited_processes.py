@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 _STATUS_FIELDS: Final = frozenset({"outcome", "reason", "exit_code"})
 
 
-def past_process(records: Path, name: str) -> tuple[ProcessRecord, ProcessHistory]:
+def load_exited_process(records: Path, name: str) -> tuple[ProcessRecord, ProcessHistory]:
     """Returns the record and history of the last exited process named `name`.
 
     The records are not verified; `maxwell audit` does that.

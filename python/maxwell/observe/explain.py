@@ -12,8 +12,8 @@ import msgspec
 
 from maxwell.observe import explain_command
 from maxwell.observe.history import ProcessHistory, Sample
-from maxwell.observe.number_format import bits, joules, moment, price, significant
-from maxwell.units import format_bytes
+from maxwell.observe.number_format import bits, format_elapsed, joules, price, significant
+from maxwell.units import NS_PER_S, format_bytes
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -22,14 +22,13 @@ if TYPE_CHECKING:
     from maxwell.records.json_integers import JsonValue
     from maxwell.records.run import ProcessRecord
 
-NS: Final = 1_000_000_000
 MIB: Final = 1 << 20
 
 RENT_CREDITS_PER_MIB_S: Final = 400
 RENT_CREDITS_PER_S: Final = 2_000
 """Memory rent plus base rent; see docs/concepts/economy.md."""
 
-RATE_WINDOW_NS: Final = 5 * NS
+RATE_WINDOW_NS: Final = 5 * NS_PER_S
 """Spending rates are averaged over at most this period before the process exited."""
 
 SHOWN_COSTS_MIN_RATIO: Final = 0.0005
@@ -122,7 +121,7 @@ def _log_gap(report: Report) -> str:
             f"{EVENTS_FILE} is missing or empty: bids, prices and the purse's course are not known"
         )
     return (
-        f"{EVENTS_FILE} ends after {moment(history.end_ns)} of {moment(wall_ns)}: bids, prices and "
+        f"{EVENTS_FILE} ends after {format_elapsed(history.end_ns)} of {format_elapsed(wall_ns)}: bids, prices and "
         "the purse's course are not known from then on"
     )
 
@@ -142,7 +141,7 @@ def explain_unfinished(events: Path, name: str) -> Explanation:
         return explained
     # No cell reported the exit, so the slice count and refund are unknown.
     fact = (
-        f"By then it had lived {moment(process.died_ns - process.born_ns)}, burned "
+        f"By then it had lived {format_elapsed(process.died_ns - process.born_ns)}, burned "
         f"{joules(process.energy_uj)}, paid {joules(process.paid_credits)}, "
         f"{_earnings_text(process)}, "
         f"and had {joules(process.returned_credits)} in its purse."
@@ -172,7 +171,7 @@ def explain_record(process: ProcessRecord, history: ProcessHistory) -> Explanati
         )
     if history.repeated_ns is not None:
         facts.append(
-            f"From {moment(history.repeated_ns)} on it printed what it had printed before, "
+            f"From {format_elapsed(history.repeated_ns)} on it printed what it had printed before, "
             f"{_pluralize(history.repeated, 'time')} or more. Nobody sponsors it, so that this "
             f"lowered "
             "the weight of its bids."
@@ -252,7 +251,7 @@ def _rates(process: ProcessRecord, history: ProcessHistory) -> tuple[int, int]:
     lifetime_ns = process.died_ns - process.born_ns
     if lifetime_ns <= 0:
         return 0, 0
-    income = process.earned_credits * NS // lifetime_ns
+    income = process.earned_credits * NS_PER_S // lifetime_ns
     ended_ns = process.died_ns if history.died_ns is None else history.died_ns
     window = [s for s in history.samples if s.t_ns >= ended_ns - RATE_WINDOW_NS]
     # A nearly bankrupt process pays only rent, so exclude samples from its runway.
@@ -262,8 +261,8 @@ def _rates(process: ProcessRecord, history: ProcessHistory) -> tuple[int, int]:
         span_ns = window[-1].t_ns - window[0].t_ns
         burned = window[-1].energy_uj - window[0].energy_uj
         prices = sum(sample.price_ppm for sample in window) // len(window)
-        return burned * prices // 1_000_000 * NS // span_ns + runway, income
-    return process.paid_credits * NS // lifetime_ns, income
+        return burned * prices // 1_000_000 * NS_PER_S // span_ns + runway, income
+    return process.paid_credits * NS_PER_S // lifetime_ns, income
 
 
 def _rent_per_s(process: ProcessRecord) -> int:
@@ -271,12 +270,12 @@ def _rent_per_s(process: ProcessRecord) -> int:
     lifetime_ns = process.died_ns - process.born_ns
     if lifetime_ns <= 0:
         return RENT_CREDITS_PER_S
-    return (process.rent_credits + process.rent_unpaid) * NS // lifetime_ns
+    return (process.rent_credits + process.rent_unpaid) * NS_PER_S // lifetime_ns
 
 
 def _describe_exit(process: ProcessRecord) -> list[str]:
     """Returns sentences that describe how a process ended."""
-    lifetime = moment(process.died_ns - process.born_ns)
+    lifetime = format_elapsed(process.died_ns - process.born_ns)
     burned = joules(process.energy_uj)
     facts: list[str] = []
     if process.died_ns <= process.born_ns and process.slices == 0:
@@ -433,7 +432,7 @@ def _bankruptcy_advice(process: ProcessRecord, spending: int, income: int) -> li
         extra = _round_joules(max(opening_credits(process) // 4, 1_000_000))
         texts.append(
             f"Money: {joules(extra)} more in `funds` would have paid another "
-            f"{moment(extra * NS // net)} at its late spending of "
+            f"{format_elapsed(extra * NS_PER_S // net)} at its late spending of "
             f"{joules(spending)}/s{_income_clause(income)}."
         )
         texts.append(
@@ -441,35 +440,37 @@ def _bankruptcy_advice(process: ProcessRecord, spending: int, income: int) -> li
             f"it earned {f'{joules(income)}/s' if income else 'nothing'}."
         )
     memory_rent = max(_rent_per_s(process) - RENT_CREDITS_PER_S, 0)
-    rent_uj = memory_rent * (process.died_ns - process.born_ns) // NS // 2
+    rent_uj = memory_rent * (process.died_ns - process.born_ns) // NS_PER_S // 2
     saved_uj = rent_uj + process.tax_credits // 2
     memory_matters = memory_rent > 0 and saved_uj * 20 > process.paid_credits
     if net > 0 and memory_matters:
         half = format_bytes(memory_rent * MIB // RENT_CREDITS_PER_MIB_S // 2)
-        gained = saved_uj * NS // max(net - memory_rent // 2, 1)
+        gained = saved_uj * NS_PER_S // max(net - memory_rent // 2, 1)
         texts.append(
             f"Memory: {half} less (half of its mean) would have saved "
             f"{joules(rent_uj)} of rent and {joules(process.tax_credits // 2)} of "
-            f"erasure tax, enough for another {moment(gained)}."
+            f"erasure tax, enough for another {format_elapsed(gained)}."
         )
     freed_uj = min(process.freed_bits // 2048, process.tax_credits)
     if net > 0 and freed_uj * 20 > process.paid_credits:
-        gained = freed_uj * NS // net
+        gained = freed_uj * NS_PER_S // net
         texts.append(
             f"Reuse: keeping buffers instead of freeing {format_bytes(process.freed_bits // 8)} "
             f"would have saved up to {joules(freed_uj)} of erasure tax, enough for another "
-            f"{moment(gained)}."
+            f"{format_elapsed(gained)}."
         )
     if net > 0 and process.premium_credits * 20 > process.paid_credits:
-        gained = process.premium_credits * NS // net
+        gained = process.premium_credits * NS_PER_S // net
         texts.append(
             f"Patience: bidding only the reserve would have saved up to "
             f"{joules(process.premium_credits)} of premium, enough for another "
-            f"{moment(gained)}, at the price of fewer slices per second."
+            f"{format_elapsed(gained)}, at the price of fewer slices per second."
         )
     if net > 0 and not memory_matters and spending > 2 * _rent_per_s(process):
-        idle = process.paid_credits * NS // max(_rent_per_s(process), 1)
-        texts.append(f"Sleep: had it only slept, its rent alone would have lasted {moment(idle)}.")
+        idle = process.paid_credits * NS_PER_S // max(_rent_per_s(process), 1)
+        texts.append(
+            f"Sleep: had it only slept, its rent alone would have lasted {format_elapsed(idle)}."
+        )
     return texts
 
 

@@ -5,13 +5,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.model_calls import call_lines
-from maxwell.observe.number_format import joules, moment
-from maxwell.units import format_bytes
+from maxwell.observe.number_format import format_elapsed, joules
+from maxwell.units import NS_PER_S, format_bytes
 
 if TYPE_CHECKING:
     from maxwell.records.run import ProcessRecord
 
-NS: Final = 1_000_000_000
 
 RULES: Final = {
     "finished": "A command that ends by itself gives the rest of its budget back.",
@@ -34,10 +33,10 @@ RULES: Final = {
 
 def what_happened(process: ProcessRecord) -> list[str]:
     """Returns sentences that describe how a command ended."""
-    lifetime = moment(process.died_ns - process.born_ns)
+    lifetime = format_elapsed(process.died_ns - process.born_ns)
     burned, rent = joules(process.energy_uj), joules(process.rent_credits)
     facts = [
-        f"It lived {lifetime} and used {moment(process.cpu_ns)} of CPU time with all that it "
+        f"It lived {lifetime} and used {format_elapsed(process.cpu_ns)} of CPU time with all that it "
         f"started, counted by its {process.metered_by}: {burned}.",
         f"It held {format_bytes(process.memory_bytes_max)} at most, for {rent} of rent, and gave "
         f"{joules(process.returned_credits)} back.",
@@ -74,7 +73,7 @@ def counterfactuals(process: ProcessRecord, spending: int) -> list[str]:
     extra_credits = max(process.paid_credits, 1_000_000)
     texts = [
         f"Money: twice the budget would have paid another "
-        f"{moment(extra_credits * NS // spending)} at its "
+        f"{format_elapsed(extra_credits * NS_PER_S // spending)} at its "
         f"late spending of {joules(spending)}/s."
     ]
     if process.rent_credits * 20 > process.paid_credits:

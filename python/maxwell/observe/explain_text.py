@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.columns import Column, build_table
-from maxwell.observe.number_format import curve, ended, joules, moment, price, share
+from maxwell.observe.number_format import curve, format_elapsed, joules, outcome_text, price, share
 from maxwell.observe.table import OUTCOME_STYLES
 
 if TYPE_CHECKING:
@@ -34,8 +34,8 @@ def explanation_view(explanation: Explanation, *, width: int) -> RenderableType:
         Text.assemble(
             (explanation.process, "bold"),
             ": ",
-            (ended(explanation.outcome), f"bold {style}"),
-            f" at {moment(explanation.died_ns)}",
+            (outcome_text(explanation.outcome), f"bold {style}"),
+            f" at {format_elapsed(explanation.died_ns)}",
             f" ({explanation.reason})" if explanation.reason else "",
         )
     ]
@@ -72,7 +72,7 @@ def _span(explanation: Explanation) -> str:
     """Labels the period that the balance history covers; a daemon retains only the end."""
     points = explanation.balances
     known_ns = explanation.died_ns - points[0][0] if points else 0
-    return f"last {moment(known_ns)}" if known_ns * 2 < explanation.lived_ns else "life"
+    return f"last {format_elapsed(known_ns)}" if known_ns * 2 < explanation.lived_ns else "life"
 
 
 def _curve(explanation: Explanation, width: int) -> list[Text]:
@@ -92,7 +92,7 @@ def _curve(explanation: Explanation, width: int) -> list[Text]:
     for row, line in enumerate(lines):
         label = top if row == 0 else "0 J" if row == CURVE_HEIGHT - 1 else ""
         drawn.append(Text.assemble(f"{label:>{AXIS_WIDTH - 1}} ", (line, "cyan")))
-    start, end = moment(points[0][0]), moment(explanation.died_ns)
+    start, end = format_elapsed(points[0][0]), format_elapsed(explanation.died_ns)
     drawn_width = max(len(lines[0]), len(start) + len(end) + 1)
     drawn.append(Text(" " * AXIS_WIDTH + start + end.rjust(drawn_width - len(start)), style="dim"))
     return drawn
@@ -116,7 +116,7 @@ def _costs(costs: Sequence[Cost], width: int) -> RenderableType:
 def _samples(samples: Sequence[Sample], width: int) -> RenderableType:
     """Renders a table of a process's most recent samples."""
     columns = [
-        Column(title="time", cells=[moment(sample.t_ns) for sample in samples], rank=0),
+        Column(title="time", cells=[format_elapsed(sample.t_ns) for sample in samples], rank=0),
         Column(title="state", cells=[sample.state for sample in samples], rank=1, justify="left"),
         Column(title="bid", cells=[price(sample.bid_ppm) for sample in samples], rank=0),
         Column(title="price", cells=[price(sample.price_ppm) for sample in samples], rank=0),

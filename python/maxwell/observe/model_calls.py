@@ -93,7 +93,7 @@ def _line(bill: ModelBill) -> str:
     return f"{bill.model}: {'; '.join(parts)}"
 
 
-class CallEvents:
+class ModelCallReplay:
     """Rebuilds model call charges from the events of a run that wrote no report."""
 
     def __init__(self) -> None:
@@ -102,7 +102,7 @@ class CallEvents:
         self.paid_credits = 0
         """Credits paid from the budget; includes in-flight calls after `models` is called."""
 
-    def take(self, event: Event) -> None:
+    def apply_event(self, event: Event) -> None:
         """Applies a `model_call` event."""
         number = event.integer("number")
         amount = Amount(event.integer("energy_uj"), event.integer("cost_microusd"))

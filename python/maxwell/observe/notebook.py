@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.number_format import joules, seconds, share
 from maxwell.observe.table import run_line
+from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from maxwell.observe.report import Report
 
-NS: Final = 1_000_000_000
 ROWS_MAX: Final = 100
 
 HEADER: Final = ("process", "outcome", "lived", "energy", "paid", "earned", "returned", "results")
@@ -26,7 +26,7 @@ def report_html(report: Report) -> str:
             (
                 process.name,
                 process.outcome.replace("_", " "),
-                seconds((process.died_ns - process.born_ns) / NS),
+                seconds((process.died_ns - process.born_ns) / NS_PER_S),
                 joules(process.energy_uj),
                 joules(process.paid_credits),
                 joules(process.earned_credits),

@@ -113,19 +113,19 @@ def bits(q32: int) -> str:
     return f"{value:,.0f}" if q32 == 0 or abs(value) >= 1000 else significant(value)
 
 
-def ended(outcome: str) -> str:
+def outcome_text(outcome: str) -> str:
     """Returns the human-readable wording of a process outcome.
 
-    >>> ended("out_of_memory"), ended("deadline")
+    >>> outcome_text("out_of_memory"), outcome_text("deadline")
     ('out of memory', 'stopped')
     """
     return "stopped" if outcome == "deadline" else outcome.replace("_", " ")
 
 
-def moment(ns: int) -> str:
+def format_elapsed(ns: int) -> str:
     """Formats a duration, or a timestamp relative to the start of a run.
 
-    >>> [moment(x) for x in (0, 42_100_000, 12_240_000_000, 75 * 10**9, 4_000 * 10**9)]
+    >>> [format_elapsed(x) for x in (0, 42_100_000, 12_240_000_000, 75 * 10**9, 4_000 * 10**9)]
     ['0.0 s', '42.1 ms', '12.2 s', '75.0 s', '66.7 min']
     """
     value = ns / 1e9

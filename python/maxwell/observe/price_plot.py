@@ -17,6 +17,7 @@ import msgspec
 from maxwell.observe.history import History, ProcessHistory
 from maxwell.observe.number_format import joules, seconds
 from maxwell.records.run import ProcessRecord, RunRecord
+from maxwell.units import NS_PER_S
 from maxwell.util.files import write_file
 
 if TYPE_CHECKING:
@@ -42,7 +43,6 @@ calls and would make the output non-reproducible.
 
 LEGEND_LEFT: Final = 0.785
 
-NS: Final = 1_000_000_000
 
 COLOURS: Final = (
     "#0072b2", "#d55e00", "#009e73", "#cc79a7", "#56b4e9",
@@ -99,13 +99,13 @@ class _Line(msgspec.Struct, frozen=True):
     def points(self) -> tuple[list[float], list[float]]:
         """Times in seconds and balances in joules, from process start to exit."""
         samples = self.history.samples
-        times = [sample.t_ns / NS for sample in samples]
+        times = [sample.t_ns / NS_PER_S for sample in samples]
         purses = [sample.balance_credits / 1e6 for sample in samples]
         if self.history.spawned_ns is not None and self.history.funds_credits:
-            times.insert(0, self.history.spawned_ns / NS)
+            times.insert(0, self.history.spawned_ns / NS_PER_S)
             purses.insert(0, self.history.funds_credits / 1e6)
         if self.history.died_ns is not None and times:
-            times.append(self.history.died_ns / NS)
+            times.append(self.history.died_ns / NS_PER_S)
             # The final balance is zero after bankruptcy, and otherwise the refund.
             left = 0 if self.record.outcome == "bankrupt" else self.record.returned_credits
             purses.append(left / 1e6)
@@ -143,7 +143,7 @@ def _draw(value: Figure, history: History, record: RunRecord) -> None:
     price = value.add_subplot(grid[0], sharex=purses)
     power = value.add_subplot(grid[2], sharex=purses)
     lines = [_Line(process, history.process(process.name)) for process in record.processes]
-    end_s = max(record.wall_ns, history.end_ns, 1) / NS
+    end_s = max(record.wall_ns, history.end_ns, 1) / NS_PER_S
     _draw_price(price, history, record)
     _draw_purses(purses, lines)
     _draw_power(power, history)
@@ -164,7 +164,7 @@ def _draw(value: Figure, history: History, record: RunRecord) -> None:
 def _draw_price(axes: Axes, history: History, record: RunRecord) -> None:
     """Draws the mean price of each epoch, on a logarithmic axis when it spikes."""
     # Each sample describes the epoch that ends at its timestamp.
-    times = [0.0, *(sample.t_ns / NS for sample in history.node)]
+    times = [0.0, *(sample.t_ns / NS_PER_S for sample in history.node)]
     prices = [sample.price_ppm / 1e6 for sample in history.node]
     axes.step(times, [*prices[:1], *prices] or [1.0], where="pre", color=INK, linewidth=1.0)
     axes.axhline(1.0, color=FAINT, linewidth=0.8, linestyle=(0, (4, 3)))
@@ -209,7 +209,7 @@ def _draw_purses(axes: Axes, lines: Sequence[_Line]) -> None:
 
 def _draw_power(axes: Axes, history: History) -> None:
     """Draws the node's power."""
-    times = [0.0, *(sample.t_ns / NS for sample in history.node)]
+    times = [0.0, *(sample.t_ns / NS_PER_S for sample in history.node)]
     watts = [sample.power_mw / 1e3 for sample in history.node]
     steps = [*watts[:1], *watts] or [0.0]
     axes.fill_between(times, steps, step="pre", color="#f0c987", linewidth=0)
@@ -220,7 +220,7 @@ def _draw_power(axes: Axes, history: History) -> None:
 def _mark_failures(purses: Axes, panels: Iterable[Axes], lines: Sequence[_Line]) -> None:
     """Marks each process failure with a vertical line, or an axis tick if there are many."""
     times = [
-        line.history.died_ns / NS
+        line.history.died_ns / NS_PER_S
         for line in lines
         if line.history.died_ns is not None and line.record.outcome not in {"finished", "deadline"}
     ]
@@ -274,7 +274,7 @@ def _draw_legend(value: Figure, labelled: Sequence[_Line], others: str) -> None:
         )
         outcome = "no memory" if process.outcome == "out_of_memory" else process.outcome
         labels.append(
-            f"{_short(process.name)}\n{outcome} at {seconds(line.ended_ns / NS)}, "
+            f"{_short(process.name)}\n{outcome} at {seconds(line.ended_ns / NS_PER_S)}, "
             f"{joules(process.energy_uj)}"
         )
     if others:

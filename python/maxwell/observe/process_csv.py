@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 _FORMULA: Final = ("=", "+", "-", "@", "\t", "\r", "\n", "＝", "＋", "－", "＠")
 
 
-def sheet(record: RunRecord) -> bytes:
+def processes_csv(record: RunRecord) -> bytes:
     """Returns the contents of `processes.csv`, encoded as UTF-8 with a BOM."""
     rows = [_row(process) for process in record.processes]
     names = dict.fromkeys((*CSV_COLUMNS, *(name for row in rows for name in row)))

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.config.schema import RESERVE_PPM_DEFAULT
 from maxwell.observe.columns import GAP, Column, plain_lines, short_name
-from maxwell.observe.number_format import ended, joules, price, seconds, share, watts
+from maxwell.observe.number_format import joules, outcome_text, price, seconds, share, watts
 from maxwell.units import format_cost
 
 if TYPE_CHECKING:
@@ -82,14 +82,14 @@ def account_lines(accounts: Sequence[Account], width: int | None) -> list[str]:
     return plain_lines(columns, width)
 
 
-def ending_text(process: Process) -> str:
+def exit_status_text(process: Process) -> str:
     """Formats a process's exit status, including the reason unless it finished normally."""
     if process.outcome is None:
         return f"{process.name} {process.state}"
     code = f" (exit code {process.exit_code})" if process.exit_code else ""
     reason = "" if process.outcome == "finished" or not process.reason else f": {process.reason}"
     lifetime = seconds(process.age_ms / 1_000)
-    return f"{process.name} {ended(process.outcome)}{code} after {lifetime}{reason}"
+    return f"{process.name} {outcome_text(process.outcome)}{code} after {lifetime}{reason}"
 
 
 def bill_text(process: Process) -> str:

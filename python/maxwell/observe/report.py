@@ -159,10 +159,10 @@ class Report:
 
     def _save_csv(self, directory: RunDirectory) -> None:
         """Writes `processes.csv`, or warns that it could not."""
-        from maxwell.observe.process_csv import sheet
+        from maxwell.observe.process_csv import processes_csv
 
         try:
-            write_file(directory.processes, sheet(self._record))
+            write_file(directory.processes, processes_csv(self._record))
         except OSError as error:
             self._extra_warnings += (f"{directory.processes.name} was not written: {error}",)
 

@@ -17,6 +17,7 @@ from maxwell.observe.number_format import (
     sparkline,
     watts,
 )
+from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
     from maxwell.records.run import ProcessRecord, RunRecord
     from maxwell.records.view import HeatView, NodeView, ProcessView
 
-NS: Final = 1_000_000_000
 
 OUTCOME_STYLES: Final = {
     "finished": "green",
@@ -129,7 +129,7 @@ def energy_text(
         energy.unattributed - setup.unattributed,
     )
     assert sum(run) + setup.metered == energy.metered
-    setup_text = f"set-up {joules(setup.metered)} ({seconds(setup_ns / NS)} before the start)"
+    setup_text = f"set-up {joules(setup.metered)} ({seconds(setup_ns / NS_PER_S)} before the start)"
     text = ""
     for index, names in enumerate(ENERGY_NAMES):
         parts = [f"{name} {joules(uj)}" for name, uj in zip(names, run, strict=True)]
@@ -203,10 +203,10 @@ def summary(
 
 def _header(view: NodeView, prices_ppm: Sequence[int], *, width: int) -> Text:
     """Renders the header: time, price with sparkline, power and process count."""
-    limit = "" if view.duration_ns is None else f" of {seconds(view.duration_ns / NS)}"
+    limit = "" if view.duration_ns is None else f" of {seconds(view.duration_ns / NS_PER_S)}"
     alive = sum(process.outcome is None for process in view.processes)
     parts = [
-        ("time", f"{seconds(view.elapsed_ns / NS):>6}{limit}"),
+        ("time", f"{seconds(view.elapsed_ns / NS_PER_S):>6}{limit}"),
         *price_parts(view.price_ppm, prices_ppm, width=width),
         ("power", f"{watts(view.power_mw):<7}"),
         ("alive", f"{alive} of {len(view.processes)}"),
@@ -312,7 +312,11 @@ def _report_columns(shown: Sequence[ProcessRecord]) -> list[Column]:
             rank=0,
             justify="left",
         ),
-        Column(title="lived", cells=[seconds((p.died_ns - p.born_ns) / NS) for p in shown], rank=4),
+        Column(
+            title="lived",
+            cells=[seconds((p.died_ns - p.born_ns) / NS_PER_S) for p in shown],
+            rank=4,
+        ),
         Column(title="energy", cells=[joules(p.energy_uj) for p in shown], rank=0),
         Column(title="premium", cells=[joules(p.premium_credits) for p in shown], rank=6),
         Column(title="rent", cells=[joules(p.rent_credits) for p in shown], rank=5),
@@ -435,4 +439,6 @@ def run_line(record: RunRecord) -> str:
     listed = ", ".join(f"{count} {outcome}" for outcome, count in counts.most_common())
     noun = "process" if len(record.processes) == 1 else "processes"
     suffix = ", interrupted by Ctrl-C or SIGTERM" if record.interrupted else ""
-    return f"{len(record.processes)} {noun} in {seconds(record.wall_ns / NS)}{suffix}: {listed}"
+    return (
+        f"{len(record.processes)} {noun} in {seconds(record.wall_ns / NS_PER_S)}{suffix}: {listed}"
+    )

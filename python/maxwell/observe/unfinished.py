@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, cast
 
 from maxwell.errors import ConfigError, choices_hint
-from maxwell.observe.model_calls import CallEvents
+from maxwell.observe.model_calls import ModelCallReplay
 from maxwell.records.events import as_integer, read_events
 from maxwell.records.run import EXIT_EVENT_FIELDS, ProcessRecord
 
@@ -40,7 +40,7 @@ class _ProcessReplay:
         self.last_price_ppm = 0
         self.exit_code: int | None = None
         self.has_exited = False
-        self.calls = CallEvents()
+        self.calls = ModelCallReplay()
 
     def apply_event(self, event: Event) -> None:
         """Applies an event about this process."""
@@ -86,7 +86,7 @@ class _ProcessReplay:
                 self.counters["earned_credits"] += paid
                 self.counters["stake_lost_credits"] += event.integer("lost_credits")
             case "model_call":
-                self.calls.take(event)
+                self.calls.apply_event(event)
             case "refused_belief":
                 self.counters["beliefs_refused"] += event.integer("count")
             case "died":

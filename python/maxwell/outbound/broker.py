@@ -31,6 +31,7 @@ from maxwell.outbound.errors import (
 )
 from maxwell.outbound.message import Request, encode_response, parse_request
 from maxwell.outbound.rules import find_rule, price_credits
+from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -40,7 +41,6 @@ THREADS: Final = 64
 queued, and their transfer timeout starts when they begin.
 """
 _READ_BYTES: Final = 64 << 10
-_NS: Final = 1_000_000_000
 
 
 class RequestResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -207,7 +207,7 @@ class _Transfer:
         for name, variable in rule.secret_headers:
             headers[name.lower()] = secrets[variable]
         # DNS resolution counts against the timeout.
-        remaining_s = max(0.001, (deadline_ns - time.monotonic_ns()) / _NS)
+        remaining_s = max(0.001, (deadline_ns - time.monotonic_ns()) / NS_PER_S)
         connection = connection_to(target, addresses, remaining_s)
         deadline_timer: threading.Timer | None = None
         try:

@@ -19,6 +19,7 @@ from maxwell.receipts.merkle import leaf_hash, merkle_root
 from maxwell.receipts.receipt import Receipt, check_monotonic, check_sums, decode_receipt
 from maxwell.receipts.statements import Batch, Opening, read_batch, read_opening
 from maxwell.receipts.store import Item, read_items
+from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -26,7 +27,6 @@ if TYPE_CHECKING:
     from maxwell.receipts.segment import SegmentHeader
 
 DEFAULT_FILE_NAME: Final = "receipts.cbor"
-_NS: Final = 1_000_000_000
 
 
 class Chain(msgspec.Struct, kw_only=True):
@@ -140,7 +140,7 @@ class Verifier:
             )
         if batch.t_ns < state.t_ns:
             raise BadReceipt(f"{what}: it was signed before the one before it")
-        what = f"{what} (until {batch.t_ns / _NS:g} s)"
+        what = f"{what} (until {batch.t_ns / NS_PER_S:g} s)"
         leaves = [leaf_hash(receipt) for receipt in item.receipts]
         if len(leaves) != batch.size or merkle_root(leaves) != batch.root:
             reason = self._describe_mismatch(state, batch, item, leaves, data)

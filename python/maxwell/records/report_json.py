@@ -15,9 +15,8 @@ import msgspec
 from maxwell.errors import ConfigError
 from maxwell.records.json_integers import JsonValue, to_json
 from maxwell.records.run import OPTIONAL_FIELDS, REPORT_SCHEMA, ProcessRecord, RunRecord
+from maxwell.units import NS_PER_S
 from maxwell.util.fixed_point import ONE
-
-NS: Final = 1_000_000_000
 
 RENAMED: Final = {"energy": "energy_uj", "setup": "setup_uj"}
 """`RunRecord` fields whose JSON key adds a unit suffix."""
@@ -36,14 +35,14 @@ def report_to_json(record: RunRecord) -> dict[str, JsonValue]:
     """
     plain = cast("dict[str, object]", msgspec.to_builtins(record))
     data = {RENAMED.get(key, key): value for key, value in plain.items()}
-    data["wall_s"] = record.wall_ns / NS
+    data["wall_s"] = record.wall_ns / NS_PER_S
     processes = cast("list[dict[str, object]]", data["processes"])
     for process, fields in zip(record.processes, processes, strict=True):
         for key in OPTIONAL_FIELDS:
             if fields[key] in (None, "", [], ()):
                 del fields[key]
-        fields["lived_s"] = (process.died_ns - process.born_ns) / NS
-        fields["memory_byte_seconds"] = process.memory_byte_ns // NS
+        fields["lived_s"] = (process.died_ns - process.born_ns) / NS_PER_S
+        fields["memory_byte_seconds"] = process.memory_byte_ns // NS_PER_S
         fields["erased_bits_by_tier"] = erased_bits_by_tier(process)
         fields["burned_credits"] = process.energy_uj - process.uncollected_uj
         fields["bits"] = f"{Decimal(process.bits_q32) / ONE:.6f}"

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.records.run_directory import EVENTS_FILE, RECEIPTS_FILE
+from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -30,8 +31,7 @@ FILE_BYTES_MIN: Final = 4 << 10
 UNIX_TIME_MIN_NS: Final = 10**17
 """Timestamps above this are Unix times from a daemon; lower ones are relative to a run's start."""
 _DELETED_SUFFIX: Final = ".gone"
-_NS: Final = 1_000_000_000
-DAY_NS: Final = 86_400 * _NS
+DAY_NS: Final = 86_400 * NS_PER_S
 
 
 class RetentionPolicy(msgspec.Struct, frozen=True, kw_only=True):

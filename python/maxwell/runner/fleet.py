@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, TypeAlias
 from maxwell.engine.core.journal import Journal
 from maxwell.engine.drivers.wasm.calibration import energy_model
 from maxwell.observe.report import Report
-from maxwell.runner.job_control import stops
+from maxwell.runner.job_control import handle_suspend
 from maxwell.runner.loop import FleetRunner
 from maxwell.runner.receipts import enable_receipts
 
@@ -25,13 +25,13 @@ if TYPE_CHECKING:
     from maxwell.market.resolvers import Resolver
     from maxwell.records.run import RunRecord
     from maxwell.records.view import NodeView
-    from maxwell.runner.trial import Trying
+    from maxwell.runner.trial import TrialProgress
 
 
 OnView: TypeAlias = "Callable[[NodeView], None]"
 OnOutput: TypeAlias = "Callable[[str, str, bytes, int], None]"
 OnCompile: TypeAlias = "Callable[[Compiling], None]"
-OnTrial: TypeAlias = "Callable[[Trying], None]"
+OnTrial: TypeAlias = "Callable[[TrialProgress], None]"
 
 
 def run_fleet(
@@ -119,7 +119,7 @@ def execute_fleet(
         node = FleetRunner(config, journal, resolvers=resolvers, streams=streams)
         if started is not None:
             started(node)
-        with _stop_on_signals(node), stops(node.pause, node.go_on):
+        with _stop_on_signals(node), handle_suspend(node.pause, node.go_on):
             record = node.run()
     finally:
         journal.close()

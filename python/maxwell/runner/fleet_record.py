@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.engine.drivers.wasm.calibration import keep_idle
+from maxwell.engine.drivers.wasm.calibration import lower_cached_idle
 from maxwell.engine.drivers.wasm.overhead import Program, metering_overhead
 from maxwell.records.run import CellRecord, RunRecord
 from maxwell.runner.record import finish_run
@@ -28,11 +28,11 @@ def finish_fleet(engine: CellEngine, *, started_at: str | None, interrupted: boo
         tuple(_cell_record(cell) for cell in engine.cell_pool),
         started_at=started_at,
         interrupted=interrupted,
-        warnings=(engine.economy.unjudged_warning(names), *_process_warnings(entries)),
+        warnings=(engine.economy.dropped_results_warning(names), *_process_warnings(entries)),
         metering_overhead=lambda: _metering_overhead(entries) if has_overhead else 0.0,
     )
     if engine.energy.idle_power_mw < engine.model.idle_power_mw:
-        keep_idle(engine.energy.idle_power_mw)
+        lower_cached_idle(engine.energy.idle_power_mw)
     return record
 
 
@@ -66,7 +66,7 @@ def _metering_overhead(entries: Iterable[ProcessEntry]) -> float:
 
 def _cell_record(cell: Cell) -> CellRecord:
     totals = cell.totals()
-    digest = cell.last.digest if cell.last else 0
+    digest = cell.last_report.digest if cell.last_report else 0
     return CellRecord(
         cell=cell.number,
         cpu_ns=totals.cpu_ns,

@@ -17,13 +17,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator
     from types import FrameType
 
-STOPS: Final = (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
+STOP_SIGNALS: Final = (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
 """The stop signals sent on Ctrl-Z and on terminal access from a background job."""
 
 
 @contextmanager
-def stops(pause: Callable[[], None], go_on: Callable[[], None]) -> Generator[None]:
-    """Calls `pause` before the terminal suspends this process, and `go_on` on resume.
+def handle_suspend(pause: Callable[[], None], resume: Callable[[], None]) -> Generator[None]:
+    """Calls `pause` before the terminal suspends this process, and `resume` on resume.
 
     Nested contexts pause innermost first and resume in reverse order. Ignored signals stay ignored.
     This has no effect outside the main thread, where Python cannot install signal handlers.
@@ -31,10 +31,10 @@ def stops(pause: Callable[[], None], go_on: Callable[[], None]) -> Generator[Non
     if threading.current_thread() is not threading.main_thread():
         yield
         return
-    before = {number: signal.getsignal(number) for number in STOPS}
+    previous = {number: signal.getsignal(number) for number in STOP_SIGNALS}
 
     def stop(number: int, frame: FrameType | None) -> None:
-        outer = before[signal.Signals(number)]
+        outer = previous[signal.Signals(number)]
         pause()
         try:
             if outer == signal.SIG_DFL:
@@ -44,13 +44,13 @@ def stops(pause: Callable[[], None], go_on: Callable[[], None]) -> Generator[Non
             else:
                 cast("Callable[[int, FrameType | None], object]", outer)(number, frame)
         finally:
-            go_on()
+            resume()
 
-    heard = [number for number, outer in before.items() if outer not in (signal.SIG_IGN, None)]
-    for number in heard:
+    handled = [number for number, outer in previous.items() if outer not in (signal.SIG_IGN, None)]
+    for number in handled:
         signal.signal(number, stop)
     try:
         yield
     finally:
-        for number in heard:
-            signal.signal(number, before[number])
+        for number in handled:
+            signal.signal(number, previous[number])

@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING
 
 from maxwell.config import check_fleet
 from maxwell.engine.cell_engine import CellEngine
-from maxwell.engine.core.clock import EPOCH_NS, NS, RunClock
+from maxwell.engine.core.clock import EPOCH_NS, RunClock
 from maxwell.runner.fleet_record import finish_fleet
+from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -68,7 +69,7 @@ class FleetRunner:
         self._stop = ("killed", "the run was interrupted")
         if self._streams is not None and self._clock.is_virtual:
             # A deterministic cell would otherwise block on input indefinitely.
-            self._streams.hang_up()
+            self._streams.close_stdin()
 
     def end(self, reason: str) -> None:
         """Ends the run at the next epoch, as if its duration had expired."""
@@ -133,7 +134,7 @@ class FleetRunner:
         engine.placement.on_epoch()
         cells.flush()
         while not self._is_over(engine):
-            engine.poll(max(0, next_epoch - time.monotonic_ns()) / NS)
+            engine.poll(max(0, next_epoch - time.monotonic_ns()) / NS_PER_S)
             if time.monotonic_ns() >= next_epoch:
                 next_epoch += EPOCH_NS * max(1, (time.monotonic_ns() - next_epoch) // EPOCH_NS + 1)
                 engine.end_epoch()
@@ -155,7 +156,7 @@ class FleetRunner:
 
     def _barrier(self, engine: CellEngine) -> None:
         if self._streams is not None:
-            self._streams.await_reader(give_up=lambda: self._interrupted)
+            self._streams.wait_for_drain(is_cancelled=lambda: self._interrupted)
         engine.broadcast({"op": "barrier"})
         engine.cell_pool.flush()
 
@@ -164,7 +165,7 @@ class FleetRunner:
         cells = engine.cell_pool
         reports: dict[int, list[EpochReport]] = {cell.number: [] for cell in cells}
         complete: set[int] = set()
-        while waiting := [c for c in cells if c.number not in complete and not c.given_up]:
+        while waiting := [c for c in cells if c.number not in complete and not c.is_abandoned]:
             cells.wait(0.1)
             cells.flush()
             for cell in waiting:

@@ -18,9 +18,9 @@ def enable_receipts(journal: Journal, out: Path | None) -> None:
     """
     if out is None:
         return
-    from maxwell.engine.subsystems.receipts import Receipts
+    from maxwell.engine.subsystems.receipts import RunReceipts
     from maxwell.records.run_directory import RunDirectory
 
-    journal.receipts = receipts = Receipts(RunDirectory(out))
+    journal.receipts = receipts = RunReceipts(RunDirectory(out))
     if receipts.warning is not None:
         journal.warnings.append(receipts.warning)

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import msgspec
 
 from maxwell import measurement_cache
-from maxwell.config.prices import settle_prices
+from maxwell.config.prices import resolve_prices
 from maxwell.config.proof_options import is_proof
 from maxwell.config.question_options import is_question
 from maxwell.config.schema import AccountConfig, SponsorConfig
@@ -26,7 +26,7 @@ from maxwell.engine.drivers.wasm.calibration import TRIAL_KIND
 from maxwell.engine.drivers.wasm.dir_copies import DirectoryCopies
 from maxwell.errors import ConfigError
 from maxwell.market.function_resolver import CallableResolver
-from maxwell.runner.trial_key import Inputs, trial_key
+from maxwell.runner.trial_key import TrialInputs, trial_key
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -40,11 +40,11 @@ if TYPE_CHECKING:
 
 TRIAL_CPU_NS_MAX: Final = 30_000_000_000
 """CPU time after which a trial stops, once it has a result."""
-TRIAL_NS_MAX: Final = 120_000_000_000
+TRIAL_TIMEOUT_NS: Final = 120_000_000_000
 """Wall-clock timeout for a trial."""
-RESULTS_ENOUGH: Final = 256
+RESULT_SAMPLE_SIZE: Final = 256
 """Sample size for results of constant cost, giving a standard error below 7%."""
-CLAIMS_ENOUGH: Final = 16
+CLAIM_SAMPLE_SIZE: Final = 16
 """Sample size for inferences: their cost is predictable, and each proof takes 0.1 s."""
 FUNDS_UJ: Final = 10**12
 """One megajoule, more than any trial can spend."""
@@ -86,7 +86,7 @@ class TrialResult(msgspec.Struct, frozen=True, kw_only=True):
         return max(1, -(-self.energy_uj(model) * _UNIT_Q32 // self.units_q32))
 
 
-class Trying(msgspec.Struct, frozen=True, kw_only=True):
+class TrialProgress(msgspec.Struct, frozen=True, kw_only=True):
     """Progress information for a running trial."""
 
     reward: str
@@ -103,10 +103,10 @@ def price_fleet(
     fleet: FleetConfig,
     model: EnergyModel,
     run: TrialRunner,
-    folder: Path,
+    directory: Path,
     *,
     resolvers: Mapping[str, Resolver] | None = None,
-    on_trial: Callable[[Trying], None] | None = None,
+    on_trial: Callable[[TrialProgress], None] | None = None,
 ) -> FleetConfig:
     """Returns the fleet with every reward priced in credits, running trials as needed.
 
@@ -114,7 +114,7 @@ def price_fleet(
         fleet: the validated configuration.
         model: converts usage to energy.
         run: runs a trial fleet.
-        folder: an empty directory for copies of writable directories.
+        directory: an empty directory for copies of writable directories.
         resolvers: custom resolvers by reward name.
         on_trial: called before each trial.
 
@@ -125,33 +125,39 @@ def price_fleet(
     for reward in fleet.rewards:
         if reward.pays_credits:
             continue
-        worker = _worker(fleet, reward)
-        key, inputs = trial_key(fleet, reward, worker), Inputs(worker)
+        worker = _select_worker(fleet, reward)
+        key, inputs = trial_key(fleet, reward, worker), TrialInputs(worker)
         # A custom resolver can depend on any state of the caller, so skip the cache.
-        is_kept = not any(name in (resolvers or {}) for name in worker.rewards)
-        alone = (
-            measurement_cache.load_measurement(TRIAL_KIND, key, TrialResult) if is_kept else None
+        is_cacheable = not any(name in (resolvers or {}) for name in worker.rewards)
+        result = (
+            measurement_cache.load_measurement(TRIAL_KIND, key, TrialResult)
+            if is_cacheable
+            else None
         )
-        if alone is None or alone.units_q32 <= 0 or alone.inputs != inputs.stamp(alone.written):
+        if (
+            result is None
+            or result.units_q32 <= 0
+            or result.inputs != inputs.fingerprint(result.written)
+        ):
             if on_trial is not None:
-                on_trial(Trying(reward=reward.name, worker=worker.name))
-            alone = _run_trial(
+                on_trial(TrialProgress(reward=reward.name, worker=worker.name))
+            result = _run_trial(
                 fleet,
                 reward,
                 worker,
                 run,
-                folder / str(len(costs)),
+                directory / str(len(costs)),
                 resolvers or {},
                 inputs,
                 work_uj_max=model.cpu_energy_uj(TRIAL_CPU_NS_MAX),
             )
-            if is_kept:
-                measurement_cache.store_measurement(TRIAL_KIND, key, alone)
-        costs[reward.name] = alone.unit_uj(model)
-    return settle_prices(fleet, costs)
+            if is_cacheable:
+                measurement_cache.store_measurement(TRIAL_KIND, key, result)
+        costs[reward.name] = result.unit_uj(model)
+    return resolve_prices(fleet, costs)
 
 
-def _worker(fleet: FleetConfig, reward: RewardConfig) -> ProcessConfig:
+def _select_worker(fleet: FleetConfig, reward: RewardConfig) -> ProcessConfig:
     """Selects the process to run in a reward's trial."""
     is_command = False
     for process in fleet.processes:
@@ -160,23 +166,23 @@ def _worker(fleet: FleetConfig, reward: RewardConfig) -> ProcessConfig:
                 is_command = True
                 continue
             if process.requests:
-                raise _not_priced(
+                raise _pricing_error(
                     reward, f"a trial of {process.name!r} would send its outbound requests"
                 )
-            own = {model.name for model in fleet.models} | {r.name for r in fleet.rewards}
-            if not own.issuperset((*process.models, *process.rewards)):
-                why = f"{process.name!r} works with models or rewards of its node"
-                raise _not_priced(reward, why)
+            defined = {model.name for model in fleet.models} | {r.name for r in fleet.rewards}
+            if not defined.issuperset((*process.models, *process.rewards)):
+                reason = f"{process.name!r} works with models or rewards of its node"
+                raise _pricing_error(reward, reason)
             return process
     if is_command:
-        raise _not_priced(reward, "a command works in your folders, and would do its work twice")
-    who = f"process {reward.trial!r} does not work" if reward.trial else "no process works"
-    raise _not_priced(reward, f"{who} for it")
+        raise _pricing_error(reward, "a command works in your folders, and would do its work twice")
+    subject = f"process {reward.trial!r} does not work" if reward.trial else "no process works"
+    raise _pricing_error(reward, f"{subject} for it")
 
 
-def _not_priced(reward: RewardConfig, why: str) -> ConfigError:
+def _pricing_error(reward: RewardConfig, reason: str) -> ConfigError:
     return ConfigError(
-        f"reward {reward.name!r} cannot be priced by a trial: {why}",
+        f"reward {reward.name!r} cannot be priced by a trial: {reason}",
         code="MX1021",
         hint='say what it pays, such as pays = "5 mJ", or name another process with trial = "…"',
     )
@@ -187,33 +193,33 @@ def _run_trial(
     reward: RewardConfig,
     worker: ProcessConfig,
     run: TrialRunner,
-    folder: Path,
+    directory: Path,
     resolvers: Mapping[str, Resolver],
-    inputs: Inputs,
+    inputs: TrialInputs,
     *,
     work_uj_max: int,
 ) -> TrialResult:
     """Runs a worker in isolation and returns its resource usage and result count."""
     try:
-        dirs = _copies(worker, folder)
+        dirs = _copy_writable_dirs(worker, directory)
         record = run(
             _trial_fleet(fleet, worker, dirs),
-            _fresh(reward, worker, resolvers),
+            _fresh_resolvers(reward, worker, resolvers),
             _StopCondition(reward, work_uj_max),
         )
         written = inputs.written(dirs)
     finally:
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
     if record.interrupted:
         raise KeyboardInterrupt
     measured = msgspec.structs.replace(
-        _measured(reward, record.processes[0], record.model),
+        _trial_result(reward, record.processes[0], record.model),
         written=written,
-        inputs=inputs.stamp(written),
+        inputs=inputs.fingerprint(written),
     )
     if measured.units_q32 <= 0:
         process = record.processes[0]
-        raise _not_priced(
+        raise _pricing_error(
             reward, f"{worker.name!r} earned nothing alone ({process.outcome}: {process.reason})"
         )
     return measured
@@ -226,28 +232,28 @@ class _StopCondition:
         self._work_uj_max = work_uj_max
         # Only in a best-value search does each result cost more than the last.
         self._is_search = reward.resolver == "regex"
-        self._enough = CLAIMS_ENOUGH if is_proof(reward.resolver) else RESULTS_ENOUGH
+        self._sample_size = CLAIM_SAMPLE_SIZE if is_proof(reward.resolver) else RESULT_SAMPLE_SIZE
         self._expected = reward.results
         self._first: ProcessView | None = None
 
     def __call__(self, view: NodeView) -> bool:
-        seen = view.processes[0]
-        if view.elapsed_ns >= TRIAL_NS_MAX:
+        latest = view.processes[0]
+        if view.elapsed_ns >= TRIAL_TIMEOUT_NS:
             return True
-        if not (seen.results or seen.bits_q32 > 0):
+        if not (latest.results or latest.bits_q32 > 0):
             return False  # Wait for at least one result.
-        first = self._first = self._first or seen
-        if seen.energy_uj >= self._work_uj_max:
+        first = self._first = self._first or latest
+        if latest.energy_uj >= self._work_uj_max:
             return True
-        if self._is_search or seen.results < self._enough:
+        if self._is_search or latest.results < self._sample_size:
             return False
-        return seen.results >= (self._expected or self._enough) or _is_steady(first, seen)
+        return latest.results >= (self._expected or self._sample_size) or _is_steady(first, latest)
 
 
-def _is_steady(first: ProcessView, seen: ProcessView) -> bool:
+def _is_steady(first: ProcessView, latest: ProcessView) -> bool:
     """Returns whether startup adds at most 10% to the mean cost per result."""
-    more, more_uj = seen.results - first.results, seen.energy_uj - first.energy_uj
-    return more > 0 and 10 * seen.energy_uj * more <= 11 * more_uj * seen.results
+    more, more_uj = latest.results - first.results, latest.energy_uj - first.energy_uj
+    return more > 0 and 10 * latest.energy_uj * more <= 11 * more_uj * latest.results
 
 
 def _trial_fleet(
@@ -289,47 +295,47 @@ def _trial_fleet(
     )
 
 
-def _copies(worker: ProcessConfig, folder: Path) -> tuple[DirConfig, ...]:
+def _copy_writable_dirs(worker: ProcessConfig, directory: Path) -> tuple[DirConfig, ...]:
     """Copies a worker's writable directories so that the trial has no side effects."""
     dirs: list[DirConfig] = []
-    left = COPY_BYTES_MAX
-    copies = DirectoryCopies(folder, folder, _log.info)
-    for given in worker.dirs:
-        if given.read_only:
-            dirs.append(given)
+    remaining_bytes = COPY_BYTES_MAX
+    copies = DirectoryCopies(directory, directory, _log.info)
+    for original in worker.dirs:
+        if original.read_only:
+            dirs.append(original)
             continue
-        for root, _, names in os.walk(given.host):
+        for root, _, names in os.walk(original.host):
             for name in names:
                 with suppress(FileNotFoundError):  # deleted concurrently
-                    left -= os.lstat(os.path.join(root, name)).st_size
-            if left < 0:
+                    remaining_bytes -= os.lstat(os.path.join(root, name)).st_size
+            if remaining_bytes < 0:
                 raise ConfigError(
                     f"a trial of {worker.name!r} would copy more than {COPY_BYTES_MAX >> 30} GiB: "
-                    f"{given.host}",
+                    f"{original.host}",
                     code="MX1021",
                     hint='say what its reward pays, such as pays = "5 mJ", or give the folder as '
                     '"…:ro"',
                 )
-        copy = copies.copy_of(worker.name, given.host)
-        dirs.append(msgspec.structs.replace(given, host=copy))
+        copy = copies.copy_of(worker.name, original.host)
+        dirs.append(msgspec.structs.replace(original, host=copy))
     return tuple(dirs)
 
 
-def _fresh(
+def _fresh_resolvers(
     reward: RewardConfig, worker: ProcessConfig, resolvers: Mapping[str, Resolver]
 ) -> dict[str, Resolver]:
     """Returns resolvers with empty history, so trial results remain payable in the run."""
     fresh: dict[str, Resolver] = {}
     for name in worker.rewards:
-        given = resolvers.get(name)
-        if isinstance(given, CallableResolver):
-            fresh[name] = given.fresh()
-        elif given is not None:
-            raise _not_priced(reward, "its resolver is an object that may remember what it paid")
+        original = resolvers.get(name)
+        if isinstance(original, CallableResolver):
+            fresh[name] = original.fresh()
+        elif original is not None:
+            raise _pricing_error(reward, "its resolver is an object that may remember what it paid")
     return fresh
 
 
-def _measured(reward: RewardConfig, process: ProcessRecord, model: EnergyModel) -> TrialResult:
+def _trial_result(reward: RewardConfig, process: ProcessRecord, model: EnergyModel) -> TrialResult:
     units_q32 = process.results * _UNIT_Q32
     if is_question(reward.resolver):
         units_q32 = process.bits_q32

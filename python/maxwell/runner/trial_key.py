@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.engine.core.workdir import encode_names
+from maxwell.engine.core.workdir import encode_sorted_json
 from maxwell.engine.drivers.wasm.write_back import UNTOUCHED_NS
 from maxwell.errors import ModuleError
 from maxwell.modules import resolve_file, resolve_module
@@ -27,11 +27,11 @@ if TYPE_CHECKING:
 
     from maxwell.config import DirConfig, FleetConfig, ProcessConfig, RewardConfig
 
-STAMPED_FILES_MAX: Final = 4_096
+FINGERPRINT_FILES_MAX: Final = 4_096
 """Maximum number of files fingerprinted per directory."""
 _SCRIPTS: Final = frozenset({".js", ".lua", ".mjs", ".php", ".pl", ".py", ".rb"})
 """Extensions of scripts, which may import sibling files."""
-_MONEY: Final = frozenset(
+_BILLING_FIELDS: Final = frozenset(
     {"account", "funds_uj", "urgency_millis", "bid_ppm", "horizon_uj", "count", "start_after_ns",
      "deadline_ns", "top_up", "energy_max_uj", "default_budget_uj"}
 )  # fmt: skip
@@ -43,26 +43,26 @@ def trial_key(fleet: FleetConfig, reward: RewardConfig, worker: ProcessConfig) -
     module = resolve_module(worker.module, fleet.base_dir)
     with module.open("rb") as file:
         digest = hashlib.file_digest(file, "sha256").hexdigest()
-    process = {k: v for k, v in msgspec.structs.asdict(worker).items() if k not in _MONEY}
+    process = {k: v for k, v in msgspec.structs.asdict(worker).items() if k not in _BILLING_FIELDS}
     rewards = [
-        (r.name, r.resolver, r.options, _stamp(_judged_by(r, fleet.base_dir)))
+        (r.name, r.resolver, r.options, _fingerprint(_resolver_files(r, fleet.base_dir)))
         for r in fleet.rewards
         if r.name in worker.rewards
     ]
-    folders = [_stamp(_walk(d.host)) for d in worker.dirs if d.read_only]
+    directories = [_fingerprint(_walk(d.host)) for d in worker.dirs if d.read_only]
     if worker.stdin is not None:
-        folders.append(_stamp([worker.stdin]))
+        directories.append(_fingerprint([worker.stdin]))
     node = (fleet.node.deterministic, fleet.node.quantum_fuel, fleet.node.slice_quanta)
     node += ("timed",) if fleet.node.metering == "timed" else ()
     models = [
-        (model, _stamp(_found((model.onnx, model.calibration), fleet.base_dir)))
+        (model, _fingerprint(_resolve_files((model.onnx, model.calibration), fleet.base_dir)))
         for model in fleet.models
     ]
-    parts = (reward.name, digest, process, rewards, folders, node, models)
-    return encode_names(parts).decode()
+    parts = (reward.name, digest, process, rewards, directories, node, models)
+    return encode_sorted_json(parts).decode()
 
 
-class Inputs:
+class TrialInputs:
     """Tracks the files named in a worker's arguments, including a script's siblings.
 
     Files that the trial writes are outputs and are excluded. Paths are stored as short hashes so
@@ -71,59 +71,65 @@ class Inputs:
 
     def __init__(self, worker: ProcessConfig) -> None:
         self._dirs = worker.dirs
-        self._looks = {_mark(file): (file, _look(file)) for file in _named(worker)}
+        self._signatures = {
+            _path_hash(file): (file, _file_signature(file)) for file in _argument_files(worker)
+        }
 
-    def stamp(self, written: Collection[str] = ()) -> str:
+    def fingerprint(self, written: Collection[str] = ()) -> str:
         """Returns a fingerprint of the input files, excluding those in `written`."""
-        return _digest(look for mark, (_, look) in self._looks.items() if mark not in written)
+        return _digest(
+            signature
+            for path_hash, (_, signature) in self._signatures.items()
+            if path_hash not in written
+        )
 
     def written(self, copies: Iterable[DirConfig]) -> tuple[str, ...]:
         """Returns the path hashes of the files that the worker changed in its copies."""
-        where = dict(zip((d.host for d in self._dirs), (d.host for d in copies), strict=True))
+        copy_paths = dict(zip((d.host for d in self._dirs), (d.host for d in copies), strict=True))
         return tuple(
-            mark
-            for mark, (file, _) in self._looks.items()
-            for folder, copy in where.items()
-            if copy != folder and file.is_relative_to(folder)
-            if not _is_untouched(copy / file.relative_to(folder))
+            path_hash
+            for path_hash, (file, _) in self._signatures.items()
+            for directory, copy in copy_paths.items()
+            if copy != directory and file.is_relative_to(directory)
+            if not _is_untouched(copy / file.relative_to(directory))
         )
 
 
-def _named(worker: ProcessConfig) -> dict[Path, None]:
+def _argument_files(worker: ProcessConfig) -> dict[Path, None]:
     found: dict[Path, None] = {}
-    for word in worker.args:
-        guest = PurePosixPath("/", word.rpartition("=")[2])
-        for folder in worker.dirs:
-            top = PurePosixPath("/", folder.guest)
-            if "\0" in word or not guest.is_relative_to(top):
+    for argument in worker.args:
+        guest = PurePosixPath("/", argument.rpartition("=")[2])
+        for directory in worker.dirs:
+            mount_point = PurePosixPath("/", directory.guest)
+            if "\0" in argument or not guest.is_relative_to(mount_point):
                 continue
-            file = folder.host / guest.relative_to(top)
+            file = directory.host / guest.relative_to(mount_point)
             with suppress(OSError):  # such as a name that is too long
                 if file.is_file():
                     found[file] = None
-                    like = _walk(file.parent) if file.suffix in _SCRIPTS else []
-                    found |= dict.fromkeys(path for path in like if path.suffix == file.suffix)
-    return dict(islice(found.items(), STAMPED_FILES_MAX))
+                    siblings = _walk(file.parent) if file.suffix in _SCRIPTS else []
+                    found |= dict.fromkeys(path for path in siblings if path.suffix == file.suffix)
+    return dict(islice(found.items(), FINGERPRINT_FILES_MAX))
 
 
-def _stamp(files: Iterable[Path]) -> str:
+def _fingerprint(files: Iterable[Path]) -> str:
     """Returns a fingerprint of the files' paths, sizes and mtimes."""
-    return _digest(map(_look, files))
+    return _digest(map(_file_signature, files))
 
 
-def _digest(looks: Iterable[str]) -> str:
-    text = "\n".join(filter(None, looks)).encode("utf-8", "surrogateescape")
+def _digest(signatures: Iterable[str]) -> str:
+    text = "\n".join(filter(None, signatures)).encode("utf-8", "surrogateescape")
     return hashlib.sha256(text).hexdigest() if text else ""
 
 
-def _look(file: Path) -> str:
+def _file_signature(file: Path) -> str:
     with suppress(OSError):
         status = file.stat()
         return f"{file}:{status.st_size}:{status.st_mtime_ns}"
     return ""
 
 
-def _mark(file: Path) -> str:
+def _path_hash(file: Path) -> str:
     return hashlib.sha256(os.fsencode(file)).hexdigest()[:8]
 
 
@@ -133,19 +139,19 @@ def _is_untouched(copy: Path) -> bool:
     return False
 
 
-def _judged_by(reward: RewardConfig, base_dir: Path) -> list[Path]:
+def _resolver_files(reward: RewardConfig, base_dir: Path) -> list[Path]:
     """Returns the data files or Python sources that a reward's resolver depends on."""
     if not reward.resolver.startswith("python:"):
         options = reward.options
-        return _found((str(options.get(key, "")) for key in ("file", "inputs")), base_dir)
+        return _resolve_files((str(options.get(key, "")) for key in ("file", "inputs")), base_dir)
     module = base_dir.joinpath(*reward.resolver.split(":")[1].split("."))
-    folder = module if module.is_dir() else module.parent
-    if not folder.is_dir():
+    directory = module if module.is_dir() else module.parent
+    if not directory.is_dir():
         return []
-    return sorted({*base_dir.glob("*.py"), *folder.glob("*.py")})
+    return sorted({*base_dir.glob("*.py"), *directory.glob("*.py")})
 
 
-def _found(names: Iterable[str], base_dir: Path) -> list[Path]:
+def _resolve_files(names: Iterable[str], base_dir: Path) -> list[Path]:
     files: list[Path] = []
     for name in filter(None, names):
         with suppress(ModuleError):  # reported when the run starts
@@ -153,11 +159,11 @@ def _found(names: Iterable[str], base_dir: Path) -> list[Path]:
     return files
 
 
-def _walk(folder: Path) -> list[Path]:
+def _walk(directory: Path) -> list[Path]:
     found: list[Path] = []
-    for root, folders, names in os.walk(folder):
-        folders.sort()
+    for root, directories, names in os.walk(directory):
+        directories.sort()
         found += [Path(root, name) for name in sorted(names)]
-        if len(found) >= STAMPED_FILES_MAX:
+        if len(found) >= FINGERPRINT_FILES_MAX:
             break
-    return found[:STAMPED_FILES_MAX]
+    return found[:FINGERPRINT_FILES_MAX]

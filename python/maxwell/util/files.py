@@ -128,16 +128,16 @@ def put_file(target: Path, source: Source, *, mode: int = 0o666, secret: bool = 
     _overwrite(target, source)
 
 
-def copy_content(source: Path, target: Path, *, give_up: Callable[[], bool]) -> None:
+def copy_content(source: Path, target: Path, *, is_cancelled: Callable[[], bool]) -> None:
     """Copies a regular file to a new path, preserving sparse regions.
 
     Raises:
-        KeyboardInterrupt: `give_up`, which is polled before each MiB, returned True.
+        KeyboardInterrupt: `is_cancelled`, which is polled before each MiB, returned True.
         OSError: a read or write failed.
     """
     with source.open("rb") as src, target.open("xb") as dst:
         if os.fstat(src.fileno()).st_size:
-            _copy_data(src.fileno(), dst.fileno(), give_up=give_up)
+            _copy_data(src.fileno(), dst.fileno(), is_cancelled=is_cancelled)
         else:  # procfs files report a size of zero regardless of content
             shutil.copyfileobj(src, dst)
 
@@ -227,7 +227,7 @@ def _write_content(source: Source, descriptor: int) -> None:
         _copy_data(content.fileno(), descriptor)
 
 
-def _copy_data(src: int, dst: int, *, give_up: Callable[[], bool] = lambda: False) -> None:
+def _copy_data(src: int, dst: int, *, is_cancelled: Callable[[], bool] = lambda: False) -> None:
     """Copies data between two file descriptors, preserving sparse regions."""
     size = os.fstat(src).st_size
     offset = 0
@@ -235,7 +235,7 @@ def _copy_data(src: int, dst: int, *, give_up: Callable[[], bool] = lambda: Fals
         _clear(dst, offset, start)
         offset = start
         while offset < end:
-            if give_up():
+            if is_cancelled():
                 raise KeyboardInterrupt
             data = os.pread(src, min(CHUNK_BYTES, end - offset), offset)
             if not data:

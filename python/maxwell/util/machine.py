@@ -30,11 +30,11 @@ def cores() -> int:
     return len(os.sched_getaffinity(0))
 
 
-def day_and_machine(day: str, name: str, count: int) -> str:
+def machine_label(day: str, name: str, count: int) -> str:
     """Formats a benchmark label such as `2026-12-19, AMD EPYC 7763, 2 cores`."""
     return f"{day}, {name}, {count} core{'s' if count != 1 else ''}"
 
 
-def here() -> str:
+def current_machine_label() -> str:
     """Returns a label with today's date and this machine's processor and core count."""
-    return day_and_machine(today(), processor(), cores())
+    return machine_label(today(), processor(), cores())

@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 
 from maxwell.cli.options.settings import Settings, common_options
-from maxwell.cli.run_fleet import fleet_folder, run_and_show
+from maxwell.cli.run_fleet import run_and_show, select_run_directory
 from maxwell.cli.ui.logging_setup import start_logging
 from maxwell.errors import ConfigError
 
@@ -75,7 +75,7 @@ def command(
     config = parse_fleet(
         tomllib.loads(text, parse_float=Decimal), Path.cwd(), node_overrides=overrides
     )
-    return run_and_show(config, "the demo", fleet_folder(out, "demo"), settings, json=json)
+    return run_and_show(config, "the demo", select_run_directory(out, "demo"), settings, json=json)
 
 
 def _show_cluster(nodes: int) -> int:

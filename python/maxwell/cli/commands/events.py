@@ -22,7 +22,7 @@ def command(*, json: bool, samples: bool, node: str | None) -> int:
     import msgspec
 
     from maxwell.api.models import Change
-    from maxwell.observe.processes import ending_text
+    from maxwell.observe.processes import exit_status_text
 
     if samples and not json:
         raise click.UsageError("--samples needs --json; `maxwell top` is a table of them")
@@ -33,7 +33,7 @@ def command(*, json: bool, samples: bool, node: str | None) -> int:
             elif isinstance(event, Change):
                 process = event.process
                 is_end = event.change == "ended"
-                what = ending_text(process) if is_end else f"{process.name} {event.change}"
+                what = exit_status_text(process) if is_end else f"{process.name} {event.change}"
                 line = f"{datetime.now().astimezone():%H:%M:%S}  {printable(what)}"
             else:
                 continue

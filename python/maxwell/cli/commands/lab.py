@@ -13,7 +13,7 @@ import click
 from maxwell.cli.commands.lab_heat import command as heat
 from maxwell.cli.commands.lab_market import economy, information, jevons
 from maxwell.cli.commands.lab_thinker import command as thinker
-from maxwell.cli.lab_output import prepare_folder, save_files
+from maxwell.cli.lab_output import prepare_directory, save_files
 from maxwell.cli.options.quantities import JOULES
 from maxwell.cli.options.settings import Settings, common_options
 from maxwell.cli.ui.console import print_data, print_note, stderr_console
@@ -181,7 +181,7 @@ def leech_sweep_command(
     start_logging(settings)
     plan = _plan(leeches=0, seed=0, kind=kind, joules=joules_per_core, cores=cores)
     plan = msgspec.structs.replace(plan, others_joules_per_core=others_joules_per_core).check()
-    prepare_folder(out, SWEEP_FILES)
+    prepare_directory(out, SWEEP_FILES)
 
     def on_run(one: Plan, number: int, count: int) -> None:
         if not settings.quiet:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from maxwell.cli.lab_output import prepare_folder, save_files
+from maxwell.cli.lab_output import prepare_directory, save_files
 from maxwell.cli.options.settings import Settings, common_options
 from maxwell.cli.ui.console import print_data, print_note
 from maxwell.cli.ui.logging_setup import start_logging
@@ -131,7 +131,7 @@ def _run(
             f"--seeds: not a list of numbers: {seeds[:80]!r}", code="MX1006", hint="such as 1,2,3"
         )
     if out is not None:
-        prepare_folder(out, FILES)
+        prepare_directory(out, FILES)
 
     def on_run(case: str, seed: int) -> None:
         if settings.progress and not settings.quiet:

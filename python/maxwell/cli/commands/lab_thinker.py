@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from maxwell.cli.lab_output import prepare_folder, save_files
+from maxwell.cli.lab_output import prepare_directory, save_files
 from maxwell.cli.options.settings import Settings, common_options
 from maxwell.cli.ui.console import print_data, print_note
 from maxwell.cli.ui.logging_setup import start_logging
 from maxwell.errors import ConfigError
-from maxwell.util.machine import here
+from maxwell.util.machine import current_machine_label
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -75,7 +75,7 @@ def command(
         )
 
     if out is not None:
-        prepare_folder(out, FILES)
+        prepare_directory(out, FILES)
 
     def on_run(seed: int) -> None:
         if not settings.quiet:
@@ -143,7 +143,7 @@ def markdown(result: ThinkerVsMiner) -> str:
     """Formats the results as Markdown, with the date and host."""
     lines = [TITLES, tuple("---" for _ in TITLES), *rows(result)]
     table = "".join(f"| {' | '.join(line)} |\n" for line in lines)
-    return f"{table}\nMeasured {here()}.\n"
+    return f"{table}\nMeasured {current_machine_label()}.\n"
 
 
 def _save(folder: Path, result: ThinkerVsMiner) -> None:

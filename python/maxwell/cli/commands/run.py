@@ -13,16 +13,16 @@ from maxwell.cli.options.job import (
     read_variables,
 )
 from maxwell.cli.options.settings import Settings, common_options
-from maxwell.cli.options.target import TargetCommand, is_fleet, names_command
-from maxwell.cli.run_command import run_script, run_words
+from maxwell.cli.options.target import TargetCommand, is_command_target, is_fleet
+from maxwell.cli.run_command import run_command_target, run_script
 from maxwell.cli.run_fleet import (
-    EXIT_OURS,
+    EXIT_INTERNAL,
     EXIT_PIPE,
-    claim,
-    fleet_folder,
+    claim_run_directory,
     power_text,
     run_and_show,
     save,
+    select_run_directory,
     single_exit_code,
 )
 from maxwell.cli.ui.console import print_note, print_warning
@@ -130,15 +130,15 @@ def command(
     if budget is not None and power is not None:
         raise click.UsageError("--budget and --power exclude each other")
     context = click.get_current_context()
-    is_script = target.endswith(".py") and not names_command(context, target, args)
+    is_script = target.endswith(".py") and not is_command_target(context, target, args)
     if wasm and confine:
         raise click.UsageError("--wasm and --confine exclude each other: choose one sandbox")
     if wasm and not is_script:
         raise click.UsageError("--wasm is for a SCRIPT.py, named before any `--`")
     if is_script and not wasm:
         return run_script(context, settings)
-    if names_command(context, target, args):
-        return run_words(context, settings)
+    if is_command_target(context, target, args):
+        return run_command_target(context, settings)
     if confine:
         raise click.UsageError("--confine is for a command: modules always are in a sandbox")
     if spend_max is not None:
@@ -210,7 +210,7 @@ def _run_fleet_file(
     config = _with_heat(load_fleet(path, node_overrides=node), heat)
     if not settings.quiet:
         _announce_commands(config)
-    folder = fleet_folder(out, path.stem)
+    folder = select_run_directory(out, path.stem)
     return run_and_show(config, path.name, folder, settings, json=json, metrics=metrics)
 
 
@@ -275,7 +275,7 @@ def _run_single(config: FleetConfig, out: Path | None, settings: Settings, *, js
     from maxwell.runner.fleet import run_fleet
 
     folder = None if out is None else RunDirectory(out)
-    replaced = None if folder is None else claim(folder, settings)
+    replaced = None if folder is None else claim_run_directory(folder, settings)
     waiting = WaitingLine(settings)
     # With --json, stdout is reserved for the report.
     streams = GuestStreams(sys.stderr if json else sys.stdout, sys.stderr)
@@ -294,7 +294,7 @@ def _run_single(config: FleetConfig, out: Path | None, settings: Settings, *, js
             print_note(replaced)
 
     # After an interrupt, do not block indefinitely on a stalled reader.
-    patience_s: float | None = INTERRUPTED_S
+    timeout_s: float | None = INTERRUPTED_S
     try:
         report = run_fleet(
             config,
@@ -307,14 +307,14 @@ def _run_single(config: FleetConfig, out: Path | None, settings: Settings, *, js
             streams=streams,
         )
         if not report.record.interrupted:
-            patience_s = None
+            timeout_s = None
     except BaseException:
         if folder is not None:
             folder.remove_unused()
         raise
     finally:
         waiting.clear()
-        unread = streams.close(patience_s=patience_s)
+        unread = streams.close(timeout_s=timeout_s)
     report = report.with_warnings(stream_warnings(unread, streams.failures))
     saved = save(report, out)
     if folder is not None:
@@ -334,7 +334,7 @@ def _run_single(config: FleetConfig, out: Path | None, settings: Settings, *, js
     if any(isinstance(error, BrokenPipeError) for error in streams.failures.values()):
         return EXIT_PIPE
     is_whole = saved and "stdout" not in streams.failures
-    return single_exit_code(report) if is_whole else EXIT_OURS
+    return single_exit_code(report) if is_whole else EXIT_INTERNAL
 
 
 def stream_warnings(unread_bytes: int, failures: Mapping[str, OSError]) -> tuple[str, ...]:

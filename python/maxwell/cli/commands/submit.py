@@ -16,7 +16,7 @@ from maxwell.cli.options.job import (
     read_variables,
 )
 from maxwell.cli.options.settings import Settings, common_options
-from maxwell.cli.options.target import TargetCommand, is_fleet, names_command
+from maxwell.cli.options.target import TargetCommand, is_command_target, is_fleet
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.cli.ui.notices import announce
 from maxwell.errors import ConfigError
@@ -180,7 +180,7 @@ def command(
     }
     named = read_variables(env, env_files)
     environ = {**os.environ, **named}
-    is_command = names_command(click.get_current_context(), target, args)
+    is_command = is_command_target(click.get_current_context(), target, args)
     is_script = target.endswith(".py") and not is_command
     if folder is not None and not is_command:
         raise click.UsageError("--folder is for a command")

@@ -253,7 +253,7 @@ class Top:
     @contextmanager
     def _terminal(self) -> Generator[None]:
         """Temporarily switches the terminal to cbreak mode and the alternate screen."""
-        from maxwell.runner.job_control import stops
+        from maxwell.runner.job_control import handle_suspend
 
         before = termios.tcgetattr(0)
         os.set_blocking(self._wakeup_write_fd, False)
@@ -270,7 +270,7 @@ class Top:
         resized = signal.signal(signal.SIGWINCH, self._wake)
         enter()
         try:
-            with stops(leave, enter):
+            with handle_suspend(leave, enter):
                 yield
         finally:
             leave()

@@ -33,14 +33,14 @@ def command(*, names: tuple[str, ...], json: bool, node: str | None) -> int:
     Exits as the last one did, as a shell's `wait` does; `maxwell run` has the same exit codes.
     """
     from maxwell.client.requests import returncode
-    from maxwell.observe.processes import ending_text
+    from maxwell.observe.processes import exit_status_text
 
     with connect(node) as client:
 
         def wait(name: str) -> Process:
             ending = client.process(name).wait()
             if not json:
-                sys.stdout.write(f"{printable(ending_text(ending))}\n")
+                sys.stdout.write(f"{printable(exit_status_text(ending))}\n")
                 sys.stdout.flush()
                 for warning in ending.warnings:
                     print_warning(f"{name}: {warning}")

@@ -89,9 +89,9 @@ def command(
 
     records = None if run is None else find_records(run)
     if records is not None:
-        from maxwell.observe.exited_processes import past_process
+        from maxwell.observe.exited_processes import load_exited_process
 
-        explanation = explain_record(*past_process(records, process))
+        explanation = explain_record(*load_exited_process(records, process))
     else:
         run_dir = chosen_run(run, settings)
         if run_dir.events.is_file() and not run_dir.report.exists():

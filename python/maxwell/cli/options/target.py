@@ -47,7 +47,7 @@ class HintedUsage(click.UsageError):
         self.hint = hint
 
 
-def names_command(context: click.Context, target: str, args: Sequence[str]) -> bool:
+def is_command_target(context: click.Context, target: str, args: Sequence[str]) -> bool:
     """Returns whether the target follows `--` and is not a module or fleet file.
 
     Raises:

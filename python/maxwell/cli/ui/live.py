@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Final, Protocol, Self
 
 from maxwell.cli.ui.console import print_note, stderr_console
 from maxwell.cli.ui.screen import Screen
-from maxwell.observe.number_format import ended, joules, price, seconds, watts
-from maxwell.runner.job_control import stops
+from maxwell.observe.number_format import joules, outcome_text, price, seconds, watts
+from maxwell.runner.job_control import handle_suspend
+from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -19,14 +20,13 @@ if TYPE_CHECKING:
     from maxwell.engine.core.workload import Compiling
     from maxwell.records.run import ProcessRecord, RunRecord
     from maxwell.records.view import HeatView, NodeView, ProcessView
-    from maxwell.runner.trial import Trying
+    from maxwell.runner.trial import TrialProgress
 
-NS: Final = 1_000_000_000
 
 REFRESH_NS: Final = 200_000_000
 """Interval between table redraws. Each takes 3 ms, or 1.5 % of one core in total."""
 
-LINE_NS: Final = NS
+LINE_NS: Final = NS_PER_S
 """Interval between progress lines when there is no terminal."""
 
 PRICES_MAX: Final = 240
@@ -51,7 +51,7 @@ class Observer(Protocol):
         """Called for each module compiled before the first epoch."""
         ...
 
-    def on_trial(self, trial: Trying) -> None:
+    def on_trial(self, trial: TrialProgress) -> None:
         """Called when a worker's trial run starts."""
         ...
 
@@ -84,7 +84,7 @@ class SilentObserver:
     def on_compile(self, module: Compiling) -> None:
         """Ignores compilation."""
 
-    def on_trial(self, trial: Trying) -> None:
+    def on_trial(self, trial: TrialProgress) -> None:
         """Ignores trial runs."""
 
     def on_view(self, view: NodeView) -> None:
@@ -122,7 +122,7 @@ class LineObserver(SilentObserver):
     def on_compile(self, module: Compiling) -> None:
         print_note(compiling(module))
 
-    def on_trial(self, trial: Trying) -> None:
+    def on_trial(self, trial: TrialProgress) -> None:
         print_note(trial_message(trial))
 
     def on_view(self, view: NodeView) -> None:
@@ -134,7 +134,7 @@ class LineObserver(SilentObserver):
 
             alive = len(view.processes) - len(self._exited)
             print_note(
-                f"{view.elapsed_ns / NS:7.1f} s  price {price(view.price_ppm)}  "
+                f"{view.elapsed_ns / NS_PER_S:7.1f} s  price {price(view.price_ppm)}  "
                 f"power {watts(view.power_mw)}  processes {joules(view.energy.processes)}  "
                 f"alive {alive} of {len(view.processes)}"
                 + ("" if view.heat is None else f"  heat {heat_text(view.heat)}")
@@ -157,9 +157,9 @@ class LineObserver(SilentObserver):
         for process in processes:
             if process.outcome is not None and process.name not in self._exited:
                 self._exited.add(process.name)
-                outcome = ended(process.outcome)
+                outcome = outcome_text(process.outcome)
                 reason = f": {process.reason}" if process.reason else ""
-                print_note(f"{now_ns / NS:7.1f} s  {process.name} {outcome}{reason}")
+                print_note(f"{now_ns / NS_PER_S:7.1f} s  {process.name} {outcome}{reason}")
 
 
 class TableObserver(SilentObserver):
@@ -179,7 +179,7 @@ class TableObserver(SilentObserver):
     def on_compile(self, module: Compiling) -> None:
         self._screen.draw(compiling(module))
 
-    def on_trial(self, trial: Trying) -> None:
+    def on_trial(self, trial: TrialProgress) -> None:
         self._screen.draw(trial_message(trial))
 
     def on_view(self, view: NodeView) -> None:
@@ -205,7 +205,7 @@ class TableObserver(SilentObserver):
 
     def __enter__(self) -> Self:
         """Arranges for the table to be erased on Ctrl-Z."""
-        self._stops.enter_context(stops(self._screen.clear, lambda: None))
+        self._stops.enter_context(handle_suspend(self._screen.clear, lambda: None))
         return self
 
     def __exit__(
@@ -269,14 +269,14 @@ def compiling(module: Compiling) -> str:
     return f"compiling {module.file} ({module.number} of {module.total}{cache_note})"
 
 
-def trial_message(trial: Trying) -> str:
+def trial_message(trial: TrialProgress) -> str:
     """Formats the progress message for a trial run."""
     return f"running {trial.worker} alone, once, to find what {trial.reward} should pay"
 
 
 def header(name: str, processes: int, duration_ns: int | None) -> str:
     """Formats the title line of a run."""
-    limit = "" if duration_ns is None else f", at most {seconds(duration_ns / NS)}"
+    limit = "" if duration_ns is None else f", at most {seconds(duration_ns / NS_PER_S)}"
     return f"running {name}: {processes} {'process' if processes == 1 else 'processes'}{limit}"
 
 

@@ -39,14 +39,14 @@ def announce(node: SyncNode, work: Submission, names: Sequence[str], settings: S
 
 def print_bill(node: SyncNode, process: Process, settings: Settings) -> None:
     """Prints the bill and the warnings of an exited process."""
-    from maxwell.observe.processes import bill_text, ending_text
+    from maxwell.observe.processes import bill_text, exit_status_text
 
     if not settings.quiet:
         try:
             lines = node.ask(requests.bill(process.name)).splitlines()
         except MaxwellError:
             # Its node has stopped or is unreachable.
-            lines = [ending_text(process), bill_text(process)]
+            lines = [exit_status_text(process), bill_text(process)]
         for line in lines:
             print_note(f"maxwell: {line}")
     for text in process.warnings:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from maxwell.cluster.core.actions import Action, WriteJob
 from maxwell.cluster.core.leases import LeaseManager
-from maxwell.cluster.core.placement import JOB_MW, choose, rank_coordinators
+from maxwell.cluster.core.placement import JOB_MW, choose_node, rank_coordinators
 from maxwell.cluster.core.rows import JobRow, NodeRow, RemoteAttempt
 from maxwell.cluster.core.state import ObservedRevision
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 COORDINATOR_DELAY_MS: Final = 2_000
 """Extra delay per rank before a fallback coordinator acts on a job."""
-OFFER_MS: Final = 3_000
+OFFER_TIMEOUT_MS: Final = 3_000
 """Time for a node to accept a job before it is offered to another."""
 REOFFER_DELAY_MS: Final = 5_000
 """Delay before retrying a job that every node rejected."""
@@ -33,52 +33,55 @@ class JobAssignment(LeaseManager):
 
     Args:
         name: the node name.
-        folder: the ID of the node's state directory.
-        draw: the random generator for sampling nodes.
-        room: returns how many more jobs this node can accept.
+        node_id: the ID of the node's state directory.
+        rng: the random generator for sampling nodes.
+        free_slots: returns how many more jobs this node can accept.
     """
 
     def __init__(
         self,
         name: str,
-        folder: str,
+        node_id: str,
         *,
-        draw: Random,
-        room: Callable[[], int] = lambda: 1_000,
+        rng: Random,
+        free_slots: Callable[[], int] = lambda: 1_000,
     ) -> None:
-        super().__init__(name, folder)
-        self._draw = draw
-        self._room = room
+        super().__init__(name, node_id)
+        self._rng = rng
+        self._free_slots = free_slots
 
-    def pick(self, row: JobRow) -> str:
+    def pick_node(self, row: JobRow) -> str:
         """Chooses a node for a job, assuming that it is funded; empty if none is eligible."""
-        return self._choice(replace(row, grants=("any",)))
+        return self._choose_node(replace(row, grants=("any",)))
 
     def submit(self, row: JobRow, target: str) -> WriteJob | None:
         """Returns the write that creates a job, or None if its name is still in use."""
-        before, seen = self.jobs.get(row.name), self._job_seen.get(row.name, ObservedRevision(0, 0))
+        before, seen = (
+            self.jobs.get(row.name),
+            self._job_revisions.get(row.name, ObservedRevision(0, 0)),
+        )
         if before is not None and (before.state != "ended" or before.lives):
             return None
         if target == self.name and self.epoch:
-            row = self._reserved(row)
+            row = self._reserved_row(row)
         elif target:
             self._count_assignment(target)
             row = replace(row, node=target)
-        self._busy.add(("job", row.name))
+        self._writes_in_flight.add(("job", row.name))
         return WriteJob(row, seen.revision)
 
     def _place(self, row: JobRow, now_ms: int, actions: list[Action]) -> None:
         """Reserves a waiting job for this node or offers it to a peer."""
-        seen = self._job_seen[row.name]
+        seen = self._job_revisions[row.name]
         if row.node == self.name and self._is_eligible(row, self.nodes[self.name]):
             self._reserve(row, actions)
             return
         offered = self.nodes.get(row.node)
         is_open = offered is not None and self._is_eligible(row, offered) and row.node != self.name
-        wait_ms = self._rank(row.name) * COORDINATOR_DELAY_MS + (OFFER_MS if is_open else 0)
+        wait_ms = self._rank(row.name) * COORDINATOR_DELAY_MS + (OFFER_TIMEOUT_MS if is_open else 0)
         if row.node == "" and row.refused:
             wait_ms += REOFFER_DELAY_MS
-        elif row.node == "" and seen.revision and not self._choice(row):
+        elif row.node == "" and seen.revision and not self._choose_node(row):
             return
         if now_ms - seen.at_ms < wait_ms:
             return
@@ -94,8 +97,8 @@ class JobAssignment(LeaseManager):
             return
         if node is not None and node.epoch < row.epoch:
             return
-        seen_ms = self._node_seen[row.node].at_ms if node else 0
-        silent_ms = self._steady_ms - max(seen_ms, self._fresh_ms)
+        seen_ms = self._node_revisions[row.node].at_ms if node else 0
+        silent_ms = self._awake_ms - max(seen_ms, self._connected_since_ms)
         if silent_ms >= self._rank(row.name) * COORDINATOR_DELAY_MS:
             self._offer(replace(row, refused=(), reason=f"node {row.node} is gone"), actions)
 
@@ -106,7 +109,7 @@ class JobAssignment(LeaseManager):
 
     def _offer(self, row: JobRow, actions: list[Action], *, target: str = "") -> None:
         """Offers a job to `target`, or by default to the best eligible node."""
-        target = target or self._choice(row)
+        target = target or self._choose_node(row)
         if target == self.name and self._is_eligible(row, self.nodes[self.name]):
             self._reserve(row, actions)
             return
@@ -114,42 +117,42 @@ class JobAssignment(LeaseManager):
             self._count_assignment(target)
         self._write(replace(row, state="waiting", node=target, pid=0), actions)
 
-    def _choice(self, row: JobRow, *, but: str = "") -> str:
-        """Chooses an eligible node for a job, excluding `but`."""
-        nodes = [node for node in self.nodes.values() if node.name != but]
+    def _choose_node(self, row: JobRow, *, exclude: str = "") -> str:
+        """Chooses an eligible node for a job, excluding `exclude`."""
+        nodes = [node for node in self.nodes.values() if node.name != exclude]
         eligible = [node for node in nodes if self._is_eligible(row, node)]
         eligible = [
             self._with_current_load(node) if node.name == self.name else node for node in eligible
         ]
-        return choose(eligible, self._sent, self._draw, self.name)
+        return choose_node(eligible, self._assigned, self._rng, self.name)
 
-    def _with_current_load(self, own: NodeRow) -> NodeRow:
+    def _with_current_load(self, local: NodeRow) -> NodeRow:
         """Returns this node's row, adjusted for jobs started since its last heartbeat."""
-        living = sum(guest.state in ("starting", "running") for guest in self.guests.values())
-        new_mw = JOB_MW * max(0, living - own.jobs)
-        return replace(own, jobs=living, headroom_mw=max(0, own.headroom_mw - new_mw))
+        active = sum(attempt.state in ("starting", "running") for attempt in self.attempts.values())
+        new_mw = JOB_MW * max(0, active - local.jobs)
+        return replace(local, jobs=active, headroom_mw=max(0, local.headroom_mw - new_mw))
 
     def _is_eligible(self, row: JobRow, node: NodeRow) -> bool:
         if node.state != "up" or node.name in row.refused or len(row.lives) >= UNPAID_ATTEMPTS_MAX:
             return False
         if node.heat in TOO_HOT:
             return False
-        if node.name == self.name and (self.is_draining or self._room() <= 0):
+        if node.name == self.name and (self.is_draining or self._free_slots() <= 0):
             return False
         return node.name == row.home or bool(row.grants)
 
     def _reserve(self, row: JobRow, actions: list[Action]) -> None:
-        self._write(self._reserved(row), actions)
+        self._write(self._reserved_row(row), actions)
 
     def _count_assignment(self, target: str) -> None:
         """Counts an assignment against a node until its next heartbeat."""
-        self._sent[target] = self._sent.get(target, 0) + 1
+        self._assigned[target] = self._assigned.get(target, 0) + 1
 
-    def _reserved(self, row: JobRow) -> JobRow:
+    def _reserved_row(self, row: JobRow) -> JobRow:
         self._count_assignment(self.name)
-        fence, lives, grants = row.fence + 1, row.lives, row.grants
+        fence, attempts, grants = row.fence + 1, row.lives, row.grants
         if self.name != row.home:
-            lives, grants = (*lives, RemoteAttempt(self.name, fence, grants[0])), grants[1:]
+            attempts, grants = (*attempts, RemoteAttempt(self.name, fence, grants[0])), grants[1:]
         return replace(
             row,
             state="reserved",
@@ -157,12 +160,14 @@ class JobAssignment(LeaseManager):
             epoch=self.epoch,
             fence=fence,
             pid=0,
-            lives=lives,
+            lives=attempts,
             grants=grants,
         )
 
     def _write(self, row: JobRow, actions: list[Action]) -> None:
         for change in self._amendments.get(row.name, ()):
             row = change(row)
-        self._busy.add(("job", row.name))
-        actions.append(WriteJob(row, self._job_seen.get(row.name, ObservedRevision(0, 0)).revision))
+        self._writes_in_flight.add(("job", row.name))
+        actions.append(
+            WriteJob(row, self._job_revisions.get(row.name, ObservedRevision(0, 0)).revision)
+        )

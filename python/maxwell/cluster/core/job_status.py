@@ -23,16 +23,16 @@ _encode: Final = msgspec.json.Encoder().encode
 def describe_status(row: JobRow, *, is_lost: bool = False) -> str:
     """Describes a job that is waiting, starting or on a failed node (`is_lost`)."""
     if is_lost:
-        then = "another one starts it anew"
+        next_step = "another one starts it anew"
         if row.restart == "never":
-            then = f"it ends when that one is back, or with `maxwell kill {row.name}`"
-        return f"{row.name} is unknown: its node is gone ({row.node}); {then}\n"
+            next_step = f"it ends when that one is back, or with `maxwell kill {row.name}`"
+        return f"{row.name} is unknown: its node is gone ({row.node}); {next_step}\n"
     if row.state == "reserved":
         return f"{row.name} is being started on node {row.node}\n"
-    why = f"; {row.reason}" if row.reason else ""
+    detail = f"; {row.reason}" if row.reason else ""
     if row.reason[:1] == "{":
-        why = f"; last it was refused: {decode_error(row.reason).message}"
-    return f"{row.name} waits for a node that can take it{why}\n"
+        detail = f"; last it was refused: {decode_error(row.reason).message}"
+    return f"{row.name} waits for a node that can take it{detail}\n"
 
 
 def name_taken_error(name: str) -> NodeError:
@@ -72,18 +72,18 @@ def process_of(row: JobRow, *, is_lost: bool = False) -> api.Process:
     state: ProcessState = "dead" if row.state == "ended" else "running" if row.pid else "pending"
     if is_lost:
         state = "unknown"
-    made = datetime.fromisoformat(row.made_at)
+    submitted_at = datetime.fromisoformat(row.made_at)
     process = msgspec.json.decode(row.work, type=api.Submission).process or {}
-    words = cast("list[object]", process.get("command") or [])
+    argv = cast("list[object]", process.get("command") or [])
     return api.Process(
         name=row.name,
         pid=row.pid,
         account=row.account,
         state=state,
         kind="module" if "module" in process else "command",
-        what=str(process.get("module") or " ".join(map(str, words))),
+        what=str(process.get("module") or " ".join(map(str, argv))),
         submitted_at=row.made_at,
-        age_ms=int((datetime.now(UTC) - made).total_seconds() * 1_000),
+        age_ms=int((datetime.now(UTC) - submitted_at).total_seconds() * 1_000),
         balance_credits=row.funds,
         paid_credits=0,
         earned_credits=0,

@@ -16,44 +16,44 @@ class LeaseManager(ClusterState):
 
     Args:
         name: the node name.
-        folder: the ID of the node's state directory.
+        node_id: the ID of the node's state directory.
 
     Attributes:
         epoch: the lease epoch; 0 before registration.
         has_name_conflict: whether another node has this name.
     """
 
-    def __init__(self, name: str, folder: str) -> None:
+    def __init__(self, name: str, node_id: str) -> None:
         super().__init__(name)
-        self._id: Final = folder
+        self._id: Final = node_id
         self.epoch = 0
         self.has_name_conflict = False
-        self.metrics = NodeRow(name=name, id=folder, epoch=0)
+        self.metrics = NodeRow(name=name, id=node_id, epoch=0)
         """The node metrics published with each heartbeat."""
         self.is_draining = False
-        self._sent: dict[str, int] = {}
+        self._assigned: dict[str, int] = {}
         """The number of jobs assigned to each node since its last heartbeat."""
-        self._beats: dict[tuple[int, int], int] = {}
+        self._pending_heartbeats: dict[tuple[int, int], int] = {}
         """Send times of unconfirmed heartbeats."""
-        self._beat = 0
-        self._beat_at_ms = -HEARTBEAT_MS
-        self._lease_ms = -1
-        self._heard_ms = 0
-        self._fresh_ms = 0
+        self._heartbeat_sequence = 0
+        self._last_heartbeat_ms = -HEARTBEAT_MS
+        self._lease_deadline_ms = -1
+        self._last_confirmed_ms = 0
+        self._connected_since_ms = 0
         """When the current period of uninterrupted connectivity began."""
         self._recovery_until_ms = -1
         """Job assignment is suspended until this time, so that peers can restore lost rows."""
 
     def on_node_update(self, row: NodeRow, revision: int, now_ms: int) -> None:
         """Applies a node row update from the store."""
-        seen = self._node_seen.get(row.name)
+        seen = self._node_revisions.get(row.name)
         if seen is not None and seen.revision >= revision:
             return
-        self._node_seen[row.name] = ObservedRevision(revision, self._advance_clock(now_ms))
+        self._node_revisions[row.name] = ObservedRevision(revision, self._advance_clock(now_ms))
         before = self.nodes.get(row.name)
         self.nodes[row.name] = row
         self._update_name_claims(row, revision)
-        self._sent.pop(row.name, None)
+        self._assigned.pop(row.name, None)
         if row.name == self.name:
             self._on_own_update(row, now_ms)
         elif before is None or (before.state, before.epoch) != (row.state, row.epoch):
@@ -63,34 +63,36 @@ class LeaseManager(ClusterState):
         if row.id != self._id:
             # A name can be reused once its node has left or been fenced.
             self.has_name_conflict = row.is_up
-            self._lease_ms = -1
+            self._lease_deadline_ms = -1
             return
-        sent_ms = self._beats.pop((row.epoch, row.beat), None)
+        sent_ms = self._pending_heartbeats.pop((row.epoch, row.beat), None)
         if row.epoch != self.epoch or not row.is_up or sent_ms is None:
             return
-        if sent_ms + LEASE_MS > self._lease_ms:
-            if now_ms >= self._lease_ms:
-                self._dirty.update(self.guests)
-            if self._steady_ms - self._heard_ms > 3 * HEARTBEAT_MS:
+        if sent_ms + LEASE_MS > self._lease_deadline_ms:
+            if now_ms >= self._lease_deadline_ms:
+                self._dirty.update(self.attempts)
+            if self._awake_ms - self._last_confirmed_ms > 3 * HEARTBEAT_MS:
                 # Restart failure detection: the outage may have affected peers too.
-                self._fresh_ms = self._steady_ms
-            self._heard_ms = self._steady_ms
-            self._lease_ms = sent_ms + LEASE_MS
-        self._beats = {key: at for key, at in self._beats.items() if key[0] == self.epoch}
+                self._connected_since_ms = self._awake_ms
+            self._last_confirmed_ms = self._awake_ms
+            self._lease_deadline_ms = sent_ms + LEASE_MS
+        self._pending_heartbeats = {
+            key: at for key, at in self._pending_heartbeats.items() if key[0] == self.epoch
+        }
 
     def on_rollback(self, now_ms: int) -> None:
         """Handles a JetStream rollback, such as a restored backup or a wiped store.
 
         Newer cached rows are rewritten, and job assignment is suspended meanwhile.
         """
-        self._remembered = dict(self.jobs)
+        self._rows_to_restore = dict(self.jobs)
         self._recovery_until_ms = now_ms + LEASE_MS + MARGIN_MS
-        self._node_seen.clear()
-        self._job_seen.clear()
+        self._node_revisions.clear()
+        self._job_revisions.clear()
         self.nodes.clear()
-        self.bound.clear()
-        self._busy.clear()
-        self._lease_ms = -1
+        self.name_claims.clear()
+        self._writes_in_flight.clear()
+        self._lease_deadline_ms = -1
         self.epoch += 1
         self._dirty.update(self.jobs)
 
@@ -99,68 +101,70 @@ class LeaseManager(ClusterState):
     ) -> None:
         """Records a write's result. `revision` is None if rejected or unconfirmed."""
         if isinstance(action, WriteNode):
-            self._busy.discard(("node", action.row.name))
+            self._writes_in_flight.discard(("node", action.row.name))
             if revision is not None:
                 self.on_node_update(action.row, revision, now_ms)
         else:
-            self._busy.discard(("job", action.row.name))
+            self._writes_in_flight.discard(("job", action.row.name))
             self._dirty.add(action.row.name)
             if revision is not None:
                 self.on_job_update(action.row.name, action.row, revision, now_ms)
             else:
-                self._failed[action.row.name] = ObservedRevision(action.last, now_ms)
+                self._failed_writes[action.row.name] = ObservedRevision(action.last, now_ms)
 
-    def holds(self, now_ms: int) -> bool:
+    def has_lease(self, now_ms: int) -> bool:
         """Returns whether this node holds a valid lease."""
-        return now_ms < self._lease_ms
+        return now_ms < self._lease_deadline_ms
 
     @property
     def lease(self) -> Lease:
         """The current lease epoch and deadline."""
-        return Lease(self.epoch, max(0, self._lease_ms))
+        return Lease(self.epoch, max(0, self._lease_deadline_ms))
 
     def request_heartbeat(self) -> None:
         """Schedules a heartbeat for the next reconciliation pass."""
-        self._beat_at_ms = -HEARTBEAT_MS
+        self._last_heartbeat_ms = -HEARTBEAT_MS
 
     def leave(self) -> WriteNode | None:
         """Returns the write for a graceful leave, or None if this node does not own its row."""
-        row, seen = self.nodes.get(self.name), self._node_seen.get(self.name)
+        row, seen = self.nodes.get(self.name), self._node_revisions.get(self.name)
         if row is None or seen is None or (row.id, row.epoch) != (self._id, self.epoch):
             return None
         return WriteNode(replace(row, state="left", jobs=0), seen.revision)
 
     def _renew_lease(self, now_ms: int, actions: list[Action]) -> None:
         """Queues a heartbeat when one is due, starting a new epoch if the node was fenced."""
-        seen = self._node_seen.get(self.name, ObservedRevision(0, 0))
+        seen = self._node_revisions.get(self.name, ObservedRevision(0, 0))
         row = self.nodes.get(self.name)
         is_fenced = row is None or row.id != self._id or row.epoch != self.epoch
         is_fenced = is_fenced or row is None or not row.is_up
-        if ("node", self.name) in self._busy or self.has_name_conflict:
+        if ("node", self.name) in self._writes_in_flight or self.has_name_conflict:
             return
-        if now_ms - self._beat_at_ms < (HEARTBEAT_MS // 4 if is_fenced else HEARTBEAT_MS):
+        if now_ms - self._last_heartbeat_ms < (HEARTBEAT_MS // 4 if is_fenced else HEARTBEAT_MS):
             return
         if is_fenced:
             self.epoch = max(self.epoch, 0 if row is None else row.epoch) + 1
-            self._lease_ms = -1
-        self._beat += 1
-        self._beat_at_ms = now_ms
-        self._beats[self.epoch, self._beat] = now_ms
+            self._lease_deadline_ms = -1
+        self._heartbeat_sequence += 1
+        self._last_heartbeat_ms = now_ms
+        self._pending_heartbeats[self.epoch, self._heartbeat_sequence] = now_ms
         state = "draining" if self.is_draining else "up"
-        jobs = sum(guest.state == "running" for guest in self.guests.values())
-        beat = replace(self.metrics, epoch=self.epoch, beat=self._beat, state=state, jobs=jobs)
-        self._busy.add(("node", self.name))
-        actions.append(WriteNode(beat, seen.revision))
+        jobs = sum(attempt.state == "running" for attempt in self.attempts.values())
+        heartbeat = replace(
+            self.metrics, epoch=self.epoch, beat=self._heartbeat_sequence, state=state, jobs=jobs
+        )
+        self._writes_in_flight.add(("node", self.name))
+        actions.append(WriteNode(heartbeat, seen.revision))
 
-    def _fence_silent(self, now_ms: int, actions: list[Action]) -> None:
+    def _fence_expired(self, now_ms: int, actions: list[Action]) -> None:
         """Fences peers that have sent no heartbeat for longer than their lease."""
-        if not self.holds(now_ms):
+        if not self.has_lease(now_ms):
             return
         for name, row in self.nodes.items():
-            seen = self._node_seen[name]
-            silent_ms = self._steady_ms - max(seen.at_ms, self._fresh_ms)
+            seen = self._node_revisions[name]
+            silent_ms = self._awake_ms - max(seen.at_ms, self._connected_since_ms)
             if name == self.name or not row.is_up:
                 continue
-            if silent_ms > LEASE_MS + MARGIN_MS and ("node", name) not in self._busy:
-                self._busy.add(("node", name))
+            if silent_ms > LEASE_MS + MARGIN_MS and ("node", name) not in self._writes_in_flight:
+                self._writes_in_flight.add(("node", name))
                 actions.append(WriteNode(replace(row, state="fenced"), seen.revision))

@@ -22,37 +22,41 @@ MOVE_COST_RATIO = 1.1
 """The local-to-remote cost ratio at which a job moves despite a free local core."""
 
 
-def choose(nodes: Sequence[NodeRow], sent: Mapping[str, int], rng: Random, local_node: str) -> str:
+def choose_node(
+    nodes: Sequence[NodeRow], assigned: Mapping[str, int], rng: Random, local_node: str
+) -> str:
     """Chooses a node for a job; returns an empty string if there is none.
 
     Args:
         nodes: the eligible nodes.
-        sent: the number of jobs assigned to each node since its last heartbeat.
+        assigned: the number of jobs assigned to each node since its last heartbeat.
         rng: the random generator for sampling nodes.
         local_node: the node making the decision.
     """
-    own = [node for node in nodes if node.name == local_node]
-    others = [node for node in nodes if node.name != local_node]
-    eligible = [node for node in others if node.headroom_mw > JOB_MW * sent.get(node.name, 0)]
-    drawn = own + rng.sample(eligible or others, min(2 - len(own), len(eligible or others)))
-    if not drawn:
+    local = [node for node in nodes if node.name == local_node]
+    peers = [node for node in nodes if node.name != local_node]
+    eligible = [node for node in peers if node.headroom_mw > JOB_MW * assigned.get(node.name, 0)]
+    candidates = local + rng.sample(eligible or peers, min(2 - len(local), len(eligible or peers)))
+    if not candidates:
         return ""
-    best = min(drawn, key=lambda node: _cost(node, sent.get(node.name, 0)))
-    if own and own[0].jobs + sent.get(local_node, 0) < own[0].cells:
-        stays, leaves = (_cost(node, sent.get(node.name, 0))[0] for node in (own[0], best))
-        if stays < MOVE_COST_RATIO * leaves:
+    best = min(candidates, key=lambda node: _cost(node, assigned.get(node.name, 0)))
+    if local and local[0].jobs + assigned.get(local_node, 0) < local[0].cells:
+        local_cost, best_cost = (
+            _cost(node, assigned.get(node.name, 0))[0] for node in (local[0], best)
+        )
+        if local_cost < MOVE_COST_RATIO * best_cost:
             return local_node
     return best.name
 
 
-def _cost(node: NodeRow, sent: int) -> tuple[float, float]:
+def _cost(node: NodeRow, assigned: int) -> tuple[float, float]:
     """Returns a node's sort key: its load-weighted energy price, then jobs per core.
 
     The weighting is needed because most nodes charge the minimum price.
     """
-    room_mw = max(1, node.headroom_mw - JOB_MW * sent)
-    price = node.price_ppm * (1 + JOB_MW / room_mw)
-    return price, (node.jobs + sent) / max(1, node.cells)
+    headroom_mw = max(1, node.headroom_mw - JOB_MW * assigned)
+    price = node.price_ppm * (1 + JOB_MW / headroom_mw)
+    return price, (node.jobs + assigned) / max(1, node.cells)
 
 
 def rank_coordinators(job: str, nodes: Collection[str]) -> list[str]:

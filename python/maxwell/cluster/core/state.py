@@ -29,7 +29,7 @@ class LocalAttempt:
         self.fence: Final = fence
         self.state: Literal["starting", "running", "refused", "ended"] = "starting"
         self.pid = 0
-        self.ending = ""
+        self.exit_record = ""
         self.usage: JobUsage | None = None
         """The job's usage when this attempt ended; None if unknown."""
         self.is_lost = False
@@ -67,11 +67,11 @@ class ObservedRevision(NamedTuple):
 _ORDER: Final = ("waiting", "reserved", "running", "ended")
 
 
-def is_later(one: JobRow, other: JobRow | None) -> bool:
+def is_newer(row: JobRow, other: JobRow | None) -> bool:
     """Returns whether the first job row is newer than the second."""
-    if other is None or one.id != other.id:
-        return other is None or one.made_at > other.made_at
-    return (one.fence, _ORDER.index(one.state)) > (other.fence, _ORDER.index(other.state))
+    if other is None or row.id != other.id:
+        return other is None or row.made_at > other.made_at
+    return (row.fence, _ORDER.index(row.state)) > (other.fence, _ORDER.index(other.state))
 
 
 class ClusterState:
@@ -81,44 +81,44 @@ class ClusterState:
         name: this node's name.
         nodes: node rows, by name.
         jobs: job rows, by name.
-        guests: local attempts, by job name.
+        attempts: local attempts, by job name.
         withdrawn: IDs of rejected jobs whose writes may still be applied.
-        bound: published name claims of pinned processes.
+        name_claims: published name claims of pinned processes.
     """
 
     def __init__(self, name: str) -> None:
         self.name: Final = name
         self.nodes: dict[str, NodeRow] = {}
         self.jobs: dict[str, JobRow] = {}
-        self.guests: dict[str, LocalAttempt] = {}
+        self.attempts: dict[str, LocalAttempt] = {}
         self.withdrawn: dict[str, None] = {}
-        self.bound: dict[str, NameClaim] = {}
-        self._node_seen: dict[str, ObservedRevision] = {}
-        self._job_seen: dict[str, ObservedRevision] = {}
-        self._failed: dict[str, ObservedRevision] = {}
+        self.name_claims: dict[str, NameClaim] = {}
+        self._node_revisions: dict[str, ObservedRevision] = {}
+        self._job_revisions: dict[str, ObservedRevision] = {}
+        self._failed_writes: dict[str, ObservedRevision] = {}
         """Failed job writes, tracked to delay their retries."""
-        self._busy: set[tuple[str, str]] = set()
+        self._writes_in_flight: set[tuple[str, str]] = set()
         self._dirty: set[str] = set()
         self._amendments: dict[str, list[Amendment]] = {}
-        self._remembered: dict[str, JobRow] = {}
+        self._rows_to_restore: dict[str, JobRow] = {}
         """Job rows from before a JetStream rollback."""
         self._clock_ms = 0
-        self._steady_ms = 0
+        self._awake_ms = 0
         """Elapsed time in which this node was awake and could receive heartbeats."""
 
     def on_job_update(self, name: str, row: JobRow | None, revision: int, now_ms: int) -> None:
         """Applies a job row update from the store; None means that the row was deleted."""
-        seen = self._job_seen.get(name)
+        seen = self._job_revisions.get(name)
         if seen is not None and seen.revision >= revision:
             return
-        self._job_seen[name] = ObservedRevision(revision, now_ms)
-        remembered = self._remembered.get(name)
-        if remembered is not None or self._needs_reconcile(name, row):
+        self._job_revisions[name] = ObservedRevision(revision, now_ms)
+        cached = self._rows_to_restore.get(name)
+        if cached is not None or self._needs_reconcile(name, row):
             self._dirty.add(name)
-        if remembered is not None:
-            if is_later(remembered, row):
+        if cached is not None:
+            if is_newer(cached, row):
                 return  # The newer cached row will be rewritten.
-            del self._remembered[name]
+            del self._rows_to_restore[name]
         if row is None:
             self.jobs.pop(name, None)
         else:
@@ -130,11 +130,11 @@ class ClusterState:
         Unfinished jobs are also scanned once a second, and a job with a write in flight is
         reconciled when that write completes.
         """
-        if ("job", name) in self._busy:
+        if ("job", name) in self._writes_in_flight:
             return False
-        is_here = name in self.guests or name in self._amendments
-        if row is None or is_here:
-            return is_here
+        is_local = name in self.attempts or name in self._amendments
+        if row is None or is_local:
+            return is_local
         return row.state == "waiting" or row.node == self.name or row.id in self.withdrawn
 
     @property
@@ -144,7 +144,7 @@ class ClusterState:
 
     def revision_of(self, name: str) -> int:
         """Returns the last observed revision of a job's row."""
-        return self._job_seen[name].revision
+        return self._job_revisions[name].revision
 
     def amend(self, name: str, id: str, change: Amendment) -> None:  # noqa: A002
         """Queues an update to a job's row, which is reapplied after write conflicts."""
@@ -161,15 +161,15 @@ class ClusterState:
 
     def _advance_clock(self, now_ms: int) -> int:
         """Advances elapsed time, counting a clock jump or suspend as at most one second."""
-        self._steady_ms += min(max(0, now_ms - self._clock_ms), CLOCK_STEP_MS_MAX)
+        self._awake_ms += min(max(0, now_ms - self._clock_ms), CLOCK_STEP_MS_MAX)
         self._clock_ms = now_ms
-        return self._steady_ms
+        return self._awake_ms
 
     def _update_name_claims(self, row: NodeRow, revision: int) -> None:
         """Updates a node's name claims, releasing them all if the node is down."""
         names = {*(row.bound or ())} if row.is_up else set[str]()
-        for name in [name for name, bound in self.bound.items() if bound.node == row.name]:
+        for name in [name for name, claim in self.name_claims.items() if claim.node == row.name]:
             if name not in names:
-                del self.bound[name]
-        for name in names - self.bound.keys():
-            self.bound[name] = NameClaim(row.name, revision)
+                del self.name_claims[name]
+        for name in names - self.name_claims.keys():
+            self.name_claims[name] = NameClaim(row.name, revision)

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 CONFIRM_TIMEOUT_S: Final = 10.0
 """A top-up is refunded if it does not appear in the job's row within this time."""
-_process: Final = msgspec.json.Decoder(api.Process)
+_process_decoder: Final = msgspec.json.Decoder(api.Process)
 
 
 class JobFunding:
@@ -44,8 +44,8 @@ class JobFunding:
             InsufficientEnergy: MX1301 if the account balance is too low.
         """
         if row.home != self._member.name:
-            return await self._ask(row.home, f"{row.name}/fund", TopUp("", credits))
-        row = self._member.core.with_local_state(row)
+            return await self._post_to_peer(row.home, f"{row.name}/fund", TopUp("", credits))
+        row = self._member.reconciler.with_local_state(row)
         if row.state != "running":
             raise NodeError(
                 f"{row.name!r} does not run",
@@ -53,56 +53,59 @@ class JobFunding:
                 hint=f"`maxwell why {row.name}` says how it stands",
             )
         if row.node == row.home:
-            return await self._give(row.name, credits)
-        top_up = TopUp(await self._member.money.reserve(row.account, credits), credits)
-        self._member.core.amend(row.name, row.id, lambda now: _with_top_up(now, row.fence, top_up))
-        self._member.wake()
-        await self._member.until(
-            lambda: self._has(row, top_up) or self._is_over(row), within_s=CONFIRM_TIMEOUT_S
+            return await self._credit_local(row.name, credits)
+        top_up = TopUp(await self._member.billing.reserve(row.account, credits), credits)
+        self._member.reconciler.amend(
+            row.name, row.id, lambda now: _with_top_up(now, row.fence, top_up)
         )
-        if not self._has(row, top_up):
-            await self._member.money.release(top_up.grant)
-            if self._is_over(row):
+        self._member.wake()
+        await self._member.wait_until(
+            lambda: self._is_recorded(row, top_up) or self._has_attempt_ended(row),
+            timeout_s=CONFIRM_TIMEOUT_S,
+        )
+        if not self._is_recorded(row, top_up):
+            await self._member.billing.release(top_up.grant)
+            if self._has_attempt_ended(row):
                 raise NodeError(f"{row.name!r} does not run there any more", code="MX2002")
             raise cluster_timeout_error(f"{row.name!r} was given nothing")
-        return await self._ask(row.node, f"{row.name}/give", top_up)
+        return await self._post_to_peer(row.node, f"{row.name}/give", top_up)
 
-    async def give(self, name: str, gift: TopUp) -> api.Process:
+    async def apply_top_up(self, name: str, gift: TopUp) -> api.Process:
         """Credits a local job with a top-up reserved by its home node."""
-        row = self._member.core.jobs.get(name)
-        if row is None or not await self._member.until(
-            lambda: self._has(row, gift), within_s=CONFIRM_TIMEOUT_S
+        row = self._member.reconciler.jobs.get(name)
+        if row is None or not await self._member.wait_until(
+            lambda: self._is_recorded(row, gift), timeout_s=CONFIRM_TIMEOUT_S
         ):
             raise NodeError(f"{name!r} does not run here", code="MX2002")
-        return await self._give(name, gift.credits)
+        return await self._credit_local(name, gift.credits)
 
-    async def _give(self, name: str, credits: int) -> api.Process:
+    async def _credit_local(self, name: str, credits: int) -> api.Process:
         return (
             await self._engine.request(messages.Give(name, credits), messages.ProcessList)
         ).processes[0]
 
-    def _has(self, row: JobRow, top_up: TopUp) -> bool:
-        now = self._member.core.jobs.get(row.name)
-        return now is not None and any(top_up in attempt.gifts for attempt in now.lives)
+    def _is_recorded(self, row: JobRow, top_up: TopUp) -> bool:
+        current = self._member.reconciler.jobs.get(row.name)
+        return current is not None and any(top_up in attempt.gifts for attempt in current.lives)
 
-    def _is_over(self, row: JobRow) -> bool:
+    def _has_attempt_ended(self, row: JobRow) -> bool:
         """Returns whether the attempt being topped up has ended."""
-        now = self._member.core.jobs.get(row.name)
-        return now is None or all(attempt.fence != row.fence for attempt in now.lives)
+        current = self._member.reconciler.jobs.get(row.name)
+        return current is None or all(attempt.fence != row.fence for attempt in current.lives)
 
-    async def _ask(self, node: str, path: str, top_up: TopUp) -> api.Process:
-        head = await self._member.relay.request(
+    async def _post_to_peer(self, node: str, path: str, top_up: TopUp) -> api.Process:
+        response = await self._member.relay.request(
             node, "POST", f"/v1/cluster/jobs/{path}", encode(top_up)
         )
-        return _process.decode(head.body)
+        return _process_decoder.decode(response.body)
 
 
 def _with_top_up(row: JobRow, fence: int, top_up: TopUp) -> JobRow:
     """Returns the row with a top-up added to an attempt, if that attempt is still open."""
-    lives = tuple(
+    attempts = tuple(
         replace(attempt, gifts=(*attempt.gifts, top_up))
         if attempt.fence == fence and top_up not in attempt.gifts
         else attempt
         for attempt in row.lives
     )
-    return replace(row, lives=lives)
+    return replace(row, lives=attempts)

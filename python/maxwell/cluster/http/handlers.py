@@ -13,7 +13,7 @@ from maxwell.api import models as api
 from maxwell.cluster.core.job_status import describe_status, failure_of, process_of
 from maxwell.cluster.http.fund import JobFunding
 from maxwell.cluster.http.kill import JobKiller
-from maxwell.cluster.http.locator import GONE, JobLocator
+from maxwell.cluster.http.locator import NODE_DOWN_REASON, JobLocator
 from maxwell.cluster.http.pinned import PEER_TIMEOUT_S
 from maxwell.cluster.http.submit import SubmissionRouter
 from maxwell.cluster.node_api import NODES
@@ -36,8 +36,8 @@ if TYPE_CHECKING:
     from maxwell.daemon.http.history import History
     from maxwell.daemon.storage.uploads import UploadStore
 
-_processes: Final = msgspec.json.Decoder(list[api.Process])
-_process: Final = msgspec.json.Decoder(api.Process)
+_process_list_decoder: Final = msgspec.json.Decoder(list[api.Process])
+_process_decoder: Final = msgspec.json.Decoder(api.Process)
 
 
 class LocalHandlers(Handlers):
@@ -65,9 +65,9 @@ class ClusterHandlers(LocalHandlers):
     ) -> None:
         super().__init__(engine, history, logs, uploads)
         self._member = member
-        self._where = JobLocator(member, engine)
-        self._submitting = SubmissionRouter(member, uploads, self._where.elsewhere, super().take)
-        self.ending: Final = JobKiller(member, self._process_response)
+        self._locator = JobLocator(member, engine)
+        self._router = SubmissionRouter(member, uploads, self._locator.peers, super().take)
+        self.killer: Final = JobKiller(member, self._process_response)
         self.funding: Final = JobFunding(member, engine)
         self.name = member.name
 
@@ -75,30 +75,34 @@ class ClusterHandlers(LocalHandlers):
         """Schedules a job on any node, or runs a pinned submission locally."""
         if REQUEST_GRANT.get() or not self._member.is_connected:
             return await super().take(submission)
-        return await self._submitting.submit(submission)
+        return await self._router.submit(submission)
 
     # Process endpoints.
 
     async def processes(self, request: Request) -> Response:
         """Lists processes on all nodes, and jobs awaiting placement."""
         include_exited = request.query_params.get("all") in ("1", "true")
-        others = self._where.elsewhere.nodes
-        answers = await asyncio.gather(*(self._list(node, request.url.query) for node in others))
-        own = await self._engine.request(
+        peers = self._locator.peers.nodes
+        responses = await asyncio.gather(
+            *(self._list_peer(node, request.url.query) for node in peers)
+        )
+        local = await self._engine.request(
             messages.ListProcesses(all=include_exited), messages.ProcessList
         )
-        listed = [(self.name, own.processes), *zip(others, answers, strict=True)]
+        listed = [(self.name, local.processes), *zip(peers, responses, strict=True)]
         found: list[api.Process] = []
         for node, processes in listed:
-            found += [self._as_paid(p, node) for p in processes if self._is_shown(p, node)]
+            found += [
+                self._with_job_details(p, node) for p in processes if self._is_current(p, node)
+            ]
         shown = {process.name for process in found}
         for row in self._member.jobs.values():
             if row.name not in shown and (include_exited or row.state != "ended"):
-                found.append(process_of(row, is_lost=self._where.is_lost(row)))
+                found.append(process_of(row, is_lost=self._locator.is_lost(row)))
         found.sort(key=lambda process: (process.outcome is None, process.submitted_at))
         return json_response(found)
 
-    def _as_paid(self, process: api.Process, node: str) -> api.Process:
+    def _with_job_details(self, process: api.Process, node: str) -> api.Process:
         """Adds the node name, and a job's paying account and warnings, to a process record."""
         row = self._member.jobs.get(process.name)
         if row is not None and (row.node, row.pid) == (node, process.pid):
@@ -110,46 +114,48 @@ class ClusterHandlers(LocalHandlers):
         self, verb: messages.GetProcess | messages.Kill | messages.Give | messages.Rebid
     ) -> Response:
         found = (await self._engine.request(verb, messages.ProcessList)).processes[0]
-        return json_response(self._as_paid(found, self.name))
+        return json_response(self._with_job_details(found, self.name))
 
-    def _is_shown(self, process: api.Process, node: str) -> bool:
+    def _is_current(self, process: api.Process, node: str) -> bool:
         """Returns False for exited attempts that a newer attempt has superseded."""
         row = self._member.jobs.get(process.name)
         is_present = row is None or (row.node, row.pid) == (node, process.pid)
         return is_present or process.outcome is None
 
-    async def _list(self, node: str, query: str) -> list[api.Process]:
+    async def _list_peer(self, node: str, query: str) -> list[api.Process]:
         try:
             path = f"{api.API}/processes{'?' if query else ''}{query}"
-            head = await self._member.relay.request(node, "GET", path, within_s=PEER_TIMEOUT_S)
+            response = await self._member.relay.request(node, "GET", path, timeout_s=PEER_TIMEOUT_S)
         except MaxwellError:
             return []
-        return _processes.decode(head.body)
+        return _process_list_decoder.decode(response.body)
 
     async def process(self, request: Request) -> Response:
         """Returns the status of a process on any node."""
-        row = await self._where.remote_job(request)
+        row = await self._locator.remote_job(request)
         if row is None:
-            return await self._where.route_to_owner(request, super().process)
-        if row.state not in ("running", "ended") or self._where.is_lost(row):
-            return json_response(process_of(row, is_lost=self._where.is_lost(row)))
+            return await self._locator.route_to_owner(request, super().process)
+        if row.state not in ("running", "ended") or self._locator.is_lost(row):
+            return json_response(process_of(row, is_lost=self._locator.is_lost(row)))
         if row.state == "ended" and row.ending:
             return json_response(process_of(row))
-        answer = await self._where.forward(row.node, request)
-        return json_response(self._as_paid(_process.decode(bytes(answer.body)), row.node))
+        response = await self._locator.forward(row.node, request)
+        return json_response(
+            self._with_job_details(_process_decoder.decode(bytes(response.body)), row.node)
+        )
 
     async def wait(self, request: Request) -> Response:
         """Waits for a process on any node to exit without restarting, and returns its status."""
-        row = await self._where.job(request)
+        row = await self._locator.job(request)
         if row is None:
-            return await self._where.route_to_owner(request, super().wait)
+            return await self._locator.route_to_owner(request, super().wait)
 
         async def ending() -> AsyncIterator[bytes]:
-            await self._member.until(lambda: self._has_ended(row) or self._is_stranded(row))
+            await self._member.wait_until(lambda: self._has_ended(row) or self._is_stranded(row))
             found = self._member.jobs.get(row.name, row)
             ending = process_of(found)
             if found.state != "ended":
-                ending = replace(ending, state="dead", outcome="lost", reason=GONE)
+                ending = replace(ending, state="dead", outcome="lost", reason=NODE_DOWN_REASON)
             yield encode(ending)
 
         return ClosingStreamingResponse(ending(), JSON_TYPE, lambda: None)
@@ -159,65 +165,65 @@ class ClusterHandlers(LocalHandlers):
         if found is None or found.id != row.id:
             return True
         # Results must be written back before a waiting client sees the exit.
-        return found.state == "ended" and not (found.folder_at and self._where.is_up(found.home))
+        return found.state == "ended" and not (found.folder_at and self._locator.is_up(found.home))
 
     def _is_stranded(self, row: JobRow) -> bool:
         """Returns whether a job's node is down and its policy forbids a restart."""
         found = self._member.jobs.get(row.name, row)
-        return found.restart == "never" and self._where.is_lost(found)
+        return found.restart == "never" and self._locator.is_lost(found)
 
     async def why(self, request: Request) -> Response:
         """Returns a text explanation of a process's state."""
-        row = await self._where.remote_job(request)
+        row = await self._locator.remote_job(request)
         if row is None:
-            return await self._where.route_to_owner(request, super().why)
+            return await self._locator.route_to_owner(request, super().why)
         if failure := failure_of(row):
             return Response(f"{row.name} failed: {failure}\n", media_type="text/plain")
-        is_lost = self._where.is_lost(row)
+        is_lost = self._locator.is_lost(row)
         if is_lost or row.state in ("waiting", "reserved"):
             return Response(describe_status(row, is_lost=is_lost), media_type="text/plain")
-        return await self._where.forward(row.node, request)
+        return await self._locator.forward(row.node, request)
 
     async def logs(self, request: Request) -> Response:
         """Streams a process's output, which is empty if it has not started."""
-        row = await self._where.remote_job(request)
+        row = await self._locator.remote_job(request)
         if row is not None and not row.pid:
             if request.query_params.get("follow") in ("1", "true"):
-                begun = row
-                await self._member.until(lambda: self._has_begun(begun))
-            row = await self._where.remote_job(request)
+                awaited = row
+                await self._member.wait_until(lambda: self._has_started(awaited))
+            row = await self._locator.remote_job(request)
             if row is not None and not row.pid:
                 return Response(b"", media_type=api.LOGS_TYPE)
         if row is None:
-            return await self._where.route_to_owner(request, super().logs)
+            return await self._locator.route_to_owner(request, super().logs)
         path = f"{request.url.path}?{request.url.query}"
-        head, chunks = await self._member.relay.stream(row.node, path)
+        response, chunks = await self._member.relay.stream(row.node, path)
         return ClosingStreamingResponse(
-            self._where.while_up(row.node, chunks), head.kind, lambda: None
+            self._locator.stream_while_up(row.node, chunks), response.kind, lambda: None
         )
 
-    def _has_begun(self, row: JobRow) -> bool:
+    def _has_started(self, row: JobRow) -> bool:
         found = self._member.jobs.get(row.name)
         return found is None or found.id != row.id or found.state == "ended" or bool(found.pid)
 
     async def kill(self, request: Request) -> Response:
         """Kills a process on any node."""
-        row = await self._where.job(request)
+        row = await self._locator.job(request)
         if row is None or (row.state == "ended" and row.node == self._member.name):
-            return await self._where.route_to_owner(request, super().kill)
+            return await self._locator.route_to_owner(request, super().kill)
         reason = (await read_json_body(request, api.Kill)).reason
-        return await self.ending.kill(row, reason)
+        return await self.killer.kill(row, reason)
 
     async def fund(self, request: Request) -> Response:
         """Tops up a process from its account on its home node."""
-        row = await self._where.job(request)
+        row = await self._locator.job(request)
         if row is not None:
             requested = read_funding(await read_json_body(request, api.Fund), row.name)
             found = await self.funding.fund(row, requested.credits)
-            return json_response(self._as_paid(found, row.node))
+            return json_response(self._with_job_details(found, row.node))
         name: str = request.path_params["name"]
-        is_own = REQUEST_GRANT.get() or await self._where.local_process(name) is not None
-        found = None if is_own else await self._where.elsewhere.find(name)
+        is_local = REQUEST_GRANT.get() or await self._locator.local_process(name) is not None
+        found = None if is_local else await self._locator.peers.find(name)
         if found is None:
             return await super().fund(request)
         raise NodeError(
@@ -227,10 +233,10 @@ class ClusterHandlers(LocalHandlers):
 
     async def bid(self, request: Request) -> Response:
         """Changes the bid of a process on any node."""
-        row = await self._where.remote_job(request)
+        row = await self._locator.remote_job(request)
         if row is None:
-            return await self._where.route_to_owner(request, super().bid)
-        return await self._where.forward(row.node, request)
+            return await self._locator.route_to_owner(request, super().bid)
+        return await self._locator.forward(row.node, request)
 
     async def page(self, request: Request) -> Response:
         """Serves the web UI with the node list enabled."""

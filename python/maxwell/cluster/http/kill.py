@@ -26,18 +26,18 @@ KILL_TIMEOUT_S = 10.0
 
 
 class JobKiller:
-    """Kills cluster jobs, using `end_own` for local processes."""
+    """Kills cluster jobs, using `kill_process` for local processes."""
 
     def __init__(
-        self, member: Member, end_own: Callable[[messages.Kill], Awaitable[Response]]
+        self, member: Member, kill_process: Callable[[messages.Kill], Awaitable[Response]]
     ) -> None:
         self._member = member
-        self._end_own = end_own
+        self._kill_process = kill_process
 
     async def kill_local(self, name: str, reason: str) -> Response:
         """Kills a job running on this node and prevents its restart."""
-        self._member.guests.killed.add(name)
-        return await self._end_own(messages.Kill(name, reason))
+        self._member.local_jobs.killed.add(name)
+        return await self._kill_process(messages.Kill(name, reason))
 
     async def kill(self, row: JobRow, reason: str) -> Response:
         """Kills a job and returns its resulting status.
@@ -46,15 +46,15 @@ class JobKiller:
             NodeError: MX2002 if it has already ended, MX2030 if the cluster is unreachable, MX2034
                 if JetStream is full.
         """
-        core, me = self._member.core, self._member.name
-        if row.state == "running" and row.node == me:
+        reconciler, local_name = self._member.reconciler, self._member.name
+        if row.state == "running" and row.node == local_name:
             return await self.kill_local(row.name, reason)
-        node = core.nodes.get(row.node)
+        node = reconciler.nodes.get(row.node)
         if row.state == "running" and node is not None and node.is_up:
             body = encode(api.Kill(reason=reason))
             path = f"/v1/cluster/jobs/{row.name}/kill"
-            head = await self._member.relay.request(row.node, "POST", path, body)
-            return Response(head.body, media_type=JSON_TYPE)
+            response = await self._member.relay.request(row.node, "POST", path, body)
+            return Response(response.body, media_type=JSON_TYPE)
         if row.state == "ended":
             raise NodeError(
                 f"{row.name!r} has ended", code="MX2002", hint=f"`maxwell why {row.name}` says why"
@@ -67,20 +67,24 @@ class JobKiller:
         Raises:
             NodeError: MX2030 if the cluster is unreachable, MX2034 if JetStream is full.
         """
-        core, member = self._member.core, self._member
-        ending = replace(process_of(row), state="dead", outcome="killed", reason=reason)
-        over = replace(row, state="ended", ending=encode(ending).decode(), refused=(), reason="")
-        end_ms = member.now_ms() + KILL_TIMEOUT_S * 1_000
-        while member.now_ms() < end_ms:
+        reconciler, member = self._member.reconciler, self._member
+        exit_record = replace(process_of(row), state="dead", outcome="killed", reason=reason)
+        ended_row = replace(
+            row, state="ended", ending=encode(exit_record).decode(), refused=(), reason=""
+        )
+        deadline_ms = member.now_ms() + KILL_TIMEOUT_S * 1_000
+        while member.now_ms() < deadline_ms:
             try:
-                await member.write(WriteJob(over, core.revision_of(row.name)))
+                await member.write(WriteJob(ended_row, reconciler.revision_of(row.name)))
             except NodeError as error:
                 error.message += f": {row.name!r} has not ended"
                 raise
-            await member.until(lambda: core.jobs.get(row.name) is not row, within_s=WRITE_RETRY_S)
-            found = core.jobs.get(row.name)
-            if found is None or found.id != row.id or found.state == "ended":
-                return json_response(ending if found is None else process_of(found))
-            if found is not row:
-                return await self.kill(found, reason)  # The row changed concurrently.
+            await member.wait_until(
+                lambda: reconciler.jobs.get(row.name) is not row, timeout_s=WRITE_RETRY_S
+            )
+            current = reconciler.jobs.get(row.name)
+            if current is None or current.id != row.id or current.state == "ended":
+                return json_response(exit_record if current is None else process_of(current))
+            if current is not row:
+                return await self.kill(current, reason)  # The row changed concurrently.
         raise cluster_timeout_error(f"{row.name!r} has not ended")

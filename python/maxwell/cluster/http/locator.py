@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.http.engine_client import EngineClient
 
 
-GONE: Final = "its node is gone"
+NODE_DOWN_REASON: Final = "its node is gone"
 """The reason given to waiting clients when a node is down. The process may still resume."""
 
 
@@ -37,91 +37,95 @@ class JobLocator:
     def __init__(self, member: Member, engine: EngineClient) -> None:
         self._member = member
         self._engine = engine
-        self.elsewhere: Final = PeerProcesses(member)
+        self.peers: Final = PeerProcesses(member)
 
     async def job(self, request: Request) -> JobRow | None:
         """Returns the requested job's row, or None if the name is not a cluster job."""
         name: str = request.path_params["name"]
         row = None if REQUEST_GRANT.get() else self._member.jobs.get(name)
-        if row is not None and row.state == "ended" and await self.elsewhere.has_living(name):
+        if row is not None and row.state == "ended" and await self.peers.has_live_process(name):
             return None  # A pinned process has reused the name.
         if row is None or row.node == self._member.name:
-            return None if row is None else self._member.core.with_local_state(row)
-        if self._member.bound.is_living(name) and name not in self._member.core.guests:
+            return None if row is None else self._member.reconciler.with_local_state(row)
+        if self._member.pinned.is_live(name) and name not in self._member.reconciler.attempts:
             return None  # A local pinned process with this name takes precedence.
-        return await self._begun(row)
+        return await self._refresh_reserved(row)
 
-    async def _begun(self, row: JobRow) -> JobRow:
+    async def _refresh_reserved(self, row: JobRow) -> JobRow:
         """Refreshes a reserved job's row from its node, which publishes starts with a delay."""
         if row.state != "reserved" or not self.is_up(row.node):
             return row
         try:
             path = f"/v1/cluster/jobs/{row.name}"
-            head = await self._member.relay.request(row.node, "GET", path, within_s=PEER_TIMEOUT_S)
+            response = await self._member.relay.request(
+                row.node, "GET", path, timeout_s=PEER_TIMEOUT_S
+            )
         except MaxwellError:
             return row
-        found = msgspec.json.decode(head.body, type=JobRow)
+        found = msgspec.json.decode(response.body, type=JobRow)
         return found if found.id == row.id and found.pid else row
 
     async def route_to_owner(
-        self, request: Request, answer: Callable[[Request], Awaitable[Response]]
+        self, request: Request, local_handler: Callable[[Request], Awaitable[Response]]
     ) -> Response:
-        """Forwards a request to a pinned process's node, or serves it locally with `answer`."""
+        """Forwards a request to a pinned process's node, or serves it locally with `local_handler`."""
         name: str = request.path_params["name"]
-        own = None if REQUEST_GRANT.get() else await self.local_process(name)
-        if REQUEST_GRANT.get() or (own is not None and own.outcome is None):
-            return await answer(request)
-        found = await self.elsewhere.find(name)
-        if found is None or (own is not None and found.outcome is not None):
-            return await answer(request)
+        local = None if REQUEST_GRANT.get() else await self.local_process(name)
+        if REQUEST_GRANT.get() or (local is not None and local.outcome is None):
+            return await local_handler(request)
+        found = await self.peers.find(name)
+        if found is None or (local is not None and found.outcome is not None):
+            return await local_handler(request)
         node = str(found.node)
         if request.method != "GET":
             return await self.forward(node, request)
         path = f"{request.url.path}?{request.url.query}"
-        head, chunks = await self._member.relay.stream(node, path)
-        last = b""
+        response, chunks = await self._member.relay.stream(node, path)
+        fallback = b""
         if path.partition("?")[0].endswith("/wait"):
-            last = encode(replace(found, state="dead", outcome="lost", reason=GONE))
-        return ClosingStreamingResponse(self.while_up(node, chunks, last), head.kind, lambda: None)
+            fallback = encode(replace(found, state="dead", outcome="lost", reason=NODE_DOWN_REASON))
+        return ClosingStreamingResponse(
+            self.stream_while_up(node, chunks, fallback), response.kind, lambda: None
+        )
 
-    async def while_up(
-        self, node: str, chunks: AsyncIterator[bytes], last: bytes = b""
+    async def stream_while_up(
+        self, node: str, chunks: AsyncIterator[bytes], fallback: bytes = b""
     ) -> AsyncIterator[bytes]:
-        """Yields a peer's response while the peer is up, or `last` if it sent nothing."""
-        gone = asyncio.ensure_future(self._member.until(lambda: not self.is_up(node)))
-        coming: asyncio.Future[bytes | None] | None = None
+        """Yields a peer's response while the peer is up, or `fallback` if it sent nothing."""
+        node_down = asyncio.ensure_future(self._member.wait_until(lambda: not self.is_up(node)))
+        next_chunk: asyncio.Future[bytes | None] | None = None
         try:
             while True:
-                coming = asyncio.ensure_future(_next(chunks))
-                await asyncio.wait([coming, gone], return_when=asyncio.FIRST_COMPLETED)
-                chunk = coming.result() if coming.done() else None
+                next_chunk = asyncio.ensure_future(_next(chunks))
+                await asyncio.wait([next_chunk, node_down], return_when=asyncio.FIRST_COMPLETED)
+                chunk = next_chunk.result() if next_chunk.done() else None
                 if chunk is None:
                     break
-                last = b""  # The fallback is no longer needed.
+                fallback = b""  # The fallback is no longer needed.
                 yield chunk
-            if last:
-                yield last
+            if fallback:
+                yield fallback
         finally:
-            gone.cancel()
-            if coming is not None:
-                coming.cancel()
+            node_down.cancel()
+            if next_chunk is not None:
+                next_chunk.cancel()
 
     async def remote_job(self, request: Request) -> JobRow | None:
         """Returns the requested job's row, or None if it started locally or is not a job."""
         row = await self.job(request)
-        is_here = row is not None and row.node == self._member.name and row.pid
-        return None if is_here else row
+        is_local = row is not None and row.node == self._member.name and row.pid
+        return None if is_local else row
 
     async def forward(self, node: str, request: Request) -> Response:
         """Forwards a request to a peer."""
         body = await request.body()
         path = f"{request.url.path}?{request.url.query}"
-        head = await self._member.relay.request(node, request.method, path, body)
-        return Response(head.body, media_type=head.kind)
+        response = await self._member.relay.request(node, request.method, path, body)
+        return Response(response.body, media_type=response.kind)
 
     def is_up(self, name: str) -> bool:
         """Returns whether a node is believed to be up; always true for this node."""
-        node = self._member.core.nodes.get(name)
+        node = self._member.reconciler.nodes.get(name)
         return name == self._member.name or (node is not None and node.is_up)
 
     def is_lost(self, row: JobRow) -> bool:

@@ -37,24 +37,26 @@ class NodeHandlers:
     async def nodes(self, request: Request) -> Response:
         """Lists the cluster's nodes, sorted by name."""
         del request
-        core = self._member.core
-        return json_response([self._record(core.nodes[name]) for name in sorted(core.nodes)])
+        reconciler = self._member.reconciler
+        return json_response(
+            [self._record(reconciler.nodes[name]) for name in sorted(reconciler.nodes)]
+        )
 
     async def drain(self, request: Request) -> Response:
         """Starts or cancels draining a node."""
         name = self._target_node(request)
         requested = await read_json_body(request, Drain)
         if name == self._member.name:
-            return self.drain_here(is_on=requested.on)
+            return self.drain_local(is_on=requested.on)
         path = f"{NODES}/{name}/drain"
-        head = await self._member.relay.request(name, "POST", path, encode(requested))
-        return Response(head.body, media_type=JSON_TYPE)
+        response = await self._member.relay.request(name, "POST", path, encode(requested))
+        return Response(response.body, media_type=JSON_TYPE)
 
     async def lose_fan(self, request: Request) -> Response:
         """Simulates a fan failure on a node."""
         name = self._target_node(request)
         if name == self._member.name:
-            self._member.heat.lose_fan()
+            self._member.thermal.fail_fan()
         else:
             await self._member.relay.request(name, "POST", f"{NODES}/{name}/fan")
         return Response(status_code=204)
@@ -62,23 +64,23 @@ class NodeHandlers:
     def _target_node(self, request: Request) -> str:
         """Returns the requested node's name after checking that the node is up."""
         name: str = request.path_params["name"]
-        own = self._member.name
-        if self._member.core.has_name_conflict:
+        local_name = self._member.name
+        if self._member.reconciler.has_name_conflict:
             raise NodeError(
-                f"another node is called {own}, and this one takes no part in the cluster",
+                f"another node is called {local_name}, and this one takes no part in the cluster",
                 code="MX2030",
                 hint="`maxwell up --as NAME` gives it another name",
             )
-        node = self._member.core.nodes.get(name)
+        node = self._member.reconciler.nodes.get(name)
         if node is None or not node.is_up:
             raise NodeError(
                 f"no node {name!r} is up",
                 code="MX2002",
-                hint=choices_hint(name, sorted(self._member.core.nodes)),
+                hint=choices_hint(name, sorted(self._member.reconciler.nodes)),
             )
         return name
 
-    def drain_here(self, *, is_on: bool) -> Response:
+    def drain_local(self, *, is_on: bool) -> Response:
         """Starts or cancels draining this node."""
         node = self._member.drain(is_on=is_on)
         return json_response(self._record(node))
@@ -87,7 +89,7 @@ class NodeHandlers:
         return ClusterNode(
             name=row.name,
             state=row.state,
-            is_here=row.name == self._member.name and not self._member.core.has_name_conflict,
+            is_here=row.name == self._member.name and not self._member.reconciler.has_name_conflict,
             cells=row.cells,
             price_ppm=row.price_ppm,
             headroom_mw=row.headroom_mw,

@@ -11,7 +11,7 @@ from starlette.routing import Route
 from maxwell.api import models as api
 from maxwell.cluster.core.rows import TopUp
 from maxwell.cluster.jobs.billing import Bill
-from maxwell.cluster.jobs.files import PATH, ReplicationRequest, read_blocks
+from maxwell.cluster.jobs.files import FILES_PATH, ReplicationRequest, read_blocks
 from maxwell.cluster.node_api import NODES, Drain
 from maxwell.daemon.http.responses import ClosingStreamingResponse, json_response
 from maxwell.daemon.http.validation import read_json_body
@@ -37,13 +37,13 @@ class PeerHandlers:
     def __init__(
         self,
         member: Member,
-        ending: JobKiller,
+        killer: JobKiller,
         funding: JobFunding,
         nodes: NodeHandlers,
         uploads: UploadStore,
     ) -> None:
         self._member, self._uploads = member, uploads
-        self._ending, self._funding, self._nodes = ending, funding, nodes
+        self._killer, self._funding, self._nodes = killer, funding, nodes
 
     @property
     def routes(self) -> list[Route]:
@@ -54,37 +54,37 @@ class PeerHandlers:
             Route("/v1/cluster/jobs/{name}/kill", self.kill, methods=["POST"]),
             Route("/v1/cluster/jobs/{name}/fund", self.fund, methods=["POST"]),
             Route("/v1/cluster/jobs/{name}/give", self.give, methods=["POST"]),
-            Route(f"{PATH}{{digest}}/size", self.size, methods=["GET"]),
-            Route(f"{PATH}{{digest}}", self.file, methods=["GET"]),
-            Route(PATH.rstrip("/"), self.get, methods=["POST"]),
+            Route(f"{FILES_PATH}{{digest}}/size", self.size, methods=["GET"]),
+            Route(f"{FILES_PATH}{{digest}}", self.file, methods=["GET"]),
+            Route(FILES_PATH.rstrip("/"), self.get, methods=["POST"]),
             Route(f"{NODES}/{{name}}/drain", self.drain, methods=["POST"]),
             Route(f"{NODES}/{{name}}/fan", self.lose_fan, methods=["POST"]),
         ]
 
     async def pay(self, request: Request) -> Response:
         """Pays for a remote attempt of a job that was submitted to this node."""
-        await self._member.money.pay(await read_json_body(request, Bill))
+        await self._member.billing.pay(await read_json_body(request, Bill))
         return Response(status_code=204)
 
     async def job(self, request: Request) -> Response:
         """Returns a job's row, including unpublished local state."""
-        core = self._member.core
-        row = core.jobs.get(request.path_params["name"])
+        reconciler = self._member.reconciler
+        row = reconciler.jobs.get(request.path_params["name"])
         if row is None:
             raise NodeError("there is no such job", code="MX2002")
-        return json_response(core.with_local_state(row))
+        return json_response(reconciler.with_local_state(row))
 
     async def kill(self, request: Request) -> Response:
         """Kills a local job and prevents its restart."""
         name = request.path_params["name"]
         reason = (await read_json_body(request, api.Kill)).reason
-        return await self._ending.kill_local(name, reason)
+        return await self._killer.kill_local(name, reason)
 
     async def fund(self, request: Request) -> Response:
         """Tops up a job that was submitted to this node, wherever it runs."""
         name = request.path_params["name"]
         top_up = await read_json_body(request, TopUp)
-        row = self._member.core.jobs.get(name)
+        row = self._member.reconciler.jobs.get(name)
         if row is None:
             raise NodeError("there is no such job", code="MX2002")
         return json_response(await self._funding.fund(row, top_up.credits))
@@ -92,7 +92,9 @@ class PeerHandlers:
     async def give(self, request: Request) -> Response:
         """Credits a top-up to a job running on this node."""
         name = request.path_params["name"]
-        return json_response(await self._funding.give(name, await read_json_body(request, TopUp)))
+        return json_response(
+            await self._funding.apply_top_up(name, await read_json_body(request, TopUp))
+        )
 
     async def size(self, request: Request) -> Response:
         """Returns the size of a stored file in bytes."""
@@ -109,17 +111,17 @@ class PeerHandlers:
 
     async def get(self, request: Request) -> Response:
         """Replicates files to this node, so that they survive the loss of their source."""
-        await self._member.files.get((await read_json_body(request, ReplicationRequest)).digests)
+        await self._member.files.fetch((await read_json_body(request, ReplicationRequest)).digests)
         return Response(status_code=204)
 
     async def drain(self, request: Request) -> Response:
         """Starts or cancels draining this node."""
-        return self._nodes.drain_here(is_on=(await read_json_body(request, Drain)).on)
+        return self._nodes.drain_local(is_on=(await read_json_body(request, Drain)).on)
 
     async def lose_fan(self, request: Request) -> Response:
         """Simulates a fan failure on this node."""
         del request
-        self._member.heat.lose_fan()
+        self._member.thermal.fail_fan()
         return Response(status_code=204)
 
 

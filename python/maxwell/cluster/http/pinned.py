@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 PEER_TIMEOUT_S: Final = 3.0
 """Timeout after which an unresponsive peer is skipped."""
 
-_process: Final = msgspec.json.Decoder(api.Process)
+_process_decoder: Final = msgspec.json.Decoder(api.Process)
 
 
 class PeerProcesses:
@@ -33,33 +33,33 @@ class PeerProcesses:
             return []
         return [
             node.name
-            for node in self._member.core.nodes.values()
+            for node in self._member.reconciler.nodes.values()
             if node.name != self._member.name and node.is_up
         ]
 
     async def find(self, name: str) -> api.Process | None:
         """Finds a process on a peer by name, preferring a live one to an exited one."""
-        answers = await asyncio.gather(*(self._query(node, name) for node in self.nodes))
-        found = [process for process in answers if process is not None]
+        responses = await asyncio.gather(*(self._query(node, name) for node in self.nodes))
+        found = [process for process in responses if process is not None]
         return min(found, key=lambda process: process.outcome is not None, default=None)
 
-    async def has_living(self, name: str) -> bool:
+    async def has_live_process(self, name: str) -> bool:
         """Returns whether a live pinned process on a peer has this name.
 
         Only peers with too many names to list in their rows are queried.
         """
-        core = self._member.core
-        bound = core.bound.get(name)
-        if bound is not None and bound.node != core.name:
+        reconciler = self._member.reconciler
+        claim = reconciler.name_claims.get(name)
+        if claim is not None and claim.node != reconciler.name:
             return True
-        silent = [node for node in self.nodes if core.nodes[node].bound is None]
-        answers = await asyncio.gather(*(self._query(node, name) for node in silent))
-        return any(found is not None and found.outcome is None for found in answers)
+        unlisted = [node for node in self.nodes if reconciler.nodes[node].bound is None]
+        responses = await asyncio.gather(*(self._query(node, name) for node in unlisted))
+        return any(found is not None and found.outcome is None for found in responses)
 
     async def _query(self, node: str, name: str) -> api.Process | None:
         try:
             path = process_path(name)
-            head = await self._member.relay.request(node, "GET", path, within_s=PEER_TIMEOUT_S)
+            response = await self._member.relay.request(node, "GET", path, timeout_s=PEER_TIMEOUT_S)
         except MaxwellError:
             return None  # No such process, or the peer is unreachable.
-        return _process.decode(head.body)
+        return _process_decoder.decode(response.body)

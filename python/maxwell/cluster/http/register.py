@@ -24,10 +24,10 @@ WRITE_RETRY_S: Final = 1.0
 NAMES_MAX: Final = 10_000
 
 
-def cluster_timeout_error(what: str) -> NodeError:
+def cluster_timeout_error(detail: str) -> NodeError:
     """Returns the error for an operation that the cluster did not confirm."""
     return NodeError(
-        f"the cluster does not answer: {what}",
+        f"the cluster does not answer: {detail}",
         code="MX2030",
         hint="is its NATS server running? Try again when it is",
     )
@@ -44,12 +44,12 @@ class JobRegistration:
 
     Args:
         member: the local cluster member.
-        is_living: returns whether any live process, including a pinned one, has a given name.
+        is_live: returns whether any live process, including a pinned one, has a given name.
     """
 
-    def __init__(self, member: Member, is_living: Callable[[str], Awaitable[bool]]) -> None:
+    def __init__(self, member: Member, is_live: Callable[[str], Awaitable[bool]]) -> None:
         self._member = member
-        self._is_living = is_living
+        self._is_live = is_live
         self._pending: dict[str, asyncio.Task[JobRow]] = {}
         """Pending registrations by job ID, so that retries share one result."""
 
@@ -78,25 +78,25 @@ class JobRegistration:
             task.exception()  # Mark it as retrieved; the client may have disconnected.
 
     async def _register(self, row: JobRow, *, is_named: bool) -> JobRow:
-        core, stem = self._member.core, row.name
-        core.withdrawn.pop(row.id, None)
-        for known in core.jobs.values():
-            if known.id == row.id:
-                return known
-        writing = _PendingRegistration(self._member, row)
-        found = None
+        reconciler, stem = self._member.reconciler, row.name
+        reconciler.withdrawn.pop(row.id, None)
+        for existing in reconciler.jobs.values():
+            if existing.id == row.id:
+                return existing
+        registration = _PendingRegistration(self._member, row)
+        stored = None
         try:
             for name in candidate_names(stem):
-                known = core.jobs.get(name)
-                is_free = known is None or (known.state == "ended" and is_named)
-                if is_free and not await self._is_living(name):
-                    found = await writing.write(name)
-                    if found.id == row.id:
-                        return found
+                existing = reconciler.jobs.get(name)
+                is_free = existing is None or (existing.state == "ended" and is_named)
+                if is_free and not await self._is_live(name):
+                    stored = await registration.write(name)
+                    if stored.id == row.id:
+                        return stored
                 if is_named:
                     break
         finally:
-            await writing.release_unused(found)
+            await registration.release_unused(stored)
         raise name_taken_error(stem)
 
 
@@ -105,44 +105,46 @@ class _PendingRegistration:
 
     def __init__(self, member: Member, row: JobRow) -> None:
         self._member, self._row = member, row
-        self._end_ms = member.now_ms() + REGISTER_TIMEOUT_S * 1_000
+        self._deadline_ms = member.now_ms() + REGISTER_TIMEOUT_S * 1_000
 
     async def write(self, name: str) -> JobRow:
         """Tries to register a name and returns the winning row, which may be another job's.
 
         Trying another name before the outcome is known could run the job twice.
         """
-        member, core = self._member, self._member.core
-        before = core.jobs.get(name)
+        member, reconciler = self._member, self._member.reconciler
+        before = reconciler.jobs.get(name)
         while True:
             row = replace(self._row, name=name)
-            target = core.pick(row)
+            target = reconciler.pick_node(row)
             if target != member.name and not row.grants:
-                grant = await member.money.reserve(row.account, row.funds)
+                grant = await member.billing.reserve(row.account, row.funds)
                 self._row = replace(self._row, grants=(grant,))
                 row = replace(row, grants=(grant,))
-            action = core.submit(row, target)
+            action = reconciler.submit(row, target)
             try:
                 if action is not None and await member.write(action) is not None:
                     return action.row
             except NodeError as error:
-                core.withdraw(row.id)  # An earlier write may still be applied.
+                reconciler.withdraw(row.id)  # An earlier write may still be applied.
                 error.message += f": {name!r} was not submitted"
                 raise
             # The write conflicted or timed out; the watch will show the outcome.
-            await member.until(lambda: core.jobs.get(name) is not before, within_s=WRITE_RETRY_S)
-            found = core.jobs.get(name)
-            if found is not None and found is not before:
-                return found
-            if member.now_ms() > self._end_ms:
-                core.withdraw(row.id)
+            await member.wait_until(
+                lambda: reconciler.jobs.get(name) is not before, timeout_s=WRITE_RETRY_S
+            )
+            stored = reconciler.jobs.get(name)
+            if stored is not None and stored is not before:
+                return stored
+            if member.now_ms() > self._deadline_ms:
+                reconciler.withdraw(row.id)
                 raise cluster_timeout_error(f"{name!r} was not submitted")
 
-    async def release_unused(self, found: JobRow | None) -> None:
+    async def release_unused(self, stored: JobRow | None) -> None:
         """Releases reserved energy that the job's row does not reference."""
-        kept: set[str] = set()
-        if found is not None and found.id == self._row.id:
-            kept = {*found.grants, *(attempt.grant for attempt in found.lives)}
-        for grant in {*self._row.grants} - kept:
+        referenced: set[str] = set()
+        if stored is not None and stored.id == self._row.id:
+            referenced = {*stored.grants, *(attempt.grant for attempt in stored.lives)}
+        for grant in {*self._row.grants} - referenced:
             with suppress(MaxwellError):  # The disk is full or the node is stopping.
-                await self._member.money.release(grant)
+                await self._member.billing.release(grant)

@@ -24,7 +24,7 @@ _SHOWN_CHARS_MAX: Final = 100
 _END_MARKER: Final = bytes(2 * tarfile.BLOCKSIZE)
 
 
-class Skipped:
+class SkippedPaths:
     """Paths that were not copied, grouped by reason."""
 
     def __init__(self) -> None:
@@ -55,7 +55,9 @@ class Skipped:
         return lines
 
 
-def write_archive(root: Path, out: IO[bytes], bytes_max: int, state: os.stat_result) -> Skipped:
+def write_archive(
+    root: Path, out: IO[bytes], bytes_max: int, state: os.stat_result
+) -> SkippedPaths:
     """Archives a directory. Equal trees give equal archives; hard links become copies.
 
     Args:
@@ -67,7 +69,7 @@ def write_archive(root: Path, out: IO[bytes], bytes_max: int, state: os.stat_res
     Raises:
         OSError: the root cannot be read, or the archive cannot be written.
     """
-    skipped = Skipped()
+    skipped = SkippedPaths()
     real_root = os.path.realpath(root)
     with open_directory(root) as fd:
         for entry in walk(fd, skipped.add, state=state):
@@ -99,7 +101,7 @@ def is_larger_than(root: Path, bytes_max: int, state: os.stat_result) -> bool:
     with open_directory(root) as fd:
         sizes = (
             overhead + (entry.status.st_size if stat.S_ISREG(entry.status.st_mode) else 0)
-            for entry in walk(fd, Skipped().add, state=state)
+            for entry in walk(fd, SkippedPaths().add, state=state)
         )
         return any(total > bytes_max for total in itertools.accumulate(sizes))
 
@@ -154,12 +156,12 @@ def _copy(entry: TreeEntry, out: IO[bytes]) -> None:
     # O_NONBLOCK: a FIFO may have replaced the file since it was listed.
     fd = os.open(entry.name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=entry.parent_fd)
     try:
-        left = entry.status.st_size
-        while left:
-            block = os.read(fd, min(left, CHUNK_BYTES))
+        remaining = entry.status.st_size
+        while remaining:
+            block = os.read(fd, min(remaining, CHUNK_BYTES))
             if not block:
                 raise OSError(errno.EIO, "changed while being read")
             out.write(block)
-            left -= len(block)
+            remaining -= len(block)
     finally:
         os.close(fd)

@@ -12,18 +12,18 @@ from maxwell.util.files import put_file
 if TYPE_CHECKING:
     from pathlib import Path
 
-LINES_MAX: Final = 10_000
+COMPACT_AFTER_LINES: Final = 10_000
 """The journal is compacted after this many appends."""
 
 
-class _Line(msgspec.Struct, frozen=True, array_like=True):
+class _JournalRecord(msgspec.Struct, frozen=True, array_like=True):
     name: str
     job: str = ""
     """The job ID, or empty if the attempt has ended."""
     fence: int = 0
 
 
-_decode: Final = msgspec.json.Decoder(_Line).decode
+_decode: Final = msgspec.json.Decoder(_JournalRecord).decode
 _encode: Final = msgspec.json.Encoder().encode
 
 
@@ -46,32 +46,34 @@ class AttemptJournal:
 
     def record_start(self, name: str, job: str, fence: int) -> None:
         """Records an attempt. Call this before starting it."""
-        self._add(_Line(name, job, fence))
+        self._append(_JournalRecord(name, job, fence))
 
     def record_exit(self, name: str) -> None:
         """Records that an attempt has ended."""
         if name in self.active and not self._file.closed:
-            self._add(_Line(name))
+            self._append(_JournalRecord(name))
 
     def close(self) -> None:
         self._file.close()
 
-    def _apply(self, line: _Line) -> None:
+    def _apply(self, line: _JournalRecord) -> None:
         if line.job:
             self.active[line.name] = (line.job, line.fence)
         else:
             self.active.pop(line.name, None)
 
     def _compact(self) -> None:
-        lines = [_encode(_Line(name, *attempt)) + b"\n" for name, attempt in self.active.items()]
+        lines = [
+            _encode(_JournalRecord(name, *attempt)) + b"\n" for name, attempt in self.active.items()
+        ]
         put_file(self._path, b"".join(lines))
         self._file = self._path.open("ab", buffering=0)
         self._lines = 0
 
-    def _add(self, line: _Line) -> None:
+    def _append(self, line: _JournalRecord) -> None:
         self._apply(line)
         self._file.write(_encode(line) + b"\n")
         self._lines += 1
-        if self._lines >= LINES_MAX:
+        if self._lines >= COMPACT_AFTER_LINES:
             self._file.close()
             self._compact()

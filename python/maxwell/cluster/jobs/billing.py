@@ -42,10 +42,10 @@ class RemoteBilling:
     def __init__(self, member: MemberContext, engine: EngineClient) -> None:
         self._member = member
         self._engine = engine
-        self._made: dict[str, str] = {}
+        self._next_grants: dict[str, str] = {}
         """The grant for each job's next attempt, by job ID, in case JetStream loses it."""
 
-    async def check(self, account: str) -> None:
+    async def check_account(self, account: str) -> None:
         """Checks that an account exists on this node.
 
         Raises:
@@ -53,8 +53,10 @@ class RemoteBilling:
         """
         if account == messages.DEFAULT_ACCOUNT:
             return
-        known = (await self._engine.request(messages.ListAccounts(), messages.AccountList)).accounts
-        names = [one.name for one in known]
+        listing = (
+            await self._engine.request(messages.ListAccounts(), messages.AccountList)
+        ).accounts
+        names = [item.name for item in listing]
         if account not in names:
             raise NodeError(
                 f"no account {account!r}", code="MX2002", hint=choices_hint(account, names)
@@ -75,7 +77,9 @@ class RemoteBilling:
 
     async def pay(self, bill: Bill) -> None:
         """Pays a peer's bill. Idempotent."""
-        self._made = {job: grant for job, grant in self._made.items() if grant != bill.grant}
+        self._next_grants = {
+            job: grant for job, grant in self._next_grants.items() if grant != bill.grant
+        }
         await self._engine.request(messages.Settle(bill.grant, bill.credits), messages.GrantList)
 
     async def bill(self, row: JobRow, credits: int) -> None:
@@ -93,11 +97,11 @@ class RemoteBilling:
             max(row.funds, credits - sum(top_up.credits for top_up in attempt.gifts)),
         )
         try:
-            for grant, held in parts:  # Retries split identically, so each part is paid once.
-                part = min(credits, held)
+            for grant, reserved in parts:  # Retries split identically, so each part is paid once.
+                part = min(credits, reserved)
                 credits -= part
                 body = msgspec.json.encode(Bill(grant, part))
-                await relay.request(row.home, "POST", "/v1/cluster/bills", body, within_s=5)
+                await relay.request(row.home, "POST", "/v1/cluster/bills", body, timeout_s=5)
         except MaxwellError:
             return
         self._member.core.amend(row.name, row.id, _remove_attempt(attempt))
@@ -111,49 +115,52 @@ class RemoteBilling:
 
     async def poll(self) -> None:
         """Runs one pass of the billing loop."""
-        await self._bill_late()
+        await self._bill_overdue()
         for row in list(self._member.jobs.values()):
             if row.home == self._member.name:
                 await self._maintain_reservation(row)
 
-    async def _bill_late(self) -> None:
+    async def _bill_overdue(self) -> None:
         """Bills attempts that ended unmonitored or whose home node was unreachable."""
-        guests = self._member.core.guests
-        late = [
+        attempts = self._member.core.attempts
+        overdue = [
             (row, attempt)
             for row in self._member.jobs.values()
             for attempt in row.lives
             if attempt.node == self._member.name
             and (row.state in ("waiting", "ended") or row.fence != attempt.fence)
-            and (row.name not in guests or guests[row.name].fence != attempt.fence)
+            and (row.name not in attempts or attempts[row.name].fence != attempt.fence)
         ]
-        if not late:
+        if not overdue:
             return
-        known = await self._engine.request(messages.ListProcesses(all=True), messages.ProcessList)
-        processes = {process.pid: process for process in known.processes}
-        for row, attempt in late:
+        listing = await self._engine.request(messages.ListProcesses(all=True), messages.ProcessList)
+        processes = {process.pid: process for process in listing.processes}
+        for row, attempt in overdue:
             process = processes.get(attempt.pid)
             if process is None or process.outcome is not None:
                 await self._send(row, attempt, 0 if process is None else process.paid_credits)
 
     async def _maintain_reservation(self, row: JobRow) -> None:
         """Reserves energy for a job's next attempt, or refunds unused grants once it ends."""
-        core = self._member.core
-        made = self._made.get(row.id, "")
+        reconciler = self._member.core
+        next_grant = self._next_grants.get(row.id, "")
         if row.state == "ended":
-            for grant in {made, *row.grants} - {"", *(attempt.grant for attempt in row.lives)}:
+            for grant in {next_grant, *row.grants} - {
+                "",
+                *(attempt.grant for attempt in row.lives),
+            }:
                 await self.release(grant)
-            self._made.pop(row.id, None)
+            self._next_grants.pop(row.id, None)
             if row.grants:
-                core.amend(row.name, row.id, lambda row: replace(row, grants=()))
+                reconciler.amend(row.name, row.id, lambda row: replace(row, grants=()))
         elif row.grants:
-            self._made[row.id] = row.grants[0]
+            self._next_grants[row.id] = row.grants[0]
         elif row.restart != "never" or row.state == "waiting":
-            if made and made in {attempt.grant for attempt in row.lives}:
-                made = ""
-            if not made:
-                made = self._made[row.id] = await self.reserve(row.account, row.funds)
-            core.amend(row.name, row.id, _add_grant(made))
+            if next_grant and next_grant in {attempt.grant for attempt in row.lives}:
+                next_grant = ""
+            if not next_grant:
+                next_grant = self._next_grants[row.id] = await self.reserve(row.account, row.funds)
+            reconciler.amend(row.name, row.id, _add_grant(next_grant))
 
 
 def _remove_attempt(attempt: RemoteAttempt) -> Amendment:

@@ -23,14 +23,14 @@ async def store_checkpoint(
     member: MemberContext, engine: EngineClient, checkpoint: messages.Checkpoint
 ) -> None:
     """Persists and acknowledges a job's usage checkpoint, unless its attempt is superseded."""
-    core, name = member.core, checkpoint.name
-    guest = core.guests.get(name)
-    if guest is None:
+    reconciler, name = member.core, checkpoint.name
+    attempt = reconciler.attempts.get(name)
+    if attempt is None:
         return
-    position = guest.fence, checkpoint.version
+    position = attempt.fence, checkpoint.version
 
     def is_current(row: JobRow) -> bool:
-        return guest.is_for(row) and row.state in ("reserved", "running")
+        return attempt.is_for(row) and row.state in ("reserved", "running")
 
     def update(row: JobRow) -> JobRow:
         if not is_current(row) or row.checkpoint >= position:
@@ -38,15 +38,15 @@ async def store_checkpoint(
         return replace(row, usage=checkpoint.usage, checkpoint=position)
 
     def is_stored() -> bool:
-        row = core.jobs.get(name)
+        row = reconciler.jobs.get(name)
         return row is not None and is_current(row) and row.checkpoint >= position
 
     def is_decided() -> bool:
-        return guest.state == "ended" or is_stored()
+        return attempt.state == "ended" or is_stored()
 
-    core.amend(name, guest.id, update)
+    reconciler.amend(name, attempt.id, update)
     member.wake()
-    await member.until(is_decided, within_s=TIMEOUT_S)
+    await member.until(is_decided, timeout_s=TIMEOUT_S)
     if is_stored():
         with suppress(MaxwellError):  # the node is stopping
             await engine.request(

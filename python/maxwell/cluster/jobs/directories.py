@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from maxwell.cluster.jobs.archive import Skipped, is_larger_than, write_archive
+from maxwell.cluster.jobs.archive import SkippedPaths, is_larger_than, write_archive
 from maxwell.cluster.jobs.directory_walk import remove_tree
 from maxwell.cluster.jobs.extract import extract_all, extract_changes
 from maxwell.cluster.jobs.failures import as_job_error
@@ -23,7 +23,7 @@ from maxwell.util.files import size_text
 if TYPE_CHECKING:
     from maxwell.daemon.storage.uploads import UploadStore
 
-FOLDER: Final = "jobs"
+JOBS_DIR: Final = "jobs"
 """The parent of the jobs' working directories, relative to the node's state directory."""
 RETAIN_DAYS: Final = 7
 """How long undelivered results are retained."""
@@ -31,7 +31,7 @@ FREE_BYTES_MIN: Final = 64 << 20
 """With less free disk space, undelivered results are deleted so that the node keeps working."""
 
 
-class Packed(NamedTuple):
+class PackedDirectory(NamedTuple):
     """The SHA-256 of a directory's archive, and warnings about files missing from it."""
 
     digest: str
@@ -51,7 +51,7 @@ class JobDirectories:
         self._undelivered = root / "undelivered"
         self._uploads = uploads
 
-    def pack(self, folder: Path) -> Packed:
+    def pack(self, folder: Path) -> PackedDirectory:
         """Archives a submitted directory.
 
         Raises:
@@ -68,7 +68,7 @@ class JobDirectories:
         except OSError as error:
             code = "MX2022" if error.errno in (errno.ENOSPC, errno.EDQUOT) else "MX1101"
             raise ConfigError(f"cannot pack {folder}: {error.strerror}", code=code) from error
-        return Packed(digest, skipped.warnings("not sent with the job"))
+        return PackedDirectory(digest, skipped.warnings("not sent with the job"))
 
     def unpack(self, digest: str, name: str) -> Path:
         """Creates a fresh working directory for one attempt of a job.
@@ -76,39 +76,39 @@ class JobDirectories:
         Raises:
             MaxwellError: MX2035 if the archive cannot be extracted, MX2022 if it is missing.
         """
-        source, folder = self._uploads.link_as(digest, ""), self._root / name
-        self.drop(name)  # A crash may have left the directory of an earlier job with this name.
+        source, directory = self._uploads.link_as(digest, ""), self._root / name
+        self.remove(name)  # A crash may have left the directory of an earlier job with this name.
         try:
             self._root.mkdir(mode=0o700, exist_ok=True)
-            folder.mkdir(mode=0o700)
-            extract_all(source, folder)
+            directory.mkdir(mode=0o700)
+            extract_all(source, directory)
         except (OSError, tarfile.TarError) as error:
-            self.drop(name)
+            self.remove(name)
             raise NodeError(f"cannot unpack the job's directory: {error}", code="MX2035") from error
-        return folder
+        return directory
 
-    def save(self, name: str) -> Packed:
+    def save(self, name: str) -> PackedDirectory:
         """Archives a working directory after an attempt. The digest is empty on failure."""
-        folder = self._root / name
+        directory = self._root / name
         try:
-            digest, skipped = self._archive(folder)
+            digest, skipped = self._archive(directory)
         except Exception as error:
             reason = as_job_error(error).message
-            return Packed("", [f"results not saved: {reason}", *self._retain(folder)])
-        retained = self._retain(folder) if skipped.has_data else []
-        return Packed(digest, [*skipped.warnings("not saved"), *retained])
+            return PackedDirectory("", [f"results not saved: {reason}", *self._retain(directory)])
+        retained = self._retain(directory) if skipped.has_data else []
+        return PackedDirectory(digest, [*skipped.warnings("not saved"), *retained])
 
-    def drop(self, name: str) -> None:
+    def remove(self, name: str) -> None:
         """Removes a working directory."""
         remove_tree(self._root / name)
 
-    def bring_back(self, digest: str, sent: str, folder: Path) -> list[str]:
+    def write_back(self, digest: str, baseline: str, directory: Path) -> list[str]:
         """Writes a job's changes to the directory it was submitted from, and returns warnings.
 
         Args:
             digest: the archive of the job's final directory.
-            sent: the archive that was submitted.
-            folder: the destination.
+            baseline: the archive that was submitted.
+            directory: the destination.
 
         Raises:
             UploadError: MX2022 if the final archive is missing.
@@ -116,10 +116,12 @@ class JobDirectories:
         source = self._uploads.link_as(digest, "results.tar")
         warnings: list[str] = []
         try:
-            if not os.path.lexists(folder):
-                folder.mkdir(mode=0o700)
-                warnings.append(f"{folder} no longer existed and was recreated for the results")
-            skipped = extract_changes(source, self._uploads.link_as(sent, "submitted.tar"), folder)
+            if not os.path.lexists(directory):
+                directory.mkdir(mode=0o700)
+                warnings.append(f"{directory} no longer existed and was recreated for the results")
+            skipped = extract_changes(
+                source, self._uploads.link_as(baseline, "submitted.tar"), directory
+            )
         except Exception as error:
             reason = as_job_error(error).message
             return [f"results not written back: {reason}", *self._retain(source)]
@@ -134,10 +136,10 @@ class JobDirectories:
             if modified_s < oldest_s or self._is_disk_low():
                 remove_tree(path)
 
-    def _archive(self, folder: Path) -> tuple[str, Skipped]:
+    def _archive(self, directory: Path) -> tuple[str, SkippedPaths]:
         self._root.mkdir(mode=0o700, exist_ok=True)
         with tempfile.NamedTemporaryFile(dir=self._root, suffix=".tar") as out:
-            skipped = write_archive(folder, out, FILE_BYTES_MAX, self._root.parent.stat())
+            skipped = write_archive(directory, out, FILE_BYTES_MAX, self._root.parent.stat())
             return self._uploads.add_pinned(Path(out.name)), skipped
 
     def _retain(self, path: Path) -> list[str]:

@@ -15,7 +15,7 @@ import tarfile
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from maxwell.cluster.jobs.archive import OUTSIDE_LINK, SPECIAL_FILE, Skipped, is_internal_link
+from maxwell.cluster.jobs.archive import OUTSIDE_LINK, SPECIAL_FILE, SkippedPaths, is_internal_link
 from maxwell.cluster.jobs.directory_walk import TreeEntry, open_directory, open_parent, walk
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ def extract_all(source: Path, root: Path) -> None:
                 raise
 
 
-def extract_changes(source: Path, baseline: Path, root: Path) -> Skipped:
+def extract_changes(source: Path, baseline: Path, root: Path) -> SkippedPaths:
     """Extracts the entries that differ from a baseline archive, skipping those that fail.
 
     Raises:
@@ -53,7 +53,7 @@ def extract_changes(source: Path, baseline: Path, root: Path) -> Skipped:
     """
     with tarfile.open(baseline, "r:") as archive:
         before = {path: _fingerprint(member) for path, member in _members(archive)}
-    skipped = Skipped()
+    skipped = SkippedPaths()
     with tarfile.open(source, "r:") as archive, open_directory(root) as fd:
         for path, member in _members(archive):
             if before.get(path) == _fingerprint(member):

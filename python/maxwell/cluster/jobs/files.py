@@ -32,7 +32,7 @@ STALL_TIMEOUT_S: Final = 60.0
 WARNINGS_MAX: Final = 20
 """Maximum number of warnings stored per job; the oldest are dropped."""
 UNREACHABLE: Final = "MX2031"
-PATH: Final = "/v1/cluster/files/"
+FILES_PATH: Final = "/v1/cluster/files/"
 
 
 class ReplicationRequest(msgspec.Struct, frozen=True):
@@ -43,8 +43,8 @@ class ReplicationRequest(msgspec.Struct, frozen=True):
 
 def digests_of(row: JobRow) -> list[str]:
     """Returns the digests of the files that a job needs."""
-    work = msgspec.json.decode(row.work, type=Submission)
-    return [*work.files.values(), *({row.folder, row.sent} - {""})]
+    submission = msgspec.json.decode(row.work, type=Submission)
+    return [*submission.files.values(), *({row.folder, row.sent} - {""})]
 
 
 class JobFiles:
@@ -59,7 +59,7 @@ class JobFiles:
         self._written_back: set[str] = set()
         """IDs of jobs whose write-back is done but not yet recorded in their rows."""
 
-    async def get(self, digests: Iterable[str], *, verify: bool = False) -> None:
+    async def fetch(self, digests: Iterable[str], *, verify: bool = False) -> None:
         """Downloads the files that this node lacks, and pins all of them.
 
         Args:
@@ -77,29 +77,29 @@ class JobFiles:
                     if verify:
                         await asyncio.to_thread(self._uploads.discard_if_corrupt, digest)
                     if await asyncio.to_thread(self._uploads.find, digest) is None:
-                        await self._get(digest)
+                        await self._fetch_from_peers(digest)
                     await asyncio.to_thread(self._uploads.pin, [digest])
             finally:
                 if not lock.locked():
                     self._download_locks.pop(digest, None)
 
-    async def send(self, node: str, digests: list[str]) -> None:
+    async def replicate_to(self, node: str, digests: list[str]) -> None:
         """Asks a peer to replicate files."""
         if node != self._member.name and digests:
             body = msgspec.json.encode(ReplicationRequest(digests))
-            await self._member.relay.request(node, "POST", PATH.rstrip("/"), body)
+            await self._member.relay.request(node, "POST", FILES_PATH.rstrip("/"), body)
 
     async def replicate(self, row: JobRow) -> None:
         """Replicates a local job's files to a peer, so that it can restart if this node fails."""
-        here = self._member.core.jobs.get(row.name, row).node == self._member.name
-        others = [
+        is_local = self._member.core.jobs.get(row.name, row).node == self._member.name
+        peers = [
             node.name
             for node in self._member.core.nodes.values()
             if node.name != self._member.name and node.state == "up"
         ]
-        if here and others:
+        if is_local and peers:
             with suppress(MaxwellError):
-                await self.send(others[0], digests_of(row))
+                await self.replicate_to(peers[0], digests_of(row))
 
     def warn(self, row: JobRow, warnings: list[str]) -> None:
         """Reports problems with a job's files to the operator and the submitter."""
@@ -121,16 +121,18 @@ class JobFiles:
         while True:
             await asyncio.sleep(POLL_INTERVAL_S)
             rows = [row for row in member.jobs.values() if row.state != "ended" or row.folder_at]
-            new = _needed(row for row in rows if (row.id, row.folder) not in self._pinned)
+            new = _referenced_digests(
+                row for row in rows if (row.id, row.folder) not in self._pinned
+            )
             if new:
                 await asyncio.to_thread(self._uploads.pin, new)
             self._pinned = {(row.id, row.folder) for row in rows}
             # Without a lease, this node's view of the jobs may be empty or stale.
-            if not (member.is_connected and member.core.holds(member.now_ms())):
+            if not (member.is_connected and member.core.has_lease(member.now_ms())):
                 cleanup_at_s = time.monotonic() + CLEANUP_S
             elif time.monotonic() >= cleanup_at_s:
                 cleanup_at_s = time.monotonic() + CLEANUP_S
-                await asyncio.to_thread(self._uploads.unpin_except, _needed(rows))
+                await asyncio.to_thread(self._uploads.unpin_except, _referenced_digests(rows))
                 await asyncio.to_thread(member.folders.expire)
 
     async def deliver_results(self) -> None:
@@ -151,11 +153,11 @@ class JobFiles:
         member = self._member
         try:
             if row.folder != row.sent:
-                await self.get([row.folder], verify=True)
-                with suppress(MaxwellError):  # `bring_back` reports it and retains the results.
-                    await self.get([row.sent], verify=True)
-                write, folder = member.folders.bring_back, Path(row.folder_at)
-                self.warn(row, await asyncio.to_thread(write, row.folder, row.sent, folder))
+                await self.fetch([row.folder], verify=True)
+                with suppress(MaxwellError):  # `write_back` reports it and retains the results.
+                    await self.fetch([row.sent], verify=True)
+                write, directory = member.folders.write_back, Path(row.folder_at)
+                self.warn(row, await asyncio.to_thread(write, row.folder, row.sent, directory))
         except Exception as cause:
             error = as_job_error(cause)
             if error.code == UNREACHABLE and await self._may_have(row.node, row.folder):
@@ -172,10 +174,10 @@ class JobFiles:
             return bool(node) and error.code == UNREACHABLE
         return True
 
-    async def _get(self, digest: str) -> None:
-        others = [row for row in self._member.core.nodes.values() if row.name != self._member.name]
-        unreachable = [node.name for node in others if not node.is_up]
-        for node in (node.name for node in others if node.is_up):
+    async def _fetch_from_peers(self, digest: str) -> None:
+        peers = [row for row in self._member.core.nodes.values() if row.name != self._member.name]
+        unreachable = [node.name for node in peers if not node.is_up]
+        for node in (node.name for node in peers if node.is_up):
             try:
                 return await self._download(node, digest)
             except InsufficientStorage:
@@ -198,18 +200,20 @@ class JobFiles:
         )
 
     async def _size(self, node: str, digest: str) -> int:
-        return int((await self._member.relay.request(node, "GET", f"{PATH}{digest}/size")).body)
+        return int(
+            (await self._member.relay.request(node, "GET", f"{FILES_PATH}{digest}/size")).body
+        )
 
     async def _download(self, node: str, digest: str) -> None:
         size = await self._size(node, digest)
-        with await asyncio.to_thread(self._uploads.receive, digest, size) as receiving:
-            _, chunks = await self._member.relay.stream(node, f"{PATH}{digest}")
+        with await asyncio.to_thread(self._uploads.receive, digest, size) as upload:
+            _, chunks = await self._member.relay.stream(node, f"{FILES_PATH}{digest}")
             while chunk := await asyncio.wait_for(anext(chunks, b""), STALL_TIMEOUT_S):
-                await asyncio.to_thread(receiving.write, chunk)
-            await asyncio.to_thread(receiving.finish)
+                await asyncio.to_thread(upload.write, chunk)
+            await asyncio.to_thread(upload.finish)
 
 
-def _needed(rows: Iterable[JobRow]) -> set[str]:
+def _referenced_digests(rows: Iterable[JobRow]) -> set[str]:
     digests: set[str] = set()
     for row in rows:
         with log_errors(f"listing the files of job {row.name}"):

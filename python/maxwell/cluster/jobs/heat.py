@@ -37,15 +37,15 @@ class ThermalMigration:
     """Migrates jobs off an overheating node, and pauses those that cannot move."""
 
     def __init__(
-        self, member: MemberContext, joined: ClusterConfig, engine: EngineClient, *, key: bytes
+        self, member: MemberContext, config: ClusterConfig, engine: EngineClient, *, key: bytes
     ) -> None:
         self._member = member
-        self._joined = joined
+        self._config = config
         self._engine = engine
         self._key = Ed25519PrivateKey.from_private_bytes(key)
-        self._pilot: ThermalController | None = None
+        self._controller: ThermalController | None = None
         self._power_mw = 0
-        self._draws: dict[str, int] = {}
+        self._job_power_mw: dict[str, int] = {}
         self._hosted: dict[int, str] = {}
 
     async def run(self, shared: bytes) -> None:
@@ -54,15 +54,15 @@ class ThermalMigration:
         Args:
             shared: the cluster-wide shared key.
         """
-        heat = self._joined.heat
+        heat = self._config.heat
         if heat is None:
             return
         from maxwell.heat.controller import ThermalController
 
-        idle_mw = int(self._joined.idle_mw)
-        full_mw = int(self._joined.full_mw)
+        idle_mw = int(self._config.idle_mw)
+        full_mw = int(self._config.full_mw)
         self._power_mw = idle_mw
-        self._pilot = pilot = ThermalController(
+        self._controller = controller = ThermalController(
             self._key,
             shared,
             heat,
@@ -72,43 +72,47 @@ class ThermalMigration:
             nodes=max(1, len(self._member.core.nodes)),
             power_mw=lambda: self._power_mw,
         )
-        host, port = await pilot.serve((own_address(self._joined.url), 0))
-        core = self._member.core
-        core.metrics = replace(core.metrics, heat_at=f"{host} {port}", pilot=pilot.node)
-        core.request_heartbeat()
-        looking = asyncio.ensure_future(self._poll())
+        host, port = await controller.serve((own_address(self._config.url), 0))
+        reconciler = self._member.core
+        reconciler.metrics = replace(
+            reconciler.metrics, heat_at=f"{host} {port}", pilot=controller.node
+        )
+        reconciler.request_heartbeat()
+        poll_task = asyncio.ensure_future(self._poll())
         try:
             while True:
-                for decision in pilot.turn(self._member.now_ms()):
+                for decision in controller.turn(self._member.now_ms()):
                     self._apply(decision)
-                heat, t_c = pilot.state, pilot.temperature_c
-                has_changed = heat != core.metrics.heat
-                core.metrics = replace(core.metrics, heat=heat, temperature_c=round(t_c, 1))
+                heat, t_c = controller.state, controller.temperature_c
+                has_changed = heat != reconciler.metrics.heat
+                reconciler.metrics = replace(
+                    reconciler.metrics, heat=heat, temperature_c=round(t_c, 1)
+                )
                 if has_changed:
-                    core.request_heartbeat()  # Peers must stop sending jobs to a hot node.
+                    reconciler.request_heartbeat()  # Peers must stop sending jobs to a hot node.
                 await asyncio.sleep(CONTROL_INTERVAL_S)
         finally:
-            looking.cancel()
-            await pilot.close()
+            poll_task.cancel()
+            await controller.close()
 
     def drain(self, *, is_on: bool) -> None:
         """Sets whether the thermal controller rejects incoming jobs."""
-        if self._pilot is not None:
-            (self._pilot.drain if is_on else self._pilot.resume)()
+        if self._controller is not None:
+            (self._controller.drain if is_on else self._controller.resume)()
 
-    def lose_fan(self) -> None:
+    def fail_fan(self) -> None:
         """Simulates a fan failure.
 
         Raises:
             ConfigError: MX1000 if the node has no simulated sensor.
         """
-        part = None if self._pilot is None else self._pilot.sensor.simulated_cpu
-        if part is None:
+        cpu = None if self._controller is None else self._controller.sensor.simulated_cpu
+        if cpu is None:
             raise ConfigError(
                 "this node has no simulated sensor",
                 hint='`[heat]` with `sensor = "simulated"` in its file gives it one',
             )
-        part.fail_fan()
+        cpu.fail_fan()
 
     async def _poll(self) -> None:
         """Periodically updates the thermal controller with local jobs and peer addresses."""
@@ -116,9 +120,9 @@ class ThermalMigration:
             with suppress(MaxwellError):
                 node = (await self._engine.request(messages.GetNode(), messages.NodeInfo)).node
                 self._power_mw = node.power_mw
-                found = await self._engine.request(messages.ListProcesses(), messages.ProcessList)
+                listing = await self._engine.request(messages.ListProcesses(), messages.ProcessList)
                 self._update_controller(
-                    {process.name: process.power_mw for process in found.processes}
+                    {process.name: process.power_mw for process in listing.processes}
                 )
                 if self._member.core.metrics.heat == "asleep":
                     self.migrate_remaining()
@@ -129,40 +133,44 @@ class ThermalMigration:
 
         These jobs draw too little power for the thermal controller to reserve capacity for them.
         """
-        core = self._member.core
-        for name, guest in core.guests.items():
-            row = core.jobs.get(name)
-            if row is None or guest.target or self._member.guests.is_frozen(name):
+        reconciler = self._member.core
+        for name, attempt in reconciler.attempts.items():
+            row = reconciler.jobs.get(name)
+            if row is None or attempt.target or self._member.guests.is_frozen(name):
                 continue
-            target = core.pick(row)
-            if target != core.name:
-                core.move(name, target)
+            target = reconciler.pick_node(row)
+            if target != reconciler.name:
+                reconciler.migrate(name, target)
         self._member.wake()
 
     def _update_controller(self, power_mw: dict[str, int]) -> None:
-        pilot, core = self._pilot, self._member.core
-        assert pilot is not None
+        controller, reconciler = self._controller, self._member.core
+        assert controller is not None
         hosted: dict[int, str] = {}
-        for name, guest in core.guests.items():
-            row = core.jobs.get(name)
-            if row is None or guest.state != "running" or name not in power_mw:
+        for name, attempt in reconciler.attempts.items():
+            row = reconciler.jobs.get(name)
+            if row is None or attempt.state != "running" or name not in power_mw:
                 continue
-            if not self._member.guests.is_frozen(name) and core.holds(self._member.now_ms()):
-                self._draws[name] = power_mw[name] or self._draws.get(name, JOB_MW)
+            if not self._member.guests.is_frozen(name) and reconciler.has_lease(
+                self._member.now_ms()
+            ):
+                self._job_power_mw[name] = power_mw[name] or self._job_power_mw.get(name, JOB_MW)
             number = thermal_job_id(row)
             hosted[number] = name
-            pilot.host(
+            controller.host(
                 number,
-                power_mw=self._draws.get(name, JOB_MW),
+                power_mw=self._job_power_mw.get(name, JOB_MW),
                 value_ppm=1_000_000,
                 pinned=row.restart == "never",
             )
         for number in self._hosted.keys() - hosted.keys():
-            self._draws.pop(self._hosted[number], None)
-            pilot.drop(number)
+            self._job_power_mw.pop(self._hosted[number], None)
+            controller.drop(number)
         self._hosted = hosted
-        others = [node.heat_at for node in core.nodes.values() if node.heat_at]
-        pilot.meet(*(_address(text) for text in others if text != core.metrics.heat_at))
+        addresses = [node.heat_at for node in reconciler.nodes.values() if node.heat_at]
+        controller.meet(
+            *(_address(text) for text in addresses if text != reconciler.metrics.heat_at)
+        )
 
     def _apply(self, decision: Decision) -> None:
         name = self._hosted.get(decision.job)
@@ -174,7 +182,7 @@ class ThermalMigration:
             case Move(to_node=number):
                 nodes = self._member.core.nodes.values()
                 target = next((node.name for node in nodes if node.pilot == number), "")
-                self._member.core.move(name, target)
+                self._member.core.migrate(name, target)
                 self._member.wake()
             case Freeze():
                 self._member.guests.freeze(name)

@@ -17,7 +17,7 @@ from maxwell.cluster.jobs.attempts import AttemptJournal
 from maxwell.cluster.jobs.checkpoints import store_checkpoint
 from maxwell.cluster.jobs.failures import as_job_error, log, log_errors
 from maxwell.cluster.jobs.files import UNREACHABLE
-from maxwell.cluster.jobs.spec import read_work
+from maxwell.cluster.jobs.spec import to_submit_request
 from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError
 from maxwell.records.job_usage import JobUsage
@@ -32,19 +32,19 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.uploads import UploadStore
 
 SHUTDOWN_TIMEOUT_S: Final = 2.0
-_HELD_PPM: Final = 1
+_PAUSE_BID_PPM: Final = 1
 """A bid too low to win CPU time, used to pause a job."""
 _PERMANENT_ERRORS: Final = ("MX10", "MX11", "MX12", "MX15")
 """Prefixes of error codes that would recur on every node."""
 
 _INSUFFICIENT_FUNDS: Final = "MX1301"
 """Insufficient funds. On a job's home node, this error is returned to the submitter."""
-_BUSY: Final = (_INSUFFICIENT_FUNDS, "MX2005", "MX2007")
+_TRANSIENT_ERRORS: Final = (_INSUFFICIENT_FUNDS, "MX2005", "MX2007")
 """Transient errors that leave a job queued: no funds, name in use, admission paused."""
 START_RETRY_S: Final = 600.0
 """A job that this node cannot prepare is retried for at most this long."""
 
-_submission: Final = msgspec.json.Decoder(api.Submission)
+_submission_decoder: Final = msgspec.json.Decoder(api.Submission)
 _encode: Final = msgspec.json.Encoder().encode
 
 
@@ -64,14 +64,14 @@ class LocalJobs:
         lives: Path,
     ) -> None:
         self._member = member
-        self._core = member.core
+        self._reconciler = member.core
         self._engine = engine
         self._uploads = uploads
         self._tasks: set[asyncio.Task[None]] = set()
         self._bids: dict[str, int | None] = {}
         """Each job's original bid."""
         self._frozen: set[str] = set()
-        self._leased = Lease(0, 0)
+        self._last_lease = Lease(0, 0)
         """The last lease sent to the cells."""
         self._stopping: set[tuple[str, int]] = set()
         self._unpacked: set[str] = set()
@@ -88,18 +88,18 @@ class LocalJobs:
     def adopt(self) -> None:
         """Reattaches to attempts started before the API process restarted."""
         for name, (job, fence) in self._attempts.active.items():
-            self._core.adopt(name, job, fence)
+            self._reconciler.adopt(name, job, fence)
             self._unpacked.add(name)
-            self._spawn(self._supervise(name, fence, self._find(name, fence)))
+            self._spawn(self._supervise(name, fence, self._reattach(name, fence)))
 
-    async def _find(self, name: str, fence: int) -> None:
+    async def _reattach(self, name: str, fence: int) -> None:
         try:
             watch = await self._engine.watch(name)
         except MaxwellError:
             await self._clean_up(name, fence)
-            self._core.on_exited(name, fence, "", is_lost=True)
+            self._reconciler.on_exited(name, fence, "", is_lost=True)
             return
-        await self._follow(name, fence, watch)
+        await self._monitor(name, fence, watch)
 
     def start(self, row: JobRow) -> None:
         """Starts a job, or reattaches if it is already running."""
@@ -107,12 +107,12 @@ class LocalJobs:
 
     def stop(self, name: str, fence: int, reason: str) -> None:
         """Stops a job's local process in the background."""
-        self._spawn(self._end(name, fence, reason))
+        self._spawn(self._kill(name, fence, reason))
 
-    def lease(self, lease: Lease) -> None:
+    def update_lease(self, lease: Lease) -> None:
         """Sends the lease deadline to the cells, which pause jobs if it is not renewed."""
-        if lease.until_ms != self._leased.until_ms:
-            self._leased = lease
+        if lease.until_ms != self._last_lease.until_ms:
+            self._last_lease = lease
             self._spawn(self._send(messages.Lease(lease.epoch, lease.until_ms)))
 
     def renew(self, name: str, epoch: int) -> None:
@@ -136,8 +136,8 @@ class LocalJobs:
     async def close(self) -> None:
         """Waits briefly for job cleanup at shutdown, then closes the attempt journal."""
         if self._tasks:
-            _, late = await asyncio.wait(self._tasks, timeout=SHUTDOWN_TIMEOUT_S)
-            for task in late:
+            _, pending = await asyncio.wait(self._tasks, timeout=SHUTDOWN_TIMEOUT_S)
+            for task in pending:
                 task.cancel()
         self._attempts.close()
 
@@ -154,37 +154,39 @@ class LocalJobs:
             error = as_job_error(cause)
             with log_errors(f"stopping job {name}"):
                 if name in self._attempts.active:
-                    await self._end(name, fence, error.message)
+                    await self._kill(name, fence, error.message)
             await self._clean_up(name, fence)
-            self._core.on_exited(name, fence, encode_error(error), is_final=True)
+            self._reconciler.on_exited(name, fence, encode_error(error), is_final=True)
         finally:
             self._member.wake()
 
     async def _run(self, row: JobRow) -> None:
         name, fence = row.name, row.fence
-        work = _submission.decode(row.work)
+        work = _submission_decoder.decode(row.work)
         bid = (work.process or {}).get("bid_ppm")
         self._bids[name] = bid if isinstance(bid, int) else None
         try:
             if row.state == "running":
-                known = await self._engine.request(
+                listing = await self._engine.request(
                     messages.ListProcesses(all=True), messages.ProcessList
                 )
-                if all(process.pid != row.pid for process in known.processes):
-                    self._core.on_exited(name, fence, "", is_lost=True)
+                if all(process.pid != row.pid for process in listing.processes):
+                    self._reconciler.on_exited(name, fence, "", is_lost=True)
                     return
                 watch = await self._engine.watch(name)
             else:
-                watch = await self._begin(row, work)
+                watch = await self._start_attempt(row, work)
         except (MaxwellError, OSError) as cause:
             if not self._engine.ended.is_set():
                 error = as_job_error(cause)
                 is_final = not self._should_retry(row, error)
                 await self._clean_up(name, fence)
-                self._core.on_start_failed(name, fence, encode_error(error), is_final=is_final)
+                self._reconciler.on_start_failed(
+                    name, fence, encode_error(error), is_final=is_final
+                )
         else:
             self._failing_since_s.pop(row.id, None)
-            await self._follow(name, fence, watch)
+            await self._monitor(name, fence, watch)
 
     def _should_retry(self, row: JobRow, error: MaxwellError) -> bool:
         """Returns whether a job that failed to start may still start later or on another node."""
@@ -193,9 +195,11 @@ class LocalJobs:
             is_first and error.code == _INSUFFICIENT_FUNDS
         ):
             return False
-        if error.code in _BUSY:
+        if error.code in _TRANSIENT_ERRORS:
             return True
-        unstarted = {j.id for j in self._core.jobs.values() if j.state in ("waiting", "reserved")}
+        unstarted = {
+            j.id for j in self._reconciler.jobs.values() if j.state in ("waiting", "reserved")
+        }
         self._failing_since_s = {
             job: since_s for job, since_s in self._failing_since_s.items() if job in unstarted
         }
@@ -204,37 +208,37 @@ class LocalJobs:
             self._failing_since_s[row.id] = time.monotonic()
         if time.monotonic() - self._failing_since_s[row.id] >= START_RETRY_S:
             return False
-        available = {node.name for node in self._core.nodes.values() if node.state == "up"}
+        available = {node.name for node in self._reconciler.nodes.values() if node.state == "up"}
         return error.code == UNREACHABLE or bool(available - {row.node, *row.refused})
 
-    async def _begin(self, row: JobRow, work: api.Submission) -> ProcessWatch:
+    async def _start_attempt(self, row: JobRow, work: api.Submission) -> ProcessWatch:
         """Fetches a job's files, starts an attempt and returns a watch on its process."""
-        await self._member.files.get(work.files.values())
-        terms = _process_settings(row, work)
+        await self._member.files.fetch(work.files.values())
+        settings = _process_settings(row, work)
         if row.folder:
-            await self._member.files.get([row.folder], verify=True)
+            await self._member.files.fetch([row.folder], verify=True)
             unpack = self._member.folders.unpack
-            folder = await asyncio.to_thread(
+            directory = await asyncio.to_thread(
                 unpack, row.folder, _directory_name(row.name, row.fence)
             )
             self._unpacked.add(row.name)
-            terms["folder"] = str(folder)
+            settings["folder"] = str(directory)
         self._attempts.record_start(row.name, row.id, row.fence)
-        read = self.parsed.get(row.id)
-        if read is None or row.node != row.home or row.folder:
-            read = await read_work(replace(work, process=terms), self._uploads)
-        process = replace(read.processes[0], name=row.name, restart="never")
-        verb = replace(read, id=f"{row.id}.{row.fence}", processes=(process,), is_named=True)
+        parsed = self.parsed.get(row.id)
+        if parsed is None or row.node != row.home or row.folder:
+            parsed = await to_submit_request(replace(work, process=settings), self._uploads)
+        process = replace(parsed.processes[0], name=row.name, restart="never")
+        request = replace(parsed, id=f"{row.id}.{row.fence}", processes=(process,), is_named=True)
         replicates = row.restart != "never" and process.has_lifetime_limit
-        verb = replace(verb, epoch=row.epoch, prior=row.usage, replicates_usage=replicates)
-        return await self._engine.submit(verb)
+        request = replace(request, epoch=row.epoch, prior=row.usage, replicates_usage=replicates)
+        return await self._engine.submit(request)
 
-    async def _follow(self, name: str, fence: int, watch: ProcessWatch) -> None:
+    async def _monitor(self, name: str, fence: int, watch: ProcessWatch) -> None:
         """Waits for an attempt to exit, then saves its results, bills it and cleans up."""
-        self._core.on_started(name, fence, watch.process.pid)
+        self._reconciler.on_started(name, fence, watch.process.pid)
         self._member.wake()
         if (name, fence) in self._stopping:
-            await self._end(name, fence, "its job is another node's by now")
+            await self._kill(name, fence, "its job is another node's by now")
         try:
             while not watch.has_ended:
                 await watch.wait_for_update()
@@ -244,8 +248,8 @@ class LocalJobs:
             self._engine.unwatch(watch)
         process = watch.process
         # After a restart, the job's row is needed to save its results.
-        await self._member.until(lambda: self._member.is_connected or name in self._core.jobs)
-        row = self._core.jobs.get(name)
+        await self._member.until(lambda: self._member.is_connected or name in self._reconciler.jobs)
+        row = self._reconciler.jobs.get(name)
         if row is not None and row.fence == fence:
             if row.folder:
                 await self._save_directory(row)
@@ -255,15 +259,17 @@ class LocalJobs:
         await self._clean_up(name, fence)
         is_final = name in self.killed or process.limit_reached
         self.killed.discard(name)
-        ending, usage = _encode(process).decode(), JobUsage(process.used_uj, process.models)
-        self._core.on_exited(name, fence, ending, is_lost=is_lost, is_final=is_final, usage=usage)
+        exit_record, usage = _encode(process).decode(), JobUsage(process.used_uj, process.models)
+        self._reconciler.on_exited(
+            name, fence, exit_record, is_lost=is_lost, is_final=is_final, usage=usage
+        )
 
     async def _clean_up(self, name: str, fence: int) -> None:
         """Removes the working directory and the local records of an attempt."""
         with log_errors(f"cleaning up job {name}"):
             if name in self._unpacked:
                 self._unpacked.discard(name)
-                await asyncio.to_thread(self._member.folders.drop, _directory_name(name, fence))
+                await asyncio.to_thread(self._member.folders.remove, _directory_name(name, fence))
             self._bids.pop(name, None)
             self._frozen.discard(name)
             self._stopping.discard((name, fence))
@@ -277,22 +283,22 @@ class LocalJobs:
         )
         self._member.files.warn(row, saved.warnings)
         if saved.digest:
-            self._core.amend(row.name, row.id, lambda row: replace(row, folder=saved.digest))
+            self._reconciler.amend(row.name, row.id, lambda row: replace(row, folder=saved.digest))
             with suppress(MaxwellError):  # The home node fetches it when the job ends.
-                await self._member.files.send(row.home, [saved.digest])
+                await self._member.files.replicate_to(row.home, [saved.digest])
 
-    async def _end(self, name: str, fence: int, reason: str) -> None:
-        """Asks the engine to kill an attempt; `_follow` handles the exit."""
+    async def _kill(self, name: str, fence: int, reason: str) -> None:
+        """Asks the engine to kill an attempt; `_monitor` handles the exit."""
         self._stopping.add((name, fence))  # The attempt may not have started yet.
         with suppress(MaxwellError):
             await self._engine.request(messages.Kill(name, reason), messages.ProcessList)
 
-    async def _send(self, verb: messages.Lease | messages.Renew) -> None:
+    async def _send(self, request: messages.Lease | messages.Renew) -> None:
         with suppress(MaxwellError):  # The process or engine has exited.
-            await self._engine.request(verb, messages.Done)
+            await self._engine.request(request, messages.Done)
 
     async def _rebid(self, name: str) -> None:
-        bid_ppm = _HELD_PPM if self.is_frozen(name) else self._bids.get(name)
+        bid_ppm = _PAUSE_BID_PPM if self.is_frozen(name) else self._bids.get(name)
         with suppress(MaxwellError):  # The process has exited.
             await self._engine.request(messages.Rebid(name, bid_ppm=bid_ppm), messages.ProcessList)
 
@@ -304,8 +310,8 @@ def _directory_name(name: str, fence: int) -> str:
 
 def _process_settings(row: JobRow, work: api.Submission) -> dict[str, object]:
     """Returns a job's local process settings. The cluster handles restarts itself."""
-    terms = {**(work.process or {}), "name": row.name}
-    terms.pop("restart", None)
+    settings = {**(work.process or {}), "name": row.name}
+    settings.pop("restart", None)
     if row.node != row.home:
-        terms.pop("account", None)
-    return terms
+        settings.pop("account", None)
+    return settings

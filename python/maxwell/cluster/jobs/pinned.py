@@ -29,43 +29,47 @@ class PinnedProcesses:
     def __init__(self, member: MemberContext, engine: EngineClient) -> None:
         self._member = member
         self._engine = engine
-        self._living: set[str] = set()
+        self._live_names: set[str] = set()
         """The names of all live processes on this node, including cluster jobs."""
         self._claimed: set[str] = set()
         """Names claimed by submissions in progress."""
 
     async def start(self) -> None:
         """Loads the engine's live processes and subscribes to changes."""
-        early: list[Change] = []
-        self._engine.on_change = early.append
+        buffered: list[Change] = []
+        self._engine.on_change = buffered.append
         try:
-            known = await self._engine.request(messages.ListProcesses(), messages.ProcessList)
+            listing = await self._engine.request(messages.ListProcesses(), messages.ProcessList)
         except MaxwellError:
             return  # The node is stopping.
-        self._living = {process.name for process in known.processes}
-        for change in early:  # Replaying a change already in the snapshot is harmless.
+        self._live_names = {process.name for process in listing.processes}
+        for change in buffered:  # Replaying a change already in the snapshot is harmless.
             self._on_change(change)
         self._engine.on_change = self._on_change
         self._publish()
 
-    def is_living(self, name: str) -> bool:
+    def is_live(self, name: str) -> bool:
         """Returns whether a live local process has this name."""
-        return name in self._living
+        return name in self._live_names
 
     async def claim(self, name: str) -> bool:
         """Publishes a name claim and returns whether it won. Always follow with `release`."""
         self._claimed.add(name)
         self._publish()
-        core = self._member.core
+        reconciler = self._member.core
 
-        def is_said() -> bool:
-            row = core.nodes.get(core.name)
+        def is_published() -> bool:
+            row = reconciler.nodes.get(reconciler.name)
             return row is not None and (row.bound is None or name in row.bound)
 
-        if core.holds(self._member.now_ms()):  # Without a lease, peers cannot see the claim.
-            await self._member.until(is_said, within_s=PUBLISH_TIMEOUT_S)
-        other, job = core.bound.get(name), core.jobs.get(name)
-        return (other is None or other.node == core.name) and (job is None or job.state == "ended")
+        if reconciler.has_lease(
+            self._member.now_ms()
+        ):  # Without a lease, peers cannot see the claim.
+            await self._member.until(is_published, timeout_s=PUBLISH_TIMEOUT_S)
+        other, job = reconciler.name_claims.get(name), reconciler.jobs.get(name)
+        return (other is None or other.node == reconciler.name) and (
+            job is None or job.state == "ended"
+        )
 
     def release(self, name: str) -> None:
         """Drops a name claim once its submission has succeeded or failed."""
@@ -74,19 +78,19 @@ class PinnedProcesses:
 
     def _on_change(self, change: Change) -> None:
         if change.change == "ended":
-            self._living.discard(change.process.name)
+            self._live_names.discard(change.process.name)
         else:
-            self._living.add(change.process.name)
+            self._live_names.add(change.process.name)
         self._publish()
 
     def _publish(self) -> None:
         """Publishes added names immediately, and removals with the next heartbeat."""
-        core = self._member.core
-        names = (self._living - core.guests.keys()) | self._claimed
-        bound = tuple(sorted(names)) if len(names) <= PINNED_NAMES_MAX else None
-        before = core.metrics.bound
-        if bound != before:
-            core.metrics = replace(core.metrics, bound=bound)
-            if before is not None and (bound is None or not {*bound} <= {*before}):
-                core.request_heartbeat()
+        reconciler = self._member.core
+        names = (self._live_names - reconciler.attempts.keys()) | self._claimed
+        pinned = tuple(sorted(names)) if len(names) <= PINNED_NAMES_MAX else None
+        published = reconciler.metrics.bound
+        if pinned != published:
+            reconciler.metrics = replace(reconciler.metrics, bound=pinned)
+            if published is not None and (pinned is None or not {*pinned} <= {*published}):
+                reconciler.request_heartbeat()
                 self._member.wake()

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 _PINNING_KEYS: Final = frozenset({"command", "dirs", "requests", "models", "rewards", "folder"})
 """Process settings that refer to local resources and so pin a process to its node."""
-_EVERYWHERE: Final = re.compile(r"(samples|pypi):")
+_PORTABLE_REFERENCE: Final = re.compile(r"(samples|pypi):")
 """Prefixes of references that every node can resolve."""
 _CACHED: Final = "cache:"
 
@@ -31,18 +31,22 @@ def is_portable(submission: Submission) -> bool:
     process = submission.process
     if process is None or submission.attach or process.get("account", "") is None:
         return False
-    bound = _PINNING_KEYS - {"command", "folder"} if submission.carry else _PINNING_KEYS
-    named = [str(process.get(key, "")) for key in ("module", "stdin")]
-    return not process.keys() & bound and not any(name.startswith(_CACHED) for name in named)
+    pinning_keys = _PINNING_KEYS - {"command", "folder"} if submission.carry else _PINNING_KEYS
+    references = [str(process.get(key, "")) for key in ("module", "stdin")]
+    return not process.keys() & pinning_keys and not any(
+        name.startswith(_CACHED) for name in references
+    )
 
 
-def files_of(submission: Submission) -> list[tuple[str, str]]:
+def pending_uploads(submission: Submission) -> list[tuple[str, str]]:
     """Returns (setting, file name) pairs for referenced files that are not yet uploaded."""
-    named = [(key, (submission.process or {}).get(key)) for key in ("module", "stdin")]
+    references = [(key, (submission.process or {}).get(key)) for key in ("module", "stdin")]
     return [
         (key, name)
-        for key, name in named
-        if isinstance(name, str) and name not in submission.files and not _EVERYWHERE.match(name)
+        for key, name in references
+        if isinstance(name, str)
+        and name not in submission.files
+        and not _PORTABLE_REFERENCE.match(name)
     ]
 
 
@@ -53,13 +57,13 @@ def upload_files(submission: Submission, uploads: UploadStore) -> Submission:
         ConfigError: MX1101 if a file is missing.
     """
     files = dict(submission.files)
-    for key, name in files_of(submission):
+    for key, name in pending_uploads(submission):
         resolve = resolve_module if key == "module" else resolve_file
         files[name] = uploads.add_pinned(resolve(name, Path(submission.folder)))
     return replace(submission, files=files, folder="/")
 
 
-async def read_work(submission: Submission, uploads: UploadStore) -> Submit:
+async def to_submit_request(submission: Submission, uploads: UploadStore) -> Submit:
     """Converts a submission to an engine request.
 
     Raises:
@@ -72,7 +76,7 @@ async def read_work(submission: Submission, uploads: UploadStore) -> Submit:
         raise
 
 
-def folder_of(submission: Submission) -> Path | None:
+def carried_directory(submission: Submission) -> Path | None:
     """Returns the directory of a `--carry` job, with symlinks resolved.
 
     Raises:

@@ -22,10 +22,10 @@ def check_join(url: str, name: str) -> None:
     for server in url.split(","):
         try:
             parts = urlsplit(server.strip())
-            is_one = parts.scheme in ("nats", "tls") and bool(parts.hostname) and parts.port != 0
+            is_valid = parts.scheme in ("nats", "tls") and bool(parts.hostname) and parts.port != 0
         except ValueError:
-            is_one = False
-        if not is_one:
+            is_valid = False
+        if not is_valid:
             raise ConfigError(
                 "--join: not the address of a NATS server",
                 hint="such as nats://host:4222, or tls://host:4222; several with commas between",

@@ -30,8 +30,8 @@ SUBJECTS: Final = f"$KV.{BUCKET}."
 KEY: Final = "heat.key"
 KEY_BYTES: Final = 32
 REQUEST_TIMEOUT_S: Final = 5.0
-PING_S: Final = 2
-PINGS: Final = 2
+PING_INTERVAL_S: Final = 2
+MISSED_PINGS_MAX: Final = 2
 """Unanswered pings before failover. A crashed host does not close its connections."""
 RECONNECT_TIMEOUT_S: Final = 2
 """Reconnect timeout per server. Failover takes 3 × 2 s + 2 s, within the 16 s or more left on the
@@ -106,8 +106,8 @@ class Client(Protocol):
 
 _log = logging.getLogger(__name__)
 _encode: Final = msgspec.json.Encoder().encode
-_node: Final = msgspec.json.Decoder(NodeRow)
-_job: Final = msgspec.json.Decoder(JobRow)
+_node_decoder: Final = msgspec.json.Decoder(NodeRow)
+_job_decoder: Final = msgspec.json.Decoder(JobRow)
 
 
 def key_of(kind: str, name: str) -> str:
@@ -142,7 +142,7 @@ class ClusterStore:
         self._js = client.jetstream(timeout=REQUEST_TIMEOUT_S)
         self._on_node, self._on_job, self._on_rollback = on_node, on_job, on_rollback
         self._on_synced = on_synced
-        self._messages = 0
+        self._message_count = 0
         self.last_revision = 0
         self.is_synced = False
         self._is_closed = False
@@ -202,7 +202,7 @@ class ClusterStore:
                 ) from error
             return None  # The outcome is unknown until the watch delivers the row.
 
-    async def drop(self, name: str, last: int) -> None:
+    async def delete_job(self, name: str, last: int) -> None:
         """Deletes a job's row if its revision is still `last`."""
         headers = {"KV-Operation": "DEL", "Nats-Expected-Last-Subject-Sequence": str(last)}
         with suppress(NatsError, asyncio.TimeoutError):  # The next cleanup retries.
@@ -217,7 +217,7 @@ class ClusterStore:
         while not self._is_closed:
             try:
                 await self.open()
-                await self._check_last()
+                await self._check_revision()
                 subscription = await self._js.subscribe(
                     f"{SUBJECTS}>",
                     stream=STREAM,
@@ -229,7 +229,7 @@ class ClusterStore:
                 try:
                     info = await subscription.consumer_info()
                     if not (info.num_pending or info.delivered.consumer_seq):
-                        self._end_sync()  # The stream is empty.
+                        self._mark_synced()  # The stream is empty.
                     await self._monitor_watch()
                 finally:
                     await subscription.unsubscribe()
@@ -238,13 +238,13 @@ class ClusterStore:
 
     async def _on_message(self, message: Any) -> None:  # noqa: ANN401 - untyped NATS message
         """Handles a row update from the watch."""
-        self._messages += 1
+        self._message_count += 1
         meta = message.metadata
         self._apply_update(message.subject[len(SUBJECTS) :], message.data, meta.sequence.stream)
         if not (self.is_synced or meta.num_pending):
-            self._end_sync()
+            self._mark_synced()
 
-    def _end_sync(self) -> None:
+    def _mark_synced(self) -> None:
         self.is_synced = True
         self._on_synced()
 
@@ -252,18 +252,18 @@ class ClusterStore:
         """Monitors the watch and returns if it stalls."""
         is_behind = False
         while not self._is_closed:
-            messages = self._messages
+            messages = self._message_count
             await asyncio.sleep(STALL_CHECK_S)
-            if self._messages > messages:
+            if self._message_count > messages:
                 is_behind = False
                 continue
             # A consumer can disappear silently when its server fails.
-            last = await self._check_last()
+            last = await self._check_revision()
             if last > self.last_revision and is_behind:
                 return
             is_behind = last > self.last_revision
 
-    async def _check_last(self) -> int:
+    async def _check_revision(self) -> int:
         """Returns the stream's latest revision, or forces a resync if it has rolled back."""
         last: int = (await self._js.stream_info(STREAM)).state.last_seq
         if last < self.last_revision:
@@ -277,9 +277,9 @@ class ClusterStore:
         kind, _, name = key.partition(".")
         try:
             if kind == "node" and value:
-                self._on_node(_node.decode(value), revision)
+                self._on_node(_node_decoder.decode(value), revision)
             elif kind == "job":
-                row = _job.decode(value) if value else None
+                row = _job_decoder.decode(value) if value else None
                 self._on_job(name.replace("=", "."), row, revision)
         except msgspec.DecodeError as error:
             # Skip rows written by another application or a newer version.
@@ -334,20 +334,20 @@ async def connect(
             # Otherwise the first connect would retry forever without reporting an error.
             allow_reconnect=False,
             max_reconnect_attempts=1,
-            ping_interval=PING_S,
-            max_outstanding_pings=PINGS,
+            ping_interval=PING_INTERVAL_S,
+            max_outstanding_pings=MISSED_PINGS_MAX,
             inbox_prefix=f"_INBOX.{name}".encode(),
             error_cb=note,
         )
     except (TimeoutError, NatsError, OSError, ValueError) as error:
-        why = last[0] if last else error
-        if "authorization" in f"{type(why).__name__} {why}".lower():
+        reason = last[0] if last else error
+        if "authorization" in f"{type(reason).__name__} {reason}".lower():
             raise NodeError(
                 f"the NATS server at {redact_url(url)} does not take this node's user and password",
                 code="MX2030",
                 hint="MAXWELL_JOIN=nats://USER:PASSWORD@HOST:PORT says them",
             ) from error
-        raise unreachable(url, str(why) or type(why).__name__) from error
+        raise unreachable_error(url, str(reason) or type(reason).__name__) from error
     finally:
         if not client.is_connected:
             await client.close()  # The client leaks its socket after a rejected connection.
@@ -359,10 +359,10 @@ async def connect(
     return client
 
 
-def unreachable(url: str, why: str) -> NodeError:
+def unreachable_error(url: str, reason: str) -> NodeError:
     """Returns the error for an unreachable NATS server, with credentials removed."""
     return NodeError(
-        f"no cluster answers at {redact_url(url)}: {why}",
+        f"no cluster answers at {redact_url(url)}: {reason}",
         code="MX2030",
         hint="is its NATS server running, with JetStream on?",
     )

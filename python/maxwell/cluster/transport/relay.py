@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 CHUNK_BYTES: Final = 256 << 10
 RESPONSE_TIMEOUT_S: Final = 30.0
 """Timeout for the start of a response."""
-WHOLE_S: Final = 0.1
+STREAM_AFTER_S: Final = 0.1
 """A response that takes longer than this is streamed."""
 ACK_TIMEOUT_S: Final = 60.0
 """Timeout for a reader to acknowledge a chunk."""
@@ -54,8 +54,8 @@ class RelayResponse(msgspec.Struct, frozen=True, array_like=True):
     has_more: bool = False
 
 
-_ask: Final = msgspec.msgpack.Decoder(RelayRequest)
-_head: Final = msgspec.msgpack.Decoder(RelayResponse)
+_request_decoder: Final = msgspec.msgpack.Decoder(RelayRequest)
+_response_decoder: Final = msgspec.msgpack.Decoder(RelayResponse)
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -69,15 +69,15 @@ class Relay:
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        self._answering: set[asyncio.Task[None]] = set()
+        self._response_tasks: set[asyncio.Task[None]] = set()
 
     async def serve(self, node: str, app: ASGIApp) -> Subscription:
         """Serves peer requests with an ASGI application until unsubscribed."""
 
         async def take(message: Message) -> None:
             task = asyncio.create_task(_Responder(self._client, app, message).respond())
-            self._answering.add(task)
-            task.add_done_callback(self._answering.discard)
+            self._response_tasks.add(task)
+            task.add_done_callback(self._response_tasks.discard)
 
         return await self._client.subscribe(subject_of(node), cb=take)
 
@@ -88,7 +88,7 @@ class Relay:
         path: str,
         body: bytes = b"",
         *,
-        within_s: float = RESPONSE_TIMEOUT_S,
+        timeout_s: float = RESPONSE_TIMEOUT_S,
     ) -> RelayResponse:
         """Sends a request to a peer and returns the complete response.
 
@@ -97,7 +97,7 @@ class Relay:
             MaxwellError: the error returned by the peer.
         """
         path, _, query = path.partition("?")
-        return await self._request(node, RelayRequest(method, path, query, body), within_s)
+        return await self._request(node, RelayRequest(method, path, query, body), timeout_s)
 
     async def stream(self, node: str, path: str) -> tuple[RelayResponse, AsyncIterator[bytes]]:
         """Sends a GET request; returns the response head and an iterator over the whole body."""
@@ -112,7 +112,7 @@ class Relay:
             await subscription.unsubscribe()
             raise
 
-        async def pieces() -> AsyncIterator[bytes]:
+        async def chunks() -> AsyncIterator[bytes]:
             try:
                 if head.body:
                     yield head.body
@@ -126,18 +126,20 @@ class Relay:
                 with suppress(NatsError):
                     await subscription.unsubscribe()
 
-        return head, pieces()
+        return head, chunks()
 
-    async def _request(self, node: str, ask: RelayRequest, timeout_s: float) -> RelayResponse:
+    async def _request(self, node: str, request: RelayRequest, timeout_s: float) -> RelayResponse:
         try:
-            reply = await self._client.request(subject_of(node), _encode(ask), timeout=timeout_s)
+            reply = await self._client.request(
+                subject_of(node), _encode(request), timeout=timeout_s
+            )
         except (TimeoutError, NatsError) as error:
             raise NodeError(
                 f"node {node} does not answer",
                 code="MX2031",
                 hint="`maxwell node ls` shows how all nodes stand",
             ) from error
-        head = _head.decode(reply.data)
+        head = _response_decoder.decode(reply.data)
         if head.status >= requests.ERROR_STATUS_MIN:
             raise requests.decode_error(
                 Address(host=node), requests.RawResponse(head.status, head.body)
@@ -150,40 +152,42 @@ class _Responder:
 
     def __init__(self, client: Client, app: ASGIApp, message: Message) -> None:
         self._client, self._app, self._message = client, app, message
-        self._ask = _ask.decode(message.data)
+        self._request = _request_decoder.decode(message.data)
         self._head = RelayResponse(500, "", b"")
         self._content = bytearray()
-        self._has_begun = asyncio.Event()
+        self._response_started = asyncio.Event()
         self._has_content = asyncio.Event()
-        self._has_room = asyncio.Event()
-        self._has_room.set()
+        self._writable = asyncio.Event()
+        self._writable.set()
         self._is_done = False
-        self._has_gone = asyncio.Event()
-        self._is_read = False
+        self._disconnected = asyncio.Event()
+        self._body_consumed = False
 
     async def respond(self) -> None:
         """Runs the application and sends its response."""
-        ask = self._ask
+        request = self._request
         scope: MutableMapping[str, Any] = {
             "type": "http",
             "http_version": "1.1",
-            "method": ask.method,
-            "path": ask.path,
-            "raw_path": ask.path.encode(),
-            "query_string": ask.query.encode(),
+            "method": request.method,
+            "path": request.path,
+            "raw_path": request.path.encode(),
+            "query_string": request.query.encode(),
             "headers": [],
             "scheme": "http",
         }
-        running = asyncio.ensure_future(self._app(scope, self._receive, self._send))
-        running.add_done_callback(lambda _: self._finish())
+        app_task = asyncio.ensure_future(self._app(scope, self._receive, self._send))
+        app_task.add_done_callback(lambda _: self._finish())
         try:
-            await asyncio.wait([running], timeout=WHOLE_S if ask.inbox else RESPONSE_TIMEOUT_S)
+            await asyncio.wait(
+                [app_task], timeout=STREAM_AFTER_S if request.inbox else RESPONSE_TIMEOUT_S
+            )
             async with asyncio.timeout(RESPONSE_TIMEOUT_S):
-                await self._has_begun.wait()  # A busy node may not have set the status yet.
+                await self._response_started.wait()  # A busy node may not have set the status yet.
             head, content = self._head, bytes(self._content)
             self._content.clear()
-            self._has_room.set()
-            has_more = not (running.done() or self._is_done)
+            self._writable.set()
+            has_more = not (app_task.done() or self._is_done)
             head = RelayResponse(head.status, head.kind, content, has_more)
             await self._message.respond(_encode(head))
             if has_more:
@@ -191,10 +195,10 @@ class _Responder:
         except (TimeoutError, NatsError):
             pass  # The reader has disconnected.
         finally:
-            self._has_gone.set()
-            running.cancel()
+            self._disconnected.set()
+            app_task.cancel()
             with suppress(asyncio.CancelledError, Exception):
-                await running
+                await app_task
 
     async def _stream_body(self) -> None:
         while True:
@@ -202,38 +206,38 @@ class _Responder:
             chunk = bytes(self._content[:CHUNK_BYTES])
             del self._content[:CHUNK_BYTES]
             if len(self._content) < CHUNK_BYTES:
-                self._has_room.set()
+                self._writable.set()
             if not self._content and not self._is_done:
                 self._has_content.clear()
             if chunk or self._is_done:
-                await self._client.request(self._ask.inbox, chunk, timeout=ACK_TIMEOUT_S)
+                await self._client.request(self._request.inbox, chunk, timeout=ACK_TIMEOUT_S)
             if not chunk and self._is_done:
                 return
 
     def _finish(self) -> None:
         self._is_done = True
-        self._has_begun.set()
+        self._response_started.set()
         self._has_content.set()
 
     async def _receive(self) -> MutableMapping[str, Any]:
-        if not self._is_read:
-            self._is_read = True
-            return {"type": "http.request", "body": self._ask.body, "more_body": False}
-        await self._has_gone.wait()
+        if not self._body_consumed:
+            self._body_consumed = True
+            return {"type": "http.request", "body": self._request.body, "more_body": False}
+        await self._disconnected.wait()
         return {"type": "http.disconnect"}
 
     async def _send(self, message: MutableMapping[str, Any]) -> None:
         if message["type"] == "http.response.start":
             headers = dict(message["headers"])
-            kind = headers.get(b"content-type", b"text/plain").decode()
-            self._head = RelayResponse(message["status"], kind, b"")
-            self._has_begun.set()
+            content_type = headers.get(b"content-type", b"text/plain").decode()
+            self._head = RelayResponse(message["status"], content_type, b"")
+            self._response_started.set()
             return
         self._content += message.get("body", b"")
         if not message.get("more_body", False):
             self._finish()
         elif self._content:
             self._has_content.set()
-        if len(self._content) >= CHUNK_BYTES and self._ask.inbox:
-            self._has_room.clear()
-            await self._has_room.wait()
+        if len(self._content) >= CHUNK_BYTES and self._request.inbox:
+            self._writable.clear()
+            await self._writable.wait()

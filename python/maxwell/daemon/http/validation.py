@@ -25,7 +25,7 @@ from maxwell.daemon.rpc.messages import (
 )
 from maxwell.errors import ConfigError
 from maxwell.gateway.environment import is_set_up
-from maxwell.units import parse_energy_uj
+from maxwell.units import PPM, parse_energy_uj
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -44,7 +44,6 @@ FILES_MAX: Final = 4_096
 _RESOLVERS: Final = ("prime", "regex")
 """Reward resolvers that submissions may use; they need only the reported result lines."""
 _BID_PPM_MAX: Final = 2**53
-_PPM: Final = 1_000_000
 
 R = TypeVar("R")
 
@@ -309,7 +308,7 @@ def read_bid(body: Bid, name: str) -> Rebid:
     if body.urgency is not None:
         return Rebid(name, urgency_millis=_scaled("urgency", body.urgency, 1_000, most=1_000))
     assert body.price is not None
-    return Rebid(name, bid_ppm=_scaled("price", body.price, _PPM, most=_BID_PPM_MAX, least=1))
+    return Rebid(name, bid_ppm=_scaled("price", body.price, PPM, most=_BID_PPM_MAX, least=1))
 
 
 def read_account(body: NewAccount) -> OpenAccount:
@@ -337,7 +336,7 @@ def read_account(body: NewAccount) -> OpenAccount:
         AccountConfig(
             name=body.name,
             funds_uj=parse_energy_uj(body.funds, what="funds"),
-            income_share_ppm=_scaled("share", share, _PPM, most=_PPM),
+            income_share_ppm=_scaled("share", share, PPM, most=PPM),
         )
     )
 

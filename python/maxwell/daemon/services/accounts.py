@@ -11,7 +11,7 @@ from maxwell.api.models import Supply
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.storage.state import AccountRow
 from maxwell.errors import ConfigError, InsufficientEnergy, NodeError, choices_hint
-from maxwell.units import format_energy
+from maxwell.units import PPM, format_energy
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -25,7 +25,6 @@ INCOME_CAP_S: Final = 3_600
 IDLE_TIMEOUT_S: Final = 86_400.0
 """Idle time after which an account created by a submission is closed."""
 CHECK_INTERVAL_S: Final = 60.0
-_PPM: Final = 1_000_000
 
 
 class AccountManager:
@@ -49,7 +48,7 @@ class AccountManager:
             if row.is_brought:
                 self._last_used_s[name] = self._checked_s
         if has_income:
-            self._shares[DEFAULT_ACCOUNT] = _PPM - sum(self._shares.values())
+            self._shares[DEFAULT_ACCOUNT] = PPM - sum(self._shares.values())
             economy.set_shares(self._shares)
 
     def require(self, name: str) -> str:
@@ -116,9 +115,9 @@ class AccountManager:
         if left_ppm < 0:
             raise ConfigError(
                 f"account {', '.join(repr(account.name) for account in accounts)}: "
-                f"a share of {requested_ppm / _PPM:.0%} of the income",
+                f"a share of {requested_ppm / PPM:.0%} of the income",
                 code="MX1014",
-                hint=f"{self._shares[DEFAULT_ACCOUNT] / _PPM:.0%} are left",
+                hint=f"{self._shares[DEFAULT_ACCOUNT] / PPM:.0%} are left",
             )
         economy = self._engine.economy
         self.require_funds(
@@ -241,7 +240,7 @@ class AccountManager:
 
     def _income_cap(self, name: str) -> int:
         """Returns the maximum income, in credits, that an account may accumulate."""
-        return self._engine.economy.net_mw * INCOME_CAP_S * 1_000 * self._shares[name] // _PPM
+        return self._engine.economy.net_mw * INCOME_CAP_S * 1_000 * self._shares[name] // PPM
 
     def expire_income(self) -> None:
         """Caps the balance of each account that receives income at one hour of that income."""

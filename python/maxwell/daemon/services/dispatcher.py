@@ -170,7 +170,7 @@ class RequestDispatcher:
         self._grants.poll()
         self._submissions.poll()
         if self._engine.inputs is not None:
-            for number in self._engine.inputs.take_answerable():
+            for number in self._engine.inputs.take_unblocked():
                 self._respond(number, messages.Done())
         self._publish_and_reap()
 

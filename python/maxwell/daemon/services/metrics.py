@@ -89,7 +89,7 @@ class MetricsCollector:
             credits=engine.economy.totals({}),
             states={state: states[state] for state in _STATES},
             endings={outcome: self._exit_counts[outcome] for outcome in _OUTCOMES},
-            cells_lost=sum(cell.restarts + cell.given_up for cell in engine.cell_pool),
+            cells_lost=sum(cell.restarts + cell.is_abandoned for cell in engine.cell_pool),
             warnings=self._warnings.count,
             commits=CommitMetrics(count=stats.commits, total_ns=stats.commit_ns, by_ms=stats.by_ms),
             accounts=self._accounts(),

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.daemon.rpc.messages import Checkpoint
 from maxwell.engine.core.hooks import UsageStore
+from maxwell.units import PPM
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -24,7 +25,6 @@ INTERVAL_NS: Final = 4_000_000_000
 UNREPORTED_S: Final = 30
 """CPU time that a job may use after its last checkpoint: the interval, plus the 20 s for which a
 disconnected node keeps running its jobs, plus a margin."""
-_PPM: Final = 1_000_000
 
 
 @dataclass
@@ -106,8 +106,8 @@ class Checkpoints(UsageStore):
         config = entry.config
         if config.energy_max_uj is None:
             return 0
-        price_ppm = max(_PPM, 0 if entry.slot is None else entry.slot.price_ppm)
-        max_uj = self._engine.model.core_power_mw * 1_000 * UNREPORTED_S * price_ppm // _PPM
+        price_ppm = max(PPM, 0 if entry.slot is None else entry.slot.price_ppm)
+        max_uj = self._engine.model.core_power_mw * 1_000 * UNREPORTED_S * price_ppm // PPM
         if not (config.top_up or config.default_budget_uj):
             max_uj = min(max_uj, self._engine.economy.ledger.statement(entry.pid).balance)
         used_uj = entry.prior.plus(entry.local_uj, entry.worst_case).used_uj

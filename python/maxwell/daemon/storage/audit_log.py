@@ -15,7 +15,7 @@ import msgspec
 from maxwell._native import ENGINE_VERSION, PRICE_TABLE_VERSION
 from maxwell.daemon.storage.recovery import lost_receipt_values
 from maxwell.engine.core.receipt_hooks import Accounting
-from maxwell.engine.subsystems.receipts import figures_of, identity_of
+from maxwell.engine.subsystems.receipts import identity_of, receipt_values
 from maxwell.receipts.cbor import encode
 from maxwell.receipts.key import run_signer
 from maxwell.receipts.node_writer import ChainRow, LogPosition, NodeReceiptWriter
@@ -32,6 +32,7 @@ from maxwell.records.segments import (
     prune_segments,
 )
 from maxwell.records.wall_clock import MonotonicWallClock
+from maxwell.units import NS_PER_S
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
@@ -47,20 +48,19 @@ if TYPE_CHECKING:
     from maxwell.receipts.cose import Signer
     from maxwell.records.credits import ProcessStatement
 
-NS: Final = 1_000_000_000
-EPOCH_NS: Final = 60 * NS
+EPOCH_NS: Final = 60 * NS_PER_S
 """Minimum interval between receipts for a running process."""
 PROCESSES_PER_EPOCH: Final = 240
 """Process count above which the receipt interval grows.
 
 This caps the rate at 4 receipts (3 KB) per second, plus one per exit.
 """
-BATCH_NS: Final = NS
+BATCH_NS: Final = NS_PER_S
 """Maximum time that events and final receipts wait to be signed."""
 BATCH_BYTES: Final = 64 << 10
 """Size of pending events at which a batch is signed immediately."""
 SEGMENT_BYTES: Final = 64 << 20
-SEGMENT_NS: Final = 86_400 * NS
+SEGMENT_NS: Final = 86_400 * NS_PER_S
 BACKLOG_BYTES_MAX: Final = 64 << 20
 """Maximum database backlog while segment files are unwritable; overflow is logged as a gap."""
 OMITTED_EVENTS: Final = frozenset({"sample", "income", "output"})
@@ -344,7 +344,7 @@ class AuditLog(Accounting):
         ending: str | None,
     ) -> None:
         self.placed(entry)
-        values = figures_of(slot, ledger.statement(entry.pid), reading, entry)
+        values = receipt_values(slot, ledger.statement(entry.pid), reading, entry)
         self._add_receipt(entry.pid, values, ending)
 
     def _add_receipt(

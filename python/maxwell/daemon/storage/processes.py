@@ -108,10 +108,10 @@ def format_bill(exited: ExitedProcess, reading: NodeReading) -> str:
 
 
 def _previous_attempt_text(before: ExitedProcess, entry: ProcessEntry) -> str:
-    from maxwell.observe.processes import ending_text
+    from maxwell.observe.processes import exit_status_text
 
     noun = "time" if entry.restarts == 1 else "times"
-    return f"Started again {entry.restarts:,} {noun}; before: {ending_text(before.process)}\n"
+    return f"Started again {entry.restarts:,} {noun}; before: {exit_status_text(before.process)}\n"
 
 
 def _active_text(entry: ProcessEntry) -> str:

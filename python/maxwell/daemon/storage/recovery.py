@@ -17,7 +17,7 @@ from maxwell.daemon.storage.meters import system_boot_id
 from maxwell.daemon.storage.processes import exited_process
 from maxwell.daemon.storage.state import SINGLETON_KEY, BootRecord, balance_key
 from maxwell.engine.core.process import ExitStatus, ProcessEntry
-from maxwell.engine.subsystems.receipts import credits_of, erasure_of, meters_of
+from maxwell.engine.subsystems.receipts import credits_section, erasure_section, usage_section
 from maxwell.errors import InternalError, NodeError
 from maxwell.market.ledger import Ledger
 from maxwell.receipts.fields import COMPONENTS, CREDITS, ENERGY, ERASURE, METERS, PRICES
@@ -224,11 +224,11 @@ def lost_receipt_values(
         statement: its ledger statement after the lease was closed.
         slot: its meter, if that survived.
     """
-    known: dict[int, dict[int, int | str]] = {CREDITS.key: credits_of(slot, statement)}
+    known: dict[int, dict[int, int | str]] = {CREDITS.key: credits_section(slot, statement)}
     if slot is not None:
-        known[METERS.key] = meters_of(slot, 0)
+        known[METERS.key] = usage_section(slot, 0)
         known[PRICES.key] = {1: slot.bid_ppm, 2: slot.price_ppm}
-        known[ERASURE.key] = erasure_of(slot)
+        known[ERASURE.key] = erasure_section(slot)
     values = {
         component.key: {
             field.key: _latest(

@@ -36,7 +36,7 @@ SEND_BACKLOG_BYTES_MAX: Final = 256 << 20
 """A cell is considered dead once its send backlog exceeds this size."""
 _FRAME_DATA_BYTES: Final = 8 << 20
 """Payload limit for one frame, leaving room for one more response."""
-STOP_S: Final = 10.0
+STOP_TIMEOUT_S: Final = 10.0
 """Timeout for a cell to exit after its final report."""
 RESTARTS_MAX: Final = 16
 """Maximum number of restarts of a cell within `RESTART_WINDOW_NS`."""
@@ -65,40 +65,40 @@ class Cell:
         self.number = number
         self.restarts = 0
         self.reports: list[EpochReport] = []
-        self.last: EpochReport | None = None
+        self.last_report: EpochReport | None = None
         self._config = config
         self._environ = dict(environ)
         self._stdin = stdin
-        self._past = CellTotals()
-        self._losses_ns: deque[int] = deque(maxlen=RESTARTS_MAX)
+        self._previous_totals = CellTotals()
+        self._crash_times_ns: deque[int] = deque(maxlen=RESTARTS_MAX)
         self._start()
 
     def _start(self) -> None:
-        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
-        with theirs:
+        parent_socket, child_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
+        with child_socket:
             self._process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
                 [
                     *(sys.executable, "-S", "-P", str(_MAIN), "maxwell.engine.cells.main"),
-                    *(str(theirs.fileno()), str(_native.__file__)),
+                    *(str(child_socket.fileno()), str(_native.__file__)),
                 ],
-                pass_fds=(theirs.fileno(),),
+                pass_fds=(child_socket.fileno(),),
                 stdin=subprocess.DEVNULL if self._stdin is None else self._stdin.fileno(),
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.PIPE,
                 env=self._environ,
                 process_group=0,  # Stay in this session; see `maxwell.runner.job_control`.
             )
-        self._connect(ours)
+        self._connect(parent_socket)
         self._send(encode_frame(self._config))
 
-    def _connect(self, ours: socket.socket) -> None:
-        ours.setblocking(False)
-        self._socket = ours
+    def _connect(self, parent_socket: socket.socket) -> None:
+        parent_socket.setblocking(False)
+        self._socket = parent_socket
         self._reader = FrameReader()
         self._outgoing = bytearray()
         self._queued: list[Message] = []
         self.is_open = True
-        self.given_up = False
+        self.is_abandoned = False
         """Whether the cell has exceeded its restart limit."""
         self.failure: str | None = None
 
@@ -130,9 +130,9 @@ class Cell:
         queued, self._queued = self._queued, []
         for batch in batches_of(queued):
             self._outgoing += encode_frame(batch)
-        self.push()
+        self.retry_send()
 
-    def push(self) -> None:
+    def retry_send(self) -> None:
         """Retries sending buffered data."""
         if self._outgoing:
             self._send(b"")
@@ -159,8 +159,8 @@ class Cell:
 
         Reads at most `RECEIVE_BYTES_MAX` per call so that other cells are not starved.
         """
-        left = RECEIVE_BYTES_MAX
-        while self.is_open and left > 0:
+        remaining = RECEIVE_BYTES_MAX
+        while self.is_open and remaining > 0:
             try:
                 data = self._socket.recv(_READ_BYTES)
             except BlockingIOError:
@@ -172,7 +172,7 @@ class Cell:
             if not data:
                 self.is_open = False
                 return
-            left -= len(data)
+            remaining -= len(data)
             try:
                 reports = self._reader.feed(data)
             except ValueError as error:
@@ -180,43 +180,45 @@ class Cell:
                 self.is_open = False
                 return
             if reports:
-                self.last = reports[-1]
+                self.last_report = reports[-1]
                 self.reports += reports
 
     def take_reports(self) -> list[EpochReport]:
         """Returns and clears the reports received since the last call."""
-        taken, self.reports = self.reports, []
-        return taken
+        reports, self.reports = self.reports, []
+        return reports
 
     def totals(self) -> CellTotals:
         """Returns the cell's counters, summed across restarts."""
-        now = self.last
-        past = self._past
-        if now is None:
-            return msgspec.structs.replace(past)
+        latest = self.last_report
+        previous = self._previous_totals
+        if latest is None:
+            return msgspec.structs.replace(previous)
         return CellTotals(
-            cpu_ns=past.cpu_ns + now.cpu_ns,
-            startup_cpu_ns=past.startup_cpu_ns + now.startup_cpu_ns,
-            slice_ns=past.slice_ns + now.slice_ns,
-            overhead_ns=past.overhead_ns + now.overhead_ns,
-            idle_ns=past.idle_ns + now.idle_ns,
-            stolen_ns=past.stolen_ns + now.stolen_ns,
-            slices=past.slices + now.slices,
+            cpu_ns=previous.cpu_ns + latest.cpu_ns,
+            startup_cpu_ns=previous.startup_cpu_ns + latest.startup_cpu_ns,
+            slice_ns=previous.slice_ns + latest.slice_ns,
+            overhead_ns=previous.overhead_ns + latest.overhead_ns,
+            idle_ns=previous.idle_ns + latest.idle_ns,
+            stolen_ns=previous.stolen_ns + latest.stolen_ns,
+            slices=previous.slices + latest.slices,
         )
 
-    def await_end(self) -> str:
-        """Reaps the cell, killing it after `STOP_S`, and returns a description of its exit."""
+    def reap(self) -> str:
+        """Reaps the cell, killing it after `STOP_TIMEOUT_S`, and returns a description of its exit."""
         self._socket.close()
         self.is_open = False
         try:
-            _, stderr = self._process.communicate(timeout=STOP_S)
+            _, stderr = self._process.communicate(timeout=STOP_TIMEOUT_S)
         except subprocess.TimeoutExpired:
             self._process.kill()
             _, stderr = self._process.communicate()
         status = self._process.returncode
         last_line = stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
-        how = f"killed by {_signal_name(-status)}" if status < 0 else f"exited with {status}"
-        parts = [how, self.failure, last_line or None]
+        exit_reason = (
+            f"killed by {_signal_name(-status)}" if status < 0 else f"exited with {status}"
+        )
+        parts = [exit_reason, self.failure, last_line or None]
         return "; ".join(part for part in parts if part)
 
     def kill(self) -> None:
@@ -244,11 +246,12 @@ class Cell:
 
     def may_restart(self, now_ns: int) -> bool:
         """Records a crash and returns whether the cell is within its restart limit."""
-        is_rare = (
-            len(self._losses_ns) < RESTARTS_MAX or now_ns - self._losses_ns[0] > RESTART_WINDOW_NS
+        within_limit = (
+            len(self._crash_times_ns) < RESTARTS_MAX
+            or now_ns - self._crash_times_ns[0] > RESTART_WINDOW_NS
         )
-        self._losses_ns.append(now_ns)
-        return is_rare
+        self._crash_times_ns.append(now_ns)
+        return within_limit
 
     def restart(self, *, start_ns: int, start_monotonic_ns: int | None) -> None:
         """Starts a replacement subprocess, preserving the cell's counters and clock.
@@ -259,8 +262,8 @@ class Cell:
         """
         clock: Message = {"start_ns": start_ns, "start_monotonic_ns": start_monotonic_ns}
         self._config = {**self._config, **clock}
-        self._past = self.totals()
-        self.last = None
+        self._previous_totals = self.totals()
+        self.last_report = None
         self.reports = []
         self.restarts += 1
         self._start()
@@ -269,14 +272,16 @@ class Cell:
 def batches_of(messages: list[Message]) -> Iterator[list[Message]]:
     """Splits messages into batches limited by count and payload size."""
     batch: list[Message] = []
-    carried = 0
+    payload_bytes = 0
     for message in messages:
         data = message.get("data")
         size = len(data) if isinstance(data, bytes) else 0
-        if batch and (len(batch) == MESSAGES_PER_FRAME_MAX or carried + size > _FRAME_DATA_BYTES):
+        if batch and (
+            len(batch) == MESSAGES_PER_FRAME_MAX or payload_bytes + size > _FRAME_DATA_BYTES
+        ):
             yield batch
-            batch, carried = [], 0
-        carried += size
+            batch, payload_bytes = [], 0
+        payload_bytes += size
         batch.append(message)
     if batch:
         yield batch

@@ -88,13 +88,13 @@ class CellPool:
             _log.info("cell %d: process %d on core %s", number, cell.pid, cell.core)
             self._energy.watch(cell)
             self._selector.register(cell, selectors.EVENT_READ)
-        deadline = self._clock.awake_s() + CELL_TIMEOUT_S
-        while waiting := [cell for cell in self.cells if cell.last is None]:
+        deadline = self._clock.unpaused_s() + CELL_TIMEOUT_S
+        while waiting := [cell for cell in self.cells if cell.last_report is None]:
             self.wait(0.05)
             self.flush()
             for cell in waiting:
-                if not cell.is_open or self._clock.awake_s() > deadline:
-                    ended = cell.await_end() if not cell.is_open else "it is not ready in time"
+                if not cell.is_open or self._clock.unpaused_s() > deadline:
+                    ended = cell.reap() if not cell.is_open else "it is not ready in time"
                     raise MaxwellError(
                         f"cell {cell.number} did not start: {ended}",
                         code="MX1901",
@@ -115,7 +115,7 @@ class CellPool:
             if ready & selectors.EVENT_READ:
                 cell.receive()
             if ready & selectors.EVENT_WRITE:
-                cell.push()
+                cell.retry_send()
 
     def send(self, cell: int, message: Message) -> None:
         """Queues a message for one cell."""
@@ -145,14 +145,14 @@ class CellPool:
         if cell.failure is not None:
             cell.kill()
         cell.wait_without_reaping(timeout_s=5.0)
-        self._energy.cell_ended(cell.pid)
-        return cell.await_end()
+        self._energy.cell_exited(cell.pid)
+        return cell.reap()
 
     def restart(self, cell: Cell) -> bool:
         """Restarts a reaped cell. Returns False if it has reached its restart limit."""
         clock = self._clock
         if not cell.may_restart(clock.elapsed_ns):
-            cell.given_up = True
+            cell.is_abandoned = True
             return False
         start_monotonic_ns = None if clock.is_virtual else clock.start_ns + clock.elapsed_ns
         cell.restart(start_ns=clock.elapsed_ns, start_monotonic_ns=start_monotonic_ns)
@@ -166,15 +166,17 @@ class CellPool:
 
         The order in which cells exit is nondeterministic.
         """
-        deadline = self._clock.awake_s() + CELL_TIMEOUT_S
+        deadline = self._clock.unpaused_s() + CELL_TIMEOUT_S
         waiting = self.open
         last: dict[int, list[EpochReport]] = {cell.number: [] for cell in self.cells}
-        while waiting and self._clock.awake_s() < deadline:
+        while waiting and self._clock.unpaused_s() < deadline:
             self.wait(0.1)
             self.flush()
             for cell in self.cells:
                 last[cell.number] += cell.take_reports()
-            waiting = [c for c in waiting if c.is_open and not (c.last and c.last.last)]
+            waiting = [
+                c for c in waiting if c.is_open and not (c.last_report and c.last_report.last)
+            ]
         return [report for reports in last.values() for report in reports]
 
     def send_signal(self, number: int) -> None:
@@ -186,7 +188,7 @@ class CellPool:
         """Waits for all cells to exit and closes the selector."""
         for cell in self.cells:
             if cell.fileno() >= 0:
-                cell.await_end()
+                cell.reap()
         self._selector.close()
 
 

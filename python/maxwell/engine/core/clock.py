@@ -9,7 +9,8 @@ from __future__ import annotations
 import time
 from typing import Final
 
-NS: Final = 1_000_000_000
+from maxwell.units import NS_PER_S
+
 EPOCH_NS: Final = 100_000_000
 
 
@@ -61,6 +62,6 @@ class RunClock:
         """Records that this process has resumed."""
         self._paused_ns += time.monotonic_ns() - self._paused_at_ns
 
-    def awake_s(self) -> float:
+    def unpaused_s(self) -> float:
         """Returns monotonic time excluding pauses, for timeouts on children that also pause."""
-        return time.monotonic() - self._paused_ns / NS
+        return time.monotonic() - self._paused_ns / NS_PER_S

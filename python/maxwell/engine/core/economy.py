@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from maxwell.records.credits import Credits
 
 _OWN_BIDDER: Final = 1 << 61
-UNJUDGED_NAMED: Final = 3
+WARNING_NAMES_MAX: Final = 3
 """Maximum number of processes named in the warning about unevaluated results."""
 
 
@@ -71,7 +71,7 @@ class Economy:
         self.ledger: Final = Ledger() if ledger is None else ledger
         self.common_account = ""
         self.payers: Final[dict[str, str]] = {}
-        self._numbers = {a.name: number for number, a in enumerate(fleet.accounts, start=1)}
+        self._account_ids = {a.name: number for number, a in enumerate(fleet.accounts, start=1)}
         self._income_ppm = fleet.income_shares_ppm if fleet.node.power_mw is not None else {}
         if ledger is None:
             self._mint = open_books(
@@ -80,7 +80,7 @@ class Economy:
         else:
             self._mint = make_mint(fleet, idle_power_mw=idle_power_mw, idle_is_sure=idle_is_sure)
         self._results: set[str] = set()
-        self._books: list[PayoutHistorySource] = []
+        self._history_sources: list[PayoutHistorySource] = []
         if has_rewards:
             self._open_rewards(fleet, resolvers)
 
@@ -104,16 +104,16 @@ class Economy:
             deterministic=fleet.node.deterministic,
         )
 
-        self._books = [self.rewards, self.questions]
+        self._history_sources = [self.rewards, self.questions]
 
-    def remember(self, book: PayoutHistorySource) -> None:
+    def add_history_source(self, source: PayoutHistorySource) -> None:
         """Registers a reward source whose payout history must survive restarts."""
-        self._books.append(book)
+        self._history_sources.append(source)
 
     def memories(self) -> Iterator[tuple[str, ResolverState]]:
         """Yields each reward's name and payout history."""
-        for book in self._books:
-            yield from book.memories()
+        for source in self._history_sources:
+            yield from source.memories()
 
     def restore_payout_history(
         self, paid: Mapping[str, Mapping[str, str]], successors: Collection[int]
@@ -124,13 +124,13 @@ class Economy:
             paid: the payout history by reward name.
             successors: the pids from the previous boot whose jobs continue.
         """
-        for reward, memory in self.memories():
-            memory.recall(paid.get(reward, {}))
-            memory.track()
-            memory.keep_only(successors)
+        for reward, history in self.memories():
+            history.recall(paid.get(reward, {}))
+            history.track()
+            history.keep_only(successors)
         self.rewards.track()
 
-    def place(self, entry: ProcessEntry) -> int:
+    def open_lease(self, entry: ProcessEntry) -> int:
         """Leases a process's funds, charges admission and returns the opening balance.
 
         Raises:
@@ -144,7 +144,7 @@ class Economy:
             self.ledger.forget(entry.pid)
             raise
         self._subscribe(entry)
-        entry.rewards_open = self.takes_reports(entry)
+        entry.rewards_open = self.accepts_reports(entry)
         return self.ledger.lease_balance(entry.pid)
 
     def may_wait(self, entry: ProcessEntry) -> bool:
@@ -154,7 +154,7 @@ class Economy:
             and entry.funds_credits >= entry.admitted.admission_credits
         )
 
-    def lease_again(self, entry: ProcessEntry, credits: int) -> int:
+    def reopen_lease(self, entry: ProcessEntry, credits: int) -> int:
         """Opens a new lease for a migrated process and returns its balance."""
         # Credits received from other sources are not drawn from a grant again.
         credits = min(credits, self.ledger.balance(entry.config.account))
@@ -167,11 +167,11 @@ class Economy:
         self.rewards.subscribe(entry.pid, [n for n in names if n in self._results])
         self.questions.ask(entry.pid, names)
 
-    def takes_reports(self, entry: ProcessEntry) -> bool:
+    def accepts_reports(self, entry: ProcessEntry) -> bool:
         """Returns whether the process can still earn a reward by reporting a result."""
         return self.rewards.is_open(entry.pid) or self.questions.hears_reports(entry.pid)
 
-    def note_payouts(self, entry: ProcessEntry, payouts: Iterable[Payout]) -> int:
+    def record_payouts(self, entry: ProcessEntry, payouts: Iterable[Payout]) -> int:
         """Adds payouts to a process's counters and returns their total in credits."""
         credits = 0
         for payout in payouts:
@@ -203,7 +203,7 @@ class Economy:
     @property
     def shares_ppm(self) -> Mapping[str, int]:
         """Each account's share of minted income, in parts per million."""
-        return {name: self._income_ppm.get(name, 0) for name in self._numbers}
+        return {name: self._income_ppm.get(name, 0) for name in self._account_ids}
 
     @property
     def net_mw(self) -> int:
@@ -224,11 +224,11 @@ class Economy:
         """Closes an unused account, moves its balance to `heir` and returns its number."""
         self.ledger.move(name, heir, self.ledger.balance(name))
         self.ledger.close_account(name)
-        return self._numbers.pop(name)
+        return self._account_ids.pop(name)
 
     def adopt_account(self, name: str, number: int) -> None:
         """Registers an account that already exists in the ledger."""
-        self._numbers[name] = number
+        self._account_ids[name] = number
 
     def open_sponsor(
         self, sponsor: SponsorConfig, payer: str, rewards: Sequence[RewardConfig]
@@ -269,10 +269,10 @@ class Economy:
         by_account = self._mint.epoch(self.ledger, elapsed_ns=elapsed_ns, system_uj=system_uj)
         alive = [entry for entry in entries if entry.is_alive]
         accounts = list(dict.fromkeys(self.payer_of(entry.config.account) for entry in alive))
-        each = self.ledger.basic_income(accounts)
-        if each:
+        per_account = self.ledger.basic_income(accounts)
+        if per_account:
             for account in accounts:
-                by_account[account] = by_account.get(account, 0) + each
+                by_account[account] = by_account.get(account, 0) + per_account
         return by_account
 
     def close_questions(self, pid: int) -> list[Message]:
@@ -291,7 +291,7 @@ class Economy:
 
     def account_number(self, account: str) -> int:
         """Returns the numeric ID that identifies an account in messages to cells."""
-        return self._numbers[self.payer_of(account)]
+        return self._account_ids[self.payer_of(account)]
 
     def payer_of(self, account: str) -> str:
         """Returns the account that funded a grant, or `account` if it is not a grant."""
@@ -301,16 +301,16 @@ class Economy:
         """Returns the results that reward resolvers rejected since the last call."""
         return self.rewards.take_refusals()
 
-    def unjudged_warning(self, names: Mapping[int, str]) -> str | None:
+    def dropped_results_warning(self, names: Mapping[int, str]) -> str | None:
         """Returns a warning about results that were dropped without evaluation, if any."""
-        times = {
+        counts = {
             names.get(int(pid), str(pid)): count for pid, count in self.rewards.unjudged.items()
         }
-        if not times:
+        if not counts:
             return None
-        ranked = sorted(times.items(), key=lambda item: (-item[1], item[0]))
-        listed = ", ".join(f"{name!r} ({count:,})" for name, count in ranked[:UNJUDGED_NAMED])
-        rest = len(ranked) - UNJUDGED_NAMED
+        ranked = sorted(counts.items(), key=lambda item: (-item[1], item[0]))
+        listed = ", ".join(f"{name!r} ({count:,})" for name, count in ranked[:WARNING_NAMES_MAX])
+        rest = len(ranked) - WARNING_NAMES_MAX
         return (
             f"there was no time to judge all results: lines of {listed}"
             + (f" and {rest:,} more" if rest > 0 else "")

@@ -84,14 +84,14 @@ class NodeEnergy:
     def _virtual_cpu(self) -> CpuTimes:
         return CpuTimes(cells_ns=sum(cell.totals().slice_ns for cell in self._cells))
 
-    def watch_prover(self, living_ns: Callable[[], int], charged_uj: Callable[[], int]) -> None:
+    def watch_prover(self, cpu_ns: Callable[[], int], charged_uj: Callable[[], int]) -> None:
         """Meters the prover, excluding work billed to processes from system energy.
 
         Args:
-            living_ns: returns the running prover's CPU time.
+            cpu_ns: returns the running prover's CPU time.
             charged_uj: returns the energy billed for its jobs.
         """
-        self._cpu.watch_helper(living_ns)
+        self._cpu.watch_helper(cpu_ns)
         self._charged_uj = charged_uj
 
     def watch_trees(self, trees_ns: Callable[[], int]) -> None:
@@ -103,7 +103,7 @@ class NodeEnergy:
         self._cells.append(cell)
         self._cpu.add_cell(cell.pid)
 
-    def cell_ended(self, pid: int) -> None:
+    def cell_exited(self, pid: int) -> None:
         """Records the final CPU time of an exited cell. Call before reaping it."""
         self._cpu.remove_cell(pid)
 

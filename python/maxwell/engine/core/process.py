@@ -14,6 +14,7 @@ from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.run import ProcessRecord
 from maxwell.records.states import Outcome, ProcessState
 from maxwell.records.view import ProcessView
+from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -37,7 +38,6 @@ MOVED: Final = "moved"
 """Final status of a receipt chain whose process migrated; a new chain starts afterwards."""
 TREND_NS: Final = 1_000_000_000
 """Averaging window for a process's power and estimated time to bankruptcy."""
-_NS: Final = 1_000_000_000
 
 
 class ExitStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -256,7 +256,7 @@ class ProcessEntry:
         # One microjoule in a nanosecond is a kilowatt.
         power_mw = (energy1 - energy0) * 1_000_000 // (t1 - t0)
         falling = balance0 - balance1
-        left_s = balance1 * (t1 - t0) / falling / _NS if falling > 0 else None
+        left_s = balance1 * (t1 - t0) / falling / NS_PER_S if falling > 0 else None
         return power_mw, left_s
 
     def record(self) -> ProcessRecord:

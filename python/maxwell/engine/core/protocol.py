@@ -37,7 +37,7 @@ class Output(msgspec.Struct, frozen=True, tag_field="event", tag="output"):
     data: bytes
 
 
-class Reported(msgspec.Struct, frozen=True, tag_field="event", tag="report"):
+class ResultReported(msgspec.Struct, frozen=True, tag_field="event", tag="report"):
     """A guest reported a result."""
 
     pid: int
@@ -46,7 +46,7 @@ class Reported(msgspec.Struct, frozen=True, tag_field="event", tag="report"):
     """Credits deducted from the purse as a stake on the result."""
 
 
-class Beliefs(msgspec.Struct, frozen=True, tag_field="event", tag="beliefs"):
+class PredictionsScored(msgspec.Struct, frozen=True, tag_field="event", tag="beliefs"):
     """A process's scored predictions for one block of a data stream."""
 
     pid: int
@@ -60,7 +60,7 @@ class Beliefs(msgspec.Struct, frozen=True, tag_field="event", tag="beliefs"):
     public: bytes
 
 
-class Disbelieved(msgspec.Struct, frozen=True, tag_field="event", tag="disbelieved"):
+class PredictionsRejected(msgspec.Struct, frozen=True, tag_field="event", tag="disbelieved"):
     """Predictions or observations rejected since the last epoch."""
 
     pid: int
@@ -85,7 +85,7 @@ class Withdrawn(msgspec.Struct, frozen=True, tag_field="event", tag="withdrawn")
     credits: int
 
 
-class Requested(msgspec.Struct, frozen=True, tag_field="event", tag="request"):
+class OutboundRequested(msgspec.Struct, frozen=True, tag_field="event", tag="request"):
     """A guest made an outbound request, prepaid from its purse."""
 
     pid: int
@@ -94,7 +94,7 @@ class Requested(msgspec.Struct, frozen=True, tag_field="event", tag="request"):
     data: bytes
 
 
-class Inferred(msgspec.Struct, frozen=True, tag_field="event", tag="inference"):
+class InferenceRequested(msgspec.Struct, frozen=True, tag_field="event", tag="inference"):
     """A guest made an inference call (order, infer or deliver), prepaid from its purse."""
 
     pid: int
@@ -110,7 +110,7 @@ class Inferred(msgspec.Struct, frozen=True, tag_field="event", tag="inference"):
     data: bytes
 
 
-class Died(msgspec.Struct, frozen=True, tag_field="event", tag="died"):
+class ProcessExited(msgspec.Struct, frozen=True, tag_field="event", tag="died"):
     """A process exited. Its meter slot holds the final usage."""
 
     pid: int
@@ -127,7 +127,7 @@ class Revoked(msgspec.Struct, frozen=True, tag_field="event", tag="revoked"):
     pid: int
 
 
-class Unknown(msgspec.Struct, frozen=True, tag_field="event", tag="unknown"):
+class UnknownProcess(msgspec.Struct, frozen=True, tag_field="event", tag="unknown"):
     """A cell received credits for an exited process. They remain in its lease."""
 
     pid: int
@@ -137,16 +137,16 @@ class Unknown(msgspec.Struct, frozen=True, tag_field="event", tag="unknown"):
 CellEvent: TypeAlias = (
     Started
     | Output
-    | Reported
-    | Beliefs
-    | Disbelieved
+    | ResultReported
+    | PredictionsScored
+    | PredictionsRejected
     | Transferred
     | Withdrawn
-    | Requested
-    | Inferred
-    | Died
+    | OutboundRequested
+    | InferenceRequested
+    | ProcessExited
     | Revoked
-    | Unknown
+    | UnknownProcess
 )
 
 

@@ -21,7 +21,7 @@ SHARED_MEMORY: Final = Path("/dev/shm")  # noqa: S108 - uses a private subdirect
 MARK_VARIABLE: Final = "MAXWELL_NODE_MARK"
 """Environment variable that marks a daemon's descendants, which must exit with it."""
 _PREFIX: Final = "maxwell-"
-_MARK: Final = ".made-by-a-run"
+_MARKER_FILE: Final = ".made-by-a-run"
 """Marker file that distinguishes a run's directory from a user's with a similar name. The run holds
 a lock on it, because pids are ambiguous when containers share a directory.
 """
@@ -33,8 +33,8 @@ def child_environment() -> dict[str, str]:
 
     environ = dict(os.environ)
     package = os.path.dirname(os.path.dirname(os.path.abspath(maxwell.__file__)))
-    known = environ.get("PYTHONPATH")
-    environ["PYTHONPATH"] = package if not known else f"{package}{os.pathsep}{known}"
+    existing = environ.get("PYTHONPATH")
+    environ["PYTHONPATH"] = package if not existing else f"{package}{os.pathsep}{existing}"
     # Prevent imports from the working directory.
     environ["PYTHONSAFEPATH"] = "1"
     return environ
@@ -50,32 +50,34 @@ class WorkDir:
     def __init__(self, *, meters: Path | None = None) -> None:
         shared = SHARED_MEMORY if os.access(SHARED_MEMORY, os.W_OK) else None
         temporary = Path(tempfile.gettempdir())
-        if not _is_text(temporary):
+        if not _is_utf8(temporary):
             temporary = Path("/tmp")  # noqa: S108 - uses a private subdirectory
         for parent in {temporary, *([shared] if shared else [])}:
-            _clear_dead(parent)
+            _remove_stale(parent)
         prefix = f"{_PREFIX}{os.getpid()}-"
-        self.folder = Path(tempfile.mkdtemp(prefix=prefix, dir=temporary))
+        self.directory = Path(tempfile.mkdtemp(prefix=prefix, dir=temporary))
         self._shared = Path(tempfile.mkdtemp(prefix=prefix, dir=shared))
-        self._marks = [_mark(folder) for folder in (self.folder, self._shared)]
+        self._marker_fds = [
+            _create_marker(directory) for directory in (self.directory, self._shared)
+        ]
         self.slots: Final = self._shared / "slots" if meters is None else meters
         """The memory-mapped file that holds the meter slots."""
 
-    def text_of(self, path: Path) -> str:
+    def utf8_path(self, path: Path) -> str:
         """Returns a UTF-8 path for use in messages, creating a symlink if `path` is not UTF-8."""
-        if _is_text(path):
+        if _is_utf8(path):
             return str(path)
-        link = self.folder / f"link-{hashlib.sha256(os.fsencode(path)).hexdigest()[:32]}"
+        link = self.directory / f"link-{hashlib.sha256(os.fsencode(path)).hexdigest()[:32]}"
         if not link.is_symlink():
             link.symlink_to(path)
         return str(link)
 
     def close(self) -> None:
         """Removes the temporary directories."""
-        for folder in (self.folder, self._shared):
-            shutil.rmtree(folder, ignore_errors=True)
-        while self._marks:
-            os.close(self._marks.pop())
+        for directory in (self.directory, self._shared):
+            shutil.rmtree(directory, ignore_errors=True)
+        while self._marker_fds:
+            os.close(self._marker_fds.pop())
 
     def __enter__(self) -> Self:
         return self
@@ -84,7 +86,7 @@ class WorkDir:
         self.close()
 
 
-def encode_names(data: object) -> bytes:
+def encode_sorted_json(data: object) -> bytes:
     """Encodes JSON with sorted keys, tolerating file names that are not UTF-8."""
     try:
         return msgspec.json.encode(data, enc_hook=str, order="sorted")
@@ -92,7 +94,7 @@ def encode_names(data: object) -> bytes:
         return json.dumps(msgspec.to_builtins(data, enc_hook=str), sort_keys=True).encode()
 
 
-def _is_text(path: Path) -> bool:
+def _is_utf8(path: Path) -> bool:
     """Returns whether a path is valid UTF-8."""
     try:
         str(path).encode()
@@ -101,19 +103,19 @@ def _is_text(path: Path) -> bool:
     return True
 
 
-def _mark(folder: Path) -> int:
+def _create_marker(directory: Path) -> int:
     """Creates and locks a run directory's marker file; returns its descriptor."""
-    draft = folder / f"{_MARK}.draft"
-    descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    temp_path = directory / f"{_MARKER_FILE}.draft"
+    descriptor = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
     with suppress(OSError):  # The file system may not support locks.
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    draft.rename(folder / _MARK)
+    temp_path.rename(directory / _MARKER_FILE)
     return descriptor
 
 
-def _is_locked(mark: Path) -> bool:
+def _is_locked(marker: Path) -> bool:
     """Returns whether a live run, in any pid namespace, holds the marker's lock."""
-    with mark.open("rb") as file:
+    with marker.open("rb") as file:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -121,19 +123,23 @@ def _is_locked(mark: Path) -> bool:
     return False
 
 
-def _clear_dead(parent: Path) -> None:
+def _remove_stale(parent: Path) -> None:
     """Removes the temporary directories of runs that were killed."""
-    for folder in parent.glob(f"{_PREFIX}[0-9]*-*"):
-        pid = folder.name.removeprefix(_PREFIX).partition("-")[0]
+    for directory in parent.glob(f"{_PREFIX}[0-9]*-*"):
+        pid = directory.name.removeprefix(_PREFIX).partition("-")[0]
         if not pid.isdigit() or _is_alive(int(pid)):
             continue
         try:
-            mark = folder / _MARK
-            ours = folder.lstat().st_uid == os.getuid() and mark.is_file() and not _is_locked(mark)
+            marker = directory / _MARKER_FILE
+            is_stale = (
+                directory.lstat().st_uid == os.getuid()
+                and marker.is_file()
+                and not _is_locked(marker)
+            )
         except OSError:
             continue
-        if ours and not folder.is_symlink():
-            shutil.rmtree(folder, ignore_errors=True)
+        if is_stale and not directory.is_symlink():
+            shutil.rmtree(directory, ignore_errors=True)
 
 
 def _is_alive(pid: int) -> bool:

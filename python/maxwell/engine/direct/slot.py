@@ -12,6 +12,7 @@ import msgspec
 
 from maxwell.errors import InternalError
 from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS
+from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from maxwell._native import Slot
@@ -20,7 +21,6 @@ if TYPE_CHECKING:
 RUNNING: Final = 3
 PRICE_PPM: Final = 1_000_000
 """A standalone command has no competing bidders, so it pays the base price."""
-_NS: Final = 1_000_000_000
 _MIB: Final = 1 << 20
 
 
@@ -90,7 +90,7 @@ class CommandSlot(msgspec.Struct, kw_only=True):
         rent_due = (
             self.memory_byte_ns * RENT_PER_MIB // _MIB
             + (self.died_ns - self.born_ns) * RENT_PER_PROCESS
-        ) // _NS
+        ) // NS_PER_S
         rent = rent_due - self.rent - self.rent_unpaid
         paid = min(rent, self.purse)
         self.rent += paid

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_table import ProcessTable
 
 
-class Income(Subsystem):
+class IncomeSubsystem(Subsystem):
     """Pays income and tops up purses after each settlement.
 
     `accepts_jobs` indicates whether more processes can be submitted later.
@@ -63,7 +63,7 @@ class Income(Subsystem):
             engine.fund(self._processes.known[pid], credits)
 
 
-class DirectIncome(Income):
+class DirectIncome(IncomeSubsystem):
     """Pays a standalone command the whole power cap, without deducting idle power or overhead."""
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:

@@ -10,8 +10,8 @@ import msgspec
 
 from maxwell.engine.core.hooks import Subsystem
 from maxwell.engine.core.process import ProcessEntry
-from maxwell.engine.core.protocol import Inferred
-from maxwell.engine.subsystems.inference_bill import Call, InferenceBill
+from maxwell.engine.core.protocol import InferenceRequested
+from maxwell.engine.subsystems.inference_bill import InferenceBill, InferenceCall
 from maxwell.engine.subsystems.inference_terms import CALL_NS_MAX, InferenceTerms, batch_max
 from maxwell.errors import ConfigError, InternalError, ProofError
 from maxwell.inference.claim_signer import NO_BUYER, ClaimSigner
@@ -77,28 +77,28 @@ class _SettledResponse(msgspec.Struct, frozen=True, kw_only=True):
     data: bytes = b""
 
 
-class Inferences(Subsystem):
+class InferenceSubsystem(Subsystem):
     """Handles the guests' order, infer and deliver calls.
 
     Args:
-        host: the engine.
+        engine: the engine.
         fleet: the validated configuration, including models.
         model: converts CPU time to energy.
         folder: a private directory for model files.
         environ: the prover's environment.
         epoch_ns: the node's epoch length.
         secret: derives 32 bytes from the seed in deterministic mode; None uses random bytes.
-        give_up: returns whether the user has cancelled, to abort waiting for the prover.
+        is_cancelled: returns whether the user has cancelled, to abort waiting for the prover.
 
     Raises:
         MaxwellError: a model or an order's inputs are invalid.
     """
 
-    event_types = (Inferred,)
+    event_types = (InferenceRequested,)
 
     def __init__(
         self,
-        host: EngineContext,
+        engine: EngineContext,
         fleet: FleetConfig,
         model: EnergyModel,
         *,
@@ -106,20 +106,20 @@ class Inferences(Subsystem):
         environ: Mapping[str, str],
         epoch_ns: int,
         secret: Callable[[str], bytes] | None,
-        give_up: Callable[[], bool] = bool,
+        is_cancelled: Callable[[], bool] = bool,
     ) -> None:
         def entropy(purpose: str) -> bytes:
             return os.urandom(32) if secret is None else secret(purpose)
 
-        self._host = host
+        self._engine = engine
         self._virtual = secret is not None
-        self._give_up = give_up
-        self._ledger = host.economy.ledger
-        self._bill = InferenceBill(host, model)
-        self._journal = host.journal
+        self._is_cancelled = is_cancelled
+        self._ledger = engine.economy.ledger
+        self._bill = InferenceBill(engine, model)
+        self._journal = engine.journal
         self._epoch_ns = epoch_ns
         self._entropy = entropy
-        self._asked = 0
+        self._infer_count = 0
         memory_bytes = memory_bytes_max()
         self._models = load_models(fleet.models, fleet.base_dir, folder, bytes_max=memory_bytes)
         if self._virtual and any(run_model.hiding for run_model in self._models.values()):
@@ -149,9 +149,9 @@ class Inferences(Subsystem):
             node_key=self._claim_signer.node_key,
             entropy=entropy,
         )
-        host.economy.remember(self._orders)
-        self._open: dict[JobKey, Call] = {}
-        self._ready: list[_SettledResponse] = []
+        engine.economy.add_history_source(self._orders)
+        self._pending: dict[JobKey, InferenceCall] = {}
+        self._responses: list[_SettledResponse] = []
         self._terms = InferenceTerms(self._models, self._orders, model)
         self.prover = Prover(folder, list(self._by_digest), environ, memory_bytes=memory_bytes)
 
@@ -185,24 +185,24 @@ class Inferences(Subsystem):
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
         """Returns the process's permitted models and prepayments for its spawn message."""
-        return {"inference_terms": self._terms.of(entry)}
+        return {"inference_terms": self._terms.for_process(entry)}
 
     # Guest calls.
 
     def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
         """Reserves a call's prepayment and dispatches the call."""
-        if not isinstance(event, Inferred):
+        if not isinstance(event, InferenceRequested):
             raise InternalError(f"inferences hear {event!r}")
-        slice_id = self._host.settle(entry).slices
+        slice_id = self._engine.settle(entry).slices
         self._ledger.hold_request(entry.pid, event.credits)
         if event.call == "order":
-            self._issue(entry, event)
+            self._issue_order(entry, event)
         elif event.call == "infer":
             self._infer(entry, event, slice_id)
         else:
             self._deliver(entry, event, slice_id)
 
-    def _issue(self, entry: ProcessEntry, event: Inferred) -> None:
+    def _issue_order(self, entry: ProcessEntry, event: InferenceRequested) -> None:
         reward = entry.config.rewards[event.number]
         expires_ns = self._orders.options_of(reward).expires_ns
         epochs = -(-expires_ns // self._epoch_ns)
@@ -212,16 +212,16 @@ class Inferences(Subsystem):
                 self._claim_signer.process_id(entry.pid),
                 reward,
                 payee=payee_id(entry.config.account),
-                epoch=self._host.epoch,
+                epoch=self._engine.epoch,
                 epochs=epochs,
             )
         except NoOrder as no:
             errno = _EDQUOT if no.is_unpaid else _EPIPE if no.is_final else _EAGAIN
-            self._refuse(entry, event, errno)
+            self._reject(entry, event, errno)
             return
         self._journal.event(
             "order",
-            self._host.clock.elapsed_ns,
+            self._engine.clock.elapsed_ns,
             process=entry.name,
             reward=reward,
             order=issued.number,
@@ -229,27 +229,27 @@ class Inferences(Subsystem):
             tier=issued.tier.value,
             batch=issued.batch,
             price_credits=issued.price_credits,
-            expires_ns=self._host.clock.elapsed_ns + epochs * self._epoch_ns,
+            expires_ns=self._engine.clock.elapsed_ns + epochs * self._epoch_ns,
         )
         data = pack_order(issued, left_ns=epochs * self._epoch_ns)
-        self._answer(entry, event, data=data)
+        self._respond(entry, event, data=data)
 
-    def _infer(self, entry: ProcessEntry, event: Inferred, slice_id: int) -> None:
+    def _infer(self, entry: ProcessEntry, event: InferenceRequested, slice_id: int) -> None:
         issued = self._orders.assigned_order(entry.pid)
         if event.number >= 0 and (issued is None or issued.number != event.number):
-            self._refuse(entry, event, _ENOENT)
+            self._reject(entry, event, _ENOENT)
             return
         if event.number < 0:
             issued = None
         model = self._by_digest[event.model]
-        self._asked += 1
-        self._start(
-            Call(
+        self._infer_count += 1
+        self._submit_job(
+            InferenceCall(
                 entry=entry,
                 event=event,
                 slice_id=slice_id,
                 # The nonce must predate the inference: use the order's, or generate one.
-                nonce=issued.order.nonce if issued else self._entropy(f"run {self._asked}"),
+                nonce=issued.order.nonce if issued else self._entropy(f"run {self._infer_count}"),
                 model=model,
                 tier=_TIERS[event.tier],
                 batch=len(event.data) // (2 * model.shapes.input_cells),
@@ -264,12 +264,12 @@ class Inferences(Subsystem):
             ),
         )
 
-    def _deliver(self, entry: ProcessEntry, event: Inferred, slice_id: int) -> None:
+    def _deliver(self, entry: ProcessEntry, event: InferenceRequested, slice_id: int) -> None:
         issued = self._orders.assigned_order(entry.pid)
         if issued is None or issued.number != event.number:
             self._reject_unknown_order(entry, event)
             return
-        call = Call(
+        call = InferenceCall(
             entry=entry,
             event=event,
             slice_id=slice_id,
@@ -291,46 +291,48 @@ class Inferences(Subsystem):
         if issued.tier is Tier.SECRET_VECTOR:
             call.stage = "audit"
             if len(event.data) != 8 * issued.model.shapes.sums * issued.batch:
-                why = f"{len(event.data)} bytes of sums for a batch of {issued.batch}"
-                self._reject_malformed(call, "MX1706", why)
+                reason = f"{len(event.data)} bytes of sums for a batch of {issued.batch}"
+                self._reject_malformed(call, "MX1706", reason)
                 return
-            self._start(call, msgspec.structs.replace(job, kind="audit", sums=event.data))
+            self._submit_job(call, msgspec.structs.replace(job, kind="audit", sums=event.data))
             return
-        given = parse_delivery(event.data)
+        delivery = parse_delivery(event.data)
         try:
-            if given is None:
+            if delivery is None:
                 raise ProofError("not an answer of `infer`", code="MX1711")
-            call.signed = SignedClaim.decode(given.claim)
+            call.signed = SignedClaim.decode(delivery.claim)
         except ProofError as error:
             self._reject_malformed(call, error.code, error.message)
             return
-        call.output = given.output
-        self._start(
+        call.output = delivery.output
+        self._submit_job(
             call,
-            msgspec.structs.replace(job, output=given.output, claim=given.claim, proof=given.proof),
+            msgspec.structs.replace(
+                job, output=delivery.output, claim=delivery.claim, proof=delivery.proof
+            ),
         )
 
-    def _start(self, call: Call, job: Job) -> None:
+    def _submit_job(self, call: InferenceCall, job: Job) -> None:
         account = call.entry.config.account
-        waiting = sum(len(other.event.data) for other in self._open.values())
-        own = [o for o in self._open.values() if o.entry.config.account == account]
-        busy_ns = sum(self._call_ns(other) for other in own)
-        full = len(self._open) >= PENDING_MAX or (
-            len(own) > 0 and busy_ns + self._call_ns(call) > ACCOUNT_PENDING_NS_MAX
+        queued_bytes = sum(len(other.event.data) for other in self._pending.values())
+        account_calls = [o for o in self._pending.values() if o.entry.config.account == account]
+        busy_ns = sum(self._estimated_ns(other) for other in account_calls)
+        full = len(self._pending) >= PENDING_MAX or (
+            len(account_calls) > 0 and busy_ns + self._estimated_ns(call) > ACCOUNT_PENDING_NS_MAX
         )
-        if full or waiting + len(call.event.data) > PENDING_BYTES_MAX:
-            self._refuse(call.entry, call.event, _EAGAIN)
+        if full or queued_bytes + len(call.event.data) > PENDING_BYTES_MAX:
+            self._reject(call.entry, call.event, _EAGAIN)
             return
         key = (call.entry.pid, call.event.id)
-        self._open[key] = call
-        call.epoch = self._host.epoch
+        self._pending[key] = call
+        call.epoch = self._engine.epoch
         if call.event.call == "deliver" and call.issued is not None:
             # Delivered on time, so the order must not expire during verification.
             call.issued.is_checked = True
         self.prover.submit(key, job, lane=account)
 
     @staticmethod
-    def _call_ns(call: Call) -> int:
+    def _estimated_ns(call: InferenceCall) -> int:
         shapes, tier, batch = call.model.shapes, call.tier, call.batch
         if call.event.call == "infer":
             return shapes.infer_ns(tier, batch)
@@ -341,54 +343,54 @@ class Inferences(Subsystem):
     def poll(self) -> None:
         """Settles completed prover jobs and sends the responses."""
         if self._virtual:
-            self._finish()
-        for key, done in self.prover.take_results():
-            call = self._open.get(key)
+            self._drain()
+        for key, result in self.prover.take_results():
+            call = self._pending.get(key)
             if call is not None:
-                self._advance(key, call, done)
-        ready, self._ready = self._ready, []
-        for answered in ready:
-            entry = answered.entry
+                self._advance(key, call, result)
+        ready, self._responses = self._responses, []
+        for response in ready:
+            entry = response.entry
             if entry.is_alive:
                 # Fund first, since the guest may spend the credits as soon as it resumes.
-                self._host.fund(entry, answered.fund_credits)
-                fields = {"id": answered.id, "errno": answered.errno, "data": answered.data}
-                self._host.send(entry, {"op": "answer", "pid": entry.pid, **fields})
+                self._engine.fund(entry, response.fund_credits)
+                fields = {"id": response.id, "errno": response.errno, "data": response.data}
+                self._engine.send(entry, {"op": "answer", "pid": entry.pid, **fields})
 
-    def _finish(self) -> None:
+    def _drain(self) -> None:
         """Waits for all pending calls and settles them in request order.
 
         This makes deterministic runs independent of prover speed. After an interrupt, the remaining
         calls are billed at their estimated cost when their process exits.
         """
-        for key in list(self._open):
-            while (call := self._open.get(key)) is not None:
-                done = self.prover.wait(key, give_up=self._give_up)
-                if done is None:
+        for key in list(self._pending):
+            while (call := self._pending.get(key)) is not None:
+                result = self.prover.wait(key, is_cancelled=self._is_cancelled)
+                if result is None:
                     return
-                self._advance(key, call, done)
+                self._advance(key, call, result)
 
-    def _advance(self, key: JobKey, call: Call, done: JobResult) -> None:
-        energy_uj = self._bill.meter(call, done)
-        if done.code:
-            del self._open[key]
-            self._fail(call, done.code, done.why)
+    def _advance(self, key: JobKey, call: InferenceCall, result: JobResult) -> None:
+        energy_uj = self._bill.meter(call, result)
+        if result.code:
+            del self._pending[key]
+            self._fail(call, result.code, result.why)
         elif call.stage == "run":
-            self._ran(key, call, done)
+            self._on_run_complete(key, call, result)
         elif call.stage == "prove":
-            del self._open[key]
-            self._inferred(call, done.proof)
+            del self._pending[key]
+            self._complete_inference(call, result.proof)
         else:
-            del self._open[key]
+            del self._pending[key]
             if call.stage == "audit":
-                self._make_claim(call, done, energy_uj)
+                self._make_claim(call, result, energy_uj)
             self._pay(call)
 
-    def _ran(self, key: JobKey, call: Call, done: JobResult) -> None:
-        self._make_claim(call, done, call.run_uj)
+    def _on_run_complete(self, key: JobKey, call: InferenceCall, result: JobResult) -> None:
+        self._make_claim(call, result, call.run_uj)
         if not call.tier.has_proof:
-            del self._open[key]
-            self._inferred(call, b"")
+            del self._pending[key]
+            self._complete_inference(call, b"")
             return
         assert call.claim is not None
         call.stage = "prove"
@@ -406,9 +408,9 @@ class Inferences(Subsystem):
             first=True,
         )
 
-    def _make_claim(self, call: Call, done: JobResult, energy_uj: int) -> None:
+    def _make_claim(self, call: InferenceCall, result: JobResult, energy_uj: int) -> None:
         issued = call.issued
-        call.output = done.output
+        call.output = result.output
         call.claim, call.signed = self._claim_signer.claim(
             call.entry.pid,
             tier=call.tier,
@@ -416,25 +418,25 @@ class Inferences(Subsystem):
             buyer_nonce=issued.order.buyer_nonce if issued else NO_BUYER,
             model_digest=bytes.fromhex(call.model.digest),
             batch=call.batch,
-            commitments=(done.input_commitment, done.output_commitment),
+            commitments=(result.input_commitment, result.output_commitment),
             slice_id=call.slice_id,
-            epoch=self._host.epoch,
-            expires_epoch=issued.order.expires_epoch if issued else self._host.epoch,
+            epoch=self._engine.epoch,
+            expires_epoch=issued.order.expires_epoch if issued else self._engine.epoch,
             fuel=FUEL_PER_MAC * call.model.shapes.macs * call.batch,
             energy_uj=energy_uj,
             price_ppm=issued.order.price_ppm if issued else 0,
             payee=payee_id(call.entry.config.account),
         )
 
-    def _inferred(self, call: Call, proof: bytes) -> None:
+    def _complete_inference(self, call: InferenceCall, proof: bytes) -> None:
         assert call.signed is not None
         entry = call.entry
         entry.inferences += call.batch
         entry.macs += call.model.shapes.macs * call.batch
         data = pack_response(output=call.output, claim=call.signed.encode(), proof=proof)
-        self._close(call, data=data)
+        self._settle_call(call, data=data)
 
-    def _pay(self, call: Call) -> None:
+    def _pay(self, call: InferenceCall) -> None:
         entry, issued, signed = call.entry, call.issued, call.signed
         assert issued is not None
         assert signed is not None
@@ -453,7 +455,7 @@ class Inferences(Subsystem):
         small = len(call.output) <= OUTPUT_EVENT_BYTES_MAX
         self._journal.event(
             "inference_paid",
-            self._host.clock.elapsed_ns,
+            self._engine.clock.elapsed_ns,
             process=entry.name,
             reward=issued.reward,
             order=issued.number,
@@ -468,40 +470,48 @@ class Inferences(Subsystem):
             output=base64.b64encode(call.output).decode() if small else "",
         )
         output = call.output if issued.tier is Tier.SECRET_VECTOR else b""
-        self._close(call, data=pack_paid(payment.credits, output), paid=payment.credits)
+        self._settle_call(call, data=pack_paid(payment.credits, output), paid=payment.credits)
 
     # Responses and billing.
 
-    def _refuse(self, entry: ProcessEntry, event: Inferred, errno: int) -> None:
+    def _reject(self, entry: ProcessEntry, event: InferenceRequested, errno: int) -> None:
         """Rejects a call free of charge."""
-        self._answer(entry, event, errno=errno)
+        self._respond(entry, event, errno=errno)
 
-    def _reject_malformed(self, call: Call, code: str, why: str) -> None:
+    def _reject_malformed(self, call: InferenceCall, code: str, reason: str) -> None:
         """Rejects a malformed delivery without involving the prover, and charges a fee."""
         call.fee_credits = self._bill.fee(call.event)
-        self._fail(call, code, why)
+        self._fail(call, code, reason)
 
-    def _reject_unknown_order(self, entry: ProcessEntry, event: Inferred) -> None:
+    def _reject_unknown_order(self, entry: ProcessEntry, event: InferenceRequested) -> None:
         """Rejects a delivery for an order that is not assigned to the process."""
-        self._answer(entry, event, errno=_ENOENT, fee=self._bill.reject_unknown_order(entry, event))
+        self._respond(
+            entry, event, errno=_ENOENT, fee=self._bill.reject_unknown_order(entry, event)
+        )
 
-    def _fail(self, call: Call, code: str, why: str) -> None:
+    def _fail(self, call: InferenceCall, code: str, reason: str) -> None:
         entry, issued = call.entry, call.issued
         if call.event.call == "deliver":
             entry.claims_refused += 1
             if issued is not None:
                 issued.is_checked = False
             reward = issued.reward if issued else ""
-            self._bill.note_refused(entry, reward, call.event.number, code, why)
-        self._close(call, errno=_ERRNOS.get(code, _EIO), why=why)
+            self._bill.log_rejected_claim(entry, reward, call.event.number, code, reason)
+        self._settle_call(call, errno=_ERRNOS.get(code, _EIO), why=reason)
 
-    def _close(
-        self, call: Call, *, errno: int = 0, why: str = "", data: bytes = b"", paid: int = 0
+    def _settle_call(
+        self,
+        call: InferenceCall,
+        *,
+        errno: int = 0,
+        why: str = "",
+        data: bytes = b"",
+        paid: int = 0,
     ) -> None:
         charged, uncollected_uj = self._bill.charge(call)
-        self._bill.note(call, errno, why, charged, uncollected_uj)
+        self._bill.log_call(call, errno, why, charged, uncollected_uj)
         refund = call.event.credits - charged
-        self._ready.append(
+        self._responses.append(
             _SettledResponse(
                 entry=call.entry,
                 id=call.event.id,
@@ -511,26 +521,26 @@ class Inferences(Subsystem):
             )
         )
 
-    def _answer(
+    def _respond(
         self,
         entry: ProcessEntry,
-        event: Inferred,
+        event: InferenceRequested,
         *,
         errno: int = 0,
         data: bytes = b"",
         fee: int = 0,
     ) -> None:
         self._ledger.settle_inference(entry.pid, event.credits, burned=0, premium=fee)
-        rest = event.credits - fee
-        self._ready.append(
-            _SettledResponse(entry=entry, id=event.id, fund_credits=rest, errno=errno, data=data)
+        refund = event.credits - fee
+        self._responses.append(
+            _SettledResponse(entry=entry, id=event.id, fund_credits=refund, errno=errno, data=data)
         )
 
     # Expiry and process exit.
 
     def on_epoch(self) -> None:
         """Expires overdue orders."""
-        self._orders.expire(self._host.epoch)
+        self._orders.expire(self._engine.epoch)
 
     def before_exit(self, entry: ProcessEntry) -> None:
         """Settles an exiting process's pending calls before its lease is closed.
@@ -539,18 +549,18 @@ class Inferences(Subsystem):
         are free, except in deterministic mode.
         """
         self._orders.release(entry.pid)
-        self._bill.let_go(entry)
-        for key in [key for key in self._open if key[0] == entry.pid]:
-            call = self._open.pop(key)
+        self._bill.flush_rejections(entry)
+        for key in [key for key in self._pending if key[0] == entry.pid]:
+            call = self._pending.pop(key)
             # Bill an estimate instead of blocking. Deterministic mode always does so, because
             # whether a job has started depends on timing.
-            done, is_running = self.prover.cancel(key)
+            result, is_running = self.prover.cancel(key)
             if is_running or self._virtual:
-                done = JobResult(cpu_ns=self._bill.cpu_ns(call))
-            if done is not None:
-                self._bill.meter(call, done)
+                result = JobResult(cpu_ns=self._bill.estimate_cpu_ns(call))
+            if result is not None:
+                self._bill.meter(call, result)
             charged, uncollected_uj = self._bill.charge(call)
-            self._bill.note(call, _EIO, "its process ended", charged, uncollected_uj)
+            self._bill.log_call(call, _EIO, "its process ended", charged, uncollected_uj)
 
     def forget(self, entry: ProcessEntry) -> None:
         """Discards a process's claim signing key and order history."""

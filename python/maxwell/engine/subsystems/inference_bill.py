@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from maxwell.engine.core.process import ProcessEntry
-from maxwell.engine.core.protocol import Inferred
+from maxwell.engine.core.protocol import InferenceRequested
 from maxwell.inference.costs import REJECTION_NS
 from maxwell.inference.model_loader import RunModel
 from maxwell.inference.orders import IssuedOrder
@@ -20,11 +20,11 @@ if TYPE_CHECKING:
     from maxwell.inference.prover_protocol import JobResult
 
 
-class Call(msgspec.Struct, kw_only=True):
+class InferenceCall(msgspec.Struct, kw_only=True):
     """The state of a pending inference call."""
 
     entry: ProcessEntry
-    event: Inferred
+    event: InferenceRequested
     slice_id: int
     nonce: bytes
     model: RunModel
@@ -48,9 +48,9 @@ class _UnknownDeliveries(msgspec.Struct, kw_only=True):
     """Counts a process's deliveries for unknown orders."""
 
     count: int = 0
-    untold: int = 0
+    unlogged: int = 0
     """Deliveries not yet logged. An event is written when the count reaches a power of two."""
-    untold_credits: int = 0
+    unlogged_credits: int = 0
 
 
 class InferenceBill:
@@ -60,15 +60,17 @@ class InferenceBill:
         charged_uj: the prover energy attributed to processes.
     """
 
-    def __init__(self, host: EngineContext, energy: EnergyModel) -> None:
-        self._host = host
+    def __init__(self, engine: EngineContext, energy: EnergyModel) -> None:
+        self._engine = engine
         self._energy = energy
-        self._strangers: dict[int, _UnknownDeliveries] = {}
+        self._unknown_deliveries: dict[int, _UnknownDeliveries] = {}
         self.charged_uj = 0
 
-    def meter(self, call: Call, done: JobResult) -> int:
+    def meter(self, call: InferenceCall, done: JobResult) -> int:
         """Adds a prover job's CPU time and energy to its call; returns the energy in µJ."""
-        cpu_ns = self.cpu_ns(call, done.code) if self._host.clock.is_virtual else done.cpu_ns
+        cpu_ns = (
+            self.estimate_cpu_ns(call, done.code) if self._engine.clock.is_virtual else done.cpu_ns
+        )
         energy_uj = self._energy.cpu_energy_uj(cpu_ns)
         call.cpu_ns += cpu_ns
         if call.stage == "run":
@@ -77,7 +79,7 @@ class InferenceBill:
             call.proof_uj += energy_uj
         return energy_uj
 
-    def cpu_ns(self, call: Call, code: str = "") -> int:
+    def estimate_cpu_ns(self, call: InferenceCall, code: str = "") -> int:
         """Estimates the CPU time of a call's current stage from the model's tensor shapes.
 
         `code` is the rejection code, if any. Incorrect sums consume the audit secret; correct ones
@@ -92,7 +94,7 @@ class InferenceBill:
             "audit": shapes.check_ns(call.tier, batch, is_refused=is_refused),
         }[call.stage]
 
-    def fee(self, event: Inferred) -> int:
+    def fee(self, event: InferenceRequested) -> int:
         """Returns the fee for a delivery rejected without involving the prover.
 
         The work counts as system energy, so the fee goes to the commons.
@@ -101,71 +103,71 @@ class InferenceBill:
         fee = -(-energy_uj * max(1_000_000, event.price_ppm) // 1_000_000)
         return min(fee, event.credits)
 
-    def reject_unknown_order(self, entry: ProcessEntry, event: Inferred) -> int:
+    def reject_unknown_order(self, entry: ProcessEntry, event: InferenceRequested) -> int:
         """Records a delivery for an order not assigned to the process; returns the fee."""
         fee = self.fee(event)
         entry.claims_refused += 1
         entry.inference_premium += fee
-        strangers = self._strangers.setdefault(entry.pid, _UnknownDeliveries())
-        strangers.count += 1
-        strangers.untold += 1
-        strangers.untold_credits += fee
-        if strangers.count.bit_count() == 1:
-            self._log_unknown_orders(entry, strangers, event.number)
+        deliveries = self._unknown_deliveries.setdefault(entry.pid, _UnknownDeliveries())
+        deliveries.count += 1
+        deliveries.unlogged += 1
+        deliveries.unlogged_credits += fee
+        if deliveries.count.bit_count() == 1:
+            self._log_unknown_orders(entry, deliveries, event.number)
         return fee
 
-    def let_go(self, entry: ProcessEntry) -> None:
+    def flush_rejections(self, entry: ProcessEntry) -> None:
         """Logs an exiting process's remaining rejected deliveries."""
-        strangers = self._strangers.pop(entry.pid, None)
-        if strangers is not None and strangers.untold:
-            self._log_unknown_orders(entry, strangers, -1)
+        deliveries = self._unknown_deliveries.pop(entry.pid, None)
+        if deliveries is not None and deliveries.unlogged:
+            self._log_unknown_orders(entry, deliveries, -1)
 
     def _log_unknown_orders(
-        self, entry: ProcessEntry, strangers: _UnknownDeliveries, number: int
+        self, entry: ProcessEntry, deliveries: _UnknownDeliveries, number: int
     ) -> None:
-        self.note_refused(
+        self.log_rejected_claim(
             entry,
             "",
             number,
             "MX1712",
             "the process has no such order",
-            count=strangers.untold,
-            charged=strangers.untold_credits,
+            count=deliveries.unlogged,
+            charged=deliveries.unlogged_credits,
         )
-        strangers.untold = strangers.untold_credits = 0
+        deliveries.unlogged = deliveries.unlogged_credits = 0
 
-    def note_refused(
+    def log_rejected_claim(
         self,
         entry: ProcessEntry,
         reward: str,
         number: int,
         code: str,
-        why: str,
+        reason: str,
         *,
         count: int = 1,
         charged: int = 0,
     ) -> None:
         """Logs a `refused_claim` event."""
-        self._host.journal.event(
+        self._engine.journal.event(
             "refused_claim",
-            self._host.clock.elapsed_ns,
+            self._engine.clock.elapsed_ns,
             process=entry.name,
             reward=reward,
             order=number,
             code=code,
-            why=why,
+            why=reason,
             count=count,
             charged_credits=charged,
         )
 
-    def charge(self, call: Call) -> tuple[int, int]:
+    def charge(self, call: InferenceCall) -> tuple[int, int]:
         """Settles a call and returns the credits charged and the uncollected energy in µJ."""
         entry, event = call.entry, call.event
         energy_uj = call.run_uj + call.proof_uj
         charge = -(-energy_uj * max(1_000_000, event.price_ppm) // 1_000_000)
         charged = min(charge + call.fee_credits, event.credits)
         burned = min(energy_uj, charged)
-        self._host.economy.ledger.settle_inference(
+        self._engine.economy.ledger.settle_inference(
             entry.pid, event.credits, burned=burned, premium=charged - burned
         )
         self.charged_uj += energy_uj
@@ -175,11 +177,13 @@ class InferenceBill:
         entry.inference_premium += charged - burned
         return charged, energy_uj - burned
 
-    def note(self, call: Call, errno: int, why: str, charged: int, uncollected_uj: int) -> None:
+    def log_call(
+        self, call: InferenceCall, errno: int, reason: str, charged: int, uncollected_uj: int
+    ) -> None:
         """Logs a completed inference call."""
-        self._host.journal.event(
+        self._engine.journal.event(
             "inference",
-            self._host.clock.elapsed_ns,
+            self._engine.clock.elapsed_ns,
             process=call.entry.name,
             call=call.event.call,
             model=call.model.name,
@@ -193,5 +197,5 @@ class InferenceBill:
             uncollected_uj=uncollected_uj,
             charged_credits=charged,
             errno=errno,
-            why=why,
+            why=reason,
         )

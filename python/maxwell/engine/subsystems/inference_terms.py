@@ -39,7 +39,7 @@ class InferenceTerms:
         self._orders = orders
         self._energy = energy
 
-    def of(self, entry: ProcessEntry) -> Message | None:
+    def for_process(self, entry: ProcessEntry) -> Message | None:
         """Returns a process's inference terms for its cell, or None if it has no models.
 
         Raises:

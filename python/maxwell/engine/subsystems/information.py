@@ -6,7 +6,12 @@ import base64
 from typing import TYPE_CHECKING
 
 from maxwell.engine.core.hooks import Subsystem
-from maxwell.engine.core.protocol import Beliefs, Disbelieved, Output, Reported
+from maxwell.engine.core.protocol import (
+    Output,
+    PredictionsRejected,
+    PredictionsScored,
+    ResultReported,
+)
 from maxwell.errors import InternalError
 from maxwell.market.novelty import NoveltyDetector
 from maxwell.market.prediction_rewards import Claim
@@ -21,54 +26,54 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
     from maxwell.engine.core.protocol import CellEvent, Message
-    from maxwell.engine.subsystems.results import Results
+    from maxwell.engine.subsystems.results import ResultSubsystem
     from maxwell.market.prediction_rewards import Score, Stream
 
 
-class Information(Subsystem):
+class PredictionSubsystem(Subsystem):
     """Connects prediction rewards to the ledger, the cells and the event log.
 
     Args:
-        host: the engine.
-        living: the process table.
+        engine: the engine.
+        processes: the process table.
         results: notifies processes when an escrow is exhausted.
-        folder: a private directory from which cells read the stream data.
+        directory: a private directory from which cells read the stream data.
         reference: the bits per joule that give a quality of 1; None fixes all qualities at 1.
     """
 
-    event_types = (Output, Reported, Beliefs, Disbelieved)
+    event_types = (Output, ResultReported, PredictionsScored, PredictionsRejected)
 
     def __init__(
         self,
-        host: EngineContext,
-        living: ProcessTable,
-        results: Results,
-        folder: Path,
+        engine: EngineContext,
+        processes: ProcessTable,
+        results: ResultSubsystem,
+        directory: Path,
         *,
         reference: int | None = None,
     ) -> None:
-        self._host = host
-        self._living = living
+        self._engine = engine
+        self._processes = processes
         self._results = results
         self._reference = reference
         self._qualities: dict[str, Quality] = {}
-        self._empty: frozenset[str] = frozenset()
+        self._exhausted: frozenset[str] = frozenset()
         """Questions whose exhausted escrow has already been reported to processes."""
-        self._said: dict[int, NoveltyDetector] = {}
+        self._novelty: dict[int, NoveltyDetector] = {}
         """Output novelty of unsponsored processes by pid, when bids are quality-weighted."""
-        self._repeated: dict[int, int] = {}
-        self._book = host.economy.questions
-        self._journal = host.journal
+        self._repeat_counts: dict[int, int] = {}
+        self._questions = engine.economy.questions
+        self._journal = engine.journal
         self._paths: dict[str, Path] = {}
-        for number, stream in enumerate(self._book.streams):
+        for number, stream in enumerate(self._questions.streams):
             # Cells read a copy, so later edits to the file cannot bypass validation.
-            path = folder / f"stream-{number}"
+            path = directory / f"stream-{number}"
             path.write_bytes(stream.text)
             self._paths[stream.name] = path
 
     def on_start(self) -> None:
         """Logs each question with the parameters needed to recompute its scores."""
-        for stream in self._book.streams:
+        for stream in self._questions.streams:
             options = stream.options
             self._journal.event(
                 "question",
@@ -83,7 +88,7 @@ class Information(Subsystem):
                 chunk=options.chunk,
                 deadline_ns=options.deadline_ns,
             )
-        for predicate in self._book.predicates:
+        for predicate in self._questions.predicates:
             self._journal.event(
                 "question",
                 0,
@@ -101,10 +106,10 @@ class Information(Subsystem):
         """Returns the quality, stake and question fields of a spawn message."""
         return {
             "quality_ppm": self.quality_ppm(entry.config.account),
-            "report_stake": self._book.report_stake_credits(entry.pid),
+            "report_stake": self._questions.report_stake_credits(entry.pid),
             "questions": [
                 self._stream_fields(number, stream)
-                for number, stream in self._book.asked(entry.pid)
+                for number, stream in self._questions.asked(entry.pid)
             ],
         }
 
@@ -116,7 +121,7 @@ class Information(Subsystem):
             "chunk": stream.options.chunk,
             "kappa": stream.kappa,
             "deadline_ns": stream.options.deadline_ns,
-            "open": self._book.can_pay(stream),
+            "open": self._questions.can_pay(stream),
         }
 
     def quality_ppm(self, account: str) -> int:
@@ -130,43 +135,43 @@ class Information(Subsystem):
         del slots
         if self._reference is None:
             return
-        self._renew()
+        self._reset_novel_accounts()
         sums: dict[str, tuple[int, int]] = {}
-        for entry in self._living.by_name.values():
+        for entry in self._processes.by_name.values():
             bits, energy_uj = sums.get(entry.config.account, (0, 0))
             energy_uj += entry.energy_uj + entry.model_uj
             sums[entry.config.account] = (bits + entry.bits_q32, energy_uj)
         for account, (bits, energy_uj) in sums.items():
             quality = self._quality_of(account)
             if quality.settle(bits_q32=bits, energy_uj=energy_uj):
-                now_ns = self._host.clock.elapsed_ns
+                now_ns = self._engine.clock.elapsed_ns
                 self._journal.event("quality", now_ns, account=account, quality_ppm=quality.ppm)
-                number = self._host.economy.account_number(account)
-                self._host.broadcast({"op": "quality", "account": number, "ppm": quality.ppm})
+                number = self._engine.economy.account_number(account)
+                self._engine.broadcast({"op": "quality", "account": number, "ppm": quality.ppm})
 
-    def _renew(self) -> None:
+    def _reset_novel_accounts(self) -> None:
         """Resets the quality of unsponsored accounts that have produced novel output."""
-        sponsored = {e.config.account for e in self._living if e.config.rewards}
-        for pid, said in self._said.items():
-            entry, is_new = self._living.known[pid], said.evaluate()
+        sponsored = {e.config.account for e in self._processes if e.config.rewards}
+        for pid, detector in self._novelty.items():
+            entry, is_new = self._processes.known[pid], detector.evaluate()
             if entry.config.account in sponsored or is_new is None:
                 continue
             if is_new:
                 self._quality_of(entry.config.account).reset_window()
                 continue
-            times = self._repeated[pid] = self._repeated.get(pid, 0) + 1
+            times = self._repeat_counts[pid] = self._repeat_counts.get(pid, 0) + 1
             if times & (times - 1) == 0:
-                now_ns = self._host.clock.elapsed_ns
+                now_ns = self._engine.clock.elapsed_ns
                 self._journal.event("repeated", now_ns, process=entry.name, times=times)
 
     def forget(self, entry: ProcessEntry) -> None:
         """Discards a process's output novelty state."""
-        self._said.pop(entry.pid, None)
-        self._repeated.pop(entry.pid, None)
+        self._novelty.pop(entry.pid, None)
+        self._repeat_counts.pop(entry.pid, None)
 
     def before_exit(self, entry: ProcessEntry) -> None:
         """Stops tracking an exiting process's output."""
-        self._said.pop(entry.pid, None)
+        self._novelty.pop(entry.pid, None)
 
     def _quality_of(self, account: str) -> Quality:
         assert self._reference is not None
@@ -174,43 +179,43 @@ class Information(Subsystem):
 
     def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
         """Handles output, staked claims, and accepted or rejected predictions."""
-        now_ns = self._host.clock.elapsed_ns
+        now_ns = self._engine.clock.elapsed_ns
         match event:
             case Output():
                 if self._reference is not None and not entry.config.rewards and entry.is_alive:
-                    self._said.setdefault(entry.pid, NoveltyDetector()).feed(event.data)
-            case Reported():
+                    self._novelty.setdefault(entry.pid, NoveltyDetector()).feed(event.data)
+            case ResultReported():
                 if event.staked:
-                    self._host.settle(entry)
+                    self._engine.settle(entry)
                     self._pay(entry, self._on_report(entry, event, now_ns))
-            case Beliefs():
-                self._host.settle(entry)
+            case PredictionsScored():
+                self._engine.settle(entry)
                 self._pay(entry, self._on_block(entry, event, now_ns))
-            case Disbelieved():
-                self._on_refused(entry, event, now_ns)
+            case PredictionsRejected():
+                self._on_rejected(entry, event, now_ns)
             case _:
                 raise InternalError(f"information hears {event!r}")
 
     def _pay(self, entry: ProcessEntry, credits: int) -> None:
         """Credits prediction earnings to a purse and closes questions that are out of funds."""
         if credits and entry.is_alive:
-            self._host.fund(entry, credits)
-        empty = self._book.empty()
-        if empty - self._empty:
-            self._results.close_empty()
-        self._empty = empty
+            self._engine.fund(entry, credits)
+        exhausted = self._questions.empty()
+        if exhausted - self._exhausted:
+            self._results.close_exhausted_rewards()
+        self._exhausted = exhausted
 
-    def _on_block(self, entry: ProcessEntry, event: Beliefs, now_ns: int) -> int:
+    def _on_block(self, entry: ProcessEntry, event: PredictionsScored, now_ns: int) -> int:
         """Settles the predictions for one stream block and returns the credits earned."""
-        score = self._book.on_block(
+        score = self._questions.on_block(
             entry.pid, event.question, start=event.start, bits=event.bits_q32, lost=event.lost
         )
-        _count(entry, score, believed=event.believed)
+        _record_score(entry, score, believed=event.believed)
         self._journal.event(
             "belief",
             now_ns,
             process=entry.name,
-            **_fields(score),
+            **_score_fields(score),
             start=event.start,
             believed=event.believed,
             energy_uj=event.energy_uj,
@@ -219,15 +224,15 @@ class Information(Subsystem):
         )
         return score.paid_credits
 
-    def _on_report(self, entry: ProcessEntry, event: Reported, now_ns: int) -> int:
+    def _on_report(self, entry: ProcessEntry, event: ResultReported, now_ns: int) -> int:
         """Settles the claims in a report and returns the credits due to the purse."""
-        results, credits = self._book.on_report(
+        results, credits = self._questions.on_report(
             entry.pid, event.line, staked=event.staked, now_ns=now_ns
         )
         for result in results:
             if isinstance(result, Claim):
                 credits += result.score.paid_credits
-                self._claim(entry, result, now_ns)
+                self._record_claim(entry, result, now_ns)
             else:
                 entry.beliefs_refused += 1
                 self._journal.event(
@@ -241,26 +246,26 @@ class Information(Subsystem):
                 )
         return credits
 
-    def _on_refused(self, entry: ProcessEntry, event: Disbelieved, now_ns: int) -> None:
+    def _on_rejected(self, entry: ProcessEntry, event: PredictionsRejected, now_ns: int) -> None:
         """Counts and logs predictions that the kernel rejected."""
         entry.beliefs_refused += event.count
         self._journal.event(
             "refused_belief",
             now_ns,
             process=entry.name,
-            question=self._book.name_of(entry.pid, event.question),
+            question=self._questions.name_of(entry.pid, event.question),
             line="",
             why=event.why,
             count=event.count,
         )
 
-    def _claim(self, entry: ProcessEntry, claim: Claim, now_ns: int) -> None:
-        _count(entry, claim.score, believed=1)
+    def _record_claim(self, entry: ProcessEntry, claim: Claim, now_ns: int) -> None:
+        _record_score(entry, claim.score, believed=1)
         self._journal.event(
             "claim",
             now_ns,
             process=entry.name,
-            **_fields(claim.score),
+            **_score_fields(claim.score),
             number=str(claim.number),
             holds=claim.holds,
             own=claim.own,
@@ -268,7 +273,7 @@ class Information(Subsystem):
         )
 
 
-def _fields(score: Score) -> dict[str, object]:
+def _score_fields(score: Score) -> dict[str, object]:
     return {
         "question": score.question,
         "bits_q32": score.bits,
@@ -278,7 +283,7 @@ def _fields(score: Score) -> dict[str, object]:
     }
 
 
-def _count(entry: ProcessEntry, score: Score, *, believed: int) -> None:
+def _record_score(entry: ProcessEntry, score: Score, *, believed: int) -> None:
     entry.beliefs += believed
     entry.bits_q32 += score.bits
     entry.stake_lost_credits += score.lost_credits

@@ -6,7 +6,7 @@ import os
 from typing import TYPE_CHECKING
 
 from maxwell.engine.core.hooks import Subsystem
-from maxwell.engine.core.protocol import Requested
+from maxwell.engine.core.protocol import OutboundRequested
 from maxwell.errors import ConfigError, InternalError
 
 if TYPE_CHECKING:
@@ -22,20 +22,22 @@ if TYPE_CHECKING:
 class _PendingRequest:
     """An outbound request that is awaiting its response."""
 
-    def __init__(self, entry: ProcessEntry, event: Requested, price_unanswered: int) -> None:
+    def __init__(
+        self, entry: ProcessEntry, event: OutboundRequested, price_unanswered: int
+    ) -> None:
         self.entry = entry
         self.event = event
         self.price_unanswered = price_unanswered
         """The price if the process exits before the response arrives."""
-        self.asked: PendingRequest | None = None
+        self.handle: PendingRequest | None = None
         """The broker's handle, or None until the request is sent."""
 
 
-class Requests(Subsystem):
+class OutboundSubsystem(Subsystem):
     """Sends and bills the node's outbound requests.
 
     Args:
-        host: the engine.
+        engine: the engine.
         fleet: the validated configuration. No broker starts if no process can make requests.
         environ: the source of secret header values.
 
@@ -43,14 +45,14 @@ class Requests(Subsystem):
         ConfigError: MX1016 if a secret header's variable is unset or invalid.
     """
 
-    event_types = (Requested,)
+    event_types = (OutboundRequested,)
 
     def __init__(
-        self, host: EngineContext, fleet: FleetConfig, environ: Mapping[str, str] = os.environ
+        self, engine: EngineContext, fleet: FleetConfig, environ: Mapping[str, str] = os.environ
     ) -> None:
-        self._host = host
+        self._engine = engine
         self._rules = {rule.name: rule for rule in fleet.requests}
-        self._open: dict[int, dict[int, _PendingRequest]] = {}
+        self._pending: dict[int, dict[int, _PendingRequest]] = {}
         """Pending requests by pid and request ID."""
         self._unsent: list[_PendingRequest] = []
         """Pending requests whose reservation may not be persisted yet."""
@@ -70,7 +72,7 @@ class Requests(Subsystem):
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
         """Returns the request prices that the cell charges in advance."""
-        granted = self._granted(entry)
+        granted = self._allowed_rules(entry)
         if not granted:
             return {"request_terms": None}
         from maxwell.outbound.rules import reservation_terms
@@ -79,19 +81,19 @@ class Requests(Subsystem):
 
     def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
         """Reserves a request's prepayment and queues it for sending."""
-        if not isinstance(event, Requested) or self._broker is None:
+        if not isinstance(event, OutboundRequested) or self._broker is None:
             raise InternalError(f"requests hear {event!r}")
         from maxwell.outbound.rules import reservation_terms
 
-        self._host.settle(entry)
-        rules = self._granted(entry)
-        self._host.economy.ledger.hold_request(entry.pid, event.credits)
-        agreed = reservation_terms(rules)
-        assert agreed is not None
+        self._engine.settle(entry)
+        rules = self._allowed_rules(entry)
+        self._engine.economy.ledger.hold_request(entry.pid, event.credits)
+        terms = reservation_terms(rules)
+        assert terms is not None
         kib = -(-len(event.data) // 1024)
-        unanswered = agreed["credits_per_request"] + kib * agreed["credits_per_kib"]
+        unanswered = terms["credits_per_request"] + kib * terms["credits_per_kib"]
         pending = _PendingRequest(entry, event, min(event.credits, unanswered))
-        self._open.setdefault(entry.pid, {})[event.id] = pending
+        self._pending.setdefault(entry.pid, {})[event.id] = pending
         self._unsent.append(pending)
 
     def poll(self) -> None:
@@ -99,68 +101,70 @@ class Requests(Subsystem):
         if self._broker is None:
             return
         # Persist reservations first: the remote service may charge even if this node crashes.
-        if self._unsent and self._host.commit():
+        if self._unsent and self._engine.commit():
             for pending in self._unsent:
                 entry, event = pending.entry, pending.event
-                rules = self._granted(entry)
-                pending.asked = self._broker.submit(entry.pid, event.id, rules, event.data)
+                rules = self._allowed_rules(entry)
+                pending.handle = self._broker.submit(entry.pid, event.id, rules, event.data)
             self._unsent.clear()
-        for answer in self._broker.take_results():
-            of_process = self._open.get(answer.pid, {})
-            pending = of_process.pop(answer.id, None)
+        for response in self._broker.take_results():
+            process_requests = self._pending.get(response.pid, {})
+            pending = process_requests.pop(response.id, None)
             if pending is None:
                 continue  # The process has exited.
-            if not of_process:
-                del self._open[answer.pid]
-            price = min(answer.credits, pending.event.credits)
+            if not process_requests:
+                del self._pending[response.pid]
+            price = min(response.credits, pending.event.credits)
             refund = self._settle(pending, price)
-            self._tell(pending.entry, answer, refund)
+            self._deliver_response(pending.entry, response, refund)
 
-    def _tell(self, entry: ProcessEntry, answer: RequestResult, refund_credits: int) -> None:
-        self._host.journal.event(
+    def _deliver_response(
+        self, entry: ProcessEntry, response: RequestResult, refund_credits: int
+    ) -> None:
+        self._engine.journal.event(
             "request",
-            self._host.clock.elapsed_ns,
+            self._engine.clock.elapsed_ns,
             process=entry.name,
-            rule=answer.rule,
-            method=answer.method,
-            url=answer.url,
-            status=answer.status,
-            errno=answer.errno,
-            why=answer.why,
-            bytes_out=answer.bytes_out,
-            bytes_in=answer.bytes_in,
-            took_ns=answer.took_ns,
-            paid_credits=answer.credits,
+            rule=response.rule,
+            method=response.method,
+            url=response.url,
+            status=response.status,
+            errno=response.errno,
+            why=response.why,
+            bytes_out=response.bytes_out,
+            bytes_in=response.bytes_in,
+            took_ns=response.took_ns,
+            paid_credits=response.credits,
         )
         if not entry.is_alive:
             return
         # Refund first, since the guest may spend the credits as soon as it resumes.
-        self._host.fund(entry, refund_credits)
-        fields: Message = {"id": answer.id, "errno": answer.errno, "data": answer.data}
-        self._host.send(entry, {"op": "answer", "pid": entry.pid, **fields})
+        self._engine.fund(entry, refund_credits)
+        fields: Message = {"id": response.id, "errno": response.errno, "data": response.data}
+        self._engine.send(entry, {"op": "answer", "pid": entry.pid, **fields})
 
     def before_exit(self, entry: ProcessEntry) -> None:
         """Settles an exiting process's pending requests before its lease is closed.
 
         A request that was already sent is billed as if its response were empty.
         """
-        for pending in self._open.pop(entry.pid, {}).values():
-            if pending.asked is None:
+        for pending in self._pending.pop(entry.pid, {}).values():
+            if pending.handle is None:
                 self._unsent.remove(pending)
                 self._settle(pending, 0)
             else:
-                pending.asked.cancel()
+                pending.handle.cancel()
                 self._settle(pending, pending.price_unanswered)
 
     def _settle(self, pending: _PendingRequest, price: int) -> int:
         entry = pending.entry
-        entry.requests += pending.asked is not None
+        entry.requests += pending.handle is not None
         entry.request_credits += price
-        held = pending.event.credits
-        self._host.economy.ledger.settle_request(entry.pid, held, price)
-        return held - price
+        reserved = pending.event.credits
+        self._engine.economy.ledger.settle_request(entry.pid, reserved, price)
+        return reserved - price
 
-    def _granted(self, entry: ProcessEntry) -> list[RequestConfig]:
+    def _allowed_rules(self, entry: ProcessEntry) -> list[RequestConfig]:
         return [self._rules[name] for name in entry.config.requests]
 
 

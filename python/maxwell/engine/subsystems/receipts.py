@@ -15,7 +15,7 @@ import msgspec
 from maxwell._native import ENGINE_VERSION, PRICE_TABLE_VERSION
 from maxwell.engine.core.hooks import Subsystem
 from maxwell.engine.core.receipt_hooks import Accounting
-from maxwell.engine.core.workdir import encode_names
+from maxwell.engine.core.workdir import encode_sorted_json
 from maxwell.receipts.fields import (
     CREDITS,
     ENERGY,
@@ -31,6 +31,7 @@ from maxwell.receipts.receipt import Identity
 from maxwell.receipts.run_writer import EPOCH_NS, RunReceiptWriter
 from maxwell.receipts.statements import NONCE_BYTES, Opening
 from maxwell.receipts.store import ReceiptFile
+from maxwell.units import NS_PER_S
 from maxwell.util.files import write_file
 from maxwell.version import __version__
 
@@ -49,7 +50,7 @@ if TYPE_CHECKING:
     from maxwell.records.credits import ProcessStatement
     from maxwell.records.run_directory import RunDirectory
 
-LATER_KEYS: Final = (
+OPTIONAL_PROCESS_KEYS: Final = (
     "command",
     "confine",
     "folder",
@@ -61,12 +62,11 @@ LATER_KEYS: Final = (
     "has_unpaid_calls",
 )
 """Newer process keys, omitted from the fleet hash when unset so old hashes stay valid."""
-LATER_NODE_KEYS: Final = {"metering": "counted", "slice_ns": None}
+LEGACY_NODE_VALUES: Final = {"metering": "counted", "slice_ns": None}
 """Newer node keys and their legacy values, which are omitted from the fleet hash."""
-_NS: Final = 1_000_000_000
 
 
-class Receipts(Accounting):
+class RunReceipts(Accounting):
     """Writes a run's receipts to its output directory.
 
     Attributes:
@@ -76,11 +76,11 @@ class Receipts(Accounting):
         ConfigError: MX1601 if the node's key is unavailable.
     """
 
-    def __init__(self, folder: RunDirectory) -> None:
-        self._folder = folder
+    def __init__(self, directory: RunDirectory) -> None:
+        self._directory = directory
         self._signer, self.warning = run_signer()
         self._file: ReceiptFile | None = None
-        self._book: RunReceiptWriter | None = None
+        self._writer: RunReceiptWriter | None = None
         self._totals: Totals | None = None
 
     def open(self, fleet: FleetConfig) -> None:
@@ -101,8 +101,8 @@ class Receipts(Accounting):
             epoch_ns=EPOCH_NS,
             nonce=bytes(NONCE_BYTES) if deterministic else os.urandom(NONCE_BYTES),
         )
-        self._file = ReceiptFile(self._folder.receipts)
-        self._book = RunReceiptWriter(self._file, self._signer, opening)
+        self._file = ReceiptFile(self._directory.receipts)
+        self._writer = RunReceiptWriter(self._file, self._signer, opening)
 
     def epoch(
         self,
@@ -113,12 +113,12 @@ class Receipts(Accounting):
         reading: NodeReading,
     ) -> None:
         """Issues and signs receipts for the live processes if they are due."""
-        book = self._book
-        if book is None or not book.is_due(t_ns, len(entries)):
+        writer = self._writer
+        if writer is None or not writer.is_due(t_ns, len(entries)):
             return
         for entry in entries:
             self._add(entry, t_ns, slots[entry.pid], ledger, reading, None)
-        book.seal(t_ns)
+        writer.seal(t_ns)
 
     def end(
         self,
@@ -134,8 +134,8 @@ class Receipts(Accounting):
 
     def finish(self, totals: Totals) -> None:
         """Signs the final batch of receipts and saves the run's totals for the summary."""
-        if self._book is not None:
-            self._book.seal(totals.ended_ns)
+        if self._writer is not None:
+            self._writer.seal(totals.ended_ns)
         self._totals = totals
 
     def close(self) -> str | None:
@@ -151,14 +151,14 @@ class Receipts(Accounting):
         Returns:
             A warning if the file cannot be written, otherwise None.
         """
-        if self._book is None or self._totals is None:
+        if self._writer is None or self._totals is None:
             return None
-        summary = self._book.summary(
+        summary = self._writer.summary(
             self._totals,
             report_hash=sha256(report).digest(),
-            events_hash=file_hash(self._folder),
+            events_hash=event_log_hash(self._directory),
         )
-        path = self._folder.summary
+        path = self._directory.summary
         try:
             write_file(path, summary)
         except OSError as error:
@@ -174,21 +174,23 @@ class Receipts(Accounting):
         reading: NodeReading,
         ending: str | None,
     ) -> None:
-        book = self._book
-        if book is None:
+        writer = self._writer
+        if writer is None:
             return
-        if not book.has_chain(entry.pid):
-            book.start_chain(identity_of(entry), min(t_ns, slot.born_ns))
-        figures = figures_of(slot, ledger.statement(entry.pid), reading, entry)
-        book.add(entry.pid, t_ns, figures, ending=ending)
+        if not writer.has_chain(entry.pid):
+            writer.start_chain(identity_of(entry), min(t_ns, slot.born_ns))
+        values = receipt_values(slot, ledger.statement(entry.pid), reading, entry)
+        writer.add(entry.pid, t_ns, values, ending=ending)
 
 
-class Signing(Subsystem):
+class ReceiptSubsystem(Subsystem):
     """Forwards placement, settlement and exit events to the receipt writer."""
 
-    def __init__(self, host: EngineContext, living: ProcessTable, receipts: Accounting) -> None:
-        self._host = host
-        self._living = living
+    def __init__(
+        self, engine: EngineContext, processes: ProcessTable, receipts: Accounting
+    ) -> None:
+        self._engine = engine
+        self._processes = processes
         self._receipts = receipts
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
@@ -202,13 +204,13 @@ class Signing(Subsystem):
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         """Issues periodic receipts for the running processes, if they are due."""
-        host = self._host
-        now_ns, ledger = host.clock.elapsed_ns, host.economy.ledger
-        self._receipts.epoch(now_ns, list(self._living), slots, ledger, host.reading)
+        engine = self._engine
+        now_ns, ledger = engine.clock.elapsed_ns, engine.economy.ledger
+        self._receipts.epoch(now_ns, list(self._processes), slots, ledger, engine.reading)
 
     def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
         """Issues the final receipt of an exited process."""
-        ledger, reading = self._host.economy.ledger, self._host.reading
+        ledger, reading = self._engine.economy.ledger, self._engine.reading
         self._receipts.end(t_ns, entry, slot, ledger, reading, ending)
 
 
@@ -224,8 +226,8 @@ def identity_of(entry: ProcessEntry) -> Identity:
     )
 
 
-def figures_of(
-    slot: Slot, books: ProcessStatement, reading: NodeReading, entry: ProcessEntry
+def receipt_values(
+    slot: Slot, statement: ProcessStatement, reading: NodeReading, entry: ProcessEntry
 ) -> dict[int, dict[int, int | str]]:
     """Returns a receipt's values, keyed and ordered as in `maxwell.receipts.fields`."""
     metered = reading.metered_uj
@@ -233,8 +235,8 @@ def figures_of(
         -(-(slot.energy_uj + entry.host_uj) * reading.interval_uj // metered) if metered else 0
     )
     return {
-        METERS.key: meters_of(slot, entry.results),
-        CREDITS.key: credits_of(slot, books),
+        METERS.key: usage_section(slot, entry.results),
+        CREDITS.key: credits_section(slot, statement),
         ENERGY.key: {
             1: slot.energy_uj + entry.host_uj,
             2: slot.uncollected_uj + entry.inference_uncollected_uj,
@@ -242,7 +244,7 @@ def figures_of(
             4: reading.provenance,
         },
         PRICES.key: {1: slot.bid_ppm, 2: slot.price_ppm},
-        ERASURE.key: erasure_of(slot),
+        ERASURE.key: erasure_section(slot),
         INFORMATION.key: {
             1: max(0, entry.bits_q32),
             2: max(0, -entry.bits_q32),
@@ -262,7 +264,7 @@ def figures_of(
     }
 
 
-def meters_of(slot: Slot, results: int) -> dict[int, int | str]:
+def usage_section(slot: Slot, results: int) -> dict[int, int | str]:
     """Returns the resource usage section of a receipt."""
     return {
         1: slot.fuel,
@@ -270,37 +272,37 @@ def meters_of(slot: Slot, results: int) -> dict[int, int | str]:
         3: slot.bytes,
         4: slot.calls,
         5: slot.slices,
-        6: slot.memory_byte_ns // _NS,
+        6: slot.memory_byte_ns // NS_PER_S,
         7: slot.memory_bytes,
         8: slot.memory_bytes_max,
         9: results,
     }
 
 
-def credits_of(slot: Slot | None, books: ProcessStatement) -> dict[int, int | str]:
+def credits_section(slot: Slot | None, statement: ProcessStatement) -> dict[int, int | str]:
     """Returns the credits section of a receipt. Without a slot, holds and debts are zero."""
     return {
-        1: books.leased,
-        2: books.rewards,
-        3: books.received,
-        4: books.admission,
-        5: books.burned,
-        6: books.premium,
-        7: books.rent,
-        8: books.tax,
-        9: books.sent,
-        10: books.returned,
-        11: books.balance,
-        12: slot.escrow if slot is not None and books.balance else 0,
-        13: slot.bond if slot is not None and books.balance else 0,
+        1: statement.leased,
+        2: statement.rewards,
+        3: statement.received,
+        4: statement.admission,
+        5: statement.burned,
+        6: statement.premium,
+        7: statement.rent,
+        8: statement.tax,
+        9: statement.sent,
+        10: statement.returned,
+        11: statement.balance,
+        12: slot.escrow if slot is not None and statement.balance else 0,
+        13: slot.bond if slot is not None and statement.balance else 0,
         14: 0 if slot is None else slot.rent_unpaid,
-        15: books.requests,
-        16: books.stakes_lost,
+        15: statement.requests,
+        16: statement.stakes_lost,
         17: 0 if slot is None else slot.tax_unpaid,
     }
 
 
-def erasure_of(slot: Slot) -> dict[int, int | str]:
+def erasure_section(slot: Slot) -> dict[int, int | str]:
     """Returns the erased-bits section of a receipt."""
     return {0: slot.erased_bits, 1: 8 * slot.freed_bytes, 2: 8 * slot.discarded_bytes}
 
@@ -312,28 +314,28 @@ def fleet_hash(fleet: FleetConfig) -> bytes:
     """
     plain = msgspec.to_builtins(fleet, enc_hook=str)
     del plain["base_dir"]
-    for key, before in LATER_NODE_KEYS.items():
-        if plain["node"][key] == before:
+    for key, legacy_value in LEGACY_NODE_VALUES.items():
+        if plain["node"][key] == legacy_value:
             del plain["node"][key]
     for process in plain["processes"]:
-        for folder in process["dirs"]:
-            del folder["host"]
+        for directory in process["dirs"]:
+            del directory["host"]
         del process["env_files"]
         data = process.pop("stdin_data")
         process["stdin"] = process["stdin"] if data is None else data
-        for key in LATER_KEYS:
+        for key in OPTIONAL_PROCESS_KEYS:
             if not process[key] or process[key] == "never":
                 del process[key]
-    return sha256(encode_names(plain)).digest()
+    return sha256(encode_sorted_json(plain)).digest()
 
 
-def file_hash(folder: RunDirectory) -> bytes | None:
+def event_log_hash(directory: RunDirectory) -> bytes | None:
     """Returns the SHA-256 of the event log, or None if it is not a readable regular file."""
-    if not folder.events.is_file():
+    if not directory.events.is_file():
         return None
     digest = sha256()
     try:
-        with folder.events.open("rb") as file:
+        with directory.events.open("rb") as file:
             while chunk := file.read(1 << 20):
                 digest.update(chunk)
     except OSError:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.engine.core.hooks import Subsystem
-from maxwell.engine.core.protocol import Output, Reported, Transferred
+from maxwell.engine.core.protocol import Output, ResultReported, Transferred
 from maxwell.errors import InternalError
 
 if TYPE_CHECKING:
@@ -19,26 +19,26 @@ if TYPE_CHECKING:
     from maxwell.market.rewards import Payout
 
 
-class Results(Subsystem):
+class ResultSubsystem(Subsystem):
     """Evaluates the results that processes report and pays their rewards."""
 
-    event_types = (Output, Reported, Transferred)
+    event_types = (Output, ResultReported, Transferred)
 
-    def __init__(self, host: EngineContext, living: ProcessTable) -> None:
-        self._host = host
-        self._living = living
+    def __init__(self, engine: EngineContext, processes: ProcessTable) -> None:
+        self._engine = engine
+        self._processes = processes
 
     def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
         """Forwards output, pays rewards and records transfers."""
-        rewards = self._host.economy.rewards
+        rewards = self._engine.economy.rewards
         match event:
             case Output():
                 stream = "stdout" if event.stream == 1 else "stderr"
                 entry.stdout_bytes += len(event.data)
-                now_ns = self._host.clock.elapsed_ns
-                self._host.journal.output(now_ns, entry.name, stream, event.data)
+                now_ns = self._engine.clock.elapsed_ns
+                self._engine.journal.output(now_ns, entry.name, stream, event.data)
                 self._pay(entry, rewards.on_output(entry.pid, stream, event.data))
-            case Reported():
+            case ResultReported():
                 self._pay(entry, rewards.on_report(entry.pid, event.line))
             case Transferred():
                 self._transfer(entry, event)
@@ -46,56 +46,56 @@ class Results(Subsystem):
                 raise InternalError(f"results hear {event!r}")
 
     def _transfer(self, entry: ProcessEntry, event: Transferred) -> None:
-        slot = self._living.slot(entry)
-        receiver = self._living.by_number.get(event.to)
-        target = self._host.economy.transfer(entry, receiver, event.credits, slot)
-        self._host.fund(target, event.credits)
+        slot = self._processes.slot(entry)
+        receiver = self._processes.by_number.get(event.to)
+        target = self._engine.economy.transfer(entry, receiver, event.credits, slot)
+        self._engine.fund(target, event.credits)
 
     def on_epoch(self) -> None:
         """Pays rewards for results whose evaluation was deferred."""
-        for process, payouts in self._host.economy.rewards.epoch().items():
-            self._pay(self._living.known[int(process)], payouts)
+        for process, payouts in self._engine.economy.rewards.epoch().items():
+            self._pay(self._processes.known[int(process)], payouts)
 
     def before_exit(self, entry: ProcessEntry) -> None:
         """Evaluates an exiting process's final line of output if it has no newline."""
-        self._pay(entry, self._host.economy.rewards.finish(entry.pid))
+        self._pay(entry, self._engine.economy.rewards.finish(entry.pid))
 
     def _pay(self, entry: ProcessEntry, payouts: list[Payout]) -> None:
-        credits = self._host.economy.note_payouts(entry, payouts)
+        credits = self._engine.economy.record_payouts(entry, payouts)
         for payout in payouts:
-            self._host.journal.event(
+            self._engine.journal.event(
                 "result",
-                self._host.clock.elapsed_ns,
+                self._engine.clock.elapsed_ns,
                 process=entry.name,
                 reward=payout.reward,
                 line=payout.line,
                 paid_credits=payout.credits,
-                **_worth(payout),
+                **_score_fields(payout),
             )
         if credits and entry.is_alive:
-            self._host.fund(entry, credits)
+            self._engine.fund(entry, credits)
         # Scanning all processes is expensive, and most payouts do not exhaust an escrow.
-        ledger = self._host.economy.ledger
+        ledger = self._engine.economy.ledger
         if any(ledger.free_balance(payout.sponsor) <= 0 for payout in payouts):
-            self.close_empty()
+            self.close_exhausted_rewards()
 
-    def close_empty(self) -> None:
+    def close_exhausted_rewards(self) -> None:
         """Notifies processes whose sponsor's escrow is exhausted."""
-        for entry in self._living:
-            for message in self._host.economy.close_questions(entry.pid):
-                self._host.send(entry, message)
-            if entry.rewards_open and not self._host.economy.takes_reports(entry):
+        for entry in self._processes:
+            for message in self._engine.economy.close_questions(entry.pid):
+                self._engine.send(entry, message)
+            if entry.rewards_open and not self._engine.economy.accepts_reports(entry):
                 entry.rewards_open = False
-                self._host.send(entry, {"op": "rewards", "pid": entry.pid, "open": False})
+                self._engine.send(entry, {"op": "rewards", "pid": entry.pid, "open": False})
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         """Logs rejected results."""
         del slots
-        for refusal in self._host.economy.refusals():
-            entry = self._living.known.get(int(refusal.process))
-            self._host.journal.event(
+        for refusal in self._engine.economy.refusals():
+            entry = self._processes.known.get(int(refusal.process))
+            self._engine.journal.event(
                 "refused_result",
-                self._host.clock.elapsed_ns,
+                self._engine.clock.elapsed_ns,
                 process=entry.name if entry else str(refusal.process),
                 reward=refusal.reward,
                 line=refusal.line,
@@ -103,9 +103,9 @@ class Results(Subsystem):
             )
 
 
-def _worth(payout: Payout) -> dict[str, object]:
+def _score_fields(payout: Payout) -> dict[str, object]:
     """Returns a result's information score in bits and the inputs needed to verify it."""
-    worth = payout.worth
-    if worth is None:
+    score = payout.worth
+    if score is None:
         return {}
-    return {"bits_q32": worth.bits_q32, "own": list(worth.own), "public": list(worth.public)}
+    return {"bits_q32": score.bits_q32, "own": list(score.own), "public": list(score.public)}

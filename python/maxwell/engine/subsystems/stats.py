@@ -37,7 +37,7 @@ class StatsSampler(Subsystem):
     Attributes:
         price_ppm: the mean price of recent slices.
         power_mw: the mean power over the last epoch.
-        is_shown: whether a sample has been published.
+        has_published: whether a sample has been published.
         setup: the energy used during startup.
         setup_ns: the duration of startup.
     """
@@ -60,11 +60,11 @@ class StatsSampler(Subsystem):
         self._last_power = (0, 0)
         self.price_ppm = reserve_ppm
         self.power_mw = 0
-        self.is_shown = False
+        self.has_published = False
         self.setup = NO_ENERGY
         self.setup_ns = 0
 
-    def begin(self, reading: NodeReading) -> None:
+    def set_baseline(self, reading: NodeReading) -> None:
         """Records the baseline meter reading at the end of startup.
 
         Startup energy counts toward the run's total, but not toward the first epoch's power.
@@ -80,13 +80,13 @@ class StatsSampler(Subsystem):
         if self._processes.current or clock.is_virtual:
             return
         if clock.elapsed_ns - self._last_power[1] >= IDLE_POLL_NS:
-            self._note_power(self._energy.read().metered_uj)
+            self._update_power(self._energy.read().metered_uj)
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         """Publishes a metrics snapshot and logs a `sample` event."""
         engine, clock = self._engine, self._engine.clock
         split = self._energy.split(self._energy.read(), self._processes.processes_uj)
-        self._note_power(split.metered)
+        self._update_power(split.metered)
         views = tuple(entry.view() for entry in self._processes.by_name.values())
         engine.journal.view(
             NodeView(
@@ -102,7 +102,7 @@ class StatsSampler(Subsystem):
                 heat=None if self._heat is None else self._heat(),
             )
         )
-        self.is_shown = True
+        self.has_published = True
         engine.journal.event(
             "sample",
             clock.elapsed_ns,
@@ -115,10 +115,10 @@ class StatsSampler(Subsystem):
             ],
         )
 
-    def _note_power(self, metered_uj: int) -> None:
+    def _update_power(self, metered_uj: int) -> None:
         before_uj, before_ns = self._last_power
         now_ns = self._engine.clock.elapsed_ns
-        passed = now_ns - before_ns
-        if passed > 0:
-            self.power_mw = (metered_uj - before_uj) * 1_000_000 // passed
+        interval_ns = now_ns - before_ns
+        if interval_ns > 0:
+            self.power_mw = (metered_uj - before_uj) * 1_000_000 // interval_ns
             self._last_power = (metered_uj, now_ns)

@@ -22,39 +22,39 @@ if TYPE_CHECKING:
 
 MESSAGE_BYTES_MAX: Final = 64 << 10
 """Maximum input chunk size; matches `RELAY_BYTES_MAX` in the kernel's `wasi/input.rs`."""
-HELD_BYTES_MAX: Final = 1 << 20
+BUFFER_BYTES_MAX: Final = 1 << 20
 """Amount of unread input above which the client is blocked."""
 
 
-class _Input:
+class _StdinStream:
     """The stdin buffer and connections of one process."""
 
-    def __init__(self, listening: socket.socket, path: Path) -> None:
-        self.listening = listening
+    def __init__(self, listener: socket.socket, path: Path) -> None:
+        self.listener = listener
         self.path = path
         self.guest: socket.socket | None = None
         self.pipe: int | None = None
         """The write end of a command's stdin pipe."""
         self.chunks: deque[bytes] = deque()
-        self.bytes = 0
-        self.is_asked = False
-        self.is_last = False
-        self.waiting: list[int] = []
+        self.buffered_bytes = 0
+        self.read_pending = False
+        self.at_eof = False
+        self.blocked_writes: list[int] = []
         """IDs of the write requests to acknowledge once the buffer drains."""
 
 
-class Inputs(Subsystem):
+class StdinSubsystem(Subsystem):
     """Buffers client input and forwards it to processes.
 
     Args:
-        folder: a private directory for the guests' sockets.
+        directory: a private directory for the guests' sockets.
     """
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
         self._selector = selectors.EpollSelector()
-        self._inputs: dict[int, _Input] = {}
-        self._taken: list[int] = []
+        self._inputs: dict[int, _StdinStream] = {}
+        self._unblocked: list[int] = []
 
     @property
     def poll_fd(self) -> int | None:
@@ -63,26 +63,26 @@ class Inputs(Subsystem):
 
     def open(self, entry: ProcessEntry) -> None:
         """Creates the input socket for a process. Call before placement."""
-        path = self._folder / f"stdin-{entry.number}"
-        listening = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        listening.setblocking(False)
-        listening.bind(str(path))
-        listening.listen(1)
-        self._inputs[entry.number] = one = _Input(listening, path)
-        self._selector.register(listening, selectors.EVENT_READ, one)
+        path = self._directory / f"stdin-{entry.number}"
+        listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        listener.setblocking(False)
+        listener.bind(str(path))
+        listener.listen(1)
+        self._inputs[entry.number] = stream = _StdinStream(listener, path)
+        self._selector.register(listener, selectors.EVENT_READ, stream)
 
-    def path_of(self, entry: ProcessEntry) -> Path | None:
+    def socket_path(self, entry: ProcessEntry) -> Path | None:
         """Returns the path of a process's input socket, or None if no client is attached."""
-        one = self._inputs.get(entry.number)
-        return None if one is None else one.path
+        stream = self._inputs.get(entry.number)
+        return None if stream is None else stream.path
 
-    def take_pipe(self, entry: ProcessEntry, descriptor: int) -> None:
+    def attach_pipe(self, entry: ProcessEntry, descriptor: int) -> None:
         """Attaches a command's stdin pipe and writes any buffered input to it."""
-        one = self._inputs[entry.number]
+        stream = self._inputs[entry.number]
         os.set_blocking(descriptor, False)
-        one.pipe = os.dup(descriptor)
-        os.set_blocking(one.pipe, False)
-        self._write(one)
+        stream.pipe = os.dup(descriptor)
+        os.set_blocking(stream.pipe, False)
+        self._write(stream)
 
     def write(
         self, entry: ProcessEntry, data: bytes, *, is_last: bool, question: int
@@ -90,125 +90,125 @@ class Inputs(Subsystem):
         """Buffers input from a client.
 
         Returns:
-            True if the client may send more. False if it must wait until `take_answerable` returns
+            True if the client may send more. False if it must wait until `take_unblocked` returns
                 the request ID. None if the process does not accept client input.
         """
-        one = self._inputs.get(entry.number)
-        if one is None:
+        stream = self._inputs.get(entry.number)
+        if stream is None:
             return None
         for start in range(0, len(data), MESSAGE_BYTES_MAX):
-            one.chunks.append(data[start : start + MESSAGE_BYTES_MAX])
-        one.bytes += len(data)
-        one.is_last |= is_last
-        self._write(one)
-        if one.bytes <= HELD_BYTES_MAX:
+            stream.chunks.append(data[start : start + MESSAGE_BYTES_MAX])
+        stream.buffered_bytes += len(data)
+        stream.at_eof |= is_last
+        self._write(stream)
+        if stream.buffered_bytes <= BUFFER_BYTES_MAX:
             return True
-        one.waiting.append(question)
+        stream.blocked_writes.append(question)
         return False
 
-    def take_answerable(self) -> list[int]:
+    def take_unblocked(self) -> list[int]:
         """Returns the IDs of blocked write requests that can now be acknowledged."""
-        taken, self._taken = self._taken, []
-        return taken
+        unblocked, self._unblocked = self._unblocked, []
+        return unblocked
 
     def poll(self) -> None:
         """Serves guests' read requests and fills writable pipes."""
         for key, _ in self._selector.select(0):
-            one: _Input = key.data
-            if key.fileobj is one.listening:
-                self._accept(one)
-            elif one.guest is not None and key.fileobj is one.guest:
-                self._hear(one)
-            self._write(one)
+            stream: _StdinStream = key.data
+            if key.fileobj is stream.listener:
+                self._accept(stream)
+            elif stream.guest is not None and key.fileobj is stream.guest:
+                self._read_request(stream)
+            self._write(stream)
 
-    def _accept(self, one: _Input) -> None:
+    def _accept(self, stream: _StdinStream) -> None:
         with suppress(OSError):
-            guest, _ = one.listening.accept()
-            if one.guest is not None:
+            guest, _ = stream.listener.accept()
+            if stream.guest is not None:
                 # A migrated guest reconnects from its new cell.
-                self._drop(one.guest)
-            one.guest, one.is_asked = guest, False
+                self._close_socket(stream.guest)
+            stream.guest, stream.read_pending = guest, False
             guest.setblocking(False)
-            self._selector.register(guest, selectors.EVENT_READ, one)
+            self._selector.register(guest, selectors.EVENT_READ, stream)
 
-    def _hear(self, one: _Input) -> None:
-        assert one.guest is not None
+    def _read_request(self, stream: _StdinStream) -> None:
+        assert stream.guest is not None
         try:
-            asked = one.guest.recv(64)
+            request = stream.guest.recv(64)
         except BlockingIOError:
             return
         except OSError:
-            asked = b""
-        if asked:
-            one.is_asked = True
+            request = b""
+        if request:
+            stream.read_pending = True
         else:
-            self._drop(one.guest)
-            one.guest = None
+            self._close_socket(stream.guest)
+            stream.guest = None
 
-    def _write(self, one: _Input) -> None:
-        if one.pipe is not None:
-            self._fill(one, one.pipe)
-        elif one.guest is not None and one.is_asked:
+    def _write(self, stream: _StdinStream) -> None:
+        if stream.pipe is not None:
+            self._write_pipe(stream, stream.pipe)
+        elif stream.guest is not None and stream.read_pending:
             with suppress(OSError):
-                if one.chunks:
-                    one.guest.send(one.chunks[0])
-                    one.bytes -= len(one.chunks.popleft())
-                    one.is_asked = False
-                elif one.is_last:
-                    one.guest.shutdown(socket.SHUT_RDWR)
-                    one.is_asked = False
-        if one.bytes <= HELD_BYTES_MAX:
-            self._taken += one.waiting
-            one.waiting.clear()
+                if stream.chunks:
+                    stream.guest.send(stream.chunks[0])
+                    stream.buffered_bytes -= len(stream.chunks.popleft())
+                    stream.read_pending = False
+                elif stream.at_eof:
+                    stream.guest.shutdown(socket.SHUT_RDWR)
+                    stream.read_pending = False
+        if stream.buffered_bytes <= BUFFER_BYTES_MAX:
+            self._unblocked += stream.blocked_writes
+            stream.blocked_writes.clear()
 
-    def _fill(self, one: _Input, pipe: int) -> None:
+    def _write_pipe(self, stream: _StdinStream, pipe: int) -> None:
         is_full = False
         try:
-            while one.chunks and not is_full:
-                sent = os.write(pipe, one.chunks[0])
-                one.bytes -= sent
-                rest = one.chunks.popleft()[sent:]
+            while stream.chunks and not is_full:
+                sent = os.write(pipe, stream.chunks[0])
+                stream.buffered_bytes -= sent
+                rest = stream.chunks.popleft()[sent:]
                 if rest:
-                    one.chunks.appendleft(rest)
+                    stream.chunks.appendleft(rest)
                     is_full = True
         except BlockingIOError:
             is_full = True
         except OSError:
             # The reader has closed the pipe, so discard the input.
-            one.chunks.clear()
-            one.bytes = 0
+            stream.chunks.clear()
+            stream.buffered_bytes = 0
         if is_full:
             with suppress(KeyError):
                 self._selector.get_key(pipe)
                 return
-            self._selector.register(pipe, selectors.EVENT_WRITE, one)
+            self._selector.register(pipe, selectors.EVENT_WRITE, stream)
             return
         with suppress(KeyError):
             self._selector.unregister(pipe)
-        if one.is_last and not one.chunks:
+        if stream.at_eof and not stream.chunks:
             os.close(pipe)
-            one.pipe = None
+            stream.pipe = None
 
-    def _drop(self, one: socket.socket) -> None:
+    def _close_socket(self, stream: socket.socket) -> None:
         with suppress(KeyError, ValueError):
-            self._selector.unregister(one)
-        one.close()
+            self._selector.unregister(stream)
+        stream.close()
 
     def forget(self, entry: ProcessEntry) -> None:
         """Closes an exited process's stdin and unblocks any waiting clients."""
-        one = self._inputs.pop(entry.number, None)
-        if one is None:
+        stream = self._inputs.pop(entry.number, None)
+        if stream is None:
             return
-        self._taken += one.waiting
-        for end in (one.listening, one.guest):
-            if end is not None:
-                self._drop(end)
-        if one.pipe is not None:
+        self._unblocked += stream.blocked_writes
+        for connection in (stream.listener, stream.guest):
+            if connection is not None:
+                self._close_socket(connection)
+        if stream.pipe is not None:
             with suppress(KeyError):
-                self._selector.unregister(one.pipe)
-            os.close(one.pipe)
+                self._selector.unregister(stream.pipe)
+            os.close(stream.pipe)
         with suppress(OSError):
-            one.path.unlink()
+            stream.path.unlink()
 
     def close(self) -> None:
         self._selector.close()

@@ -29,6 +29,7 @@ from maxwell.heat.thermometer import TemperatureSource
 from maxwell.heat.throttle import Guard
 from maxwell.market.thermal import ThermalReserve
 from maxwell.records.view import HeatView
+from maxwell.units import PPM
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -37,7 +38,6 @@ if TYPE_CHECKING:
     from maxwell.energy import EnergyModel
     from maxwell.engine.core.hooks import EngineContext
 
-PPM: Final = 1_000_000
 EPOCHS_PER_READING: Final = 5
 SENSOR_TIMEOUT_MS: Final = 2_000
 STUCK_MS: Final = 60_000

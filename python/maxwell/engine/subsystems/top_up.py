@@ -43,44 +43,48 @@ class TopUps:
             income: the credits that each account received in this epoch.
             now_ns: the current time on the node's clock.
         """
-        takers: dict[str, list[ProcessEntry]] = {}
+        recipients: dict[str, list[ProcessEntry]] = {}
         for entry in entries:
             if (entry.config.top_up or entry.config.default_budget_uj) and entry.is_alive:
-                takers.setdefault(entry.config.account, []).append(entry)
+                recipients.setdefault(entry.config.account, []).append(entry)
         shared: set[str] = set()
-        pending = dict.fromkeys(takers, 0)
-        for entry in entries if takers else ():
+        pending = dict.fromkeys(recipients, 0)
+        for entry in entries if recipients else ():
             account = entry.config.account
             if self._accepts_jobs or _needs_account(entry):
                 shared.add(account)
             # A fleet run reserves funds for processes that start later; a daemon does not.
             is_due = not self._accepts_jobs or entry.config.start_after_ns <= now_ns
-            if account in takers and not entry.placed and is_due:
+            if account in recipients and not entry.placed and is_due:
                 pending[account] += entry.funds_credits
-        topped: dict[int, int] = {}
-        for account, group in takers.items():
+        refills: dict[int, int] = {}
+        for account, group in recipients.items():
             balance = self._ledger.balance(account)
             # While the account saves up for pending processes, purses get half of its income.
             available = max(balance - pending[account], min(balance, income.get(account, 0) // 2))
             for entry in group:
-                credits = self._wanted(entry, available // len(group), is_shared=account in shared)
+                credits = self._refill_amount(
+                    entry, available // len(group), is_shared=account in shared
+                )
                 if credits > 0:
                     self._ledger.lease(entry.pid, account, credits)
-                    topped[entry.pid] = credits
-        self._spent_uj = {entry.pid: entry.local_uj for group in takers.values() for entry in group}
-        return topped
+                    refills[entry.pid] = credits
+        self._spent_uj = {
+            entry.pid: entry.local_uj for group in recipients.values() for entry in group
+        }
+        return refills
 
-    def _wanted(self, entry: ProcessEntry, share: int, *, is_shared: bool) -> int:
+    def _refill_amount(self, entry: ProcessEntry, share: int, *, is_shared: bool) -> int:
         """Returns the credits to add to a process's purse, at most `share`."""
         if is_shared:
-            level = entry.config.funds_uj
+            target = entry.config.funds_uj
             if entry.config.top_up:
                 spent_uj = entry.local_uj - self._spent_uj.get(entry.pid, entry.local_uj)
-                level = max(level, RUNWAY_EPOCHS * spent_uj)
+                target = max(target, RUNWAY_EPOCHS * spent_uj)
             bond = 0 if entry.slot is None else entry.slot.bond
-            share = min(share, level + bond - self._ledger.lease_balance(entry.pid))
-        most = refill_max(self._ledger, entry)
-        return share if most is None else min(share, most)
+            share = min(share, target + bond - self._ledger.lease_balance(entry.pid))
+        limit = refill_max(self._ledger, entry)
+        return share if limit is None else min(share, limit)
 
 
 def _needs_account(entry: ProcessEntry) -> bool:

@@ -62,7 +62,7 @@ class MountPlan:
     def __init__(self, cwd: Path, environ: Mapping[str, str]) -> None:
         self.cwd = cwd
         self.files: list[bytes] = []
-        check_folder(cwd, environ)
+        check_working_directory(cwd, environ)
         self._rules: dict[Path, tuple[str, ...]] = {}
         self._read_only = [Path("/dev"), Path("/proc")]
         for name in _SYSTEM:
@@ -163,7 +163,7 @@ class MountPlan:
             self._rules[path] = ("--ro-bind", os.devnull, str(path))
 
 
-def check_folder(cwd: Path, environ: Mapping[str, str]) -> None:
+def check_working_directory(cwd: Path, environ: Mapping[str, str]) -> None:
     """Rejects a resolved working directory that would expose home or system files.
 
     Raises:

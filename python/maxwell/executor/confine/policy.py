@@ -60,7 +60,7 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         *,
         environ: Mapping[str, str],
         cwd: str | os.PathLike[str] | None,
-        door: GatewayAddress | None,
+        gateway_address: GatewayAddress | None,
     ) -> tuple[tuple[str, ...], dict[str, str]]:
         """Returns the arguments and environment that run a command in the sandbox.
 
@@ -68,7 +68,7 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
             argv: the command.
             environ: the environment, including the gateway's variables.
             cwd: the working directory; defaults to the current one.
-            door: the gateway's address, or None for no network access.
+            gateway_address: the gateway's address, or None for no network access.
 
         Raises:
             ConfigError: MX1060 if the directory or program cannot be sandboxed, MX1061 if the
@@ -76,7 +76,9 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
             ModuleError: MX1105 if the program is not found.
         """
         directory = Path(os.path.realpath(cwd or Path.cwd()))
-        gateway = {} if door is None else gateway_variables(environ) | retained_keys(environ)
+        gateway = (
+            {} if gateway_address is None else gateway_variables(environ) | retained_keys(environ)
+        )
         with SandboxProbe() as probe:
             mounts = MountPlan(directory, environ)
             program = find_program(argv[0], environ, directory)
@@ -98,15 +100,15 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
                     hint="put it into the working folder, or install it into a virtual environment",
                 )
             mounts.mount(Path(__file__).with_name("init.py"), _INIT_SCRIPT)
-            if door is not None:
-                mounts.mount(door.socket, _SOCKET)
+            if gateway_address is not None:
+                mounts.mount(gateway_address.socket, _SOCKET)
             mask_env_files(mounts, self.env_files, gateway)
             probe.check()
         seccomp_args = ("--seccomp", str(SECCOMP_FD)) if seccomp_filter() else ()
         command = (
             CONFINED, *probe.bubblewrap, *seccomp_args, *mounts.arguments(), "--",
             str(init_python.path), "-I", "-S", str(_INIT_SCRIPT),
-            str(door.port if door else 0), str(_SOCKET),
+            str(gateway_address.port if gateway_address else 0), str(_SOCKET),
             str(program.path), *argv[1:],
         )  # fmt: skip
         variables = self._variables(environ, gateway, program.path, python and python.path)

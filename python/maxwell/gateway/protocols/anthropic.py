@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Final
 from maxwell.gateway.json_values import as_count, as_object, as_objects, as_text, texts_of
 from maxwell.gateway.model_request import UNBOUNDED_TOKENS, Attempt, ModelRequest
 from maxwell.gateway.protocols.base import (
-    Api,
+    ApiAdapter,
     StreamState,
     Usage,
     add_compaction,
-    hosted,
+    hosted_feature_error,
     inspect_content,
     inspect_tools,
-    read_whole,
+    read_integer,
 )
 from maxwell.gateway.published_rates import read_usage
 
@@ -31,7 +31,7 @@ _FREE_REFUSALS: Final = (None, "cyber", "cryptanalysis", "general_harms")
 """Categories in which Anthropic does not bill an attempt that was declined before any output."""
 
 
-class Messages(Api):
+class Messages(ApiAdapter):
     """Adapter for Anthropic's `POST /v1/messages`."""
 
     has_limit = True
@@ -42,12 +42,12 @@ class Messages(Api):
         """Computes token bounds, including threads, compaction and fallback models."""
         body = request.body
         if body.get("mcp_servers"):
-            raise hosted("mcp_servers")
+            raise hosted_feature_error("mcp_servers")
         inspect_tools(request, body.get("tools"))
         inspect_content(request, body.get("messages"))
         inspect_content(request, body.get("system"))
         # A maximum of 0 only warms the prompt cache.
-        request.output_tokens = read_whole(body, "max_tokens", minimum=0)
+        request.output_tokens = read_integer(body, "max_tokens", minimum=0)
         request.context = texts_of(body, *_SETTINGS)
         if "inference_geo" not in request.context:
             request.open_setting = "inference_geo"
@@ -63,7 +63,9 @@ class Messages(Api):
         fallbacks = as_objects(body.get("fallbacks"))
         for fallback in fallbacks:
             model, speed = as_text(fallback.get("model")), as_text(fallback.get("speed"))
-            request.attempts.append(Attempt(model, read_whole(fallback, "max_tokens"), speed=speed))
+            request.attempts.append(
+                Attempt(model, read_integer(fallback, "max_tokens"), speed=speed)
+            )
         if body.get("fallbacks") == "default":
             request.attempts.append(Attempt(None))
         request.thinking_tokens = max(

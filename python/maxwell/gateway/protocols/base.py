@@ -75,7 +75,7 @@ class StreamState(msgspec.Struct):
     """Usage and completion status accumulated from a streaming response.
 
     Attributes:
-        answer: the fields that `Api.read_usage` needs, shaped like a non-streaming response.
+        answer: the fields that `ApiAdapter.read_usage` needs, shaped like a non-streaming response.
         finished: whether generation has ended, so that reported usage is final.
         complete: whether no further usage can follow.
         failed: whether the provider sent an error event.
@@ -89,7 +89,7 @@ class StreamState(msgspec.Struct):
     unreported_bytes: int = 0
 
 
-class Api(ABC):
+class ApiAdapter(ABC):
     """Base class for adapters that bound and extract the token usage of a billed endpoint.
 
     Attributes:
@@ -130,7 +130,7 @@ class Api(ABC):
         state.answer |= event
 
 
-def read_whole(
+def read_integer(
     source: Json, key: str, *, minimum: int = 1, maximum: int = TOKENS_MAX
 ) -> int | None:
     """Returns an optional integer parameter.
@@ -148,7 +148,7 @@ def read_whole(
     )
 
 
-def hosted(feature: str) -> Refusal:
+def hosted_feature_error(feature: str) -> Refusal:
     """Builds the error for a provider-hosted feature, whose cost cannot be bounded."""
     return Refusal(
         "request",
@@ -172,7 +172,7 @@ def inspect_tools(request: ModelRequest, tools: object) -> None:
             kind = "local_shell"
         prefix = next(filter(kind.startswith, _CLIENT_TOOLS), None)
         if prefix is None:
-            raise hosted(f"the tool {kind[:80]!r}")
+            raise hosted_feature_error(f"the tool {kind[:80]!r}")
         request.input_tokens += _CLIENT_TOOLS[prefix]
         pending += as_objects(tool.get("tools"))
 

@@ -9,12 +9,12 @@ from maxwell.gateway.json_values import as_count, as_list, as_object, as_objects
 from maxwell.gateway.model_request import HIDDEN_TOKENS, UNBOUNDED_TOKENS, ModelRequest
 from maxwell.gateway.protocols.base import (
     CHOICES_MAX,
-    Api,
+    ApiAdapter,
     StreamState,
     Usage,
     add_image,
-    hosted,
-    read_whole,
+    hosted_feature_error,
+    read_integer,
 )
 from maxwell.gateway.published_rates import read_usage
 
@@ -27,7 +27,7 @@ _MEDIA_KINDS: Final = ("input_audio_mtok", "input_image_mtok", "input_video_mtok
 _EMBEDDED_FILE_TOKENS: Final = 8_192
 
 
-class Generate(Api):
+class Generate(ApiAdapter):
     """Adapter for Gemini's `generateContent` and `streamGenerateContent`."""
 
     has_limit = True
@@ -39,15 +39,15 @@ class Generate(Api):
         for tool in map(_camel, as_objects(body.get("tools"))):
             for name in tool:
                 if name not in _CLIENT_TOOLS:
-                    raise hosted(f"the tool {name[:80]!r}")
+                    raise hosted_feature_error(f"the tool {name[:80]!r}")
                 request.input_tokens += _CLIENT_TOOLS[name]
         for key in ("contents", "systemInstruction"):
             _inspect_contents(request, body.get(key), UNBOUNDED_TOKENS)
         if cache := as_text(body.get("cachedContent")):
             request.references.append((cache, UNBOUNDED_TOKENS))
         config = _camel(body.get("generationConfig"))
-        request.output_tokens = read_whole(config, "maxOutputTokens")
-        request.choices = read_whole(config, "candidateCount", maximum=CHOICES_MAX) or 1
+        request.output_tokens = read_integer(config, "maxOutputTokens")
+        request.choices = read_integer(config, "candidateCount", maximum=CHOICES_MAX) or 1
         request.thinking_tokens = as_count(
             _camel(config.get("thinkingConfig")).get("thinkingBudget")
         )
@@ -81,7 +81,7 @@ class Generate(Api):
         return _read_usage(response)
 
 
-class Embed(Api):
+class Embed(ApiAdapter):
     """Adapter for Gemini's `embedContent` and `batchEmbedContents`."""
 
     def inspect(self, request: ModelRequest) -> None:

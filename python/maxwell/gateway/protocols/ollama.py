@@ -5,21 +5,21 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.gateway.json_values import as_count, as_list, as_object, as_objects
-from maxwell.gateway.protocols.base import Api, StreamState, Usage, add_image, read_whole
+from maxwell.gateway.protocols.base import ApiAdapter, StreamState, Usage, add_image, read_integer
 
 if TYPE_CHECKING:
     from maxwell.gateway.json_values import Json
     from maxwell.gateway.model_request import ModelRequest
 
 
-class Generate(Api):
+class Generate(ApiAdapter):
     """Adapter for Ollama's `POST /api/chat` and `POST /api/generate`."""
 
     has_limit = True
 
     def inspect(self, request: ModelRequest) -> None:
         """Computes a request's token bounds. A `num_predict` of 0, -1 or -2 means no limit."""
-        requested = read_whole(as_object(request.body.get("options")), "num_predict", minimum=-2)
+        requested = read_integer(as_object(request.body.get("options")), "num_predict", minimum=-2)
         request.output_tokens = as_count(requested) or None
         for message in (request.body, *as_objects(request.body.get("messages"))):
             for image in as_list(message.get("images")):
@@ -41,7 +41,7 @@ class Generate(Api):
         return _read_usage(response, allow_empty=response.get("done_reason") in ("load", "unload"))
 
 
-class Embed(Api):
+class Embed(ApiAdapter):
     """Adapter for Ollama's `/api/embed` and legacy `/api/embeddings` (which reports no usage)."""
 
     def inspect(self, request: ModelRequest) -> None:

@@ -11,14 +11,14 @@ from maxwell.gateway.json_values import as_count, as_list, as_object, as_objects
 from maxwell.gateway.model_request import HIDDEN_TOKENS, UNBOUNDED_TOKENS, Attempt, ModelRequest
 from maxwell.gateway.protocols.base import (
     CHOICES_MAX,
-    Api,
+    ApiAdapter,
     StreamState,
     Usage,
     add_compaction,
-    hosted,
+    hosted_feature_error,
     inspect_content,
     inspect_tools,
-    read_whole,
+    read_integer,
 )
 from maxwell.gateway.published_rates import read_usage
 
@@ -40,7 +40,7 @@ _EMBEDDING_REQUEST_TOKENS_MAX: Final = 300_000
 _COST_USD_MAX: Final = 1e6
 
 
-class Chat(Api):
+class Chat(ApiAdapter):
     """Adapter for OpenAI's `POST /chat/completions`."""
 
     has_limit = True
@@ -51,9 +51,9 @@ class Chat(Api):
         body = request.body
         _inspect_generation(request, body.get("messages"))
         # Local servers take -1 for "no limit".
-        requested = [read_whole(body, key) for key in _CHAT_LIMITS if body.get(key) != -1]
+        requested = [read_integer(body, key) for key in _CHAT_LIMITS if body.get(key) != -1]
         request.output_tokens = max(filter(None, requested), default=None)
-        request.choices = read_whole(body, "n", maximum=CHOICES_MAX) or 1
+        request.choices = read_integer(body, "n", maximum=CHOICES_MAX) or 1
         options = as_object(body.get("stream_options"))
         if body.get("stream") is True and options.get("include_usage") is not True:
             body["stream_options"] = options | {"include_usage": True}
@@ -116,7 +116,7 @@ class Chat(Api):
         return usage
 
 
-class Responses(Api):
+class Responses(ApiAdapter):
     """Adapter for OpenAI's `POST /responses`."""
 
     has_limit = True
@@ -126,7 +126,7 @@ class Responses(Api):
         """Computes a request's token bounds and collects its references to stored input."""
         body = request.body
         _inspect_generation(request, body.get("input"))
-        request.output_tokens = read_whole(body, "max_output_tokens")
+        request.output_tokens = read_integer(body, "max_output_tokens")
         conversation = body.get("conversation")
         request.conversation = as_text(as_object(conversation).get("id", conversation))
         stored = [request.conversation, as_text(body.get("previous_response_id"))]
@@ -193,7 +193,7 @@ class Compaction(Responses):
         request.output_floor = min(longest, _COMPACTED_TOKENS_MAX)
 
 
-class Embeddings(Api):
+class Embeddings(ApiAdapter):
     """Adapter for OpenAI's `POST /embeddings`."""
 
     def inspect(self, request: ModelRequest) -> None:
@@ -226,7 +226,7 @@ def _inspect_generation(request: ModelRequest, content: object) -> None:
         "web search": "web" in plugins or request.model.endswith(":online"),
     }.items():
         if is_used:
-            raise hosted(feature)
+            raise hosted_feature_error(feature)
     inspect_tools(request, body.get("tools"))
     inspect_content(request, content)
     if as_text(body.get("service_tier")) in {"", "auto"}:

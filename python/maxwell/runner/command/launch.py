@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from maxwell.executor.handle import Streams, SupervisorHandle
-from maxwell.executor.program import cannot_start, check_program
+from maxwell.executor.program import check_program, exec_error
 from maxwell.runner.receipts import enable_receipts
 
 if TYPE_CHECKING:
@@ -139,7 +139,7 @@ def run_command(
         record = _run_to_exit(engine, cancelled)
         monitor = engine.driver.monitor
         if monitor.exec_errno is not None:
-            raise cannot_start(command.argv[0], monitor.exec_errno, environ)
+            raise exec_error(command.argv[0], monitor.exec_errno, environ)
         seal = None if journal.receipts is None else journal.receipts.write_summary
         status = monitor.returncode if monitor.returncode is not None else -signal.SIGKILL
         return CommandResult(

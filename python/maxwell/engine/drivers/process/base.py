@@ -62,7 +62,7 @@ def prepare_launch(
     host_environ = environ
     if confinement is not None:
         address = None if entry.calls is None else entry.calls.address
-        argv, environ = confinement.wrap(argv, environ=environ, cwd=cwd, door=address)
+        argv, environ = confinement.wrap(argv, environ=environ, cwd=cwd, gateway_address=address)
     return LaunchSpec(
         argv, environ, host_environ, limit if limit < COMMAND_MEMORY_MAX_BYTES else None
     )

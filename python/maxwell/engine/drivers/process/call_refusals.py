@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Literal, NamedTuple, TypeAlias
 
 from maxwell.engine.core.job_limits import SHUTDOWN_DIVISOR
-from maxwell.gateway.shortfall import lacking
+from maxwell.gateway.shortfall import shortfall_text
 from maxwell.units import format_cost, format_energy
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ def refused_call(
 ) -> RefusedCall:
     """Explains a refused step, given the energy and the dollars that were available."""
     config, needed = entry.config, step.amount
-    texts = [f"{step.call.model} may need {lacking(needed, step.left)}"]
+    texts = [f"{step.call.model} may need {shortfall_text(needed, step.left)}"]
     options: dict[str, str] = {}
 
     def raised(base_uj: int, missing_uj: int) -> str:

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.protocol import Message
     from maxwell.engine.drivers.process.model_calls import CommandCalls
     from maxwell.engine.drivers.process.result_socket import Reports
-    from maxwell.engine.subsystems.stdin import Inputs
+    from maxwell.engine.subsystems.stdin import StdinSubsystem
 
 OUTPUT_BYTES: Final = 1 << 18
 """Read limit per output stream and event-loop iteration."""
@@ -87,7 +87,7 @@ class ProcessDriver(CommandDriver):
         *,
         calls: CommandCalls,
         reports: Reports,
-        inputs: Inputs | None = None,
+        inputs: StdinSubsystem | None = None,
     ) -> None:
         self._inputs = inputs
         self._calls = calls
@@ -116,7 +116,7 @@ class ProcessDriver(CommandDriver):
             return
         if supervisor.process.stdin is not None:
             assert self._inputs is not None
-            self._inputs.take_pipe(entry, supervisor.process.stdin.fileno())
+            self._inputs.attach_pipe(entry, supervisor.process.stdin.fileno())
             supervisor.process.stdin.close()
         supervisor.prepare(
             launch.argv,
@@ -152,7 +152,7 @@ class ProcessDriver(CommandDriver):
             names = tuple(name for name, _ in config.env)
             confinement = Confinement(env=names, kept=(), env_files=config.env_files)
         launch = prepare_launch(entry, self._calls, environ, cwd=cwd, confinement=confinement)
-        is_attached = self._inputs is not None and self._inputs.path_of(entry) is not None
+        is_attached = self._inputs is not None and self._inputs.socket_path(entry) is not None
         with nullcontext() if config.stdin is None else config.stdin.open("rb") as given:
             source = subprocess.PIPE if is_attached else given or subprocess.DEVNULL
             pipes = (source, subprocess.PIPE, subprocess.PIPE)

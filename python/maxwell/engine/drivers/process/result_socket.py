@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.config.resolver_options import LINE_BYTES_MAX
 from maxwell.engine.core.hooks import Subsystem
-from maxwell.engine.core.protocol import Reported
+from maxwell.engine.core.protocol import ResultReported
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -64,7 +64,7 @@ class Reports(Subsystem):
                 line = sock.recv(LINE_BYTES_MAX + 1)
             except BlockingIOError:
                 return
-            self._host.dispatch(entry, Reported(pid=entry.pid, line=line, staked=0))
+            self._host.dispatch(entry, ResultReported(pid=entry.pid, line=line, staked=0))
 
     def before_exit(self, entry: ProcessEntry) -> None:
         """Drains and closes an exiting command's report socket."""

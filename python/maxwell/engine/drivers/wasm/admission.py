@@ -30,12 +30,12 @@ if TYPE_CHECKING:
 
     from maxwell.config.schema import Metering
 
-ADMISSION_S_MAX: Final = 1_500
+ADMISSION_TIMEOUT_S: Final = 1_500
 """Wall-clock timeout for one admission. The subprocess limits its CPU time to 1,200 s."""
 MODULE_BYTES_MAX: Final = 256 << 20
 """Mirrors the kernel's module size limit, so oversized files are rejected unread."""
 REPLY_BYTES_MAX: Final = 1 << 20
-COMPILED_FOLDER: Final = "compiled"
+COMPILED_DIR: Final = "compiled"
 PROGRESS_DELAY_S: Final = 1.0
 """Delay before compilation progress is reported. Cache hits finish well within it."""
 
@@ -67,17 +67,17 @@ class AdmissionReply(msgspec.Struct, frozen=True):
     error: tuple[str, str] | None = None
 
 
-_replies: Final = msgspec.json.Decoder(AdmissionReply)
+_reply_decoder: Final = msgspec.json.Decoder(AdmissionReply)
 """Created before any thread starts: msgspec inspects a struct on first decode, and crashes if two
 threads do so concurrently.
 """
 
 
-class Admissions:
+class ModuleCompiler:
     """Validates and compiles modules, caching them by content digest.
 
     Args:
-        folder: the run's private directory for compiled code.
+        directory: the run's private directory for compiled code.
         cache: the cache directory; None disables caching.
         environ: the environment of the admission subprocesses.
         on_compile: progress callback, invoked on the thread that calls `admit_all`.
@@ -87,7 +87,7 @@ class Admissions:
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         cache: Path | None,
         environ: Mapping[str, str],
         *,
@@ -95,16 +95,16 @@ class Admissions:
         warn: Callable[[str], None] | None = None,
         metering: Metering = "counted",
     ) -> None:
-        self._folder = folder
+        self._directory = directory
         self._on_compile = on_compile
         self._warn = warn
-        self._cache = None if cache is None else cache / COMPILED_FOLDER
+        self._cache = None if cache is None else cache / COMPILED_DIR
         self._environ = dict(environ)
         self._timed = metering == "timed"
         self._code_cache = (
             None if self._cache is None else CodeCache(self._cache, timed=self._timed)
         )
-        self._drafts = count()
+        self._temp_counter = count()
 
     def admit_all(self, modules: Iterable[tuple[str, Path]]) -> dict[Path, Admitted]:
         """Admits (process name, module path) pairs, compiling cache misses in parallel.
@@ -115,19 +115,21 @@ class Admissions:
             ModuleError: MX1101 if a file cannot be read.
         """
         self.open_cache()
-        wanted = {path: name for name, path in reversed(list(modules))}
-        digests = {path: _digest(path, name) for path, name in wanted.items()}
+        names = {path: name for name, path in reversed(list(modules))}
+        digests = {path: _digest(path, name) for path, name in names.items()}
         # Identical files are admitted only once.
         first = {digest: path for path, digest in reversed(digests.items())}
-        known = {digest: self._load_cached(digest, path) for digest, path in first.items()}
+        by_digest = {digest: self._load_cached(digest, path) for digest, path in first.items()}
         missing = {
-            first[digest]: (wanted[first[digest]], digest)
-            for digest, admitted in known.items()
+            first[digest]: (names[first[digest]], digest)
+            for digest, admitted in by_digest.items()
             if admitted is None
         }
         for admitted in self._admit_missing(missing) if missing else ():
-            known[admitted.artifact.stem] = admitted
-        return {path: admitted for path in wanted if (admitted := known[digests[path]]) is not None}
+            by_digest[admitted.artifact.stem] = admitted
+        return {
+            path: admitted for path in names if (admitted := by_digest[digests[path]]) is not None
+        }
 
     def open_cache(self) -> None:
         """Creates the cache. An unwritable default, common in containers, is only a warning."""
@@ -151,7 +153,7 @@ class Admissions:
         return Admitted(path, f"sha256:{digest}", artifact, info)
 
     def _artifact(self, digest: str) -> Path:
-        return self._folder / f"{digest}.cwasm"
+        return self._directory / f"{digest}.cwasm"
 
     def _admit_missing(self, modules: Mapping[Path, tuple[str, str]]) -> list[Admitted]:
         """Compiles uncached modules in parallel, given (process name, digest) by path."""
@@ -162,10 +164,10 @@ class Admissions:
                 path: pool.submit(self._admit, name, path, digest)
                 for path, (name, digest) in sorted(modules.items(), key=lambda item: item[1])
             }
-            self._await(results)
+            self._wait_with_progress(results)
             return [future.result() for future in results.values()]
 
-    def _await(self, results: Mapping[Path, Future[Admitted]]) -> None:
+    def _wait_with_progress(self, results: Mapping[Path, Future[Admitted]]) -> None:
         """Waits for all admissions, reporting the first pending one when progress is slow."""
         from concurrent.futures import FIRST_COMPLETED, wait
 
@@ -190,9 +192,9 @@ class Admissions:
     def _admit(self, name: str, path: Path, digest: str) -> Admitted:
         artifact = self._artifact(digest)
         # A cell may be running the existing file, so replace it by renaming.
-        draft = self._folder / f"{digest}.{next(self._drafts)}"
-        info = self._run(name, path, draft)
-        draft.replace(artifact)
+        temp_path = self._directory / f"{digest}.{next(self._temp_counter)}"
+        info = self._run(name, path, temp_path)
+        temp_path.replace(artifact)
         if self._code_cache is not None:
             self._code_cache.store(digest, artifact, info)
         return Admitted(path, f"sha256:{digest}", artifact, info)
@@ -210,13 +212,13 @@ class Admissions:
                 stdin=subprocess.DEVNULL,
                 capture_output=True,
                 env=self._environ,
-                timeout=ADMISSION_S_MAX,
+                timeout=ADMISSION_TIMEOUT_S,
                 check=False,
                 start_new_session=True,
             )
         except subprocess.TimeoutExpired as error:
             raise GuestError(
-                f"process {name!r}: {path}: compiling took more than {ADMISSION_S_MAX} s",
+                f"process {name!r}: {path}: compiling took more than {ADMISSION_TIMEOUT_S} s",
                 code="MX1206",
                 hint=HINTS["over_limit"],
             ) from error
@@ -233,16 +235,16 @@ class Admissions:
 
 def _read_reply(name: str, path: Path, status: int, stdout: bytes, stderr: bytes) -> ModuleInfo:
     try:
-        reply = _replies.decode(stdout[:REPLY_BYTES_MAX])
+        reply = _reply_decoder.decode(stdout[:REPLY_BYTES_MAX])
     except msgspec.DecodeError:
         reply = AdmissionReply()
     if reply.info is not None:
         return reply.info
     if reply.error is None:
-        last = stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
-        ended = f"was ended by signal {-status}" if status < 0 else f"exited with {status}"
+        last_line = stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
+        exit_reason = f"was ended by signal {-status}" if status < 0 else f"exited with {status}"
         raise GuestError(
-            f"process {name!r}: {path}: its admission {ended}{': ' + last if last else ''}",
+            f"process {name!r}: {path}: its admission {exit_reason}{': ' + last_line if last_line else ''}",
             code="MX1206",
             hint="compiling it needs more memory or time than admission allows",
         )

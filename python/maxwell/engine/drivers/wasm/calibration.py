@@ -37,7 +37,7 @@ TRIAL_KIND: Final = "trial"
 """Cache category of trial runs, which a new calibration invalidates."""
 AGE_S_MAX: Final = 30 * 86_400
 AGE_DISTURBED_S_MAX: Final = 3_600
-DISTURBED: Final = 0.1
+BACKGROUND_LOAD_MAX: Final = 0.1
 """Background load, in cores, above which CPU frequency, caches and idle power are skewed."""
 PROGRESS_DELAY_S: Final = 1.0
 """Delay before the user is notified that calibration is running."""
@@ -61,43 +61,47 @@ def energy_model(
     idle = node.idle_power_mw if node else None
     if node is not None and node.deterministic:
         return EnergyModel.deterministic(core, idle, cells=cells)
-    found = calibration(counters=core is None, on_measure=on_measure)
-    return found.model(core, idle, cells=cells)
+    measured = calibration(counters=core is None, on_measure=on_measure)
+    return measured.model(core, idle, cells=cells)
 
 
 def calibration(
-    *, counters: bool = True, anew: bool = False, on_measure: Callable[[], None] | None = None
+    *, counters: bool = True, refresh: bool = False, on_measure: Callable[[], None] | None = None
 ) -> Calibration:
     """Returns the cached calibration, measuring again if it is missing or expired.
 
     Args:
         counters: use hardware energy counters if available; False if core power is configured.
-        anew: ignore the cache.
+        refresh: ignore the cache.
         on_measure: see `energy_model`.
     """
-    key = _key(counters=counters)
-    kept = None if anew else load_measurement(KIND, key, Calibration)
-    if kept is not None:
-        age_s = time.time() - kept.measured_s
-        if -60 <= age_s <= (AGE_DISTURBED_S_MAX if kept.disturbed else AGE_S_MAX):
-            return kept
+    key = _cache_key(counters=counters)
+    cached = None if refresh else load_measurement(KIND, key, Calibration)
+    if cached is not None:
+        age_s = time.time() - cached.measured_s
+        if -60 <= age_s <= (AGE_DISTURBED_S_MAX if cached.disturbed else AGE_S_MAX):
+            return cached
     host = HostPaths()
     with _notify_if_slow(on_measure):
-        with _watched(host) as watch:
-            found = measure_machine(measure_kernel, counters=counters, host=host)
+        with _monitor_load(host) as monitor:
+            measured = measure_machine(measure_kernel, counters=counters, host=host)
         # A failed fit indicates that the counters included background load.
-        disturbed = watch.disturbed or (counters and not found.fitted and bool(find_zones(host)))
-        found = msgspec.structs.replace(found, measured_s=int(time.time()), disturbed=disturbed)
-    if kept is not None and found.disturbed and _agree(kept, found):
+        disturbed = monitor.disturbed or (
+            counters and not measured.fitted and bool(find_zones(host))
+        )
+        measured = msgspec.structs.replace(
+            measured, measured_s=int(time.time()), disturbed=disturbed
+        )
+    if cached is not None and measured.disturbed and _agree(cached, measured):
         # The new result is no better, and other cached values depend on the old one.
-        found = msgspec.structs.replace(kept, measured_s=found.measured_s)
-    store_measurement(KIND, key, found)
-    return found
+        measured = msgspec.structs.replace(cached, measured_s=measured.measured_s)
+    store_measurement(KIND, key, measured)
+    return measured
 
 
-def _agree(kept: Calibration, found: Calibration) -> bool:
+def _agree(cached: Calibration, measured: Calibration) -> bool:
     """Returns whether two calibrations agree within measurement uncertainty."""
-    before, now = kept.model(), found.model()
+    before, now = cached.model(), measured.model()
     pairs = (
         (before.core_power_mw, now.core_power_mw),
         (before.picoseconds_per_fuel, now.picoseconds_per_fuel),
@@ -111,12 +115,12 @@ def recalibrate(*, on_measure: Callable[[], None] | None = None) -> Calibration:
     """Clears cached calibrations and pricing trials, then recalibrates."""
     clear_measurements(TRIAL_KIND)
     clear_measurements(KIND)
-    return calibration(anew=True, on_measure=on_measure)
+    return calibration(refresh=True, on_measure=on_measure)
 
 
-def is_cached(found: Calibration) -> bool:
+def is_cached(measured: Calibration) -> bool:
     """Returns whether a calibration was successfully stored in the cache."""
-    return load_measurement(KIND, _key(counters=True), Calibration) == found
+    return load_measurement(KIND, _cache_key(counters=True), Calibration) == measured
 
 
 def remeasure_idle(model: EnergyModel) -> tuple[EnergyModel, bool]:
@@ -127,25 +131,25 @@ def remeasure_idle(model: EnergyModel) -> tuple[EnergyModel, bool]:
             of background load.
     """
     host = HostPaths()
-    with _watched(host) as watch:
+    with _monitor_load(host) as monitor:
         idle_mw = measure_idle_mw(host=host)
     if idle_mw is not None and idle_mw < model.idle_power_mw:
-        keep_idle(idle_mw)
+        lower_cached_idle(idle_mw)
         model = msgspec.structs.replace(model, idle_power_mw=idle_mw)
-    return model, not watch.disturbed
+    return model, not monitor.disturbed
 
 
-def keep_idle(idle_power_mw: int) -> None:
+def lower_cached_idle(idle_power_mw: int) -> None:
     """Lowers the cached idle power to a value observed during a run."""
-    key = _key(counters=True)
-    kept = load_measurement(KIND, key, Calibration)
-    if kept is None or kept.fitted is None or kept.fitted.idle_power_mw <= idle_power_mw:
+    key = _cache_key(counters=True)
+    cached = load_measurement(KIND, key, Calibration)
+    if cached is None or cached.fitted is None or cached.fitted.idle_power_mw <= idle_power_mw:
         return
-    fitted = msgspec.structs.replace(kept.fitted, idle_power_mw=idle_power_mw)
-    store_measurement(KIND, key, msgspec.structs.replace(kept, fitted=fitted))
+    fitted = msgspec.structs.replace(cached.fitted, idle_power_mw=idle_power_mw)
+    store_measurement(KIND, key, msgspec.structs.replace(cached, fitted=fitted))
 
 
-def run_model(config: NodeConfig, journal: Journal) -> tuple[EnergyModel, bool, bool]:
+def select_energy_model(config: NodeConfig, journal: Journal) -> tuple[EnergyModel, bool, bool]:
     """Selects the energy model at node startup.
 
     Returns:
@@ -157,52 +161,52 @@ def run_model(config: NodeConfig, journal: Journal) -> tuple[EnergyModel, bool, 
     cap_mw = config.power_mw
     if cap_mw is None or cap_mw > model.idle_power_mw or not learns_idle:
         return model, False, learns_idle
-    model, is_sure = remeasure_idle(model)
-    if cap_mw <= model.idle_power_mw and not is_sure:
+    model, is_reliable = remeasure_idle(model)
+    if cap_mw <= model.idle_power_mw and not is_reliable:
         journal.warn(
             0,
             f"idle power was {format_power(model.idle_power_mw)} when others worked on this "
             f"machine: a cap of {format_power(cap_mw)} mints nothing until it falls",
         )
-    return model, is_sure, learns_idle
+    return model, is_reliable, learns_idle
 
 
-def _key(*, counters: bool) -> str:
+def _cache_key(*, counters: bool) -> str:
     """Returns a cache key naming the readable energy counters, which affect the result."""
     zones = find_zones(HostPaths()) if counters else ()
     return " ".join(("counters", *(zone.domain for zone in zones)))
 
 
-class _Watch:
+class _LoadMonitor:
     """Records whether background load disturbed a measurement."""
 
     disturbed = False
 
 
 @contextmanager
-def _watched(host: HostPaths) -> Generator[_Watch]:
-    watch = _Watch()
+def _monitor_load(host: HostPaths) -> Generator[_LoadMonitor]:
+    monitor = _LoadMonitor()
     start = time.monotonic_ns()
     # Our own interval encloses the host's, so the cost of reading never counts as foreign load.
-    own, before = _own_ns(), host.busy_ns()
-    yield watch
+    own, before = _own_cpu_ns(), host.busy_ns()
+    yield monitor
     after = host.busy_ns()
     if before is not None and after is not None:
-        others_ns = after - before - (_own_ns() - own)
-        watch.disturbed = others_ns > DISTURBED * (time.monotonic_ns() - start)
+        background_ns = after - before - (_own_cpu_ns() - own)
+        monitor.disturbed = background_ns > BACKGROUND_LOAD_MAX * (time.monotonic_ns() - start)
 
 
-def _own_ns() -> int:
+def _own_cpu_ns() -> int:
     children = resource.getrusage(resource.RUSAGE_CHILDREN)
     return time.process_time_ns() + int((children.ru_utime + children.ru_stime) * 1e9)
 
 
 @contextmanager
-def _notify_if_slow(tell: Callable[[], None] | None) -> Generator[None]:
-    if tell is None:
+def _notify_if_slow(notify: Callable[[], None] | None) -> Generator[None]:
+    if notify is None:
         yield
         return
-    timer = threading.Timer(PROGRESS_DELAY_S, tell)
+    timer = threading.Timer(PROGRESS_DELAY_S, notify)
     timer.daemon = True
     timer.start()
     try:

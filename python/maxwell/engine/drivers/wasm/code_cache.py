@@ -19,10 +19,10 @@ import msgspec
 from maxwell.engine.core.workload import ModuleInfo
 from maxwell.measurement_cache import machine_id, write_atomic
 
-FOLDER: Final = "ready"
+CACHE_SUBDIR: Final = "ready"
 CODE_BYTES_MAX: Final = 64 << 20
 """Largest cached artifact. Larger modules use the compiler's cache, at about a second more."""
-FOLDER_BYTES_MAX: Final = 512 << 20
+CACHE_BYTES_MAX: Final = 512 << 20
 """Cache size limit. The least recently used files are evicted first."""
 
 
@@ -41,20 +41,20 @@ class CodeCache:
     """
 
     def __init__(self, cache: Path, *, timed: bool = False) -> None:
-        self._folder = cache / FOLDER
+        self._directory = cache / CACHE_SUBDIR
         self._timed = timed
 
     def load(self, digest: str, artifact: Path) -> ModuleInfo | None:
         """Copies cached code to `artifact` and returns its metadata, or None on a miss."""
         path = self._path(digest)
         with suppress(OSError, msgspec.MsgspecError):
-            ready = msgspec.msgpack.decode(path.read_bytes(), type=_CacheEntry)
-            if hashlib.sha256(ready.code).digest() != ready.sha256:
+            entry = msgspec.msgpack.decode(path.read_bytes(), type=_CacheEntry)
+            if hashlib.sha256(entry.code).digest() != entry.sha256:
                 return None
-            write_atomic(artifact, ready.code)  # atomic: a cell may be running the old file
+            write_atomic(artifact, entry.code)  # atomic: a cell may be running the old file
             with suppress(OSError):
                 os.utime(path)
-            return msgspec.structs.replace(ready.info, cached=True)
+            return msgspec.structs.replace(entry.info, cached=True)
         return None
 
     def store(self, digest: str, artifact: Path, info: ModuleInfo) -> None:
@@ -64,16 +64,16 @@ class CodeCache:
         with suppress(OSError):
             code = artifact.read_bytes()
             data = msgspec.msgpack.encode(_CacheEntry(info, hashlib.sha256(code).digest(), code))
-            self._folder.mkdir(parents=True, exist_ok=True)
+            self._directory.mkdir(parents=True, exist_ok=True)
             self._evict(len(data))
             write_atomic(self._path(digest), data)
 
     def _evict(self, needed: int) -> None:
-        files = [(entry.stat(), entry.path) for entry in os.scandir(self._folder)]
+        files = [(entry.stat(), entry.path) for entry in os.scandir(self._directory)]
         files.sort(key=lambda file: file[0].st_mtime_ns)
         used = sum(stat.st_size for stat, _ in files)
         for stat, path in files:
-            if used + needed <= FOLDER_BYTES_MAX:
+            if used + needed <= CACHE_BYTES_MAX:
                 return
             Path(path).unlink(missing_ok=True)
             used -= stat.st_size
@@ -84,4 +84,4 @@ class CodeCache:
         native = os.stat(_native.__file__)
         key = f"{digest} {machine_id()} {native.st_size} {native.st_mtime_ns}"
         key += " timed" if self._timed else ""
-        return self._folder / hashlib.sha256(key.encode()).hexdigest()[:32]
+        return self._directory / hashlib.sha256(key.encode()).hexdigest()[:32]

@@ -54,7 +54,7 @@ def main(arguments: list[str]) -> int:
     timed = arguments[3] == "timed"
     cache = Path(arguments[4]) if len(arguments) > 4 else None
     try:
-        found = admit(module.read_bytes(), artifact, cache_dir=cache, timed=timed)
+        metadata = admit(module.read_bytes(), artifact, cache_dir=cache, timed=timed)
     except KernelError as error:
         kind, message = error.args
         reply = AdmissionReply(error=(str(kind), str(message)))
@@ -64,7 +64,9 @@ def main(arguments: list[str]) -> int:
         reply = AdmissionReply(error=("over_limit", "compiling it needs too much memory"))
     else:
         fields = ModuleInfo.__struct_fields__
-        reply = AdmissionReply(info=ModuleInfo(**{name: getattr(found, name) for name in fields}))
+        reply = AdmissionReply(
+            info=ModuleInfo(**{name: getattr(metadata, name) for name in fields})
+        )
     sys.stdout.buffer.write(msgspec.json.encode(reply))
     return 0
 

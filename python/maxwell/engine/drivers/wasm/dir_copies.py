@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING
 
 from maxwell.engine.drivers.wasm.write_back import (
     UNTOUCHED_NS,
-    Copy,
-    Pair,
+    DirectoryCopy,
+    FingerprintPair,
     WriteBack,
     fingerprint,
-    listed,
+    format_paths,
 )
 from maxwell.errors import MaxwellError
 from maxwell.util.files import copy_content
@@ -36,26 +36,26 @@ class DirectoryCopies:
     """Creates private directory copies and writes their changes back.
 
     Args:
-        place: the run's temporary directory.
+        work_dir: the run's temporary directory.
         base: the fleet directory. Warnings use paths relative to it, so they are reproducible.
         warn: receives warnings for the run report.
-        give_up: returns whether the user has cancelled, to abort a copy.
+        is_cancelled: returns whether the user has cancelled, to abort a copy.
     """
 
     def __init__(
         self,
-        place: Path,
+        work_dir: Path,
         base: Path,
         warn: Callable[[str], None],
         *,
-        give_up: Callable[[], bool] = lambda: False,
+        is_cancelled: Callable[[], bool] = lambda: False,
     ) -> None:
-        self._give_up = give_up
-        self._place = place.resolve()
+        self._is_cancelled = is_cancelled
+        self._work_dir = work_dir.resolve()
         self._base = base.resolve()
         self._warn = warn
-        self._copies: dict[tuple[str, Path], Copy] = {}
-        self._made = 0
+        self._copies: dict[tuple[str, Path], DirectoryCopy] = {}
+        self._copy_count = 0
         self._writers: dict[Path, str] = {}
 
     def copy_of(self, process: str, host: Path) -> Path:
@@ -65,31 +65,35 @@ class DirectoryCopies:
             MaxwellError: MX1902 if the disk is full or the directory cannot be read.
         """
         host = host.resolve()
-        known = self._copies.get((process, host))
-        if known is not None:
-            return known.folder
-        self._made += 1
-        folder = self._place / "dirs" / str(self._made)
-        shown = str(host.relative_to(self._base) if host.is_relative_to(self._base) else host)
+        existing = self._copies.get((process, host))
+        if existing is not None:
+            return existing.directory
+        self._copy_count += 1
+        directory = self._work_dir / "dirs" / str(self._copy_count)
+        display_name = str(
+            host.relative_to(self._base) if host.is_relative_to(self._base) else host
+        )
         try:
-            seen = self._copy(host, shown, folder)
+            fingerprints = self._copy(host, display_name, directory)
         except OSError as error:
             raise MaxwellError(
                 f"cannot copy {host} for a guest to work on: {error.strerror or error}",
                 code="MX1902",
-                hint=f"free some space in {self._place.parent} or name another folder in TMPDIR; "
+                hint=f"free some space in {self._work_dir.parent} or name another folder in TMPDIR; "
                 "a folder with `:ro` is not copied",
             ) from error
-        self._copies[process, host] = Copy(process, shown, host, folder, seen)
-        return folder
+        self._copies[process, host] = DirectoryCopy(
+            process, display_name, host, directory, fingerprints
+        )
+        return directory
 
     def write_back(self, process: str) -> None:
         """Writes an exited process's changes back to the original directories."""
         for key in [key for key in self._copies if key[0] == process]:
             copy = self._copies.pop(key)
-            for text in WriteBack(copy, self._place, self._writers).run():
+            for text in WriteBack(copy, self._work_dir, self._writers).run():
                 self._warn(text)
-            shutil.rmtree(copy.folder, ignore_errors=True)
+            shutil.rmtree(copy.directory, ignore_errors=True)
 
     def close(self) -> None:
         """Writes back the copies left by a failed run, logging warnings as there is no report."""
@@ -97,47 +101,47 @@ class DirectoryCopies:
         for process in {process: None for process, _ in self._copies}:
             self.write_back(process)
 
-    def _copy(self, host: Path, shown: str, copy: Path) -> dict[str, Pair]:
+    def _copy(self, host: Path, display_name: str, copy: Path) -> dict[str, FingerprintPair]:
         """Copies a directory, skipping special and unreadable files."""
-        seen: dict[str, Pair] = {}
-        left_out: list[str] = []
-        rights: list[tuple[Path, int]] = []
+        fingerprints: dict[str, FingerprintPair] = {}
+        skipped: list[str] = []
+        modes: list[tuple[Path, int]] = []
         copy.mkdir(parents=True)
-        folders = [""]
-        while folders:
-            inside = folders.pop()
-            for name in sorted(os.listdir(host / inside)):
-                path = os.path.join(inside, name)
+        pending = [""]
+        while pending:
+            parent = pending.pop()
+            for name in sorted(os.listdir(host / parent)):
+                path = os.path.join(parent, name)
                 source, target = host / path, copy / path
                 before = fingerprint(source)
-                if before is None or source == self._place:
+                if before is None or source == self._work_dir:
                     continue  # The entry was deleted, or contains the copy itself.
                 try:
                     if before[0] == stat.S_IFDIR:
                         os.listdir(source)
                         target.mkdir()
-                        rights.append((target, stat.S_IMODE(source.stat().st_mode)))
-                        folders.append(path)
+                        modes.append((target, stat.S_IMODE(source.stat().st_mode)))
+                        pending.append(path)
                     elif before[0] == stat.S_IFLNK:
                         target.symlink_to(str(before[1]))
                     elif before[0] == stat.S_IFREG:
-                        copy_content(source, target, give_up=self._give_up)
+                        copy_content(source, target, is_cancelled=self._is_cancelled)
                         shutil.copymode(source, target)
                         os.utime(target, ns=(UNTOUCHED_NS, UNTOUCHED_NS))
                     else:
                         raise PermissionError(errno.EACCES, "neither file, folder nor link")
                 except (FileNotFoundError, PermissionError):
-                    left_out.append(path)
+                    skipped.append(path)
                     continue
-                made = fingerprint(target)
-                assert made is not None, f"BUG: the copy of {path} vanished; please report"
-                seen[path] = Pair(before, made)
+                copied = fingerprint(target)
+                assert copied is not None, f"BUG: the copy of {path} vanished; please report"
+                fingerprints[path] = FingerprintPair(before, copied)
         # Set modes last, deepest first, since a read-only directory cannot be populated.
-        for target, mode in reversed(rights):
+        for target, mode in reversed(modes):
             target.chmod(mode)
-        if left_out:
+        if skipped:
             self._warn(
-                f"{shown}: {listed(left_out)}: not seen by guests of this deterministic run, since "
+                f"{display_name}: {format_paths(skipped)}: not seen by guests of this deterministic run, since "
                 "it cannot be copied: neither file, folder nor link, or closed to this user"
             )
-        return seen
+        return fingerprints

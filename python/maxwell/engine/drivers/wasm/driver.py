@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from maxwell.engine.cells.pool import derived_key
 from maxwell.engine.core.driver import Driver
 from maxwell.engine.core.workdir import child_environment
-from maxwell.engine.drivers.wasm.admission import Admissions
+from maxwell.engine.drivers.wasm.admission import ModuleCompiler
 from maxwell.engine.drivers.wasm.stdio import standard_input
 from maxwell.modules import resolve_module
 from maxwell.util.cache_dir import cache_dir
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.workdir import WorkDir
     from maxwell.engine.core.workload import Admitted
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
-    from maxwell.engine.subsystems.stdin import Inputs
+    from maxwell.engine.subsystems.stdin import StdinSubsystem
 
 
 class WasmDriver(Driver):
@@ -47,7 +47,7 @@ class WasmDriver(Driver):
         workdir: WorkDir,
         *,
         streams: GuestStreams | None,
-        inputs: Inputs | None,
+        inputs: StdinSubsystem | None,
         is_cancelled: Callable[[], bool],
     ) -> None:
         self._engine = engine
@@ -62,13 +62,13 @@ class WasmDriver(Driver):
             from maxwell.engine.drivers.wasm.dir_copies import DirectoryCopies
 
             self._copies = DirectoryCopies(
-                workdir.folder, fleet.base_dir, engine.warn, give_up=is_cancelled
+                workdir.directory, fleet.base_dir, engine.warn, is_cancelled=is_cancelled
             )
 
-    def _make_admissions(self, warn: Callable[[str], None] | None) -> Admissions:
+    def _make_admissions(self, warn: Callable[[str], None] | None) -> ModuleCompiler:
         environ = child_environment()
-        return Admissions(
-            self._workdir.folder,
+        return ModuleCompiler(
+            self._workdir.directory,
             cache_dir(environ),
             environ,
             on_compile=self._engine.journal.compiling,
@@ -115,12 +115,12 @@ class WasmDriver(Driver):
                 path = mount.host.resolve()
             else:
                 path = self._copies.copy_of(spec.name, mount.host)
-            host = self._workdir.text_of(path)
+            host = self._workdir.utf8_path(path)
             mounts.append({"guest": mount.guest, "host": host, "read_only": mount.read_only})
         return mounts
 
     def _stdin(self, entry: ProcessEntry) -> Message | None:
-        path = None if self._inputs is None else self._inputs.path_of(entry)
+        path = None if self._inputs is None else self._inputs.socket_path(entry)
         if path is not None:
             return {"socket": str(path)}
         return standard_input(entry.config, self._streams, self._workdir)

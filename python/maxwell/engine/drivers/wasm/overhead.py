@@ -27,7 +27,7 @@ SAMPLE_NS_MIN: Final = 1_000_000
 """Minimum unmetered CPU time for a meaningful sample."""
 SAMPLE_MODULE_BYTES_MAX: Final = 256 << 10
 """Larger modules are not sampled, because they take too long to compile."""
-SAMPLE_S_MAX: Final = 5.0
+SAMPLE_TIMEOUT_S: Final = 5.0
 """Timeout for all sampling. Eight programs with seven runs each take at most 2.8 s."""
 SAMPLE_PROGRAMS_MAX: Final = 8
 
@@ -62,26 +62,26 @@ def metering_overhead(programs: Iterable[Program]) -> float:
     bench` measures large programs.
     """
     samples: list[Sample] = []
-    unknown: list[Program] = []
+    uncached: list[Program] = []
     for program in list(programs)[:SAMPLE_PROGRAMS_MAX]:
         if program.cpu_ns < SAMPLE_NS_MIN or not _is_small(program.path):
             continue
-        kept = load_measurement(KIND, program.digest, Sample, age_s_max=AGE_S_MAX)
-        if kept is not None and (kept.unmetered_ns or kept.args == program.args[1:]):
-            samples.append(kept)
+        cached = load_measurement(KIND, program.digest, Sample, age_s_max=AGE_S_MAX)
+        if cached is not None and (cached.unmetered_ns or cached.args == program.args[1:]):
+            samples.append(cached)
         else:
-            unknown.append(program)
-    if unknown:
-        found = sample_programs([(str(program.path), program.args) for program in unknown])
+            uncached.append(program)
+    if uncached:
+        measured = sample_programs([(str(program.path), program.args) for program in uncached])
         # The first missing program hung or hit a limit. Cache an empty sample to avoid retries.
-        found += [(0, 0)] if len(found) < len(unknown) else []
-        for program, times in zip(unknown, found, strict=False):
+        measured += [(0, 0)] if len(measured) < len(uncached) else []
+        for program, times in zip(uncached, measured, strict=False):
             samples.append(Sample(*times, args=program.args[1:]))
             store_measurement(KIND, program.digest, samples[-1])
-    if sum(one.unmetered_ns for one in samples) < SAMPLE_NS_MIN:
+    if sum(timing.unmetered_ns for timing in samples) < SAMPLE_NS_MIN:
         samples = [_sieve()]
-    unmetered_ns = sum(one.unmetered_ns for one in samples)
-    return sum(one.metered_ns for one in samples) / unmetered_ns - 1 if unmetered_ns else 0.0
+    unmetered_ns = sum(timing.unmetered_ns for timing in samples)
+    return sum(timing.metered_ns for timing in samples) / unmetered_ns - 1 if unmetered_ns else 0.0
 
 
 def _is_small(path: Path) -> bool:
@@ -91,13 +91,13 @@ def _is_small(path: Path) -> bool:
 
 
 def _sieve() -> Sample:
-    known = load_measurement(KIND, "sieve", Sample, age_s_max=AGE_S_MAX)
-    if known is None:
+    cached = load_measurement(KIND, "sieve", Sample, age_s_max=AGE_S_MAX)
+    if cached is None:
         from maxwell.engine.drivers.wasm.calibration import sample_bytes
 
-        known = Sample(*sample(sample_bytes("sieve"), ("sieve", "10000000")))
-        store_measurement(KIND, "sieve", known)
-    return known
+        cached = Sample(*sample(sample_bytes("sieve"), ("sieve", "10000000")))
+        store_measurement(KIND, "sieve", cached)
+    return cached
 
 
 def sample_programs(programs: Sequence[tuple[str, Sequence[str]]]) -> list[tuple[int, int]]:
@@ -107,20 +107,20 @@ def sample_programs(programs: Sequence[tuple[str, Sequence[str]]]) -> list[tuple
     contains any hang or resource exhaustion.
     """
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             [sys.executable, "-m", "maxwell.engine.drivers.wasm.overhead_probe"],
             input=msgspec.json.encode(programs),
             capture_output=True,
             env=child_environment(),
-            timeout=SAMPLE_S_MAX,
+            timeout=SAMPLE_TIMEOUT_S,
             check=False,
             start_new_session=True,
         )
-        said = done.stdout
+        output = result.stdout
     except subprocess.TimeoutExpired as error:
-        said = error.stdout or b""
+        output = error.stdout or b""
     samples: list[tuple[int, int]] = []
-    for line in said.splitlines():
+    for line in output.splitlines():
         with suppress(msgspec.DecodeError, msgspec.ValidationError):
             samples.append(msgspec.json.decode(line, type=tuple[int, int]))
     return samples
@@ -133,15 +133,15 @@ def sample(wasm: bytes, args: Sequence[str]) -> tuple[int, int]:
     """
     from maxwell._native import KernelError, measure
 
-    given = list(args)
+    argv = list(args)
     try:
-        first = measure(wasm, args=given, wall_ns_max=SAMPLE_NS)[0]
+        first = measure(wasm, args=argv, wall_ns_max=SAMPLE_NS)[0]
         if not first.completed and first.calls == 0:
             return 0, 0
         # Stop both runs at the same host call, even if the guest busy-waits on its clock.
         calls = max(1, first.calls) if first.calls else None
-        metered = measure(wasm, args=given, calls_max=calls, repeat=3)
-        unmetered = measure(wasm, args=given, calls_max=calls, metered=False, repeat=3)
+        metered = measure(wasm, args=argv, calls_max=calls, repeat=3)
+        unmetered = measure(wasm, args=argv, calls_max=calls, metered=False, repeat=3)
     except KernelError:
         return 0, 0
     return min(run.cpu_ns for run in metered), min(run.cpu_ns for run in unmetered)

@@ -56,14 +56,14 @@ class GuestStreams:
         self._stdin = stdin
         self._queue: SimpleQueue[tuple[str, bytes] | None] = SimpleQueue()
         self._lock = threading.Lock()
-        self._waiting_bytes = 0
-        self._is_held = False
-        self._unread: list[str] = []
+        self._pending_bytes = 0
+        self._is_throttled = False
+        self._broken_streams: list[str] = []
         self._threads: dict[str, threading.Thread] = {}
-        self._awake, self._alarm = socket.socketpair()
-        self._awake.setblocking(False)
-        self._alarm.setblocking(False)
-        self._ours, self.relay = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self._wakeup_reader, self._wakeup_writer = socket.socketpair()
+        self._wakeup_reader.setblocking(False)
+        self._wakeup_writer.setblocking(False)
+        self._stdin_socket, self.relay = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         """`relay` becomes the standard input of the cells."""
         self.failures: dict[str, OSError] = {}
         """Write errors by stream name."""
@@ -72,77 +72,77 @@ class GuestStreams:
 
     def input(self) -> Message:
         """Starts the input thread and returns the stdin settings for the spawn message."""
-        self._start("stdin", self._answer)
+        self._ensure_thread("stdin", self._relay_stdin)
         return {"relay": {"terminal": _is_terminal(self._stdin)}}
 
     def write(self, stream: str, data: bytes) -> None:
         """Queues guest output without blocking."""
-        self._start("output", self._write_all)
+        self._ensure_thread("output", self._relay_output)
         with self._lock:
-            self._waiting_bytes += len(data)
+            self._pending_bytes += len(data)
         self._queue.put((stream, data))
 
     # Interface for the event loop.
 
     def fileno(self) -> int:
         """Returns a descriptor that is readable when `pending_messages` should be called."""
-        return self._awake.fileno()
+        return self._wakeup_reader.fileno()
 
     def pending_messages(self) -> list[Message]:
         """Returns pending flow-control and closed-stream messages for the cells."""
         with suppress(BlockingIOError):
-            self._awake.recv(4096)
+            self._wakeup_reader.recv(4096)
         with self._lock:
-            limit = LOW_WATERMARK_BYTES if self._is_held else HIGH_WATERMARK_BYTES
-            held, unread = self._waiting_bytes >= limit, self._unread
-            self._unread = []
-        messages: list[Message] = [{"op": "unread", "stream": _STREAMS[name]} for name in unread]
-        if held != self._is_held:
-            self._is_held = held
-            messages.append({"op": "hold", "on": held})
+            limit = LOW_WATERMARK_BYTES if self._is_throttled else HIGH_WATERMARK_BYTES
+            throttled, broken = self._pending_bytes >= limit, self._broken_streams
+            self._broken_streams = []
+        messages: list[Message] = [{"op": "unread", "stream": _STREAMS[name]} for name in broken]
+        if throttled != self._is_throttled:
+            self._is_throttled = throttled
+            messages.append({"op": "hold", "on": throttled})
         return messages
 
-    def await_reader(self, *, give_up: Callable[[], bool]) -> None:
+    def wait_for_drain(self, *, is_cancelled: Callable[[], bool]) -> None:
         """Blocks until pending output is below the high watermark. Virtual time is paused."""
-        while self._waiting_bytes >= HIGH_WATERMARK_BYTES and not give_up():
-            fdio.wait(self._awake.fileno(), select.POLLIN, timeout_ms=100)
+        while self._pending_bytes >= HIGH_WATERMARK_BYTES and not is_cancelled():
+            fdio.wait(self._wakeup_reader.fileno(), select.POLLIN, timeout_ms=100)
             with suppress(BlockingIOError):
-                self._awake.recv(4096)
+                self._wakeup_reader.recv(4096)
 
-    def hang_up(self) -> None:
+    def close_stdin(self) -> None:
         """Sends EOF on the guest's standard input."""
         with suppress(OSError):
-            self._ours.shutdown(socket.SHUT_RDWR)
+            self._stdin_socket.shutdown(socket.SHUT_RDWR)
 
-    def close(self, *, patience_s: float | None = None) -> int:
+    def close(self, *, timeout_s: float | None = None) -> int:
         """Drains pending output and returns the number of bytes left unwritten.
 
         Args:
-            patience_s: the timeout; None waits indefinitely or until Ctrl-C.
+            timeout_s: the timeout; None waits indefinitely or until Ctrl-C.
         """
-        self.hang_up()
+        self.close_stdin()
         self._queue.put(None)
-        end = None if patience_s is None else time.monotonic() + patience_s
+        deadline = None if timeout_s is None else time.monotonic() + timeout_s
         writer = self._threads.get("output")
         with suppress(KeyboardInterrupt):
             while writer is not None and writer.is_alive():
-                if end is not None and time.monotonic() >= end:
+                if deadline is not None and time.monotonic() >= deadline:
                     break
                 writer.join(0.05)
-        for end_of_pair in (self._ours, self.relay, self._awake, self._alarm):
-            end_of_pair.close()
-        return self._waiting_bytes
+        for endpoint in (self._stdin_socket, self.relay, self._wakeup_reader, self._wakeup_writer):
+            endpoint.close()
+        return self._pending_bytes
 
     # I/O threads. They are daemon threads, so a blocked one does not prevent exit.
 
-    def _start(self, name: str, work: Callable[[], None]) -> None:
+    def _ensure_thread(self, name: str, work: Callable[[], None]) -> None:
         if name not in self._threads:
             self._threads[name] = threading.Thread(target=work, name=name, daemon=True)
             self._threads[name].start()
 
-    def _answer(self) -> None:
+    def _relay_stdin(self) -> None:
         with suppress(OSError):
-            while self._ours.recv(1):
+            while self._stdin_socket.recv(1):
                 try:
                     data = fdio.read(self._stdin, RELAY_BYTES)
                 except OSError as error:
@@ -151,48 +151,50 @@ class GuestStreams:
                     if error.errno != errno.EBADF:
                         self.read_failure = error
                 if not data:
-                    self._ours.shutdown(socket.SHUT_RDWR)
+                    self._stdin_socket.shutdown(socket.SHUT_RDWR)
                     return
-                self._ours.send(data)
+                self._stdin_socket.send(data)
 
-    def _write_all(self) -> None:
-        unended = ""
+    def _relay_output(self) -> None:
+        unterminated = ""
         while (item := self._queue.get()) is not None:
             stream, data = item
             if stream not in self.failures:
                 try:
                     self._targets[stream](data)
-                    unended = "" if data.endswith(b"\n") else stream
+                    unterminated = "" if data.endswith(b"\n") else stream
                 except OSError as error:
                     self.failures[stream] = error
                     with self._lock:
-                        self._unread.append(stream)
+                        self._broken_streams.append(stream)
             with self._lock:
-                before = self._waiting_bytes
-                self._waiting_bytes -= len(data)
-                is_news = self._waiting_bytes < LOW_WATERMARK_BYTES <= before or bool(self._unread)
-            if is_news:
+                before = self._pending_bytes
+                self._pending_bytes -= len(data)
+                should_wake = self._pending_bytes < LOW_WATERMARK_BYTES <= before or bool(
+                    self._broken_streams
+                )
+            if should_wake:
                 with suppress(OSError):  # The socket is full or closed.
-                    self._alarm.send(b"!")
-        if unended in self._terminals:
+                    self._wakeup_writer.send(b"!")
+        if unterminated in self._terminals:
             # Start subsequent terminal output on a new line.
             with suppress(OSError):
-                self._targets[unended](b"\n")
+                self._targets[unterminated](b"\n")
 
 
 def standard_input(
-    process: ProcessConfig, streams: GuestStreams | None, place: WorkDir
+    process: ProcessConfig, streams: GuestStreams | None, work_dir: WorkDir
 ) -> Message | None:
     """Returns the stdin settings for a spawn message, or None for no input.
 
-    Inline input data is written to a temporary file in `place`.
+    Inline input data is written to a temporary file in `work_dir`.
     """
     path = process.stdin
     if process.stdin_data is not None:
-        path = place.folder / f"{process.name}.stdin"
+        path = work_dir.directory / f"{process.name}.stdin"
         path.write_bytes(process.stdin_data)
     if path is not None:
-        return {"file": place.text_of(path)}
+        return {"file": work_dir.utf8_path(path)}
     return None if streams is None else streams.input()
 
 

@@ -37,22 +37,22 @@ file or the target of a symlink.
 """
 
 
-class Pair(NamedTuple):
+class FingerprintPair(NamedTuple):
     """Fingerprints of an original file and its copy, taken at copy time."""
 
     host: Fingerprint
     copy: Fingerprint
 
 
-class Copy(NamedTuple):
+class DirectoryCopy(NamedTuple):
     """A process's private copy of one directory."""
 
     process: str
-    shown: str
+    display_name: str
     """The directory name to display in warnings."""
     host: Path
-    folder: Path
-    seen: dict[str, Pair]
+    directory: Path
+    fingerprints: dict[str, FingerprintPair]
     """Fingerprints of the copied files, by relative path."""
 
 
@@ -70,7 +70,7 @@ def fingerprint(path: Path) -> Fingerprint | None:
     return (kind,)
 
 
-def listed(paths: list[str]) -> str:
+def format_paths(paths: list[str]) -> str:
     """Formats a list of paths, truncated after `LISTED_MAX` entries."""
     more = f" and {len(paths) - LISTED_MAX:,} more" if len(paths) > LISTED_MAX else ""
     return ", ".join(paths[:LISTED_MAX]) + more
@@ -81,50 +81,55 @@ class WriteBack:
 
     Args:
         copy: the copy of an exited process.
-        place: the run's directory; the recovery directory is created next to it.
+        work_dir: the run's directory; the recovery directory is created next to it.
         writers: the last process to write each path, shared by all copies of a run.
     """
 
-    def __init__(self, copy: Copy, place: Path, writers: dict[Path, str]) -> None:
+    def __init__(self, copy: DirectoryCopy, work_dir: Path, writers: dict[Path, str]) -> None:
         self._copy = copy
-        self._place = place
+        self._work_dir = work_dir
         self._writers = writers
-        self._kept: Path | None = None
-        self._notes: defaultdict[str, list[str]] = defaultdict(list)
+        self._recovery_dir: Path | None = None
+        self._warnings: defaultdict[str, list[str]] = defaultdict(list)
 
     def run(self) -> list[str]:
         """Applies the process's changes to the original directory and returns warnings."""
-        now, seen = self._walk(), self._copy.seen
-        gone = [path for path in seen if path not in now or now[path][0] != seen[path].copy[0]]
+        current, initial = self._walk(), self._copy.fingerprints
+        removed = [
+            path
+            for path in initial
+            if path not in current or current[path][0] != initial[path].copy[0]
+        ]
         # Remove entries whose type changed first. Other removals come last, so a moved file exists
         # at its new path before the old one is deleted.
-        no_folders = {path for path, state in now.items() if state[0] != stat.S_IFDIR}
-        first = {path for path in gone if path in now or _is_below(path, no_folders)}
-        self._remove_all(first)
-        for path, state in now.items():
-            if path not in seen or (state != seen[path].copy):
+        non_directories = {path for path, state in current.items() if state[0] != stat.S_IFDIR}
+        replaced = {path for path in removed if path in current or _is_below(path, non_directories)}
+        self._remove_all(replaced)
+        for path, state in current.items():
+            if path not in initial or (state != initial[path].copy):
                 self._write(path, state)
-        self._remove_all(path for path in gone if path not in first)
+        self._remove_all(path for path in removed if path not in replaced)
         return [
-            f"{self._copy.shown}: {listed(paths)}: {text}" for text, paths in self._notes.items()
+            f"{self._copy.display_name}: {format_paths(paths)}: {text}"
+            for text, paths in self._warnings.items()
         ]
 
     def _walk(self) -> dict[str, Fingerprint]:
         """Fingerprints every entry in the copy, listing directories before their contents."""
         found: dict[str, Fingerprint] = {}
-        folders = [""]
-        while folders:
-            inside = folders.pop()
-            folder = self._copy.folder / inside
+        pending = [""]
+        while pending:
+            parent = pending.pop()
+            directory = self._copy.directory / parent
             # Grant the owner access so that the copy can be read and deleted.
-            folder.chmod(stat.S_IMODE(folder.stat().st_mode) | stat.S_IRWXU)
-            for name in sorted(os.listdir(folder)):
-                path = os.path.join(inside, name)
-                state = fingerprint(self._copy.folder / path)
+            directory.chmod(stat.S_IMODE(directory.stat().st_mode) | stat.S_IRWXU)
+            for name in sorted(os.listdir(directory)):
+                path = os.path.join(parent, name)
+                state = fingerprint(self._copy.directory / path)
                 assert state is not None, f"BUG: {path} vanished; please report"
                 found[path] = state
                 if state[0] == stat.S_IFDIR:
-                    folders.append(path)
+                    pending.append(path)
         return found
 
     def _remove_all(self, paths: Iterable[str]) -> None:
@@ -136,9 +141,9 @@ class WriteBack:
                 state = fingerprint(target)
                 if state is None:
                     continue
-                if state != self._copy.seen[path].host or not self._is_inside(target):
+                if state != self._copy.fingerprints[path].host or not self._is_inside(target):
                     text = f"changed during the run, so kept, though {process!r} removed it"
-                    self._notes[text] += [path]
+                    self._warnings[text] += [path]
                     continue
                 if state[0] == stat.S_IFDIR:
                     target.rmdir()
@@ -146,23 +151,25 @@ class WriteBack:
                     target.unlink()
                 self._writers[target] = process
             except OSError as error:
-                why = "other files are in it" if error.errno == errno.ENOTEMPTY else error.strerror
-                self._notes[f"not removed, though {process!r} removed it: {why}"] += [path]
+                reason = (
+                    "other files are in it" if error.errno == errno.ENOTEMPTY else error.strerror
+                )
+                self._warnings[f"not removed, though {process!r} removed it: {reason}"] += [path]
 
     def _write(self, path: str, state: Fingerprint) -> None:
         """Writes back one new or changed entry, handling conflicts and errors."""
-        source, target = self._copy.folder / path, self._copy.host / path
-        known = self._copy.seen.get(path)
+        source, target = self._copy.directory / path, self._copy.host / path
+        initial = self._copy.fingerprints.get(path)
         if fingerprint(source) is None:
             return  # Already moved to the recovery directory with its parent.
         try:
-            there = fingerprint(target)
+            target_state = fingerprint(target)
             if not self._is_inside(target):
                 self._move_to_recovery(path, "its folder is a link now")
-            elif there is None or (known is not None and there == known.host):
+            elif target_state is None or (initial is not None and target_state == initial.host):
                 self._put(source, target, state)
                 self._writers[target] = self._copy.process
-            elif not _is_same(source, state, target, there):
+            elif not _is_same(source, state, target, target_state):
                 self._save_conflict(path, source, target, state)
         except OSError as error:
             self._move_to_recovery(path, error.strerror or str(error))
@@ -190,23 +197,25 @@ class WriteBack:
             name = f"{stem}-{number}"
         self._put(source, target.with_name(name), state)
         other = self._writers.get(target)
-        who = "somebody else" if other is None else repr(other)
-        text = f"written by {who} and by {process!r}, whose version is beside it"
-        self._notes[text] += [f"{path} ({name})"]
+        other_writer = "somebody else" if other is None else repr(other)
+        text = f"written by {other_writer} and by {process!r}, whose version is beside it"
+        self._warnings[text] += [f"{path} ({name})"]
 
-    def _move_to_recovery(self, path: str, why: str) -> None:
+    def _move_to_recovery(self, path: str, reason: str) -> None:
         """Moves an entry that cannot be written back to the recovery directory."""
         process = self._copy.process
         try:
-            if self._kept is None:
-                self._kept = Path(tempfile.mkdtemp(prefix="maxwell-kept-", dir=self._place.parent))
-            kept = self._kept / path
-            kept.parent.mkdir(parents=True, exist_ok=True)
-            (self._copy.folder / path).rename(kept)
-            text = f"not written ({why}); what {process!r} made of it is in {self._kept}"
+            if self._recovery_dir is None:
+                self._recovery_dir = Path(
+                    tempfile.mkdtemp(prefix="maxwell-kept-", dir=self._work_dir.parent)
+                )
+            recovery_path = self._recovery_dir / path
+            recovery_path.parent.mkdir(parents=True, exist_ok=True)
+            (self._copy.directory / path).rename(recovery_path)
+            text = f"not written ({reason}); what {process!r} made of it is in {self._recovery_dir}"
         except OSError:
-            text = f"not written ({why}); what {process!r} made of it is lost"
-        self._notes[text] += [path]
+            text = f"not written ({reason}); what {process!r} made of it is lost"
+        self._warnings[text] += [path]
 
     def _is_inside(self, target: Path) -> bool:
         """Returns whether the target's parent path is free of symlinks."""
@@ -217,8 +226,8 @@ def _is_below(path: str, others: set[str]) -> bool:
     return any(str(parent) in others for parent in Path(path).parents)
 
 
-def _is_same(source: Path, state: Fingerprint, target: Path, there: Fingerprint) -> bool:
+def _is_same(source: Path, state: Fingerprint, target: Path, target_state: Fingerprint) -> bool:
     """Returns whether two files have the same content."""
-    if state[0] == there[0] == stat.S_IFREG:
+    if state[0] == target_state[0] == stat.S_IFREG:
         return filecmp.cmp(source, target, shallow=False)
-    return state == there
+    return state == target_state
