@@ -7,7 +7,7 @@ from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from maxwell.api.address import Address, find_node
-from maxwell.daemon.http.listen import BindAddress, parse_bind_address
+from maxwell.daemon.http.bind_address import BindAddress, parse_bind_address
 from maxwell.errors import ConfigError
 from maxwell.util.ip_address import is_loopback
 
@@ -92,3 +92,9 @@ def test_remote_plain_http_url_is_rejected() -> None:
         with pytest.raises(ConfigError, match="readable on its way") as refused:
             find_node(f"{text}/?token=secret", {})
         assert "secret" not in refused.value.message
+
+
+def test_address_keeps_released_attribute_names():
+    address = Address(host="node", port=7654, token="t", is_remote=True)
+    assert (address.is_away, address.takes_files) == (True, True)
+    assert address.whole == "https://node:7654/?token=t"

@@ -77,6 +77,21 @@ class Address(NamedTuple):
         """Whether files must be uploaded, because the client cannot use the node's paths."""
         return self.is_remote or bool(self.grant and not self.socket)
 
+    @property
+    def is_away(self) -> bool:
+        """The released name of `is_remote`."""
+        return self.is_remote
+
+    @property
+    def whole(self) -> str:
+        """The released name of `full_url`."""
+        return self.full_url
+
+    @property
+    def takes_files(self) -> bool:
+        """The released name of `requires_upload`."""
+        return self.requires_upload
+
 
 def find_node(
     location: str | os.PathLike[str] | None = None,
