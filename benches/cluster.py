@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 from harness import emit, note, parse_options
 from maxwell.client.local import LocalNode
-from maxwell.cluster.node_api import nodes
+from maxwell.cluster.node_api_models import nodes
 from maxwell.cluster.transport.local_server import LocalServer
 from node import cpu_s, daemon_pids
 

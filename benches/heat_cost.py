@@ -16,7 +16,7 @@ import time
 from harness import emit, parse_options
 from maxwell.heat import Ed25519Signer, HeatNode, Hosted, KeyRing, Reading
 from maxwell.heat.encryption import PacketCipher
-from maxwell.heat.entry import AGE, make_entry
+from maxwell.heat.gossip_entry import AGE, make_entry
 from maxwell.heat.wire import HEADER, Kind
 
 NODES = 39

@@ -30,7 +30,7 @@ from harness.programs import Program, large_programs, small_programs
 if TYPE_CHECKING:
     from collections.abc import Generator, Mapping
 
-    from maxwell.records.view import NodeView
+    from maxwell.records.status_snapshot import NodeView
 
 METERINGS: Final = ("timed", "counted")
 COMPETITORS: Final = (2, 100)

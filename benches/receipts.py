@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, NamedTuple, ParamSpec, TypeVar
 
 from harness import REPOSITORY, emit, note, parse_options
 from maxwell.config import parse_fleet
-from maxwell.config.table import Source
+from maxwell.config.table_reader import Source
 from maxwell.runner.fleet import run_fleet
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell._native import ENGINE_VERSION
 from maxwell.config import parse_fleet
-from maxwell.config.table import Source
+from maxwell.config.table_reader import Source
 from maxwell.runner.fleet import run_fleet
 from maxwell.util.machine import cores, processor, today
 from maxwell.version import __version__
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from maxwell.observe.report import Report
-    from maxwell.records.view import NodeView
+    from maxwell.records.status_snapshot import NodeView
 
 REPOSITORY: Final = Path(__file__).resolve().parents[2]
 GUESTS: Final = REPOSITORY / "build" / "guests"

@@ -8,7 +8,7 @@ from harness import GUESTS, REPOSITORY, SAMPLES, note
 from maxwell._native import measure
 from maxwell.config import load_fleet
 from maxwell.errors import MaxwellError
-from maxwell.modules import resolve_module
+from maxwell.module_resolver import resolve_module
 
 if TYPE_CHECKING:
     from os import PathLike

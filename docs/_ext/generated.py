@@ -1,6 +1,6 @@
 """Directives that write reference pages from the code, so that they cannot differ from it.
 
-`maxwell.cli.manual` writes the text, for `maxwell docs` too.
+`maxwell.cli.manual_sections` writes the text, for `maxwell docs` too.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from sphinx.application import Sphinx
 from sphinx.util.docutils import SphinxDirective
 
 from maxwell.cli.benchmark_tables import RESULTS_FILE
-from maxwell.cli.manual import GENERATED, SCHEMA
+from maxwell.cli.manual_sections import GENERATED, SCHEMA
 
 
 class Generated(SphinxDirective):

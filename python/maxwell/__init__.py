@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     )
     from maxwell.observe.report import Report
     from maxwell.records.run import CellRecord, ProcessRecord, RunRecord
-    from maxwell.records.view import NodeView, ProcessView
+    from maxwell.records.status_snapshot import NodeView, ProcessView
     from maxwell.runner.command.api import CompletedCommand, run, run_async
     from maxwell.runner.fleet import run_fleet
     from maxwell.runner.hypervisor import Hypervisor, Process
@@ -70,7 +70,7 @@ _HOMES: Final = {
     "maxwell.runner.hypervisor": ("Hypervisor", "Process"),
     "maxwell.runner.fleet": ("run_fleet",),
     "maxwell.records.run": ("CellRecord", "ProcessRecord", "RunRecord"),
-    "maxwell.records.view": ("NodeView", "ProcessView"),
+    "maxwell.records.status_snapshot": ("NodeView", "ProcessView"),
     "maxwell.observe.report": ("Report",),
     "maxwell.client.aio": ("connect",),
     "maxwell.client.sync": ("connect_sync",),

@@ -6,7 +6,7 @@ import os
 import resource
 from pathlib import Path
 
-from maxwell.api.logs import NOTE, STDERR, STDOUT, FrameDecoder, LogWriter, log_path
+from maxwell.api.log_files import NOTE, STDERR, STDOUT, FrameDecoder, LogWriter, log_path
 from maxwell.records.segments import RetentionPolicy
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.api.logs import STDOUT, LogWriter
+from maxwell.api.log_files import STDOUT, LogWriter
 from maxwell.api.state_dir import ConnectionInfo, StateDirectory, read_connection_info
 from maxwell.errors import ConfigError
 

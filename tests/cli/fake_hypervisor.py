@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, get_args
 
 import msgspec
 
-from maxwell.config.prices import resolve_prices
+from maxwell.config.reward_prices import resolve_prices
 from maxwell.observe.report import Report
 from maxwell.records.events import EventLog
-from maxwell.records.view import NodeView, Outcome
+from maxwell.records.status_snapshot import NodeView, Outcome
 from observe.synthetic_run import Guest, SyntheticRun
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from pathlib import Path
 from cli.conftest import REPOSITORY
 from cli.shell import blocks
 from maxwell.config import parse_fleet
-from maxwell.config.table import Source
+from maxwell.config.table_reader import Source
 
 DOCS = REPOSITORY / "docs"
 PAGES = sorted(

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.records.view import NodeView
+from maxwell.records.status_snapshot import NodeView
 from support.fleets import process, run
 from support.program import (
     CODE,

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from maxwell.cgroup_limits import GroupLimits, group_limits
 from maxwell.cli.doctor_checks import check_cgroup
 from maxwell.energy import HostPaths
 from maxwell.inference.memory_estimates import MEMORY_BYTES_MAX, memory_bytes_max
-from maxwell.limits import GroupLimits, group_limits
 
 if TYPE_CHECKING:
     from pathlib import Path

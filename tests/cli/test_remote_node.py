@@ -15,7 +15,7 @@ import pytest
 from cli.conftest import Maxwell
 from daemon.fake_engine import TOKEN, ApiFixture, serving
 from maxwell.api.state_dir import read_connection_info
-from maxwell.daemon.http.listen import BindAddress
+from maxwell.daemon.http.bind_address import BindAddress
 from maxwell.daemon.http.listeners import Listeners
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.storage.uploads import UploadStore

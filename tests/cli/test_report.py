@@ -12,8 +12,8 @@ import pytest
 from cli.conftest import Maxwell
 from daemon.conftest import child, served
 from daemon.fake_engine import ApiFixture
+from maxwell.api.daily_usage import TABLE, Used, usage_key
 from maxwell.api.state_dir import DATABASE_FILE
-from maxwell.api.usage import TABLE, Used, usage_key
 from maxwell.daemon.storage.database import Store
 
 __all__ = ["child", "served"]

@@ -8,7 +8,7 @@ from pathlib import Path
 from cluster.nodes import Member
 from maxwell.audit.node import segment_files
 from maxwell.receipts.receipt import Receipt
-from maxwell.receipts.single import iter_receipts
+from maxwell.receipts.standalone_receipt import iter_receipts
 from maxwell.receipts.store import read_file
 from maxwell.records.segments import find_records
 from support.program import await_true, maxwell

@@ -10,7 +10,7 @@ import pytest
 
 from cluster.nodes import cluster
 from daemon.test_backups import call, running_daemon
-from maxwell.cluster.node_api import drain
+from maxwell.cluster.node_api_models import drain
 from maxwell.errors import MaxwellError
 from support.program import await_true
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cluster.nodes import Member, cluster
-from maxwell.cluster.node_api import drain
+from maxwell.cluster.node_api_models import drain
 from maxwell.errors import MaxwellError
 from support.program import await_true
 

@@ -14,7 +14,7 @@ from cluster.nodes import Member
 from cluster.probe_job import ProbeJob
 from cluster.replicated_cluster import ReplicatedCluster, replicated_cluster
 from maxwell.cluster.demo import NODE_CONFIG
-from maxwell.cluster.node_api import drain, fail_fan
+from maxwell.cluster.node_api_models import drain, fail_fan
 from maxwell.errors import MaxwellError
 from support.program import await_true
 

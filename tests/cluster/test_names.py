@@ -11,8 +11,8 @@ from maxwell.cluster.core import actions
 from maxwell.cluster.core.placement import choose_node
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.rows import JobRow, NodeRow
-from maxwell.cluster.core.state import NameClaim
-from maxwell.cluster.jobs.attempts import AttemptJournal
+from maxwell.cluster.core.state_cache import NameClaim
+from maxwell.cluster.jobs.attempt_journal import AttemptJournal
 
 OTHER = NodeRow(name="b", id="id-b", epoch=1, bound=("same",))
 

@@ -17,7 +17,7 @@ from cluster.nodes import Member
 from cluster.probe_job import ProbeJob
 from maxwell.api.models import Process
 from maxwell.cluster.demo import NODE_CONFIG
-from maxwell.cluster.node_api import fail_fan
+from maxwell.cluster.node_api_models import fail_fan
 from support.program import await_true
 
 pytestmark = pytest.mark.slow

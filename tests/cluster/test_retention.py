@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from maxwell.cluster.core.rows import JobRow
-from maxwell.cluster.jobs import files
+from maxwell.cluster.jobs import file_transfer
 from maxwell.cluster.jobs.directories import JobDirectories
 from maxwell.daemon.storage.uploads import UploadStore
 
@@ -17,8 +17,8 @@ from maxwell.daemon.storage.uploads import UploadStore
     [(True, True, {"delivered"}), (True, False, set()), (False, False, set())],
 )
 def test_only_unused_files_expire(tmp_path, monkeypatch, is_connected, has_lease, expired):
-    monkeypatch.setattr(files, "POLL_INTERVAL_S", 0)
-    monkeypatch.setattr(files, "CLEANUP_S", 0)
+    monkeypatch.setattr(file_transfer, "POLL_INTERVAL_S", 0)
+    monkeypatch.setattr(file_transfer, "CLEANUP_S", 0)
     uploads, rows = UploadStore(tmp_path / "uploads"), {}
     for name, state, folder_at in [
         ("queued", "waiting", "/work"),
@@ -43,6 +43,6 @@ def test_only_unused_files_expire(tmp_path, monkeypatch, is_connected, has_lease
         directories=JobDirectories(tmp_path / "jobs", uploads),
     )
     with pytest.raises(IndexError):
-        asyncio.run(files.JobFiles(member, uploads).retain())
+        asyncio.run(file_transfer.JobFiles(member, uploads).retain())
     UploadStore(uploads.folder).sweep(())
     assert {name for name, row in rows.items() if uploads.find(row.folder) is None} == expired

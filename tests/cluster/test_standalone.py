@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 from daemon.daemon_process import DaemonProcess
-from maxwell.cluster.node_api import nodes
+from maxwell.cluster.node_api_models import nodes
 from support.program import assert_refused, await_true, maxwell
 
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from maxwell.errors import ModuleError
-from maxwell.modules import resolve_folder, resolve_module
+from maxwell.module_resolver import resolve_folder, resolve_module
 from maxwell.util.cache_dir import cache_dir
 
 if TYPE_CHECKING:

@@ -21,9 +21,9 @@ from pathlib import Path
 import msgspec
 
 from maxwell.api import models as api
-from maxwell.api.logs import STDOUT, LogWriter
-from maxwell.api.metrics import AccountMetrics, CommitMetrics, MetricsSnapshot
-from maxwell.api.usage import Used
+from maxwell.api.daily_usage import Used
+from maxwell.api.log_files import STDOUT, LogWriter
+from maxwell.api.metrics_snapshot import AccountMetrics, CommitMetrics, MetricsSnapshot
 from maxwell.daemon.http.listeners import Listeners
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.channel import RpcChannel

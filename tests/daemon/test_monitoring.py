@@ -11,8 +11,8 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from daemon.fake_engine import Client
+from maxwell.api.daily_usage import read_daily_usage
 from maxwell.api.state_dir import DATABASE_FILE, read_connection_info
-from maxwell.api.usage import read_daily_usage
 from maxwell.client.sync import connect_sync
 from support.program import HANG_S, await_true, started
 

@@ -32,12 +32,12 @@ from maxwell.api.auth_token import ReloadingToken, load_or_create_token
 from maxwell.client import aio
 from maxwell.client import sync as client
 from maxwell.daemon.http.auth import TokenAuthMiddleware
+from maxwell.daemon.http.bind_address import BindAddress, listen
 from maxwell.daemon.http.certificate import (
     ReloadingTlsContext,
     load_certificate,
     self_signed_certificate,
 )
-from maxwell.daemon.http.listen import BindAddress, listen
 from maxwell.daemon.http.listeners import Listeners
 from maxwell.errors import MaxwellError
 

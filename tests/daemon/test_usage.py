@@ -15,7 +15,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from maxwell._native import Slot
-from maxwell.api.usage import Used, read_daily_usage
+from maxwell.api.daily_usage import Used, read_daily_usage
 from maxwell.config.schema import ProcessConfig
 from maxwell.daemon.storage import usage
 from maxwell.daemon.storage.database import Store

@@ -13,7 +13,7 @@ import pytest
 from maxwell.config import ProcessConfig
 from maxwell.engine.core.job_limits import admit_credits
 from maxwell.engine.core.process import ProcessEntry
-from maxwell.engine.direct.slot import CommandSlot
+from maxwell.engine.direct.usage_counters import CommandSlot
 from maxwell.engine.drivers.process.call_funds import CallEnergy
 from maxwell.engine.subsystems.top_up import TopUps
 from maxwell.gateway.purse import Purse

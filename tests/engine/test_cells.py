@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from maxwell.engine.cells.handle import RECEIVE_BYTES_MAX, RESTART_WINDOW_NS, RESTARTS_MAX, Cell
-from maxwell.engine.core.protocol import EpochReport, encode_frame
+from maxwell.engine.core.cell_protocol import EpochReport, encode_frame
 
 
 class SocketOnlyCell(Cell):

@@ -13,7 +13,7 @@ from typing import cast
 import pytest
 
 from maxwell.records.events import read_events
-from maxwell.records.view import NodeView
+from maxwell.records.status_snapshot import NodeView
 from support.fleets import Run, exited, process, run
 from support.guests import REPOSITORY, SLEEP_FOREVER, hostile_set, program, write
 from support.program import (

@@ -1,7 +1,7 @@
 """Fixtures that run the real gateway against a local mock provider.
 
 The gateway runs in a thread instead of a subprocess, so its dependencies are imported only once.
-`test_endpoint.py` covers the subprocess.
+`test_process_lifecycle.py` covers the subprocess.
 """
 
 from __future__ import annotations

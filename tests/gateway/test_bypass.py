@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from maxwell.gateway.bypass import bypass_warnings, is_provider_key
+from maxwell.gateway.bypass_detection import bypass_warnings, is_provider_key
 from maxwell.gateway.environment import GATEWAY_VARIABLE, new_key, variables, without_keys
 from maxwell.gateway.providers import PROVIDERS
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from maxwell.errors import ConfigError
-from maxwell.gateway.bypass import bypass_warnings
+from maxwell.gateway.bypass_detection import bypass_warnings
 from maxwell.gateway.environment import is_set_up, providers, with_providers, without_keys
 from maxwell.gateway.handle import Gateway
 from maxwell.gateway.providers import PROVIDERS

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.modules import resolve_folder
+from maxwell.module_resolver import resolve_folder
 from maxwell.prepare import cpython, netlist, packages
 from maxwell.prepare.step_cache import PrepareError, StepCache, run_command
 from support.program import HANG_S

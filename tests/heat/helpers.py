@@ -6,7 +6,7 @@ from random import Random
 from typing import Any
 
 from maxwell.heat import Ed25519Signer, HeatNode, HeatSettings, KeyRing, Reading, StandInKeys
-from maxwell.heat.entry import State, make_entry
+from maxwell.heat.gossip_entry import State, make_entry
 from maxwell.heat.signing import Signer, StandInSigner
 
 KEYS = StandInKeys(b"tests")

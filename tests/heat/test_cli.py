@@ -10,7 +10,7 @@ from PIL import Image
 
 from maxwell.cli import main
 from maxwell.heat.host_sensors import Thermometer
-from maxwell.market.thermal import ThermalReserve
+from maxwell.market.thermal_reserve_price import ThermalReserve
 
 Capture = pytest.CaptureFixture[str]
 

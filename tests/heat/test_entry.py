@@ -9,7 +9,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from heat.helpers import entry_body
-from maxwell.heat.entry import BODY, BODY_BYTES, ENTRY_BYTES, IDENTITY, Entry, State, plausible
+from maxwell.heat.gossip_entry import (
+    BODY,
+    BODY_BYTES,
+    ENTRY_BYTES,
+    IDENTITY,
+    Entry,
+    State,
+    plausible,
+)
 
 
 def test_sizes_match_wire_format() -> None:

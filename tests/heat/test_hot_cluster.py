@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cluster.nodes import cluster
-from maxwell.cluster.node_api import fail_fan
+from maxwell.cluster.node_api_models import fail_fan
 from support.program import await_true
 
 NODE = """[node]

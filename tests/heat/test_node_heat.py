@@ -20,7 +20,7 @@ from maxwell.engine.subsystems.thermal import BLIND_CAP_PPM, PPM, NodeHeat, sens
 from maxwell.errors import ConfigError, EnergyError
 from maxwell.market.ledger import Ledger
 from maxwell.market.mint import PowerMint
-from maxwell.records.view import NodeView
+from maxwell.records.status_snapshot import NodeView
 from support.fleets import process, run
 
 CONFIG = HeatConfig(sensor="auto")

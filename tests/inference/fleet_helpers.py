@@ -12,7 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from maxwell.proofs import Network, load_onnx
-from maxwell.records.view import NodeView
+from maxwell.records.status_snapshot import NodeView
 from support.fleets import Run, Table, process, run
 from support.guests import REPOSITORY, wasm
 

@@ -19,7 +19,7 @@ import pytest
 
 from inference.fleet_helpers import MLP, inference_process, inputs, network, run_inference_fleet
 from maxwell.config import ModelConfig
-from maxwell.engine.subsystems.inference import batch_max
+from maxwell.engine.subsystems.inference_jobs import batch_max
 from maxwell.errors import ConfigError
 from maxwell.inference.costs import ModelDimensions
 from maxwell.inference.memory_estimates import BASE_BYTES, job_bytes, registered_bytes
@@ -154,7 +154,9 @@ def test_batch_size_is_limited_by_memory() -> None:
 def test_run_rejects_model_exceeding_host_memory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("maxwell.engine.subsystems.inference.memory_bytes_max", lambda: BASE_BYTES)
+    monkeypatch.setattr(
+        "maxwell.engine.subsystems.inference_jobs.memory_bytes_max", lambda: BASE_BYTES
+    )
     with pytest.raises(ConfigError) as caught:
         run_inference_fleet([inference_process("t")], folder=tmp_path)
     assert caught.value.code == "MX1732"

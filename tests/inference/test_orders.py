@@ -20,7 +20,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from inference.fleet_helpers import MACS, MLP, inputs, network
 from maxwell.config import ModelConfig, RewardConfig
-from maxwell.config.proof_options import parse_proof
+from maxwell.config.proof_reward_options import parse_proof
 from maxwell.errors import ConfigError, LedgerError, ProofError
 from maxwell.inference.claim_signer import ClaimSigner
 from maxwell.inference.costs import ModelDimensions

@@ -26,11 +26,11 @@ from inference.fleet_helpers import (
     network,
     run_inference_fleet,
 )
-from maxwell.observe.unfinished import unfinished_process
+from maxwell.observe.interrupted_run import unfinished_process
 from maxwell.proofs import Model, semantics
 from maxwell.proofs.secret_vectors import sums_of
 from maxwell.records.run import ProcessRecord
-from maxwell.records.view import NodeView
+from maxwell.records.status_snapshot import NodeView
 from support.fleets import Run
 from support.guests import REPOSITORY, write
 from support.program import cells_of, is_running, maxwell, report_of

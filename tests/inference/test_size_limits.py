@@ -7,8 +7,8 @@ import pytest
 
 from inference.fleet_helpers import network
 from maxwell.engine.cells.handle import batches_of
-from maxwell.engine.core.protocol import FRAME_BYTES_MAX, Message, encode_frame
-from maxwell.engine.subsystems.inference import CALL_NS_MAX, batch_max
+from maxwell.engine.core.cell_protocol import FRAME_BYTES_MAX, Message, encode_frame
+from maxwell.engine.subsystems.inference_jobs import CALL_NS_MAX, batch_max
 from maxwell.errors import ProofError
 from maxwell.inference.costs import ModelDimensions
 from maxwell.inference.guest_abi import CALL_BYTES_MAX

@@ -29,10 +29,10 @@ from inference.test_run import ENOENT, price, provers, spent
 from maxwell.inference.costs import ModelDimensions
 from maxwell.inference.prover_client import Prover
 from maxwell.inference.prover_protocol import Job
-from maxwell.observe.unfinished import unfinished_process
+from maxwell.observe.interrupted_run import unfinished_process
 from maxwell.proofs.secret_vectors import sums_of
 from maxwell.proofs.tiers import Tier
-from maxwell.records.view import NodeView
+from maxwell.records.status_snapshot import NodeView
 from support.guests import write
 from support.program import (
     HANG_S,

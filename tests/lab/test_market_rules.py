@@ -11,8 +11,16 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.lab import research
-from maxwell.lab.economy import ACCOUNTS, PARTS, SILENT, STRATEGIES, economy, market, stride
+from maxwell.lab import agent_policy_comparison
+from maxwell.lab.auction_fairness import (
+    ACCOUNTS,
+    PARTS,
+    SILENT,
+    STRATEGIES,
+    economy,
+    market,
+    stride,
+)
 from maxwell.lab.finding import Finding
 from maxwell.lab.finding_plot import figure_svg
 from maxwell.lab.jevons import ELASTICITIES, jevons, simulate_demand
@@ -64,8 +72,10 @@ def test_overstating_and_splitting_gain_under_stride_and_not_in_the_market() -> 
 @pytest.mark.extended
 @pytest.mark.native
 def test_quality_weighting_increases_bits_per_joule(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(research, "SIDES", ("equal shares", "market", "market, weighed"))
-    found = figures(research.information([1]))
+    monkeypatch.setattr(
+        agent_policy_comparison, "SIDES", ("equal shares", "market", "market, weighed")
+    )
+    found = figures(agent_policy_comparison.information([1]))
     assert (found["equal shares"][3] or 0) > 0.9
     assert (found["market, weighed"][0] or 0) > (found["market"][0] or 0) > 0
 

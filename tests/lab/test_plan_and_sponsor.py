@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from maxwell.errors import ConfigError
 from maxwell.lab import Plan
 from maxwell.lab.plan import CORES_MAX, FIRST, KINDS, LEECHES_MAX, OFFSETS, SPAN
-from maxwell.lab.sponsor import LIST_NAME, WRONG_ANSWERS_MAX, Sponsor
+from maxwell.lab.result_verifier import LIST_NAME, WRONG_ANSWERS_MAX, Sponsor
 from maxwell.util.primes import is_prime
 
 PLAN = Plan(leeches=1, seed=1, cores=1)

@@ -10,8 +10,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from maxwell.lab.cgroup import CpuGroups, remove_stale
+from maxwell.lab.process_control import Worker
 from maxwell.lab.schedulers import PERIOD_NS, TICK_NS, Allowance, Quota, Stride
-from maxwell.lab.worker import Worker
 
 
 class FakeWorker:

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from maxwell.errors import InsufficientEnergy, LedgerError
-from maxwell.market.allowances import Allowance
+from maxwell.market.grant_limits import Allowance
 from maxwell.market.ledger import Ledger
 from maxwell.records.credits import Lease
 

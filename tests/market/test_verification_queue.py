@@ -12,9 +12,9 @@ from market.test_rewards import ledger, rejection_reasons, reward
 from maxwell.config.resolver_options import Stream
 from maxwell.errors import LedgerError
 from maxwell.market import regex_resolver, verification_queue
+from maxwell.market.process_counter_checks import ProcessId
 from maxwell.market.resolvers import Verdict
 from maxwell.market.rewards import RewardBook
-from maxwell.market.slot_counters import ProcessId
 from maxwell.market.verification_queue import (
     BACKLOG_BYTES_MAX,
     NODE_BUDGET_NS,

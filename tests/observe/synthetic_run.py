@@ -14,7 +14,7 @@ from maxwell.energy import EnergyModel, EnergySplit
 from maxwell.records.credits import Credits
 from maxwell.records.events import EventLog
 from maxwell.records.run import REPORT_SCHEMA, CellRecord, ProcessRecord, RunRecord
-from maxwell.records.view import NodeView, Outcome, ProcessState, ProcessView
+from maxwell.records.status_snapshot import NodeView, Outcome, ProcessState, ProcessView
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -13,7 +13,7 @@ from rich.console import Console
 from maxwell.observe.explain import RULES, explain_process, explanation_json, opening_credits
 from maxwell.observe.explain_text import explanation_view
 from maxwell.observe.report import Report
-from maxwell.records.view import Outcome
+from maxwell.records.status_snapshot import Outcome
 
 if TYPE_CHECKING:
     from pathlib import Path

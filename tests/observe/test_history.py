@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from maxwell.errors import ConfigError
-from maxwell.observe.history import LAST_SAMPLES, POINTS_MAX, read_history
+from maxwell.observe.event_log_replay import LAST_SAMPLES, POINTS_MAX, read_history
 from maxwell.records.events import EventLog
 
 if TYPE_CHECKING:

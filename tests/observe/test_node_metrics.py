@@ -15,9 +15,9 @@ from prometheus_client import Metric
 from prometheus_client.parser import text_string_to_metric_families
 
 from daemon.fake_engine import process
-from maxwell.api.metrics import AccountMetrics, CommitMetrics, MetricsSnapshot
+from maxwell.api.daily_usage import Used
+from maxwell.api.metrics_snapshot import AccountMetrics, CommitMetrics, MetricsSnapshot
 from maxwell.api.models import Node
-from maxwell.api.usage import Used
 from maxwell.observe.grafana_dashboard import WIDTH, dashboard_json
 from maxwell.observe.node_metrics import metrics_text
 from maxwell.records.credits import Credits

@@ -12,7 +12,7 @@ from maxwell.energy import EnergySplit
 from maxwell.observe.number_format import joules
 from maxwell.observe.report import Report
 from maxwell.observe.table import energy_line, live_table, report_table, run_line, summary
-from maxwell.records.view import NodeView
+from maxwell.records.status_snapshot import NodeView
 from observe.synthetic_run import SyntheticRun, large_fleet
 
 

@@ -7,8 +7,8 @@ from io import StringIO
 
 import pytest
 
-from maxwell.api.usage import AccountDay
-from maxwell.observe.usage import csv_text, usage_lines
+from maxwell.api.daily_usage import AccountDay
+from maxwell.observe.usage_format import csv_text, usage_lines
 
 
 def day(account: str, **figures: int) -> AccountDay:

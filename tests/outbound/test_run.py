@@ -10,7 +10,7 @@ import pytest
 
 from maxwell.config import RequestConfig
 from maxwell.engine.cells.handle import batches_of
-from maxwell.engine.core.protocol import Message, encode_frame
+from maxwell.engine.core.cell_protocol import Message, encode_frame
 from maxwell.errors import ConfigError
 from maxwell.outbound.broker import Broker, RequestResult
 from outbound.conftest import Server

@@ -18,7 +18,7 @@ import numpy as np
 import pytest
 
 from cli.conftest import Maxwell, here, maxwell
-from maxwell.config.proof_options import parse_proof
+from maxwell.config.proof_reward_options import parse_proof
 from maxwell.errors import ConfigError, ProofError
 from maxwell.proofs import (
     InputOpening,

@@ -19,8 +19,8 @@ from maxwell.config.schema import ProcessConfig
 from maxwell.daemon.storage.audit_log import AuditLog
 from maxwell.energy import NodeReading
 from maxwell.engine.core.process import ExitStatus, ProcessEntry
-from maxwell.engine.direct.slot import CommandSlot
-from maxwell.engine.drivers.process.config import admitted_program
+from maxwell.engine.direct.usage_counters import CommandSlot
+from maxwell.engine.drivers.process.single_command_fleet import admitted_program
 from maxwell.market.ledger import Ledger
 from maxwell.records.run import exit_event_fields
 from maxwell.records.wall_clock import MonotonicWallClock

@@ -20,7 +20,12 @@ from maxwell.receipts.cbor import encode
 from maxwell.receipts.fields import COMPONENTS
 from maxwell.receipts.receipt import decode_receipt
 from maxwell.receipts.run_writer import RunReceiptWriter
-from maxwell.receipts.single import find_receipt, is_standalone, iter_receipts, verify_standalone
+from maxwell.receipts.standalone_receipt import (
+    find_receipt,
+    is_standalone,
+    iter_receipts,
+    verify_standalone,
+)
 from maxwell.receipts.statements import Batch, Opening, read_batch, read_opening, read_summary
 from maxwell.receipts.store import ReceiptFile, read_items
 from maxwell.receipts.verify import Verifier

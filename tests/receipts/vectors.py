@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from maxwell.receipts.cbor import encode
-from maxwell.receipts.single import find_receipt
+from maxwell.receipts.standalone_receipt import find_receipt
 from maxwell.receipts.store import read_items
 from receipts.synthetic_run import SEED, signer, write_run
 

@@ -17,7 +17,7 @@ import pytest
 
 import maxwell
 from maxwell import ConfigError, GuestError, Hypervisor, MaxwellError
-from maxwell.records.view import NodeView
+from maxwell.records.status_snapshot import NodeView
 from support.fleets import check_sums
 from support.guests import SLEEP_FOREVER, program, write
 from support.program import environment

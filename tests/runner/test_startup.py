@@ -10,9 +10,9 @@ import sys
 
 import pytest
 
-from maxwell.engine.core.workdir import child_environment
+from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.engine.drivers.wasm.admission import ModuleCompiler
-from maxwell.modules import resolve_module
+from maxwell.module_resolver import resolve_module
 
 TRACING_SCRIPT = """
 import json, sys

@@ -14,7 +14,7 @@ from maxwell.observe.report import Report
 from maxwell.receipts.key import node_signer
 from maxwell.records.events import Event, read_events
 from maxwell.records.run import ProcessRecord
-from maxwell.records.view import NodeView
+from maxwell.records.status_snapshot import NodeView
 from maxwell.runner.fleet import run_fleet
 
 Table = Mapping[str, object]

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from maxwell.util.extras import extra_command
+from maxwell.util.install_hints import extra_command
 from support.guests import REPOSITORY
 
 
@@ -21,7 +21,9 @@ def test_extra_expands_to_its_packages(extra: str, package: str) -> None:
 
 def test_install_command_uses_uv_without_pip() -> None:
     """`python -S` hides site-packages, which makes pip unavailable."""
-    code = "from maxwell.util.extras import install_command; print(install_command('a b', 'c'))"
+    code = (
+        "from maxwell.util.install_hints import install_command; print(install_command('a b', 'c'))"
+    )
     result = subprocess.run(
         [sys.executable, "-S", "-c", code],
         env={"PYTHONPATH": str(REPOSITORY / "python")},

@@ -16,7 +16,7 @@ from maxwell.records.states import Outcome, ProcessState
 API: Final = "/v1"
 """Path prefix of the API."""
 LOGS_TYPE: Final = "application/vnd.maxwell.logs"
-"""Content type of the framed log format in `maxwell.api.logs`."""
+"""Content type of the framed log format in `maxwell.api.log_files`."""
 
 
 class Submission(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):

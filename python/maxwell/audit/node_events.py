@@ -6,9 +6,9 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Final, Self
 
 from maxwell.audit.grants import EVENTS
-from maxwell.audit.report import DERIVED, NAMES, expected_values
 from maxwell.audit.supply import EVENT as ALLOWED_EVENT
 from maxwell.audit.supply import read_mint_limits
+from maxwell.audit.verify_report import DERIVED, NAMES, expected_values
 from maxwell.errors import BadReceipt
 from maxwell.records.events import parse_event
 

@@ -38,7 +38,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             return 0
     try:
         from maxwell.cli.app import run_command_line
-        from maxwell.util.signals import reset_inherited_signals
+        from maxwell.util.reset_signals import reset_inherited_signals
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
     reset_inherited_signals()

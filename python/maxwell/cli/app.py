@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 
-from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import configure_encoding
 from maxwell.cli.ui.stdio import drop_output
 from maxwell.errors import MaxwellError, near_miss

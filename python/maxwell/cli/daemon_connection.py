@@ -80,7 +80,7 @@ def print_process(process: Process, *, json: bool) -> None:
     if json:
         print_json(process)
         return
-    from maxwell.observe.processes import bid_text
+    from maxwell.observe.process_list_format import bid_text
 
     sys.stdout.write(f"{bid_text(process)}\n")
 

@@ -256,7 +256,7 @@ def check_shared_memory(directory: Path) -> Check:
 
 def check_cgroup(host: HostPaths) -> Check:
     """Reports cgroup CPU and memory limits."""
-    from maxwell.limits import group_limits
+    from maxwell.cgroup_limits import group_limits
 
     found = group_limits(host)
     limits: list[str] = []

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
-    from maxwell.cli.options.settings import Settings
+    from maxwell.cli.options.output_flags import Settings
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.observe.report import Report
     from maxwell.records.run_directory import RunDirectory

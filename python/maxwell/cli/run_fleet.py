@@ -24,10 +24,10 @@ from maxwell.records.run_directory import RunDirectory, next_run_directory
 from maxwell.records.states import exit_code
 
 if TYPE_CHECKING:
-    from maxwell.cli.options.settings import Settings
+    from maxwell.cli.options.output_flags import Settings
     from maxwell.config import FleetConfig
     from maxwell.observe.report import Report
-    from maxwell.records.view import NodeView
+    from maxwell.records.status_snapshot import NodeView
 
 RUNS_FOLDER: Final = Path("runs")
 """Default parent of run directories: `runs/NAME-1`, `runs/NAME-2` and so on."""

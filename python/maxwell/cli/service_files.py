@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, ParamSpec, cast
 import click
 from click.core import ParameterSource
 
-from maxwell.cli.options.settings import Settings
+from maxwell.cli.options.output_flags import Settings
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

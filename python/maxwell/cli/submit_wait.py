@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.api.logs import STDERR, STDOUT
+from maxwell.api.log_files import STDERR, STDOUT
 from maxwell.cli.ui.console import print_maxwell_error, print_note, print_warning
 from maxwell.cli.ui.notices import announce, print_bill
 from maxwell.client.requests import returncode
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from types import FrameType
 
     from maxwell.api.models import Submission
-    from maxwell.cli.options.settings import Settings
+    from maxwell.cli.options.output_flags import Settings
     from maxwell.client.sync import SyncNode, SyncProcess
 
 EXIT_INTERRUPTED: Final = 130
@@ -135,7 +135,10 @@ def _forward_stdin(process: SyncProcess) -> None:
 
 
 def _forward_output(process: SyncProcess) -> bool:
-    """Forwards process output; on a broken pipe, kills it and returns False."""
+    """Copies the process's output to local stdout and stderr.
+
+    Returns True when the output ends. On a broken pipe, kills the process and returns False.
+    """
     targets = {STDOUT: sys.stdout.fileno(), STDERR: sys.stderr.fileno()}
     for stream, data in process.output():
         if stream not in targets:

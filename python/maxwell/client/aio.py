@@ -10,7 +10,7 @@ import aiohttp
 from yarl import URL
 
 from maxwell.api.address import Address, find_node, unreachable_error
-from maxwell.api.logs import FrameDecoder
+from maxwell.api.log_files import FrameDecoder
 from maxwell.api.models import (
     Account,
     Change,
@@ -26,7 +26,7 @@ from maxwell.api.models import (
 )
 from maxwell.client import requests
 from maxwell.client.handle import Handle
-from maxwell.client.output import LineDecoder, OutputCollector
+from maxwell.client.log_decoder import LineDecoder, OutputCollector
 from maxwell.client.submission import Terms, fleet_submission, submission
 from maxwell.errors import NodeError
 
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     )
     from typing import Self, Unpack
 
-    from maxwell.client.upload import UploadFile
+    from maxwell.client.upload_selection import UploadFile
 
 T = TypeVar("T")
 ANSWER: Final = aiohttp.ClientTimeout(total=30, sock_connect=10)
@@ -96,7 +96,7 @@ class AsyncNode:
     async def send(self, work: Submission) -> list[AsyncProcess]:
         """Sends a raw API submission, first uploading any files that the node needs."""
         if self.address.requires_upload or work.inputs:
-            from maxwell.client.upload import pack
+            from maxwell.client.upload_selection import pack
 
             work, files = await asyncio.to_thread(pack, work, is_away=self.address.requires_upload)
             for digest, content in files.items():

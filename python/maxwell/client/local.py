@@ -19,7 +19,7 @@ from maxwell.api.address import Address
 from maxwell.api.state_dir import SOCKET_FILE, read_connection_info
 from maxwell.client.aio import AsyncNode
 from maxwell.client.sync import SyncNode
-from maxwell.engine.core.workdir import child_environment
+from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.errors import NodeError
 
 if TYPE_CHECKING:

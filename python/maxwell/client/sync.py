@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from typing import Self, Unpack
 
     from maxwell.client.submission import Terms
-    from maxwell.client.upload import UploadFile
+    from maxwell.client.upload_selection import UploadFile
 
 T = TypeVar("T")
 RESPONSE_TIMEOUT_S: Final = 30.0
@@ -100,7 +100,7 @@ class SyncNode:
     def send(self, work: Submission) -> list[SyncProcess]:
         """Sends a raw API submission, first uploading any files that the node needs."""
         if self.address.requires_upload or work.inputs:
-            from maxwell.client.upload import pack
+            from maxwell.client.upload_selection import pack
 
             work, files = pack(work, is_away=self.address.requires_upload)
             for digest, content in files.items():
@@ -292,7 +292,7 @@ class SyncProcess(Handle):
 
     def logs(self, *, follow: bool = True) -> Iterator[str]:
         """Yields stdout and stderr lines; with `follow`, until the process exits."""
-        from maxwell.client.output import LineDecoder
+        from maxwell.client.log_decoder import LineDecoder
 
         decoder = LineDecoder()
         for data in self._log_chunks(follow=follow):
@@ -301,7 +301,7 @@ class SyncProcess(Handle):
 
     def output(self, *, follow: bool = True) -> Iterator[tuple[int, bytes]]:
         """Yields output as `(stream, bytes)`: 1 is stdout, 2 stderr and 0 a daemon message."""
-        from maxwell.api.logs import FrameDecoder
+        from maxwell.api.log_files import FrameDecoder
 
         frames = FrameDecoder()
         for data in self._log_chunks(follow=follow):
@@ -317,7 +317,7 @@ class SyncProcess(Handle):
         """Sends `input`, waits for the process to exit and returns `(stdout, stderr)`."""
         from concurrent.futures import ThreadPoolExecutor
 
-        from maxwell.client.output import OutputCollector
+        from maxwell.client.log_decoder import OutputCollector
 
         with ThreadPoolExecutor(1) as executor:
             writing = None if input is None else executor.submit(self.write, input)

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.daemon.http.engine_client import EngineClient
-    from maxwell.daemon.http.history import History
+    from maxwell.daemon.http.recent_samples import History
     from maxwell.daemon.storage.uploads import UploadStore
 
 

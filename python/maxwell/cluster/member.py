@@ -22,11 +22,11 @@ from maxwell.cluster.core import actions
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.jobs.billing import RemoteBilling
 from maxwell.cluster.jobs.directories import JOBS_DIR, JobDirectories
-from maxwell.cluster.jobs.failures import log, supervise
-from maxwell.cluster.jobs.files import JobFiles
+from maxwell.cluster.jobs.error_boundary import log, supervise
+from maxwell.cluster.jobs.file_transfer import JobFiles
 from maxwell.cluster.jobs.heat import ThermalMigration
 from maxwell.cluster.jobs.local import LocalJobs
-from maxwell.cluster.jobs.pinned import PinnedProcesses
+from maxwell.cluster.jobs.name_reservations import PinnedProcesses
 from maxwell.cluster.transport.jetstream import ClusterStore, connect, redact_url
 from maxwell.cluster.transport.relay import Relay
 from maxwell.daemon.rpc import messages
@@ -346,7 +346,7 @@ class Member:
             await asyncio.sleep(METRICS_INTERVAL_S)
 
     async def _prune_jobs(self) -> None:
-        """Deletes this node's oldest finished jobs once the cluster has over `FINISHED_JOBS_MAX`."""
+        """Deletes this node's oldest finished jobs if the cluster exceeds `FINISHED_JOBS_MAX`."""
         assert self._store is not None
         ended = [row for row in self.jobs.values() if row.state == "ended" and not row.lives]
         prunable = [

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.config.schema import SIMULATED, HeatConfig
 
 if TYPE_CHECKING:
-    from maxwell.config.table import Table
+    from maxwell.config.table_reader import Table
 
 AUTO: Final = "auto"
 HEAT_KEYS: Final = ("sensor", "trip", "reference", "inlet", "peak")

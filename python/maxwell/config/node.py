@@ -17,7 +17,7 @@ from maxwell.config.schema import (
     TEMPERATURE_LOG2_DEFAULT,
     NodeConfig,
 )
-from maxwell.config.table import Source, Table
+from maxwell.config.table_reader import Source, Table
 from maxwell.errors import ConfigError
 from maxwell.units import parse_energy_uj
 

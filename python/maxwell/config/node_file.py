@@ -8,8 +8,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from maxwell.config.schema import RewardConfig
-    from maxwell.config.table import Table
-    from maxwell.config.tables import Tables
+    from maxwell.config.table_reader import Table
+    from maxwell.config.top_level_tables import Tables
 
 _HINTS: Final = {
     "process": "`maxwell submit FLEET.toml` hands processes to the node when it is up",

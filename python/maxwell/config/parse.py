@@ -23,27 +23,32 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from maxwell.config.default_funds import (
+    fit_budget,
+    fund_default_budgets,
+    read_account,
+    resolve_funds,
+)
 from maxwell.config.error_collector import ErrorCollector
-from maxwell.config.funds import fit_budget, fund_default_budgets, read_account, resolve_funds
 from maxwell.config.heat import HEAT_KEYS, read_heat
-from maxwell.config.models import read_model
 from maxwell.config.node import NODE_KEYS, read_node
 from maxwell.config.node_file import check_node_file
-from maxwell.config.prices import REWARD_KEYS, read_pricing, resolve_prices
+from maxwell.config.onnx_models import read_model
+from maxwell.config.outbound_rules import read_request
+from maxwell.config.prediction_reward_options import is_question, parse_question
 from maxwell.config.processes import PROCESS_KEYS, read_process
-from maxwell.config.proof_options import is_proof, parse_proof
-from maxwell.config.question_options import is_question, parse_question
-from maxwell.config.requests import read_request
+from maxwell.config.proof_reward_options import is_proof, parse_proof
 from maxwell.config.resolver_options import check_resolver
+from maxwell.config.reward_prices import REWARD_KEYS, read_pricing, resolve_prices
 from maxwell.config.schema import (
     FUNDS_UJ_DEFAULT,
     FleetConfig,
     RewardConfig,
     SponsorConfig,
 )
-from maxwell.config.table import Source, Table
-from maxwell.config.tables import Tables
+from maxwell.config.table_reader import Source, Table
 from maxwell.config.toml_file import read_toml
+from maxwell.config.top_level_tables import Tables
 from maxwell.config.validation import FleetValidator
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias, cast
 
 import msgspec
 
-from maxwell.config.dirs import read_dirs, read_stdin
+from maxwell.config.mounts import read_dirs, read_stdin
 from maxwell.config.schema import (
     COMMAND_MEMORY_MAX_BYTES,
     CONFINED_MEMORY_MAX_BYTES,
@@ -19,7 +19,7 @@ from maxwell.config.schema import (
 )
 
 if TYPE_CHECKING:
-    from maxwell.config.table import Table
+    from maxwell.config.table_reader import Table
 
 COUNT_MAX: Final = 1_024
 PROCESS_KEYS: Final = (

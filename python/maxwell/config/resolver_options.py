@@ -6,8 +6,8 @@ from decimal import Decimal, InvalidOperation
 from fractions import Fraction
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 
-from maxwell.config.proof_options import PROOF_RESOLVER
-from maxwell.config.question_options import QUESTION_RESOLVERS
+from maxwell.config.prediction_reward_options import QUESTION_RESOLVERS
+from maxwell.config.proof_reward_options import PROOF_RESOLVER
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.util.fixed_point import ONE
 from maxwell.util.primes import PRIME_BOUND

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.config.node import parse_node, process_name
 from maxwell.config.parse import parse_fleet
-from maxwell.config.table import Source
+from maxwell.config.table_reader import Source
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

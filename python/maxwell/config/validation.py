@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from maxwell.config.error_collector import ErrorCollector
 from maxwell.config.node import CELLS_MAX
-from maxwell.config.proof_options import is_proof
+from maxwell.config.proof_reward_options import is_proof
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.units import format_energy
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
 
     from maxwell.config.schema import FleetConfig
-    from maxwell.config.table import Table
+    from maxwell.config.table_reader import Table
 
 BID_CAP_FACTOR: Final = 256
 """The market clamps bids to this many times the reserve."""

@@ -15,12 +15,12 @@ import msgspec
 
 from maxwell.api.auth_token import TOKEN_FILE, load_or_create_token
 from maxwell.api.state_dir import CLUSTER_VARIABLE, TOKEN_VARIABLE, ConnectionInfo
-from maxwell.daemon.http.listen import BACKLOG
+from maxwell.daemon.http.bind_address import BACKLOG
 from maxwell.daemon.http.listeners import Listeners
 from maxwell.daemon.rpc.channel import RpcChannel
 from maxwell.daemon.rpc.messages import Ready, RpcRequest
 from maxwell.daemon.storage.uploads import CLUSTER_KEY_FILE, UPLOADS_DIR, UploadStore
-from maxwell.engine.core.workdir import child_environment
+from maxwell.engine.core.temp_dirs import child_environment
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

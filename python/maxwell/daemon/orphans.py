@@ -14,7 +14,7 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from maxwell.engine.core.workdir import MARK_VARIABLE
+from maxwell.engine.core.temp_dirs import MARK_VARIABLE
 from maxwell.errors import NodeError
 
 if TYPE_CHECKING:

@@ -22,17 +22,17 @@ from maxwell.daemon.api_process import ApiProcess
 from maxwell.daemon.orphans import daemon_marker
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT, SHUTDOWN_REASON
 from maxwell.daemon.sd_notify import SystemdNotifier
-from maxwell.daemon.services.catalog import ResourceCatalog
 from maxwell.daemon.services.compile_queue import CompileQueue
 from maxwell.daemon.services.dispatcher import RequestDispatcher
-from maxwell.daemon.services.journal import DaemonJournal
+from maxwell.daemon.services.log_router import DaemonJournal
 from maxwell.daemon.services.metrics import MetricsCollector, status_line
+from maxwell.daemon.services.resource_validation import ResourceCatalog
 from maxwell.daemon.services.sponsors import with_node_prefix
 from maxwell.daemon.startup import open_and_recover
 from maxwell.daemon.storage.usage import RETENTION_DAYS
 from maxwell.engine.cell_engine import CellEngine, RecoveredState
 from maxwell.engine.core.clock import EPOCH_NS, RunClock
-from maxwell.engine.core.workdir import MARK_VARIABLE
+from maxwell.engine.core.temp_dirs import MARK_VARIABLE
 from maxwell.engine.drivers.wasm.calibration import energy_model
 from maxwell.errors import InternalError, NodeError
 from maxwell.units import NS_PER_S

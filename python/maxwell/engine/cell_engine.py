@@ -10,23 +10,23 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from maxwell.config import fleet_warnings
 from maxwell.engine.cells.pool import GUESTS_PER_CELL_MAX, CellPool, cell_configs, derived_key
-from maxwell.engine.cells.slots import create_slots
+from maxwell.engine.cells.shared_memory import create_slots
+from maxwell.engine.core.cell_protocol import Output, ProcessExited, UnknownProcess
 from maxwell.engine.core.clock import EPOCH_NS
 from maxwell.engine.core.driver import driver_name
 from maxwell.engine.core.economy import Economy
-from maxwell.engine.core.power import NodeEnergy
+from maxwell.engine.core.energy_attribution import NodeEnergy
 from maxwell.engine.core.process import ExitStatus
 from maxwell.engine.core.process_table import ProcessTable
-from maxwell.engine.core.protocol import Output, ProcessExited, UnknownProcess
-from maxwell.engine.core.workdir import WorkDir, child_environment
+from maxwell.engine.core.temp_dirs import WorkDir, child_environment
 from maxwell.engine.drivers.wasm.calibration import select_energy_model
 from maxwell.engine.drivers.wasm.driver import WasmDriver
 from maxwell.engine.engine import Engine
 from maxwell.engine.placement import Placement
 from maxwell.engine.subsystems.income import IncomeSubsystem
-from maxwell.engine.subsystems.information import PredictionSubsystem
 from maxwell.engine.subsystems.outbound import OutboundSubsystem
-from maxwell.engine.subsystems.results import ResultSubsystem
+from maxwell.engine.subsystems.output_and_payouts import ResultSubsystem
+from maxwell.engine.subsystems.prediction_scoring import PredictionSubsystem
 from maxwell.engine.subsystems.stats import StatsSampler
 from maxwell.errors import InternalError
 from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS
@@ -39,14 +39,14 @@ if TYPE_CHECKING:
     from maxwell.config import FleetConfig
     from maxwell.energy import NodeReading
     from maxwell.engine.cells.handle import Cell
+    from maxwell.engine.core.cell_protocol import CellEvent, EpochReport
     from maxwell.engine.core.clock import RunClock
     from maxwell.engine.core.journal import Journal
-    from maxwell.engine.core.protocol import CellEvent, EpochReport
     from maxwell.engine.drivers.process.driver import ProcessDriver
-    from maxwell.engine.drivers.process.model_calls import CommandCalls
+    from maxwell.engine.drivers.process.gateway_manager import CommandCalls
     from maxwell.engine.drivers.process.result_socket import Reports
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
-    from maxwell.engine.subsystems.inference import InferenceSubsystem
+    from maxwell.engine.subsystems.inference_jobs import InferenceSubsystem
     from maxwell.engine.subsystems.stdin import StdinSubsystem
     from maxwell.engine.subsystems.thermal import ThermalSubsystem
     from maxwell.market.ledger import Ledger
@@ -219,7 +219,7 @@ class CellEngine(Engine):
         """Loads the fleet's models. The inference code is imported only if there are any."""
         if not self._fleet.models:
             return None
-        from maxwell.engine.subsystems.inference import InferenceSubsystem
+        from maxwell.engine.subsystems.inference_jobs import InferenceSubsystem
 
         seed = self._fleet.node.seed
         inferences = InferenceSubsystem(
@@ -248,7 +248,7 @@ class CellEngine(Engine):
         if self._is_run and "process" not in map(driver_name, self._fleet.processes):
             return None
         from maxwell.engine.drivers.process.driver import ProcessDriver
-        from maxwell.engine.drivers.process.model_calls import CommandCalls
+        from maxwell.engine.drivers.process.gateway_manager import CommandCalls
         from maxwell.engine.drivers.process.result_socket import Reports
 
         self.model_calls = CommandCalls(

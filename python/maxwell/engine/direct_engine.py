@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING, Final, cast
 
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.economy import Economy
-from maxwell.engine.core.power import NodeEnergy
+from maxwell.engine.core.energy_attribution import NodeEnergy
 from maxwell.engine.core.process_table import ProcessTable
 from maxwell.engine.direct.scheduler import DirectScheduler
-from maxwell.engine.direct.slot import PRICE_PPM, LocalSlots
-from maxwell.engine.drivers.process.base import needs_gateway
-from maxwell.engine.drivers.process.config import command_model
+from maxwell.engine.direct.usage_counters import PRICE_PPM, LocalSlots
 from maxwell.engine.drivers.process.direct_driver import DirectDriver
+from maxwell.engine.drivers.process.launch_setup import needs_gateway
+from maxwell.engine.drivers.process.single_command_fleet import command_model
 from maxwell.engine.engine import Engine
 from maxwell.engine.subsystems.income import DirectIncome
 from maxwell.engine.subsystems.stats import StatsSampler
@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 
     from maxwell.config import FleetConfig
     from maxwell.energy import NodeReading
+    from maxwell.engine.core.cell_protocol import Message
     from maxwell.engine.core.journal import Journal
-    from maxwell.engine.core.protocol import Message
     from maxwell.engine.drivers.process.direct_driver import DirectCommand
 
 
@@ -58,7 +58,7 @@ class DirectEngine(Engine):
         self.processes = ProcessTable(LocalSlots(self.direct.slot))
         calls = None
         if needs_gateway(spec, command.environ):
-            from maxwell.engine.drivers.process.model_calls import CommandCalls
+            from maxwell.engine.drivers.process.gateway_manager import CommandCalls
 
             calls = CommandCalls(self, has_budget=node.budget_uj is not None, mode="command")
             stack.callback(calls.close)

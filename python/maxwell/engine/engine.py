@@ -25,14 +25,14 @@ if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.config import FleetConfig, ProcessConfig
     from maxwell.energy import EnergyModel, NodeReading
+    from maxwell.engine.core.cell_protocol import CellEvent, Message
     from maxwell.engine.core.clock import RunClock
     from maxwell.engine.core.driver import Driver
     from maxwell.engine.core.economy import Economy
+    from maxwell.engine.core.energy_attribution import NodeEnergy
     from maxwell.engine.core.hooks import Subsystem
     from maxwell.engine.core.journal import Journal
-    from maxwell.engine.core.power import NodeEnergy
     from maxwell.engine.core.process_table import ProcessTable
-    from maxwell.engine.core.protocol import CellEvent, Message
     from maxwell.engine.core.scheduler import Scheduler
     from maxwell.engine.core.workload import Admitted
     from maxwell.engine.subsystems.stats import StatsSampler

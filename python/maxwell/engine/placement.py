@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.config.schema import HORIZON_DIVISOR
+from maxwell.engine.core.cell_protocol import Revoked, Started
 from maxwell.engine.core.hooks import Subsystem
 from maxwell.engine.core.job_limits import energy_exhausted
 from maxwell.engine.core.process import MOVED, ExitStatus
-from maxwell.engine.core.protocol import Revoked, Started
 from maxwell.errors import InsufficientEnergy, InternalError
 
 if TYPE_CHECKING:
@@ -16,10 +16,10 @@ if TYPE_CHECKING:
     from maxwell.config import NodeConfig
     from maxwell.engine.cells.handle import Cell
     from maxwell.engine.cells.pool import CellPool
+    from maxwell.engine.core.cell_protocol import CellEvent, Message
     from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
-    from maxwell.engine.core.protocol import CellEvent, Message
 
 
 class Placement(Subsystem):

@@ -12,12 +12,12 @@ from msgspec.structs import replace
 
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.json_values import as_object, as_objects, decode
+from maxwell.gateway.parameter_fallback import OutgoingBody
 from maxwell.gateway.protocols.base import StreamState
 from maxwell.gateway.proxy_http import client_headers, read_response
 from maxwell.gateway.reservation import Reserved, Reserver
-from maxwell.gateway.retries import OutgoingBody
-from maxwell.gateway.settlement import cache_response_metadata, price_usage
 from maxwell.gateway.streams import EventSplitter, TooLong, UsageTracker
+from maxwell.gateway.usage_pricing import cache_response_metadata, price_usage
 from maxwell.records.model_bill import CallRecord
 
 if TYPE_CHECKING:

@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 from msgspec.structs import astuple
 
+from maxwell.gateway.budget_hooks import PurseOwner
 from maxwell.gateway.control_protocol import (
     LINE_BYTES_MAX,
     Granted,
@@ -40,7 +41,6 @@ from maxwell.gateway.control_protocol import (
     write,
 )
 from maxwell.gateway.environment import key_variables, new_key, providers, variables
-from maxwell.gateway.purse_owner import PurseOwner
 from maxwell.gateway.tariff_file import read_tariff_file, tariff_file
 from maxwell.records.amount import NOTHING, Amount
 from maxwell.records.model_bill import Bill, CallRecord, CallStep

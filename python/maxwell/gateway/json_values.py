@@ -42,7 +42,7 @@ def as_text(value: object) -> str:
 
 
 def as_count(value: object) -> int:
-    """Returns a plausible token count, or 0."""
+    """Returns `value` if it is an integer between 0 and `TOKENS_MAX`, otherwise 0."""
     return value if type(value) is int and 0 <= value <= TOKENS_MAX else 0
 
 

@@ -11,7 +11,7 @@ import msgspec
 from maxwell.gateway.cost_bounds import CostBound
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.model_request import HIDDEN_TOKENS, parse_request
-from maxwell.gateway.token_history import prefix_digests
+from maxwell.gateway.token_count_cache import prefix_digests
 from maxwell.records.amount import Amount
 
 if TYPE_CHECKING:

@@ -21,7 +21,7 @@ from maxwell.gateway.published_rates import (
 )
 from maxwell.gateway.tariff_file import ENERGY_EXAMPLE, MONEY_EXAMPLE
 from maxwell.units import format_energy
-from maxwell.util.extras import extra_command
+from maxwell.util.install_hints import extra_command
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -14,7 +14,7 @@ from typing import Final, cast
 import platformdirs
 
 from maxwell.config.error_collector import ErrorCollector
-from maxwell.config.table import Source, Table
+from maxwell.config.table_reader import Source, Table
 from maxwell.config.toml_file import read_toml
 from maxwell.errors import ConfigError
 from maxwell.gateway.control_protocol import TariffEntry

@@ -17,7 +17,7 @@ from maxwell.gateway.json_values import as_count, as_object, decode
 from maxwell.gateway.providers import AZURE, OPENAI, OPENROUTER, PROVIDERS
 from maxwell.gateway.proxy_http import find_proxy, read_response, upstream_headers
 from maxwell.gateway.published_rates import most_expensive_model
-from maxwell.gateway.token_history import TokenHistory
+from maxwell.gateway.token_count_cache import TokenHistory
 
 if TYPE_CHECKING:
     from aiohttp import web

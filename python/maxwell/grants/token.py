@@ -2,7 +2,7 @@
 
 A grant is a Biscuit token (version 3, https://www.biscuitsec.org). The node signs the authority
 block, and each attenuation appends a block that can only add restrictions. The node tracks usage
-per block, keyed by the hash of its signature (`maxwell.market.allowances`). Copies of a token
+per block, keyed by the hash of its signature (`maxwell.market.grant_limits`). Copies of a token
 therefore share one counter, and a sub-grant's usage also counts against its parent.
 
     mint("…"); holder("alice"); energy_uj(50000000);

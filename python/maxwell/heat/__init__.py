@@ -12,7 +12,6 @@ from maxwell.util.lazy import lazy_names
 
 if TYPE_CHECKING:
     from maxwell.heat.counters import HeatCounters, prometheus_lines
-    from maxwell.heat.entry import Entry, State
     from maxwell.heat.events import (
         Alarm,
         Distress,
@@ -28,6 +27,7 @@ if TYPE_CHECKING:
         TimerKind,
         Wake,
     )
+    from maxwell.heat.gossip_entry import Entry, State
     from maxwell.heat.membership import Membership, Swim
     from maxwell.heat.node import HeatNode
     from maxwell.heat.price import PriceLaw, reserve_ppm
@@ -48,7 +48,7 @@ _HOMES: Final = {
         "HeatCounters",
         "prometheus_lines",
     ),
-    "maxwell.heat.entry": (
+    "maxwell.heat.gossip_entry": (
         "Entry",
         "State",
     ),

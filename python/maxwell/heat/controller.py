@@ -20,14 +20,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from maxwell.errors import HeatError
 from maxwell.heat import events
 from maxwell.heat.encryption import SEAL_BYTES, PacketCipher
-from maxwell.heat.entry import State
+from maxwell.heat.gossip_entry import State
 from maxwell.heat.handover import HandoverProtocol
 from maxwell.heat.host_sensors import sensor_reader
 from maxwell.heat.node import HeatNode
 from maxwell.heat.peer_directory import PeerDirectory
 from maxwell.heat.price import LN_PRICE_MAX
-from maxwell.heat.scale import UNIT_MW, node_settings
 from maxwell.heat.settings import READING_PERIOD_MS
+from maxwell.heat.settings_scaling import UNIT_MW, node_settings
 from maxwell.heat.signing import Ed25519Signer, KeyRing
 from maxwell.heat.thermometer import TemperatureSource
 from maxwell.heat.transport.link import HELLO_MS, DatagramLink

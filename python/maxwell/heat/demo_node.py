@@ -18,8 +18,8 @@ import numpy as np
 from maxwell.config.text_file import decode_text
 from maxwell.errors import ConfigError, HeatError
 from maxwell.heat.encryption import PacketCipher
-from maxwell.heat.entry import State
 from maxwell.heat.events import Distress, Freeze, Hosted, Move, Reading, Suspend, Thaw, Wake
+from maxwell.heat.gossip_entry import State
 from maxwell.heat.handover import HandoverProtocol
 from maxwell.heat.peer_directory import Address, PeerDirectory
 from maxwell.heat.settings import GUARD_PERIOD_MS, READING_PERIOD_MS

@@ -16,7 +16,7 @@ from math import ceil, log10
 from struct import Struct
 from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.entry import (
+from maxwell.heat.gossip_entry import (
     AGE,
     AGE_MAX,
     AGE_UNIT_MS,

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 READING_C_MIN: Final = -40.0
 READING_C_MAX: Final = 150.0
 POWER_W_MAX: Final = 10_000_000.0
-"""100 kW in the smallest power unit in use; see `maxwell.heat.scale`."""
+"""100 kW in the smallest power unit in use; see `maxwell.heat.settings_scaling`."""
 READING_BYTES_MAX: Final = 64
 """Size limit of a sensor file, far above that of any valid reading."""
 GAP_S_MAX: Final = 5.0

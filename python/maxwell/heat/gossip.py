@@ -21,7 +21,7 @@ from operator import attrgetter
 from struct import Struct
 from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.entry import (
+from maxwell.heat.gossip_entry import (
     AGE,
     AGE_MAX,
     AGE_UNIT_MS,

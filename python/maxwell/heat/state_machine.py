@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.entry import State
+from maxwell.heat.gossip_entry import State
 
 if TYPE_CHECKING:
     from maxwell.heat.estimator import ThermalEstimate

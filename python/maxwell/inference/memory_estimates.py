@@ -12,7 +12,7 @@ import os
 from math import isqrt, prod
 from typing import TYPE_CHECKING, Final
 
-from maxwell.limits import group_limits
+from maxwell.cgroup_limits import group_limits
 from maxwell.proofs.model import Conv2d, Dense
 from maxwell.proofs.profiles import SECURITY_DEFAULT
 

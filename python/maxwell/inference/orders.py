@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import numpy as np
 
-from maxwell.config.proof_options import is_proof, parse_proof
+from maxwell.config.proof_reward_options import is_proof, parse_proof
 from maxwell.errors import ConfigError, InternalError, ProofError
 from maxwell.inference.model_loader import RunModel
 from maxwell.market.resolvers import ResolverState
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
     from numpy.typing import NDArray
 
-    from maxwell.config.proof_options import ProofOptions
+    from maxwell.config.proof_reward_options import ProofOptions
     from maxwell.config.schema import RewardConfig
     from maxwell.market.ledger import Ledger
     from maxwell.proofs.claims import SignedClaim

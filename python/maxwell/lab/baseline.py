@@ -19,16 +19,16 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.engine.core.workdir import child_environment
+from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.errors import LabError
 from maxwell.lab.plan import MODULES, PUBLISHED_DIR
+from maxwell.lab.process_control import Worker
 from maxwell.lab.result import GuestResult, Side
 from maxwell.lab.schedulers import TICK_NS
 from maxwell.lab.wasm_process import GuestLaunchSpec
-from maxwell.lab.worker import Worker
 from maxwell.lab.zygote import LaunchRequest, LaunchResponse
 from maxwell.market.line_splitter import LineSplitter
-from maxwell.modules import resolve_module
+from maxwell.module_resolver import resolve_module
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -36,8 +36,8 @@ if TYPE_CHECKING:
     from maxwell.energy import EnergyModel
     from maxwell.lab.plan import GuestSpec, Plan
     from maxwell.lab.result import SideName
+    from maxwell.lab.result_verifier import Sponsor
     from maxwell.lab.schedulers import Scheduler
-    from maxwell.lab.sponsor import Sponsor
 
 READY_S_MAX: Final = 60.0
 """Startup timeout. Loading Wasmtime and compiling the modules takes about 1 s under load."""

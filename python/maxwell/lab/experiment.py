@@ -130,8 +130,8 @@ def run_side(
         patience: the sponsor's wrong-answer limit; -1 for the default, None for no limit.
         keep: if given, receives the paid primes by guest name.
     """
-    from maxwell.engine.core.workdir import WorkDir
-    from maxwell.lab.sponsor import WRONG_ANSWERS_MAX, Sponsor
+    from maxwell.engine.core.temp_dirs import WorkDir
+    from maxwell.lab.result_verifier import WRONG_ANSWERS_MAX, Sponsor
 
     def show(joules_uj: int) -> None:
         if on_joules is not None:
@@ -176,8 +176,8 @@ def _run_baseline(
     show: Callable[[int], None],
 ) -> Side:
     from maxwell.lab.baseline import BaselineRunner
+    from maxwell.lab.result_verifier import Sponsor
     from maxwell.lab.schedulers import Allowance, FairShare, Scheduler, Stride, quota
-    from maxwell.lab.sponsor import Sponsor
 
     assert isinstance(sponsor, Sponsor)
     scheduler: Scheduler
@@ -222,7 +222,7 @@ def solo_cost(plan: Plan, model: EnergyModel) -> int:
 def require_engine() -> None:
     """Raises `LabError` (MX1950) unless the `wasmtime` package is installed."""
     if importlib.util.find_spec("wasmtime") is None:
-        from maxwell.util.extras import extra_command
+        from maxwell.util.install_hints import extra_command
 
         raise LabError(
             "lab: the baselines need the Python package wasmtime, which is not installed",

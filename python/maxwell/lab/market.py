@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 
 from maxwell.config import parse_fleet
-from maxwell.config.table import Source
+from maxwell.config.table_reader import Source
 from maxwell.errors import InternalError
 from maxwell.lab.plan import FUNDS_UJ, HORIZON_UJ, PAYS_OVER_COST, PUBLISHED_DIR
 from maxwell.lab.result import GuestResult, Side
@@ -20,10 +20,10 @@ if TYPE_CHECKING:
     from maxwell.config import FleetConfig
     from maxwell.energy import EnergyModel
     from maxwell.lab.plan import GuestSpec, Plan
-    from maxwell.lab.sponsor import Sponsor
+    from maxwell.lab.result_verifier import Sponsor
     from maxwell.observe.report import Report
     from maxwell.records.run import ProcessRecord
-    from maxwell.records.view import NodeView
+    from maxwell.records.status_snapshot import NodeView
 
 REWARD: Final = "primes"
 QUANTUM_FUEL: Final = 4_000_000

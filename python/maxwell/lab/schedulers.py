@@ -21,7 +21,7 @@ from maxwell.lab.cgroup import CpuGroups
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from maxwell.lab.worker import Worker
+    from maxwell.lab.process_control import Worker
 
 TICK_NS: Final = 10_000_000
 """Scheduler tick interval, which is also the stride scheduler's quantum."""

@@ -1,8 +1,8 @@
 """Runs a baseline guest in its own OS process on unmodified Wasmtime.
 
 Uses the `wasmtime` PyPI package with its defaults, without Maxwell's instruction prices, slices or
-purses. The `maxwell` imports are minimal: `report` forwards results (`maxwell.lab.report_ring`),
-`sleep` sleeps, and the rest return constants.
+purses. The `maxwell` imports are minimal: `report` forwards results
+(`maxwell.lab.result_ring_buffer`), `sleep` sleeps, and the rest return constants.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.lab.report_ring import FLUSH, ReportRing, start_drain_thread
+from maxwell.lab.result_ring_buffer import FLUSH, ReportRing, start_drain_thread
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -17,19 +17,19 @@ if TYPE_CHECKING:
     from maxwell.market.mint import BudgetMint, Mint, PowerMint, open_books
     from maxwell.market.prediction_rewards import QuestionBook
     from maxwell.market.prime_resolver import PrimeResolver
+    from maxwell.market.process_counter_checks import ProcessId, SlotLike
     from maxwell.market.recompute_scores import Recomputed, recompute_bits
     from maxwell.market.regex_resolver import RegexResolver
     from maxwell.market.resolver_factory import build_resolver
     from maxwell.market.resolvers import Resolver, Verdict
     from maxwell.market.rewards import Payout, Refusal, RewardBook
-    from maxwell.market.slot_counters import ProcessId, SlotLike
     from maxwell.records.credits import Credits
 
 _HOMES: Final = {
     "maxwell.market.double_entry": ("Entry",),
     "maxwell.records.credits": ("Credits",),
     "maxwell.market.ledger": ("Ledger",),
-    "maxwell.market.slot_counters": ("ProcessId", "SlotLike"),
+    "maxwell.market.process_counter_checks": ("ProcessId", "SlotLike"),
     "maxwell.market.mint": (
         "BudgetMint",
         "Mint",

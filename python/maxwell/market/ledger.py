@@ -14,14 +14,20 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import InternalError, LedgerError
 from maxwell.market.double_entry import BURNED, COMMONS, EXPIRED, Key
-from maxwell.market.ledger_reservations import ReservationLedger
-from maxwell.market.slot_counters import ProcessId, Slots, by_process, check_monotone, check_slot
+from maxwell.market.process_counter_checks import (
+    ProcessId,
+    Slots,
+    by_process,
+    check_monotone,
+    check_slot,
+)
+from maxwell.market.reservation_transactions import ReservationLedger
 from maxwell.records.credits import Credits, Lease, LedgerCounters
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from maxwell.market.allowances import Allowance
+    from maxwell.market.grant_limits import Allowance
 
 
 BASIC_INCOME_NUMERATOR: Final = 3

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
 
-from maxwell.config.question_options import (
+from maxwell.config.prediction_reward_options import (
     PredicateOptions,
     StreamOptions,
     is_question,
@@ -38,7 +38,7 @@ from maxwell.market.log_score import (
     stake_credits,
 )
 from maxwell.market.resolvers import ResolverState
-from maxwell.modules import resolve_file
+from maxwell.module_resolver import resolve_file
 from maxwell.util.fixed_point import ONE
 from maxwell.util.primes import is_prime
 

@@ -21,7 +21,7 @@ from maxwell.market.log_score import bits_q32, clip
 from maxwell.util.fixed_point import ONE
 
 if TYPE_CHECKING:
-    from maxwell.market.slot_counters import ProcessId
+    from maxwell.market.process_counter_checks import ProcessId
 
 TRIES_MAX: Final = 64
 """At this many attempts, the pass and attempt counts are halved so that old history decays."""
@@ -106,7 +106,10 @@ class SuccessRates:
 
 
 def reported_bits_q32(answer: object) -> int | None:
-    """Converts a sponsor function's score to units of 2^-32 bit, rounded down; None if invalid.
+    """Converts a score in bits to fixed point with 32 fractional bits, rounding down.
+
+    `answer` is the return value of a user-defined scoring function. Returns None unless it is a
+    number between 0 and `REPORTED_BITS_MAX`.
 
     >>> reported_bits_q32(1.5) == 3 * ONE // 2
     True

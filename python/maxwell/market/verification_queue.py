@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from maxwell.config.resolver_options import Stream
-    from maxwell.market.slot_counters import ProcessId
+    from maxwell.market.process_counter_checks import ProcessId
 
 PROCESS_BUDGET_NS: Final = 20_000_000
 """Verification budget per process and epoch; enough for about 1,000 18-digit primes."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from maxwell.errors import ConfigError
-from maxwell.observe.history import ProcessHistory
+from maxwell.observe.event_log_replay import ProcessHistory
 from maxwell.records.events import read_events
 from maxwell.records.run import EXIT_EVENT_FIELDS, OPTIONAL_FIELDS, ProcessRecord
 from maxwell.records.run_directory import EVENTS_FILE, RECEIPTS_FILE
@@ -79,8 +79,8 @@ def _last_attempt(
 
 def _receipt_totals(path: Path, name: str) -> dict[str, int]:
     """Returns the totals in the last receipt of a lost process, which no cell reported."""
-    from maxwell.audit.report import expected_values
-    from maxwell.receipts.single import iter_receipts
+    from maxwell.audit.verify_report import expected_values
+    from maxwell.receipts.standalone_receipt import iter_receipts
     from maxwell.receipts.store import read_file
     from maxwell.receipts.verify import Chain
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.observe import explain_command
-from maxwell.observe.history import ProcessHistory, Sample
+from maxwell.observe.event_log_replay import ProcessHistory, Sample
 from maxwell.observe.number_format import bits, format_elapsed, joules, price, significant
 from maxwell.units import NS_PER_S, format_bytes
 
@@ -121,7 +121,8 @@ def _log_gap(report: Report) -> str:
             f"{EVENTS_FILE} is missing or empty: bids, prices and the purse's course are not known"
         )
     return (
-        f"{EVENTS_FILE} ends after {format_elapsed(history.end_ns)} of {format_elapsed(wall_ns)}: bids, prices and "
+        f"{EVENTS_FILE} ends after {format_elapsed(history.end_ns)} of "
+        f"{format_elapsed(wall_ns)}: bids, prices and "
         "the purse's course are not known from then on"
     )
 
@@ -132,8 +133,8 @@ def explain_unfinished(events: Path, name: str) -> Explanation:
     Raises:
         ConfigError: MX1001 if there is no such process.
     """
-    from maxwell.observe.history import read_history
-    from maxwell.observe.unfinished import REASON, unfinished_process
+    from maxwell.observe.event_log_replay import read_history
+    from maxwell.observe.interrupted_run import REASON, unfinished_process
 
     process = unfinished_process(events, name)
     explained = explain_record(process, read_history(events).process(name))

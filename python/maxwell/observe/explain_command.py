@@ -36,7 +36,8 @@ def what_happened(process: ProcessRecord) -> list[str]:
     lifetime = format_elapsed(process.died_ns - process.born_ns)
     burned, rent = joules(process.energy_uj), joules(process.rent_credits)
     facts = [
-        f"It lived {lifetime} and used {format_elapsed(process.cpu_ns)} of CPU time with all that it "
+        f"It lived {lifetime} and used {format_elapsed(process.cpu_ns)} of CPU time with all "
+        f"that it "
         f"started, counted by its {process.metered_by}: {burned}.",
         f"It held {format_bytes(process.memory_bytes_max)} at most, for {rent} of rent, and gave "
         f"{joules(process.returned_credits)} back.",

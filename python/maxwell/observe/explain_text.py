@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.observe.columns import Column, build_table
+from maxwell.observe.column_fitting import Column, build_table
 from maxwell.observe.number_format import curve, format_elapsed, joules, outcome_text, price, share
 from maxwell.observe.table import OUTCOME_STYLES
 
@@ -14,8 +14,8 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
     from rich.text import Text
 
+    from maxwell.observe.event_log_replay import Sample
     from maxwell.observe.explain import Cost, Explanation
-    from maxwell.observe.history import Sample
 
 CURVE_HEIGHT: Final = 6
 CURVE_WIDTH_MAX: Final = 72

@@ -10,7 +10,7 @@ from maxwell.util.prometheus import histogram_lines, metric_lines
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from maxwell.api.metrics import AccountMetrics, CommitMetrics, MetricsSnapshot
+    from maxwell.api.metrics_snapshot import AccountMetrics, CommitMetrics, MetricsSnapshot
     from maxwell.api.models import Process
     from maxwell.util.prometheus import Kind
 

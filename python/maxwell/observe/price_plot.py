@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 
-from maxwell.observe.history import History, ProcessHistory
+from maxwell.observe.event_log_replay import History, ProcessHistory
 from maxwell.observe.number_format import joules, seconds
 from maxwell.records.run import ProcessRecord, RunRecord
 from maxwell.units import NS_PER_S

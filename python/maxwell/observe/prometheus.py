@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.records.run import ProcessRecord, RunRecord
-    from maxwell.records.view import HeatView, NodeView, ProcessView
+    from maxwell.records.status_snapshot import HeatView, NodeView, ProcessView
 
 WRITE_INTERVAL_NS: Final = 1_000_000_000
 _J: Final = 1e6

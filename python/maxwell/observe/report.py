@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from maxwell.energy import EnergySplit
-    from maxwell.observe.history import History
+    from maxwell.observe.event_log_replay import History
     from maxwell.records.credits import Credits
     from maxwell.records.json_integers import JsonValue
     from maxwell.records.run import ProcessRecord, RunRecord
@@ -97,7 +97,7 @@ class Report:
         Raises:
             ConfigError: The file is corrupt before its last line.
         """
-        from maxwell.observe.history import History, read_history
+        from maxwell.observe.event_log_replay import History, read_history
 
         if self._run_dir is None or not RunDirectory(self._run_dir).events.is_file():
             return History()

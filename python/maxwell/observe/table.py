@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
-from maxwell.observe.columns import Column, build_table, short_name
+from maxwell.observe.column_fitting import Column, build_table, short_name
 from maxwell.observe.model_calls import call_lines
 from maxwell.observe.number_format import (
     bits,
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from maxwell.energy import EnergySplit
     from maxwell.observe.report import Report
     from maxwell.records.run import ProcessRecord, RunRecord
-    from maxwell.records.view import HeatView, NodeView, ProcessView
+    from maxwell.records.status_snapshot import HeatView, NodeView, ProcessView
 
 
 OUTCOME_STYLES: Final = {

@@ -17,7 +17,7 @@ def import_optional(name: str) -> Any:  # noqa: ANN401 - dynamically imported mo
     try:
         return import_module(name)
     except ImportError as error:
-        from maxwell.util.extras import extra_command
+        from maxwell.util.install_hints import extra_command
 
         raise ProofError(
             f"the package {name.partition('.')[0]} is not installed",

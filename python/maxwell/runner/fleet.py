@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
     from maxwell.market.resolvers import Resolver
     from maxwell.records.run import RunRecord
-    from maxwell.records.view import NodeView
-    from maxwell.runner.trial import TrialProgress
+    from maxwell.records.status_snapshot import NodeView
+    from maxwell.runner.reward_pricing_trial import TrialProgress
 
 
 OnView: TypeAlias = "Callable[[NodeView], None]"
@@ -148,7 +148,7 @@ def priced_fleet(
         return config
     from tempfile import TemporaryDirectory
 
-    from maxwell.runner.trial import price_fleet
+    from maxwell.runner.reward_pricing_trial import price_fleet
 
     def run(
         fleet: FleetConfig, judges: Mapping[str, Resolver], until: Callable[[NodeView], bool]

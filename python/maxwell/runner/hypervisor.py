@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self, TypeAlias
 
 from maxwell.config import parse_fleet, parse_node, process_name
-from maxwell.config.table import Source
+from maxwell.config.table_reader import Source
 from maxwell.errors import ConfigError
 from maxwell.runner.fleet import OnOutput, OnView, execute_fleet
 from maxwell.runner.progress_bar import is_interactive, progress_bar
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from maxwell.market.resolvers import Resolver
     from maxwell.observe.report import Report
     from maxwell.records.run import ProcessRecord
-    from maxwell.records.view import NodeView, ProcessView
+    from maxwell.records.status_snapshot import NodeView, ProcessView
     from maxwell.runner.loop import FleetRunner
 
 BUDGET_DEFAULT: Final = "60 J"

@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from maxwell.config import FleetConfig
+    from maxwell.engine.core.cell_protocol import EpochReport
     from maxwell.engine.core.journal import Journal
-    from maxwell.engine.core.protocol import EpochReport
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
     from maxwell.market.resolvers import Resolver
     from maxwell.records.run import RunRecord

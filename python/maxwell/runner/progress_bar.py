@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-    from maxwell.records.view import NodeView
+    from maxwell.records.status_snapshot import NodeView
     from maxwell.runner.fleet import OnView
 
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
-from maxwell.cli.options.settings import common_options
+from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.ui.console import terminal_width
 
 if TYPE_CHECKING:
@@ -83,7 +83,7 @@ def _show(accounts: list[Account], *, json: bool) -> None:
     if json:
         print_json(accounts[0])
         return
-    from maxwell.observe.processes import account_lines
+    from maxwell.observe.process_list_format import account_lines
 
     sys.stdout.writelines(
         f"{line}\n" for line in account_lines(accounts, terminal_width(sys.stdout))

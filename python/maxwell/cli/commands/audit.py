@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.run_fleet import RUNS_FOLDER
 from maxwell.cli.ui.console import print_data, print_error
 from maxwell.errors import ConfigError

@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from maxwell.cli.daemon_connection import node_option
-from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.errors import ConfigError
 

@@ -12,7 +12,7 @@ from maxwell.cli.daemon_connection import (
     print_process,
     rebid,
 )
-from maxwell.cli.options.settings import common_options
+from maxwell.cli.options.output_flags import common_options
 
 
 @click.command()

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.quantities import WATTS
-from maxwell.cli.options.settings import Settings, common_options
 from maxwell.cli.ui.console import print_data, print_note, print_warning
 from maxwell.errors import EnergyError
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 from click.shell_completion import get_completion_class
 
-from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.options.output_flags import Settings, common_options
 
 
 @click.command()

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import click
 
-from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.run_fleet import run_and_show, select_run_directory
 from maxwell.cli.ui.logging_setup import start_logging
 from maxwell.errors import ConfigError
@@ -82,7 +82,7 @@ def _show_cluster(nodes: int) -> int:
     """Runs a local cluster that demonstrates moving load off a hot node."""
     from importlib.util import find_spec
 
-    from maxwell.util.extras import extra_command
+    from maxwell.util.install_hints import extra_command
 
     if find_spec("nats") is None:
         raise ConfigError(

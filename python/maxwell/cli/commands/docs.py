@@ -8,7 +8,7 @@ from typing import Final
 
 import click
 
-from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_data, stdout_console
 from maxwell.errors import ConfigError, choices_hint
 
@@ -55,7 +55,7 @@ def command(settings: Settings, *, page: str | None, path: bool) -> int:
     if path:
         click.echo(str(file))
         return 0
-    from maxwell.cli.manual import page_text
+    from maxwell.cli.manual_sections import page_text
 
     text = section(page_text(file), MOVED.get(_base_name(page), ("", ""))[1])
     if stdout_console().is_terminal:

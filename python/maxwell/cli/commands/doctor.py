@@ -6,7 +6,7 @@ from typing import Final
 
 import click
 
-from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_data
 
 EXIT_FAILED: Final = 125

@@ -8,7 +8,7 @@ from datetime import datetime
 import click
 
 from maxwell.cli.daemon_connection import connect, node_option
-from maxwell.cli.options.settings import common_options
+from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.ui.console import printable
 
 
@@ -22,7 +22,7 @@ def command(*, json: bool, samples: bool, node: str | None) -> int:
     import msgspec
 
     from maxwell.api.models import Change
-    from maxwell.observe.processes import exit_status_text
+    from maxwell.observe.process_list_format import exit_status_text
 
     if samples and not json:
         raise click.UsageError("--samples needs --json; `maxwell top` is a table of them")

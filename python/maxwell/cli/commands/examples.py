@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 
-from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_note
 from maxwell.errors import ConfigError
 

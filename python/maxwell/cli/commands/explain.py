@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_data
 from maxwell.error_catalog import EXPLANATIONS
 from maxwell.errors import explain

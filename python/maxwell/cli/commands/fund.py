@@ -11,7 +11,7 @@ from maxwell.cli.daemon_connection import (
     node_option,
     print_process,
 )
-from maxwell.cli.options.settings import common_options
+from maxwell.cli.options.output_flags import common_options
 
 
 @click.command()

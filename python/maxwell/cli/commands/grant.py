@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
-from maxwell.cli.options.settings import common_options
+from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.ui.console import terminal_width
 from maxwell.errors import ConfigError, MaxwellError
 
@@ -162,7 +162,7 @@ def ls(*, json: bool, node: str | None) -> int:
     if json:
         print_json(grants)
         return 0
-    from maxwell.observe.grants import grant_lines
+    from maxwell.observe.grant_list_format import grant_lines
 
     sys.stdout.writelines(f"{line}\n" for line in grant_lines(grants, terminal_width(sys.stdout)))
     return 0

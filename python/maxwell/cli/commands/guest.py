@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.errors import NodeError
 
 if TYPE_CHECKING:

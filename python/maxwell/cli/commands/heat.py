@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import click
 
+from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.quantities import SECONDS, WATTS
-from maxwell.cli.options.settings import Settings, common_options
 from maxwell.cli.ui.console import print_data, print_note
 from maxwell.errors import ConfigError, HeatError
 from maxwell.util.files import read_file

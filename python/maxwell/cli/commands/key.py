@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.options.output_flags import Settings, common_options
 
 
 @click.command()

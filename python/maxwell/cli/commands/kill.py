@@ -12,7 +12,7 @@ from maxwell.cli.daemon_connection import (
     node_option,
     print_names,
 )
-from maxwell.cli.options.settings import common_options
+from maxwell.cli.options.output_flags import common_options
 
 
 @click.command()

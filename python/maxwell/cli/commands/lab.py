@@ -14,8 +14,8 @@ from maxwell.cli.commands.lab_heat import command as heat
 from maxwell.cli.commands.lab_market import economy, information, jevons
 from maxwell.cli.commands.lab_thinker import command as thinker
 from maxwell.cli.lab_output import prepare_directory, save_files
+from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.quantities import JOULES
-from maxwell.cli.options.settings import Settings, common_options
 from maxwell.cli.ui.console import print_data, print_note, stderr_console
 from maxwell.cli.ui.logging_setup import start_logging
 from maxwell.errors import ConfigError

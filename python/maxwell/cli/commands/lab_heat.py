@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_data, print_note
 from maxwell.heat.sim.policy import POLICIES
 from maxwell.heat.sim.scenarios import SCENARIOS
@@ -122,7 +122,7 @@ def _print(report: HeatReport) -> None:
     import msgspec
     from rich.table import Table
 
-    from maxwell.heat.sim.targets import TARGETS
+    from maxwell.heat.sim.metric_bounds import TARGETS
 
     table = Table.grid(padding=(0, 2, 0, 0))
     for name, value in msgspec.to_builtins(report).items():

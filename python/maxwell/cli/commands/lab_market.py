@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from maxwell.cli.lab_output import prepare_directory, save_files
-from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_data, print_note
 from maxwell.cli.ui.logging_setup import start_logging
 from maxwell.errors import ConfigError
@@ -73,7 +73,7 @@ def information(
     in virtual time: under equal shares, a lottery, the market, and the market with weights. About
     a minute.
     """
-    from maxwell.lab.research import information as experiment
+    from maxwell.lab.agent_policy_comparison import information as experiment
 
     return _run(settings, experiment, seeds, out, json=json, **keys)
 
@@ -109,7 +109,7 @@ def economy(settings: Settings, *, seeds: str, out: Path | None, json: bool, **k
 
     A simulated plant with the node's auction, and stride scheduling as the control. Seconds.
     """
-    from maxwell.lab.economy import economy as experiment
+    from maxwell.lab.auction_fairness import economy as experiment
 
     return _run(settings, experiment, seeds, out, json=json, **keys)
 

@@ -7,7 +7,7 @@ import sys
 import click
 
 from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
-from maxwell.cli.options.settings import common_options
+from maxwell.cli.options.output_flags import common_options
 
 
 @click.command()
@@ -25,7 +25,7 @@ def command(*, json: bool, node: str | None) -> int:
     if json:
         print_json(supply)
         return 0
-    from maxwell.observe.supply import supply_lines
+    from maxwell.observe.credit_supply_format import supply_lines
 
     sys.stdout.writelines(f"{line}\n" for line in supply_lines(supply))
     return 0

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 import click
 
-from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_data, print_hint, print_warning
-from maxwell.cli.ui.stages import Stages
+from maxwell.cli.ui.stage_progress import Stages
 from maxwell.proofs.profiles import SECURITY_DEFAULT, SECURITY_LEVELS
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, TypeVar
 import click
 
 from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
-from maxwell.cli.options.settings import common_options
+from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.ui.console import terminal_width
 from maxwell.errors import MaxwellError, NodeError
 
@@ -30,13 +30,13 @@ def command() -> None:
 @common_options
 def ls(*, json: bool, node: str | None) -> int:
     """List the nodes: what a joule costs there, what they can take in, how many jobs they run."""
-    from maxwell.cluster.node_api import nodes
+    from maxwell.cluster.node_api_models import nodes
 
     found = _cluster_request(node, nodes())
     if json:
         print_json(found)
     else:
-        from maxwell.cluster.node_table import node_lines
+        from maxwell.cluster.node_list_format import node_lines
 
         sys.stdout.writelines(f"{line}\n" for line in node_lines(found, terminal_width(sys.stdout)))
     return 0
@@ -53,7 +53,7 @@ def drain(*, name: str, off: bool, json: bool, node: str | None) -> int:
 
     Others stay until they have ended: `maxwell ps` shows where each one is.
     """
-    from maxwell.cluster.node_api import drain as drain_request
+    from maxwell.cluster.node_api_models import drain as drain_request
 
     member = _cluster_request(node, drain_request(name, on=not off))
     if json:

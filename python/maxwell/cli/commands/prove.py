@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 import click
 
 from maxwell.cli.commands.model import import_model, import_options, security_option
-from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_note
-from maxwell.cli.ui.stages import Stages
+from maxwell.cli.ui.stage_progress import Stages
 from maxwell.errors import ProofError
 from maxwell.proofs.npy_reader import load_array
 

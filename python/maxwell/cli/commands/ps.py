@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 import click
 
 from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
-from maxwell.cli.options.settings import common_options
+from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.ui.console import terminal_width
 
 if TYPE_CHECKING:
-    from maxwell.cli.options.settings import Settings
+    from maxwell.cli.options.output_flags import Settings
 
 
 @click.command()
@@ -33,7 +33,7 @@ def command(settings: Settings, *, ended: bool, json: bool, node: str | None) ->
     elif settings.quiet:
         sys.stdout.writelines(f"{process.name}\n" for process in processes)
     else:
-        from maxwell.observe.processes import process_lines
+        from maxwell.observe.process_list_format import process_lines
 
         sys.stdout.writelines(
             f"{line}\n" for line in process_lines(processes, terminal_width(sys.stdout))

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_data, print_note
 from maxwell.records.run_directory import RunDirectory
 from maxwell.util.files import write_file
@@ -57,7 +57,7 @@ def verify(settings: Settings, *, file: Path, key: str | None, json: bool) -> in
     path = _files(file)[0]
     single = _read_single(path)
     if single is not None:
-        from maxwell.receipts.single import verify_standalone
+        from maxwell.receipts.standalone_receipt import verify_standalone
 
         standalone = verify_standalone(single, key=public_key, what=str(path))
         found = {
@@ -126,7 +126,7 @@ def show(
     takes on its own.
     """
     from maxwell.errors import ConfigError
-    from maxwell.receipts.single import is_standalone, iter_receipts, read_standalone
+    from maxwell.receipts.standalone_receipt import is_standalone, iter_receipts, read_standalone
     from maxwell.receipts.store import read_file
 
     paths = _files(file)
@@ -178,7 +178,7 @@ def _find(paths: list[Path], process: str, number: int | None) -> tuple[Receipt,
         ConfigError: MX1001 if there is no such receipt.
     """
     from maxwell.errors import ConfigError
-    from maxwell.receipts.single import find_receipt
+    from maxwell.receipts.standalone_receipt import find_receipt
     from maxwell.receipts.store import read_file
 
     for path in paths[:-1]:
@@ -195,7 +195,7 @@ def _read_single(path: Path) -> bytes | None:
     Raises:
         ConfigError: MX1002 if the file is unreadable.
     """
-    from maxwell.receipts.single import is_standalone
+    from maxwell.receipts.standalone_receipt import is_standalone
     from maxwell.receipts.store import read_file
 
     data = read_file(path)

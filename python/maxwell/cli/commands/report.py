@@ -11,14 +11,14 @@ import click
 
 from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
 from maxwell.cli.options.dates import parse_days
-from maxwell.cli.options.settings import common_options
+from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.ui.console import terminal_width
 from maxwell.errors import ConfigError, NodeError
 
 if TYPE_CHECKING:
     from datetime import date
 
-    from maxwell.api.usage import AccountDay
+    from maxwell.api.daily_usage import AccountDay
 
 
 @click.command()
@@ -54,11 +54,11 @@ def command(*, since: str, until: str, csv: bool, json: bool, node: str | None) 
     if json:
         print_json(days)
     elif csv:
-        from maxwell.observe.usage import csv_text
+        from maxwell.observe.usage_format import csv_text
 
         sys.stdout.write(csv_text(days))
     elif days:
-        from maxwell.observe.usage import usage_lines
+        from maxwell.observe.usage_format import usage_lines
 
         sys.stdout.writelines(f"{line}\n" for line in usage_lines(days, terminal_width(sys.stdout)))
     else:
@@ -68,9 +68,9 @@ def command(*, since: str, until: str, csv: bool, json: bool, node: str | None) 
 
 def _days(node: str | None, since: date, until: date) -> list[AccountDay]:
     """Fetches usage from the daemon, or from its database if it is stopped."""
+    from maxwell.api.daily_usage import AccountDay, read_daily_usage
     from maxwell.api.models import API
     from maxwell.api.state_dir import DATABASE_FILE
-    from maxwell.api.usage import AccountDay, read_daily_usage
     from maxwell.client.requests import ApiRequest
 
     query = urlencode({"since": since.isoformat(), "until": until.isoformat()})

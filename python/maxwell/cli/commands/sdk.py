@@ -6,7 +6,7 @@ from importlib.resources import files
 
 import click
 
-from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.options.output_flags import Settings, common_options
 
 
 @click.command()

@@ -15,7 +15,7 @@ from maxwell.cli.options.job import (
     job_options,
     read_variables,
 )
-from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.target import TargetCommand, is_command_target, is_fleet
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.cli.ui.notices import announce
@@ -23,7 +23,7 @@ from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
     from maxwell.api.models import Submission
-    from maxwell.client.upload import UploadFile
+    from maxwell.client.upload_selection import UploadFile
 
 UPLOAD_NOTICE_BYTES: Final = 16 << 20
 """Minimum upload size that gets a progress message; it often takes over a second."""

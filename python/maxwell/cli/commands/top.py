@@ -17,7 +17,7 @@ import click
 
 from maxwell.api.models import Sample
 from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json, rebid
-from maxwell.cli.options.settings import common_options
+from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.ui.console import printable, stdout_console, terminal_width
 from maxwell.cli.ui.screen import Screen
 from maxwell.errors import MaxwellError, NodeError
@@ -83,7 +83,7 @@ def command(*, json: bool, node: str | None) -> int:
             if json:
                 print_json(sample)
             else:
-                from maxwell.observe.processes import process_lines
+                from maxwell.observe.process_list_format import process_lines
 
                 lines = process_lines(sample.processes, terminal_width(sys.stdout))
                 sys.stdout.writelines(f"{line}\n" for line in lines)
@@ -230,7 +230,7 @@ class Top:
 
     def _show_bid(self, process: Process) -> None:
         """Shows a process's balance and bid in the status line."""
-        from maxwell.observe.processes import bid_text
+        from maxwell.observe.process_list_format import bid_text
 
         self._status = bid_text(process)
 

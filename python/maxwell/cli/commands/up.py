@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.service_files import is_journal, service_options
 from maxwell.cli.ui.console import print_note
 from maxwell.cli.ui.logging_setup import start_logging
@@ -131,7 +131,7 @@ def command(
         raise click.UsageError("--power and --budget exclude each other")
     from maxwell.api.auth_token import TOKEN_FILE, load_or_create_token
     from maxwell.api.state_dir import StateDirectory, default_state_dir
-    from maxwell.daemon.http.listen import parse_bind_address
+    from maxwell.daemon.http.bind_address import parse_bind_address
     from maxwell.daemon.http.listeners import Listeners
     from maxwell.daemon.server import Daemon
     from maxwell.records.segments import DAY_NS, RetentionPolicy
@@ -211,7 +211,7 @@ def _read_file(file: Path | None, overrides: dict[str, object]) -> FleetConfig:
 
         return load_fleet(file, node_overrides=overrides, use="node")
     from maxwell.config import FleetConfig, parse_node
-    from maxwell.config.table import Source
+    from maxwell.config.table_reader import Source
 
     node = parse_node(
         overrides, source=Source("command line"), overridden=overrides.keys() - {"cells"}

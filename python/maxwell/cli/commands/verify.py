@@ -8,9 +8,9 @@ from typing import Final
 import click
 
 from maxwell.cli.commands.prove import parse_hex
-from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_maxwell_error, print_note
-from maxwell.cli.ui.stages import Stages
+from maxwell.cli.ui.stage_progress import Stages
 from maxwell.errors import ProofError
 
 EXIT_REFUSED: Final = 1

@@ -15,7 +15,7 @@ from maxwell.cli.daemon_connection import (
     node_option,
     print_json,
 )
-from maxwell.cli.options.settings import common_options
+from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.ui.console import print_warning, printable
 
 if TYPE_CHECKING:
@@ -28,12 +28,12 @@ if TYPE_CHECKING:
 @node_option
 @common_options
 def command(*, names: tuple[str, ...], json: bool, node: str | None) -> int:
-    """Wait until processes have ended, and say how.
+    """Wait for processes to exit and print each exit status.
 
-    Exits as the last one did, as a shell's `wait` does; `maxwell run` has the same exit codes.
+    Exits with the code of the last process listed, using the same codes as `maxwell run`.
     """
     from maxwell.client.requests import returncode
-    from maxwell.observe.processes import exit_status_text
+    from maxwell.observe.process_list_format import exit_status_text
 
     with connect(node) as client:
 

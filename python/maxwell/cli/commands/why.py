@@ -10,7 +10,7 @@ import click
 from click.shell_completion import CompletionItem
 
 from maxwell.cli.daemon_connection import complete_node_process, connect, node_option, print_json
-from maxwell.cli.options.settings import Settings, common_options
+from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.run_fleet import RUNS_FOLDER, format_timestamp
 from maxwell.cli.ui.console import print_data, print_note, print_warning, printable, stdout_console
 from maxwell.errors import ConfigError, MaxwellError, NodeError, choices_hint

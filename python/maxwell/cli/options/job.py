@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import click
 
-from maxwell.cli.options.variables import parse_variables
+from maxwell.cli.options.env_vars import parse_variables
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:

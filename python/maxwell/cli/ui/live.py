@@ -16,11 +16,11 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from types import TracebackType
 
-    from maxwell.cli.options.settings import Settings
+    from maxwell.cli.options.output_flags import Settings
     from maxwell.engine.core.workload import Compiling
     from maxwell.records.run import ProcessRecord, RunRecord
-    from maxwell.records.view import HeatView, NodeView, ProcessView
-    from maxwell.runner.trial import TrialProgress
+    from maxwell.records.status_snapshot import HeatView, NodeView, ProcessView
+    from maxwell.runner.reward_pricing_trial import TrialProgress
 
 
 REFRESH_NS: Final = 200_000_000

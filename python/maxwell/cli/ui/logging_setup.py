@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from maxwell.cli.options.settings import Settings
+    from maxwell.cli.options.output_flags import Settings
 
 
 def start_logging(settings: Settings) -> None:

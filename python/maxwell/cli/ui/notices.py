@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from maxwell.api.models import Process, Submission
-    from maxwell.cli.options.settings import Settings
+    from maxwell.cli.options.output_flags import Settings
     from maxwell.client.sync import SyncNode
 
 
@@ -39,7 +39,7 @@ def announce(node: SyncNode, work: Submission, names: Sequence[str], settings: S
 
 def print_bill(node: SyncNode, process: Process, settings: Settings) -> None:
     """Prints the bill and the warnings of an exited process."""
-    from maxwell.observe.processes import bill_text, exit_status_text
+    from maxwell.observe.process_list_format import bill_text, exit_status_text
 
     if not settings.quiet:
         try:

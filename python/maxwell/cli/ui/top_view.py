@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from maxwell.observe.columns import Column, build_table
+from maxwell.observe.column_fitting import Column, build_table
 from maxwell.observe.number_format import joules, seconds, watts
 from maxwell.observe.table import (
     OUTCOME_STYLES,
@@ -16,7 +16,7 @@ from maxwell.observe.table import (
     live_columns,
     price_parts,
 )
-from maxwell.records.view import ProcessView
+from maxwell.records.status_snapshot import ProcessView
 from maxwell.units import format_bytes
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from maxwell.cluster.core.actions import Action, WriteJob
 from maxwell.cluster.core.leases import LeaseManager
 from maxwell.cluster.core.placement import JOB_MW, choose_node, rank_coordinators
 from maxwell.cluster.core.rows import JobRow, NodeRow, RemoteAttempt
-from maxwell.cluster.core.state import ObservedRevision
+from maxwell.cluster.core.state_cache import ObservedRevision
 
 if TYPE_CHECKING:
     from collections.abc import Callable

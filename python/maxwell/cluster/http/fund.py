@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from maxwell.api import models as api
 from maxwell.cluster.core.rows import TopUp
-from maxwell.cluster.http.register import cluster_timeout_error
+from maxwell.cluster.http.job_registration import cluster_timeout_error
 from maxwell.daemon.http.responses import encode
 from maxwell.daemon.rpc import messages
 from maxwell.errors import NodeError

@@ -14,9 +14,9 @@ from maxwell.cluster.core.job_status import describe_status, failure_of, process
 from maxwell.cluster.http.fund import JobFunding
 from maxwell.cluster.http.kill import JobKiller
 from maxwell.cluster.http.locator import NODE_DOWN_REASON, JobLocator
-from maxwell.cluster.http.pinned import PEER_TIMEOUT_S
+from maxwell.cluster.http.pinned_process_lookup import PEER_TIMEOUT_S
 from maxwell.cluster.http.submit import SubmissionRouter
-from maxwell.cluster.node_api import NODES
+from maxwell.cluster.node_api_models import NODES
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.http.handlers import Handlers
 from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse, encode, json_response
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.core.rows import JobRow
     from maxwell.cluster.member import Member
     from maxwell.daemon.http.engine_client import EngineClient
-    from maxwell.daemon.http.history import History
+    from maxwell.daemon.http.recent_samples import History
     from maxwell.daemon.storage.uploads import UploadStore
 
 _process_list_decoder: Final = msgspec.json.Decoder(list[api.Process])

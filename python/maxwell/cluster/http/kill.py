@@ -10,7 +10,7 @@ from starlette.responses import Response
 from maxwell.api import models as api
 from maxwell.cluster.core.actions import WriteJob
 from maxwell.cluster.core.job_status import process_of
-from maxwell.cluster.http.register import WRITE_RETRY_S, cluster_timeout_error
+from maxwell.cluster.http.job_registration import WRITE_RETRY_S, cluster_timeout_error
 from maxwell.daemon.http.responses import JSON_TYPE, encode, json_response
 from maxwell.daemon.rpc import messages
 from maxwell.errors import NodeError

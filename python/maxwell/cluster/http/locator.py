@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from starlette.responses import Response
 
 from maxwell.cluster.core.rows import JobRow
-from maxwell.cluster.http.pinned import PEER_TIMEOUT_S, PeerProcesses
+from maxwell.cluster.http.pinned_process_lookup import PEER_TIMEOUT_S, PeerProcesses
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.http.responses import ClosingStreamingResponse, encode
 from maxwell.daemon.rpc import messages
@@ -68,7 +68,7 @@ class JobLocator:
     async def route_to_owner(
         self, request: Request, local_handler: Callable[[Request], Awaitable[Response]]
     ) -> Response:
-        """Forwards a request to a pinned process's node, or serves it locally with `local_handler`."""
+        """Forwards a request to a pinned process's node, or serves it with `local_handler`."""
         name: str = request.path_params["name"]
         local = None if REQUEST_GRANT.get() else await self.local_process(name)
         if REQUEST_GRANT.get() or (local is not None and local.outcome is None):

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from starlette.responses import Response
 from starlette.routing import Route
 
-from maxwell.cluster.node_api import NODES, ClusterNode, Drain
+from maxwell.cluster.node_api_models import NODES, ClusterNode, Drain
 from maxwell.daemon.http.responses import JSON_TYPE, encode, json_response
 from maxwell.daemon.http.validation import read_json_body
 from maxwell.errors import NodeError, choices_hint

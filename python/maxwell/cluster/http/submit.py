@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from maxwell.cluster.core.job_status import decode_error, name_taken_error
 from maxwell.cluster.core.rows import JobRow
-from maxwell.cluster.http.register import JobRegistration, candidate_names
+from maxwell.cluster.http.job_registration import JobRegistration, candidate_names
 from maxwell.cluster.jobs.spec import (
     carried_directory,
     is_portable,
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from maxwell.api import models as api
-    from maxwell.cluster.http.pinned import PeerProcesses
+    from maxwell.cluster.http.pinned_process_lookup import PeerProcesses
     from maxwell.cluster.member import Member
     from maxwell.daemon.storage.uploads import UploadStore
 

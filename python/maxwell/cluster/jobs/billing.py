@@ -104,7 +104,7 @@ class RemoteBilling:
                 await relay.request(row.home, "POST", "/v1/cluster/bills", body, timeout_s=5)
         except MaxwellError:
             return
-        self._member.core.amend(row.name, row.id, _remove_attempt(attempt))
+        self._member.reconciler.amend(row.name, row.id, _remove_attempt(attempt))
 
     async def run(self) -> None:
         """Periodically retries unpaid bills and maintains reservations."""
@@ -122,7 +122,7 @@ class RemoteBilling:
 
     async def _bill_overdue(self) -> None:
         """Bills attempts that ended unmonitored or whose home node was unreachable."""
-        attempts = self._member.core.attempts
+        attempts = self._member.reconciler.attempts
         overdue = [
             (row, attempt)
             for row in self._member.jobs.values()
@@ -142,7 +142,7 @@ class RemoteBilling:
 
     async def _maintain_reservation(self, row: JobRow) -> None:
         """Reserves energy for a job's next attempt, or refunds unused grants once it ends."""
-        reconciler = self._member.core
+        reconciler = self._member.reconciler
         next_grant = self._next_grants.get(row.id, "")
         if row.state == "ended":
             for grant in {next_grant, *row.grants} - {

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.cluster.jobs.archive import SkippedPaths, is_larger_than, write_archive
 from maxwell.cluster.jobs.directory_walk import remove_tree
+from maxwell.cluster.jobs.error_boundary import as_job_error
 from maxwell.cluster.jobs.extract import extract_all, extract_changes
-from maxwell.cluster.jobs.failures import as_job_error
 from maxwell.daemon.storage.uploads import FILE_BYTES_MAX
 from maxwell.errors import ConfigError, NodeError
 from maxwell.util.files import size_text

@@ -68,12 +68,12 @@ class ThermalMigration:
             heat,
             idle_mw=idle_mw,
             full_mw=full_mw,
-            boot=self._member.core.epoch,
-            nodes=max(1, len(self._member.core.nodes)),
+            boot=self._member.reconciler.epoch,
+            nodes=max(1, len(self._member.reconciler.nodes)),
             power_mw=lambda: self._power_mw,
         )
         host, port = await controller.serve((own_address(self._config.url), 0))
-        reconciler = self._member.core
+        reconciler = self._member.reconciler
         reconciler.metrics = replace(
             reconciler.metrics, heat_at=f"{host} {port}", pilot=controller.node
         )
@@ -124,7 +124,7 @@ class ThermalMigration:
                 self._update_controller(
                     {process.name: process.power_mw for process in listing.processes}
                 )
-                if self._member.core.metrics.heat == "asleep":
+                if self._member.reconciler.metrics.heat == "asleep":
                     self.migrate_remaining()
             await asyncio.sleep(POLL_INTERVAL_S)
 
@@ -133,10 +133,10 @@ class ThermalMigration:
 
         These jobs draw too little power for the thermal controller to reserve capacity for them.
         """
-        reconciler = self._member.core
+        reconciler = self._member.reconciler
         for name, attempt in reconciler.attempts.items():
             row = reconciler.jobs.get(name)
-            if row is None or attempt.target or self._member.guests.is_frozen(name):
+            if row is None or attempt.target or self._member.local_jobs.is_frozen(name):
                 continue
             target = reconciler.pick_node(row)
             if target != reconciler.name:
@@ -144,14 +144,14 @@ class ThermalMigration:
         self._member.wake()
 
     def _update_controller(self, power_mw: dict[str, int]) -> None:
-        controller, reconciler = self._controller, self._member.core
+        controller, reconciler = self._controller, self._member.reconciler
         assert controller is not None
         hosted: dict[int, str] = {}
         for name, attempt in reconciler.attempts.items():
             row = reconciler.jobs.get(name)
             if row is None or attempt.state != "running" or name not in power_mw:
                 continue
-            if not self._member.guests.is_frozen(name) and reconciler.has_lease(
+            if not self._member.local_jobs.is_frozen(name) and reconciler.has_lease(
                 self._member.now_ms()
             ):
                 self._job_power_mw[name] = power_mw[name] or self._job_power_mw.get(name, JOB_MW)
@@ -180,14 +180,14 @@ class ThermalMigration:
 
         match decision:
             case Move(to_node=number):
-                nodes = self._member.core.nodes.values()
+                nodes = self._member.reconciler.nodes.values()
                 target = next((node.name for node in nodes if node.pilot == number), "")
-                self._member.core.migrate(name, target)
+                self._member.reconciler.migrate(name, target)
                 self._member.wake()
             case Freeze():
-                self._member.guests.freeze(name)
+                self._member.local_jobs.freeze(name)
             case Thaw():
-                self._member.guests.thaw(name)
+                self._member.local_jobs.thaw(name)
 
 
 def thermal_job_id(row: JobRow) -> int:

@@ -13,11 +13,11 @@ from msgspec.structs import replace
 from maxwell.api import models as api
 from maxwell.cluster.core.actions import Lease
 from maxwell.cluster.core.job_status import encode_error
-from maxwell.cluster.jobs.attempts import AttemptJournal
-from maxwell.cluster.jobs.checkpoints import store_checkpoint
-from maxwell.cluster.jobs.failures import as_job_error, log, log_errors
-from maxwell.cluster.jobs.files import UNREACHABLE
+from maxwell.cluster.jobs.attempt_journal import AttemptJournal
+from maxwell.cluster.jobs.error_boundary import as_job_error, log, log_errors
+from maxwell.cluster.jobs.file_transfer import UNREACHABLE
 from maxwell.cluster.jobs.spec import to_submit_request
+from maxwell.cluster.jobs.usage_checkpoints import store_checkpoint
 from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError
 from maxwell.records.job_usage import JobUsage
@@ -64,7 +64,7 @@ class LocalJobs:
         lives: Path,
     ) -> None:
         self._member = member
-        self._reconciler = member.core
+        self._reconciler = member.reconciler
         self._engine = engine
         self._uploads = uploads
         self._tasks: set[asyncio.Task[None]] = set()
@@ -217,7 +217,7 @@ class LocalJobs:
         settings = _process_settings(row, work)
         if row.folder:
             await self._member.files.fetch([row.folder], verify=True)
-            unpack = self._member.folders.unpack
+            unpack = self._member.directories.unpack
             directory = await asyncio.to_thread(
                 unpack, row.folder, _directory_name(row.name, row.fence)
             )
@@ -248,13 +248,15 @@ class LocalJobs:
             self._engine.unwatch(watch)
         process = watch.process
         # After a restart, the job's row is needed to save its results.
-        await self._member.until(lambda: self._member.is_connected or name in self._reconciler.jobs)
+        await self._member.wait_until(
+            lambda: self._member.is_connected or name in self._reconciler.jobs
+        )
         row = self._reconciler.jobs.get(name)
         if row is not None and row.fence == fence:
             if row.folder:
                 await self._save_directory(row)
             with log_errors(f"billing job {name}"):  # The billing loop retries.
-                await self._member.money.bill(row, process.paid_credits)
+                await self._member.billing.bill(row, process.paid_credits)
         is_lost = process.outcome == "lost" or process.reason == messages.SHUTDOWN_REASON
         await self._clean_up(name, fence)
         is_final = name in self.killed or process.limit_reached
@@ -269,7 +271,9 @@ class LocalJobs:
         with log_errors(f"cleaning up job {name}"):
             if name in self._unpacked:
                 self._unpacked.discard(name)
-                await asyncio.to_thread(self._member.folders.remove, _directory_name(name, fence))
+                await asyncio.to_thread(
+                    self._member.directories.remove, _directory_name(name, fence)
+                )
             self._bids.pop(name, None)
             self._frozen.discard(name)
             self._stopping.discard((name, fence))
@@ -279,7 +283,7 @@ class LocalJobs:
         """Saves a job's directory for its next attempt, and copies it to the job's home node."""
         self._unpacked.add(row.name)
         saved = await asyncio.to_thread(
-            self._member.folders.save, _directory_name(row.name, row.fence)
+            self._member.directories.save, _directory_name(row.name, row.fence)
         )
         self._member.files.warn(row, saved.warnings)
         if saved.digest:

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from maxwell.cluster.jobs.failures import encodable
+from maxwell.cluster.jobs.error_boundary import encodable
 from maxwell.daemon.http.validation import read_submission
 from maxwell.errors import ConfigError, MaxwellError
-from maxwell.modules import resolve_file, resolve_module
+from maxwell.module_resolver import resolve_file, resolve_module
 
 if TYPE_CHECKING:
     from maxwell.api.models import Submission

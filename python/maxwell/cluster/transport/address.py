@@ -8,7 +8,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from maxwell.errors import ConfigError
-from maxwell.util.extras import extra_command
+from maxwell.util.install_hints import extra_command
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}")
 

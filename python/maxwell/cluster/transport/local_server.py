@@ -20,10 +20,10 @@ from importlib.metadata import PackageNotFoundError, distribution
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from maxwell.engine.core.workdir import child_environment
+from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.errors import ConfigError, NodeError
-from maxwell.util.extras import extra_command
 from maxwell.util.files import put_file
+from maxwell.util.install_hints import extra_command
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -119,7 +119,7 @@ def check_submission(body: Submission) -> None:
 
 def read_grant_terms(body: NewGrant) -> MakeGrant:
     """Validates a new grant; raises `ConfigError` (MX1004 to MX1006) if invalid."""
-    from maxwell.config.table import NAME_PATTERN
+    from maxwell.config.table_reader import NAME_PATTERN
     from maxwell.grants.token import read_modules
 
     energy_uj = parse_energy_uj(body.energy, what="energy")

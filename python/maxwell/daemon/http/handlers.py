@@ -11,10 +11,10 @@ from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 
 from maxwell.api import models as api
-from maxwell.api.logs import log_path
-from maxwell.api.metrics import MetricsSnapshot
+from maxwell.api.daily_usage import read_daily_usage
+from maxwell.api.log_files import log_path
+from maxwell.api.metrics_snapshot import MetricsSnapshot
 from maxwell.api.state_dir import DATABASE_FILE
-from maxwell.api.usage import read_daily_usage
 from maxwell.daemon.http.engine_client import EventQueue
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT, check_submission, read_grant_terms
 from maxwell.daemon.http.query import Query
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from starlette.requests import Request
 
     from maxwell.daemon.http.engine_client import EngineClient, ProcessWatch
-    from maxwell.daemon.http.history import History
+    from maxwell.daemon.http.recent_samples import History
     from maxwell.daemon.storage.uploads import UploadStore
 
 INPUT_BYTES: Final = 64 << 10
@@ -257,7 +257,7 @@ class Handlers:
 
     @cached_property
     def _page(self) -> Response:
-        from maxwell.daemon.http.page import page_response
+        from maxwell.daemon.http.web_ui import page_response
 
         return page_response()
 

@@ -6,15 +6,15 @@ import socket
 from typing import TYPE_CHECKING, Final
 
 from maxwell.api.address import Address
+from maxwell.daemon.http.bind_address import BACKLOG, hostname, listen
 from maxwell.daemon.http.certificate import load_certificate, self_signed_certificate
-from maxwell.daemon.http.listen import BACKLOG, hostname, listen
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from maxwell.daemon.http.bind_address import BindAddress
     from maxwell.daemon.http.certificate import Certificate
-    from maxwell.daemon.http.listen import BindAddress
 
 
 class Listeners:

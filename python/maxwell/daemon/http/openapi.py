@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from maxwell.api import daily_usage
 from maxwell.api import models as api
-from maxwell.api import usage
 from maxwell.daemon.http.responses import JSON_TYPE
 from maxwell.daemon.http.routes import LINES_TYPE, ROUTES, ContentTypes, JsonLines
 from maxwell.version import __version__
@@ -42,7 +42,7 @@ def openapi_document() -> dict[str, object]:
         kinds, schema_hook=_any_schema, ref_template=_REFERENCE
     )
     for name, schema in components.items():
-        module = usage if hasattr(usage, name) else api
+        module = daily_usage if hasattr(daily_usage, name) else api
         for record in getattr(module, name).__mro__:
             if record.__module__ == module.__name__:
                 _describe_fields(schema["properties"], record)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from maxwell.api import models as api
-from maxwell.api.usage import AccountDay
+from maxwell.api.daily_usage import AccountDay
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -7,7 +7,7 @@ import os
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Final, Self
 
-from maxwell.api.logs import STDERR, STDOUT, FrameDecoder, frame
+from maxwell.api.log_files import STDERR, STDOUT, FrameDecoder, frame
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

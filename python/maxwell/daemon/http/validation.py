@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 import msgspec
 
-from maxwell.client.upload import FILE_KEYS, process_tables
+from maxwell.client.upload_selection import FILE_KEYS, process_tables
 from maxwell.config.schema import AccountConfig
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.rpc.messages import (
@@ -139,7 +139,7 @@ def _read_with_files(body: Submission, uploads: UploadStore) -> Submit:
 def _read_processes(body: Submission, files: Mapping[str, Path]) -> Submit:
     from maxwell.config.node import process_name
     from maxwell.config.parse import parse_fleet, read_fleet
-    from maxwell.config.table import Source
+    from maxwell.config.table_reader import Source
 
     folder = Path(body.folder)
     if body.fleet is not None:
@@ -258,7 +258,7 @@ def _priced(fleet: FleetConfig) -> FleetConfig:
     if fleet.is_priced:
         return fleet
     from maxwell.config import parse_node
-    from maxwell.config.table import Source
+    from maxwell.config.table_reader import Source
     from maxwell.runner.fleet import priced_fleet
 
     # The fleet's `[node]` settings do not apply to this daemon.
@@ -313,7 +313,7 @@ def read_bid(body: Bid, name: str) -> Rebid:
 
 def read_account(body: NewAccount) -> OpenAccount:
     """Validates a new account; raises `ConfigError` (MX1004 to MX1006) if invalid."""
-    from maxwell.config.table import NAME_PATTERN
+    from maxwell.config.table_reader import NAME_PATTERN
 
     if NAME_PATTERN.fullmatch(body.name) is None:
         raise ConfigError(

@@ -10,7 +10,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from maxwell.api.metrics import MetricsSnapshot
+from maxwell.api.metrics_snapshot import MetricsSnapshot
 from maxwell.api.models import Account, Change, Grant, MadeGrant, Node, Process, Sample, Supply
 from maxwell.config.schema import AccountConfig, ProcessConfig, RewardConfig, SponsorConfig
 from maxwell.records.job_usage import NO_USAGE, JobUsage

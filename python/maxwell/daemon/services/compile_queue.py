@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from maxwell.errors import InternalError, MaxwellError
-from maxwell.modules import resolve_module
+from maxwell.module_resolver import resolve_module
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence

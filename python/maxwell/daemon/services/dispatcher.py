@@ -21,7 +21,7 @@ from maxwell.daemon.services.restarts import RestartTracker
 from maxwell.daemon.services.sponsors import SponsorManager
 from maxwell.daemon.services.submissions import Payers, SubmissionManager
 from maxwell.daemon.services.usage_checkpoints import Checkpoints
-from maxwell.daemon.storage.processes import (
+from maxwell.daemon.storage.process_status import (
     exited_process,
     explain_process,
     format_bill,
@@ -39,11 +39,11 @@ if TYPE_CHECKING:
 
     from maxwell.config import ProcessConfig
     from maxwell.daemon.rpc.channel import RpcChannel
-    from maxwell.daemon.services.catalog import ResourceCatalog
     from maxwell.daemon.services.compile_queue import CompileQueue
-    from maxwell.daemon.services.journal import DaemonJournal
+    from maxwell.daemon.services.log_router import DaemonJournal
     from maxwell.daemon.services.metrics import MetricsCollector
-    from maxwell.daemon.storage.processes import ExitedProcess
+    from maxwell.daemon.services.resource_validation import ResourceCatalog
+    from maxwell.daemon.storage.process_status import ExitedProcess
     from maxwell.daemon.storage.state import PersistentState, ProcessRow
     from maxwell.engine.cell_engine import CellEngine
     from maxwell.engine.core.process import ProcessEntry

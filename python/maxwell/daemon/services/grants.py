@@ -1,7 +1,7 @@
 """Manages grants: energy budgets reserved for the bearer of a token.
 
 A grant is a ledger account that clients cannot name directly. Processes lease from it as from any
-account, and each narrowed sub-grant is a limit on the same balance (`maxwell.market.allowances`).
+account, and each narrowed sub-grant is a limit on the same balance (`maxwell.market.grant_limits`).
 When a grant ends, its processes are terminated and the remainder is refunded to the payer.
 """
 
@@ -32,7 +32,7 @@ from maxwell.grants.token import (
     node_grant_issuer,
     read_grant,
 )
-from maxwell.market.allowances import Allowance
+from maxwell.market.grant_limits import Allowance
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping

@@ -11,9 +11,9 @@ from collections import Counter
 from heapq import nlargest
 from typing import TYPE_CHECKING, Final, get_args
 
-from maxwell.api.metrics import AccountMetrics, CommitMetrics, MetricsSnapshot
-from maxwell.api.usage import Used
-from maxwell.daemon.storage.processes import process_status
+from maxwell.api.daily_usage import Used
+from maxwell.api.metrics_snapshot import AccountMetrics, CommitMetrics, MetricsSnapshot
+from maxwell.daemon.storage.process_status import process_status
 from maxwell.energy.model import Provenance
 from maxwell.engine.core.process import STATES as SLOT_STATES
 from maxwell.records.states import Outcome, ProcessState

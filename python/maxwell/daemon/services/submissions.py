@@ -25,9 +25,9 @@ if TYPE_CHECKING:
     from maxwell.api.models import What
     from maxwell.config import ProcessConfig
     from maxwell.daemon.services.accounts import AccountManager
-    from maxwell.daemon.services.catalog import ResourceCatalog
     from maxwell.daemon.services.compile_queue import CompileQueue, CompileResult
     from maxwell.daemon.services.grants import GrantManager
+    from maxwell.daemon.services.resource_validation import ResourceCatalog
     from maxwell.daemon.services.sponsors import SponsorManager
     from maxwell.daemon.storage.state import PersistentState, ProcessRow
     from maxwell.engine.cell_engine import CellEngine

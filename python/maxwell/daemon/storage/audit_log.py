@@ -20,8 +20,8 @@ from maxwell.receipts.cbor import encode
 from maxwell.receipts.key import run_signer
 from maxwell.receipts.node_writer import ChainRow, LogPosition, NodeReceiptWriter
 from maxwell.receipts.receipt import decode_receipt
+from maxwell.receipts.resume_log import last_statement_hash
 from maxwell.receipts.segment import BatchState
-from maxwell.receipts.tail import last_statement_hash
 from maxwell.records.events import event_line
 from maxwell.records.outbox import Outbox
 from maxwell.records.segments import (

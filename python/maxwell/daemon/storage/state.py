@@ -3,7 +3,7 @@
 Changes that add credits or complete a request are committed before they are acknowledged, so a
 crash never loses acknowledged credits. Other changes are committed once a second. Spending since
 the last commit is in shared-memory meters, which survive a daemon crash but not a reboot
-(`maxwell.daemon.storage.meters`).
+(`maxwell.daemon.storage.shared_memory_meters`).
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Final, cast
 import msgspec
 
 from maxwell.config.schema import ProcessConfig, RewardConfig
-from maxwell.daemon.storage.processes import ExitedProcess
-from maxwell.market.allowances import Allowance
+from maxwell.daemon.storage.process_status import ExitedProcess
+from maxwell.market.grant_limits import Allowance
 from maxwell.records.credits import Lease, LedgerCounters
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.model_bill import ModelBill

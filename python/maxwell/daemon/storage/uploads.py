@@ -23,7 +23,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, ClassVar, Final
 
-from maxwell.client.upload import UploadFile, digest_and_size
+from maxwell.client.upload_selection import UploadFile, digest_and_size
 from maxwell.errors import ConfigError
 from maxwell.util.files import size_text
 

@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 from operator import add, neg, sub
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from maxwell.api.usage import COUNTER_NAMES, TABLE, Used, split_usage_key, usage_key
+from maxwell.api.daily_usage import COUNTER_NAMES, TABLE, Used, split_usage_key, usage_key
 from maxwell.grants.token import grant_of
 
 if TYPE_CHECKING:

@@ -16,14 +16,14 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell import _native
-from maxwell.engine.core.power import CellTotals
-from maxwell.engine.core.protocol import (
+from maxwell.engine.core.cell_protocol import (
     MESSAGES_PER_FRAME_MAX,
     EpochReport,
     FrameReader,
     Message,
     encode_frame,
 )
+from maxwell.engine.core.energy_attribution import CellTotals
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -205,7 +205,7 @@ class Cell:
         )
 
     def reap(self) -> str:
-        """Reaps the cell, killing it after `STOP_TIMEOUT_S`, and returns a description of its exit."""
+        """Reaps the cell, killing it after `STOP_TIMEOUT_S`, and describes its exit."""
         self._socket.close()
         self.is_open = False
         try:

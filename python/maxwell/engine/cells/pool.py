@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 
     from maxwell.config import NodeConfig
     from maxwell.energy import EnergyModel
+    from maxwell.engine.core.cell_protocol import EpochReport, Message
     from maxwell.engine.core.clock import RunClock
-    from maxwell.engine.core.power import NodeEnergy
-    from maxwell.engine.core.protocol import EpochReport, Message
+    from maxwell.engine.core.energy_attribution import NodeEnergy
 
 GUESTS_PER_CELL_MAX: Final = 5_000
 """Limit on live guests per cell. At 5 mappings each, they fit the usual 65,530 maximum."""

@@ -16,8 +16,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config import ProcessConfig
+    from maxwell.engine.core.cell_protocol import Message
     from maxwell.engine.core.process import ProcessEntry
-    from maxwell.engine.core.protocol import Message
     from maxwell.engine.core.workload import Admitted
 
 

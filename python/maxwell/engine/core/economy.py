@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.config import FleetConfig, RewardConfig, SponsorConfig
+    from maxwell.engine.core.cell_protocol import Message
     from maxwell.engine.core.process import ProcessEntry
-    from maxwell.engine.core.protocol import Message
     from maxwell.market.resolvers import Resolver, ResolverState
     from maxwell.market.rewards import Payout, Refusal
     from maxwell.records.credits import Credits
@@ -85,7 +85,7 @@ class Economy:
             self._open_rewards(fleet, resolvers)
 
     def _open_rewards(self, fleet: FleetConfig, resolvers: Mapping[str, Resolver] | None) -> None:
-        from maxwell.config.proof_options import is_proof
+        from maxwell.config.proof_reward_options import is_proof
         from maxwell.market.prediction_rewards import QuestionBook
         from maxwell.market.rewards import RewardBook
 

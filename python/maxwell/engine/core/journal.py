@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.receipt_hooks import Accounting
     from maxwell.engine.core.workload import Compiling
     from maxwell.records.credits import Credits
-    from maxwell.records.view import NodeView
+    from maxwell.records.status_snapshot import NodeView
 
 
 OUTPUT_BYTES_MAX: Final = 16 << 20

@@ -13,7 +13,7 @@ from maxwell.engine.core.driver import capabilities_of
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.run import ProcessRecord
 from maxwell.records.states import Outcome, ProcessState
-from maxwell.records.view import ProcessView
+from maxwell.records.status_snapshot import ProcessView
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:

@@ -12,16 +12,16 @@ from typing import TYPE_CHECKING, Final
 from maxwell.energy import CpuTimes
 from maxwell.engine.core.clock import EPOCH_NS
 from maxwell.engine.core.job_limits import SHUTDOWN_DIVISOR
-from maxwell.engine.direct.slot import CommandSlot
+from maxwell.engine.direct.usage_counters import CommandSlot
 from maxwell.errors import InternalError
 from maxwell.records.run import CellRecord
 from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS
 
 if TYPE_CHECKING:
     from maxwell.energy import EnergyModel
+    from maxwell.engine.core.cell_protocol import Message
     from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process import ProcessEntry
-    from maxwell.engine.core.protocol import Message
 
 PID: Final = 1
 

@@ -12,8 +12,8 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.energy import NodeReading
+    from maxwell.engine.core.energy_attribution import NodeEnergy
     from maxwell.engine.core.hooks import EngineContext
-    from maxwell.engine.core.power import NodeEnergy
     from maxwell.engine.core.process_table import ProcessTable
 
 

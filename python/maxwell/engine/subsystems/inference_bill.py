@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from maxwell.engine.core.cell_protocol import InferenceRequested
 from maxwell.engine.core.process import ProcessEntry
-from maxwell.engine.core.protocol import InferenceRequested
 from maxwell.inference.costs import REJECTION_NS
 from maxwell.inference.model_loader import RunModel
 from maxwell.inference.orders import IssuedOrder

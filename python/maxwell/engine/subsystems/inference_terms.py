@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from maxwell.energy import EnergyModel
+    from maxwell.engine.core.cell_protocol import Message
     from maxwell.engine.core.process import ProcessEntry
-    from maxwell.engine.core.protocol import Message
     from maxwell.inference.model_loader import RunModel
     from maxwell.inference.orders import OrderBook
 

@@ -15,7 +15,7 @@ import msgspec
 from maxwell._native import ENGINE_VERSION, PRICE_TABLE_VERSION
 from maxwell.engine.core.hooks import Subsystem
 from maxwell.engine.core.receipt_hooks import Accounting
-from maxwell.engine.core.workdir import encode_sorted_json
+from maxwell.engine.core.temp_dirs import encode_sorted_json
 from maxwell.receipts.fields import (
     CREDITS,
     ENERGY,
@@ -41,10 +41,10 @@ if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.config import FleetConfig
     from maxwell.energy import NodeReading
+    from maxwell.engine.core.cell_protocol import Message
     from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
-    from maxwell.engine.core.protocol import Message
     from maxwell.market.ledger import Ledger
     from maxwell.receipts.run_writer import Totals
     from maxwell.records.credits import ProcessStatement

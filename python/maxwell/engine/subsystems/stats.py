@@ -6,17 +6,17 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.energy import NO_ENERGY
 from maxwell.engine.core.hooks import Subsystem
-from maxwell.records.view import NodeView
+from maxwell.records.status_snapshot import NodeView
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from maxwell._native import Slot
     from maxwell.energy import NodeReading
+    from maxwell.engine.core.energy_attribution import NodeEnergy
     from maxwell.engine.core.hooks import EngineContext
-    from maxwell.engine.core.power import NodeEnergy
     from maxwell.engine.core.process_table import ProcessTable
-    from maxwell.records.view import HeatView
+    from maxwell.records.status_snapshot import HeatView
 
 
 IDLE_POLL_NS: Final = 5_000_000_000

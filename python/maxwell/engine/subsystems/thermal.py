@@ -27,8 +27,8 @@ from maxwell.heat.price import PriceLaw, target_ln_price
 from maxwell.heat.settings import HeatSettings
 from maxwell.heat.thermometer import TemperatureSource
 from maxwell.heat.throttle import Guard
-from maxwell.market.thermal import ThermalReserve
-from maxwell.records.view import HeatView
+from maxwell.market.thermal_reserve_price import ThermalReserve
+from maxwell.records.status_snapshot import HeatView
 from maxwell.units import PPM
 
 if TYPE_CHECKING:

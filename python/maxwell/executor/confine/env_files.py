@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.config.env_file import find_assignments
 from maxwell.errors import ConfigError
-from maxwell.gateway.bypass import (
+from maxwell.gateway.bypass_detection import (
     COMMON_ENV_FILES,
     ENV_FILE_NAME,
     detect_encoding,

@@ -6,8 +6,8 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from maxwell.heat.control.distress_response import DistressResponseLayer
-from maxwell.heat.entry import State
 from maxwell.heat.events import Distress, Freeze, Hosted, Move, Suspend, Wake
+from maxwell.heat.gossip_entry import State
 from maxwell.heat.offers import Offer, OfferBook, by_value, freeze_count, refill_evacuation_budget
 from maxwell.heat.wire import Kind, ReservationMessage
 

@@ -18,10 +18,10 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import numpy as np
 
-from maxwell.heat.entry import entry_hash
 from maxwell.heat.events import Alarm as AlarmSaid
 from maxwell.heat.events import Distress as DistressSaid
 from maxwell.heat.events import Freeze, Hosted, Move, Reading, Suspend, Thaw, Wake
+from maxwell.heat.gossip_entry import entry_hash
 from maxwell.heat.settings import HeatSettings
 from maxwell.heat.signing import StandInKeys, StandInSigner
 from maxwell.heat.sim.byzantine_node import ByzantineNode
@@ -35,8 +35,8 @@ from maxwell.heat.thermal_model import Plant, PlantModel, band_matrix_row
 from maxwell.heat.wire import Kind
 
 if TYPE_CHECKING:
-    from maxwell.heat.entry import Entry, State
     from maxwell.heat.events import Decision
+    from maxwell.heat.gossip_entry import Entry, State
     from maxwell.heat.node import HeatNode
 
 TICK_MS: Final = 100

@@ -9,8 +9,8 @@ import msgspec
 import numpy as np
 
 from maxwell.heat.control.gossip_rounds import MEAN_WINDOW_ROUNDS
-from maxwell.heat.entry import State
 from maxwell.heat.gossip import trimmed_mean
+from maxwell.heat.gossip_entry import State
 from maxwell.heat.price import mean_share
 from maxwell.heat.settings import DISTRESS_TICK_MS, FRESH_MIN
 

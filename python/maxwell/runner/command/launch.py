@@ -107,10 +107,10 @@ def run_command(
         stack.callback(supervisor.close)
         from maxwell.engine.core.journal import Journal
         from maxwell.engine.direct_engine import DirectEngine
-        from maxwell.engine.drivers.process.config import (
+        from maxwell.engine.drivers.process.direct_driver import DirectCommand
+        from maxwell.engine.drivers.process.single_command_fleet import (
             command_fleet,
         )
-        from maxwell.engine.drivers.process.direct_driver import DirectCommand
         from maxwell.observe.report import Report
 
         fleet = command_fleet(

@@ -11,10 +11,10 @@ from maxwell.engine.drivers.process.call_funds import CallDollars, CallEnergy, P
 from maxwell.engine.drivers.process.call_refusals import refused_call
 from maxwell.engine.drivers.process.call_warnings import exit_warnings
 from maxwell.errors import ConfigError
+from maxwell.gateway.budget_hooks import PurseOwner
 from maxwell.gateway.environment import without_keys
 from maxwell.gateway.handle import Gateway
 from maxwell.gateway.purse import Purse
-from maxwell.gateway.purse_owner import PurseOwner
 from maxwell.records.amount import NOTHING, Amount
 from maxwell.records.model_bill import Bill, total
 from maxwell.records.overruns import overrun_text

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from maxwell.gateway.bypass import bypass_warnings
+from maxwell.gateway.bypass_detection import bypass_warnings
 from maxwell.gateway.environment import without_keys
 from maxwell.units import format_energy
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.engine.core.job_limits import SHUTDOWN_DIVISOR, stop_reason
-from maxwell.engine.drivers.process.base import CommandDriver, prepare_launch
-from maxwell.engine.drivers.process.monitor import CommandMonitor
+from maxwell.engine.drivers.process.launch_setup import CommandDriver, prepare_launch
+from maxwell.engine.drivers.process.state_machine import CommandMonitor
 from maxwell.errors import MaxwellError
 from maxwell.executor.handle import chosen_meter
 from maxwell.units import format_energy
@@ -18,11 +18,11 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from maxwell.config import FleetConfig, ProcessConfig
+    from maxwell.engine.core.cell_protocol import Message
     from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process import ProcessEntry
-    from maxwell.engine.core.protocol import Message
     from maxwell.engine.direct.scheduler import DirectScheduler
-    from maxwell.engine.drivers.process.model_calls import CommandCalls
+    from maxwell.engine.drivers.process.gateway_manager import CommandCalls
     from maxwell.executor.confine.policy import Confinement
     from maxwell.executor.handle import SupervisorHandle
 

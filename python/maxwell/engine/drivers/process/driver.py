@@ -14,17 +14,17 @@ import subprocess
 from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Final
 
+from maxwell.engine.core.cell_protocol import Output
 from maxwell.engine.core.job_limits import SHUTDOWN_DIVISOR, received_credits, stop_reason
 from maxwell.engine.core.process import ExitStatus
-from maxwell.engine.core.protocol import Output
-from maxwell.engine.core.workdir import MARK_VARIABLE
-from maxwell.engine.drivers.process.base import (
+from maxwell.engine.core.temp_dirs import MARK_VARIABLE
+from maxwell.engine.drivers.process.launch_setup import (
     CommandDriver,
     LaunchSpec,
     command_environment,
     prepare_launch,
 )
-from maxwell.engine.drivers.process.monitor import CommandMonitor, start_failure
+from maxwell.engine.drivers.process.state_machine import CommandMonitor, start_failure
 from maxwell.errors import MaxwellError
 from maxwell.executor.handle import SupervisorHandle, chosen_meter
 from maxwell.units import format_energy
@@ -35,10 +35,10 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.energy import EnergyModel
+    from maxwell.engine.core.cell_protocol import Message
     from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process import ProcessEntry
-    from maxwell.engine.core.protocol import Message
-    from maxwell.engine.drivers.process.model_calls import CommandCalls
+    from maxwell.engine.drivers.process.gateway_manager import CommandCalls
     from maxwell.engine.drivers.process.result_socket import Reports
     from maxwell.engine.subsystems.stdin import StdinSubsystem
 

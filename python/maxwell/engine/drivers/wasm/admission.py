@@ -244,7 +244,8 @@ def _read_reply(name: str, path: Path, status: int, stdout: bytes, stderr: bytes
         last_line = stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
         exit_reason = f"was ended by signal {-status}" if status < 0 else f"exited with {status}"
         raise GuestError(
-            f"process {name!r}: {path}: its admission {exit_reason}{': ' + last_line if last_line else ''}",
+            f"process {name!r}: {path}: its admission "
+            f"{exit_reason}{': ' + last_line if last_line else ''}",
             code="MX1206",
             hint="compiling it needs more memory or time than admission allows",
         )

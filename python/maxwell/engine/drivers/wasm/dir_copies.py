@@ -79,7 +79,8 @@ class DirectoryCopies:
             raise MaxwellError(
                 f"cannot copy {host} for a guest to work on: {error.strerror or error}",
                 code="MX1902",
-                hint=f"free some space in {self._work_dir.parent} or name another folder in TMPDIR; "
+                hint=f"free some space in {self._work_dir.parent} or name another folder in "
+                f"TMPDIR; "
                 "a folder with `:ro` is not copied",
             ) from error
         self._copies[process, host] = DirectoryCopy(
@@ -141,7 +142,8 @@ class DirectoryCopies:
             target.chmod(mode)
         if skipped:
             self._warn(
-                f"{display_name}: {format_paths(skipped)}: not seen by guests of this deterministic run, since "
+                f"{display_name}: {format_paths(skipped)}: not seen by guests of this "
+                f"deterministic run, since "
                 "it cannot be copied: neither file, folder nor link, or closed to this user"
             )
         return fingerprints

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING
 
 from maxwell.engine.cells.pool import derived_key
 from maxwell.engine.core.driver import Driver
-from maxwell.engine.core.workdir import child_environment
+from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.engine.drivers.wasm.admission import ModuleCompiler
 from maxwell.engine.drivers.wasm.stdio import standard_input
-from maxwell.modules import resolve_module
+from maxwell.module_resolver import resolve_module
 from maxwell.util.cache_dir import cache_dir
 
 if TYPE_CHECKING:
@@ -17,10 +17,10 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config import FleetConfig, ProcessConfig
+    from maxwell.engine.core.cell_protocol import Message
     from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process import ProcessEntry
-    from maxwell.engine.core.protocol import Message
-    from maxwell.engine.core.workdir import WorkDir
+    from maxwell.engine.core.temp_dirs import WorkDir
     from maxwell.engine.core.workload import Admitted
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
     from maxwell.engine.subsystems.stdin import StdinSubsystem

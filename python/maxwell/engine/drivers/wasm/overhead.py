@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.engine.core.workdir import child_environment
+from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.measurement_cache import load_measurement, store_measurement
 
 if TYPE_CHECKING:

@@ -57,7 +57,7 @@ class DirectoryCopy(NamedTuple):
 
 
 def fingerprint(path: Path) -> Fingerprint | None:
-    """Returns a file's fingerprint, or None if it does not exist."""
+    """Returns file metadata for change detection, or None if the path does not exist."""
     try:
         status = path.lstat()
         kind = stat.S_IFMT(status.st_mode)

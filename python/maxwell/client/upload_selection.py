@@ -1,0 +1,141 @@
+"""Selects the files to upload with a submission, and rejects local-only paths."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
+
+from msgspec.structs import replace
+
+from maxwell.errors import ConfigError
+from maxwell.module_resolver import resolve_file, resolve_module
+
+if TYPE_CHECKING:
+    from collections.abc import Generator, Iterable, Mapping
+
+    from maxwell.api.models import Submission
+
+FILE_KEYS: Final = ("module", "stdin")
+"""Keys of a process whose files are uploaded."""
+BLOCK_BYTES: Final = 1 << 18
+_KIND: Final = re.compile(r"[a-z]{2,16}:")
+"""Matches the prefix of names such as `samples:hello.wasm`, which each node resolves."""
+_FOLDERS: Final = ("cache:", "pypi:")
+_FOLDER_HINT: Final = (
+    "--input FILE:/path/there sends a file; cache:NAME and pypi:PACKAGE/NAME are the node's own"
+)
+_COMMAND_HINT: Final = (
+    "`--folder /there` names a folder of the node's machine, whose programs and environment it "
+    "then has"
+)
+
+
+class UploadFile(NamedTuple):
+    """A local file to upload."""
+
+    path: Path
+    size: int
+
+    def blocks(self) -> Generator[bytes]:
+        """Yields the file in blocks; raises `ConfigError` (MX2022) if it was truncated."""
+        left = self.size
+        with self.path.open("rb") as file:
+            while left:
+                block = file.read(min(left, BLOCK_BYTES))
+                if not block:
+                    raise ConfigError(
+                        f"{self.path} changed while it was sent",
+                        code="MX2022",
+                        hint="send it again",
+                    )
+                left -= len(block)
+                yield block
+
+
+class UploadBundle(NamedTuple):
+    """A submission and the files to upload with it."""
+
+    work: Submission
+    files: Mapping[str, UploadFile]
+    """Files to upload before submitting, keyed by SHA-256."""
+
+
+def pack(submission: Submission, *, is_away: bool) -> UploadBundle:
+    """Collects the files that a submission needs. `is_away` is true for a remote node.
+
+    Raises:
+        ConfigError: MX2023 if a remote job needs a local directory, MX1101 if a file is missing.
+    """
+    files: dict[str, UploadFile] = {}
+    names: dict[str, str] = {}
+    base = Path(submission.folder)
+    processes = [submission.process] if submission.process is not None else []
+
+    def add(name: str, path: Path) -> None:
+        if name not in names:
+            names[name], size = digest_and_size(path)
+            files[names[name]] = UploadFile(path, size)
+
+    for file in submission.inputs.values():
+        add(file, resolve_file(file, base))
+    if not is_away:
+        return UploadBundle(replace(submission, files=names), files)
+    fleet = submission.fleet
+    if fleet is not None:
+        from maxwell.config.parse import read_fleet
+
+        path = base / fleet
+        fleet = path.name
+        processes = process_tables(read_fleet(path)[0])
+        add(fleet, path)
+        base = path.resolve().parent
+    for process in processes:
+        _check(process, "" if fleet is None else f"{fleet}: process {process.get('name')!r}: ")
+        module, stdin = (process.get(key) for key in FILE_KEYS)
+        if isinstance(module, str) and module and _KIND.match(module) is None:
+            add(module, resolve_module(module, base))
+        if isinstance(stdin, str) and not stdin.startswith("cache:"):
+            add(stdin, resolve_file(stdin, base))
+    return UploadBundle(replace(submission, fleet=fleet, files=names, folder="/"), files)
+
+
+def process_tables(tables: Mapping[str, object]) -> list[dict[str, object]]:
+    """Returns a fleet file's `[[process]]` tables, skipping malformed entries."""
+    given = tables.get("process")
+    processes = cast("list[object]", given) if isinstance(given, list) else []
+    return [cast("dict[str, object]", one) for one in processes if isinstance(one, dict)]
+
+
+def _check(process: Mapping[str, object], where: str) -> None:
+    """Rejects directory settings that would be meaningless on a remote node."""
+    dirs = process.get("dirs") or ()
+    hosts = cast("dict[str, object]", dirs).values() if isinstance(dirs, dict) else dirs
+    for entry in cast("Iterable[object]", hosts):
+        host = cast("dict[str, object]", entry).get("host") if isinstance(entry, dict) else entry
+        if isinstance(host, str) and not host.startswith(_FOLDERS):
+            raise ConfigError(
+                f"{where}{'dirs' if where else '--dir'}: {host!r} is a folder of this machine, and "
+                "the node is on another",
+                code="MX2023",
+                hint=_FOLDER_HINT,
+            )
+    folder = process.get("folder")
+    if "command" in process and not (isinstance(folder, str) and os.path.isabs(folder)):
+        raise ConfigError(
+            f"{where}a command works in a folder, and the node is on another machine",
+            code="MX2023",
+            hint='folder = "/there" names one of that machine' if where else _COMMAND_HINT,
+        )
+
+
+def digest_and_size(path: Path) -> tuple[str, int]:
+    """Returns the SHA-256 of a file, and its length."""
+    try:
+        with path.open("rb") as file:
+            digest = hashlib.file_digest(file, "sha256").hexdigest()
+            return digest, file.tell()
+    except OSError as error:
+        raise ConfigError(f"cannot read: {path}: {error.strerror}", code="MX1101") from error

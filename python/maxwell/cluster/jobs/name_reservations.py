@@ -1,0 +1,96 @@
+"""Reserves cluster-wide names for pinned processes, which run only on this node.
+
+The names are published in the node's row, so peers need no request to check one. If two nodes claim
+a name, the earlier write wins.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.daemon.rpc import messages
+from maxwell.errors import MaxwellError
+
+if TYPE_CHECKING:
+    from maxwell.api.models import Change
+    from maxwell.cluster.jobs.context import MemberContext
+    from maxwell.daemon.http.engine_client import EngineClient
+
+PINNED_NAMES_MAX: Final = 64
+"""Maximum names in a node's row. Above this, peers query the node instead."""
+PUBLISH_TIMEOUT_S: Final = 3.0
+
+
+class PinnedProcesses:
+    """Tracks pinned processes and publishes their names to the cluster."""
+
+    def __init__(self, member: MemberContext, engine: EngineClient) -> None:
+        self._member = member
+        self._engine = engine
+        self._live_names: set[str] = set()
+        """The names of all live processes on this node, including cluster jobs."""
+        self._claimed: set[str] = set()
+        """Names claimed by submissions in progress."""
+
+    async def start(self) -> None:
+        """Loads the engine's live processes and subscribes to changes."""
+        buffered: list[Change] = []
+        self._engine.on_change = buffered.append
+        try:
+            listing = await self._engine.request(messages.ListProcesses(), messages.ProcessList)
+        except MaxwellError:
+            return  # The node is stopping.
+        self._live_names = {process.name for process in listing.processes}
+        for change in buffered:  # Replaying a change already in the snapshot is harmless.
+            self._on_change(change)
+        self._engine.on_change = self._on_change
+        self._publish()
+
+    def is_live(self, name: str) -> bool:
+        """Returns whether a live local process has this name."""
+        return name in self._live_names
+
+    async def claim(self, name: str) -> bool:
+        """Publishes a name claim and returns whether it won. Always follow with `release`."""
+        self._claimed.add(name)
+        self._publish()
+        reconciler = self._member.reconciler
+
+        def is_published() -> bool:
+            row = reconciler.nodes.get(reconciler.name)
+            return row is not None and (row.bound is None or name in row.bound)
+
+        if reconciler.has_lease(
+            self._member.now_ms()
+        ):  # Without a lease, peers cannot see the claim.
+            await self._member.wait_until(is_published, timeout_s=PUBLISH_TIMEOUT_S)
+        other, job = reconciler.name_claims.get(name), reconciler.jobs.get(name)
+        return (other is None or other.node == reconciler.name) and (
+            job is None or job.state == "ended"
+        )
+
+    def release(self, name: str) -> None:
+        """Drops a name claim once its submission has succeeded or failed."""
+        self._claimed.discard(name)
+        self._publish()
+
+    def _on_change(self, change: Change) -> None:
+        if change.change == "ended":
+            self._live_names.discard(change.process.name)
+        else:
+            self._live_names.add(change.process.name)
+        self._publish()
+
+    def _publish(self) -> None:
+        """Publishes added names immediately, and removals with the next heartbeat."""
+        reconciler = self._member.reconciler
+        names = (self._live_names - reconciler.attempts.keys()) | self._claimed
+        pinned = tuple(sorted(names)) if len(names) <= PINNED_NAMES_MAX else None
+        published = reconciler.metrics.bound
+        if pinned != published:
+            reconciler.metrics = replace(reconciler.metrics, bound=pinned)
+            if published is not None and (pinned is None or not {*pinned} <= {*published}):
+                reconciler.request_heartbeat()
+                self._member.wake()

@@ -1,0 +1,43 @@
+"""Formats the table printed by `maxwell node ls`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.observe.column_fitting import Column, plain_lines
+from maxwell.observe.number_format import price, watts
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from maxwell.cluster.node_api_models import ClusterNode
+
+
+def node_lines(nodes: Sequence[ClusterNode], width: int | None) -> list[str]:
+    """Returns a header followed by one line per node."""
+    is_up = [node.state in ("up", "draining") for node in nodes]
+
+    def if_up(cells: list[str]) -> list[str]:
+        return [cell if up else "–" for cell, up in zip(cells, is_up, strict=True)]
+
+    columns = [
+        Column(title="name", cells=[node.name for node in nodes], rank=0, justify="left"),
+        Column(title="state", cells=[_state(node) for node in nodes], rank=0, justify="left"),
+        Column(title="cores", cells=[f"{node.cells:,}" for node in nodes], rank=3),
+        Column(title="price", cells=if_up([price(node.price_ppm) for node in nodes]), rank=1),
+        Column(title="power", cells=if_up([watts(node.power_mw) for node in nodes]), rank=1),
+        Column(title="room", cells=if_up([watts(node.headroom_mw) for node in nodes]), rank=1),
+        Column(title="heat", cells=if_up([_heat(node) for node in nodes]), rank=2),
+        Column(title="jobs", cells=if_up([f"{node.jobs:,}" for node in nodes]), rank=0),
+    ]
+    return plain_lines(columns, width)
+
+
+def _state(node: ClusterNode) -> str:
+    """Formats a node's state, adding its thermal state if abnormal."""
+    label = {"up": "up", "draining": "draining", "fenced": "dead", "left": "left"}[node.state]
+    return f"{label}, {node.heat}" if node.heat not in ("", "ok", "draining") else label
+
+
+def _heat(node: ClusterNode) -> str:
+    return "–" if node.temperature_c is None else f"{node.temperature_c:.0f} °C"

@@ -1,0 +1,198 @@
+"""Computes the default opening funds of accounts and processes."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
+
+from maxwell.config.reward_prices import resolve_prices
+from maxwell.config.schema import AccountConfig, ProcessConfig
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Sequence
+
+    from maxwell.config.processes import ProcessDraft
+    from maxwell.config.schema import FleetConfig
+    from maxwell.config.table_reader import Table
+
+
+class AccountDraft(NamedTuple):
+    """An account whose funds may still depend on its processes."""
+
+    name: str
+    funds_uj: int | None
+    income_share_ppm: int
+
+
+def read_account(table: Table) -> AccountDraft:
+    """Reads one `[[account]]`.
+
+    Raises:
+        ConfigError: MX1003 to MX1006.
+    """
+    return AccountDraft(
+        name=table.name(),
+        funds_uj=table.energy_uj("funds", default=None),
+        income_share_ppm=table.ratio("income_share", default=0, scale=1_000_000),
+    )
+
+
+class Funded(NamedTuple):
+    """Accounts, including implicit per-process ones, and processes with funds resolved."""
+
+    accounts: tuple[AccountConfig, ...]
+    processes: tuple[ProcessConfig, ...]
+    by_default: frozenset[str]
+    """Names of the processes that received the default funds."""
+
+
+def resolve_funds(
+    accounts: Sequence[AccountDraft],
+    drafts: Sequence[ProcessDraft],
+    *,
+    share_uj_max: int | None = None,
+) -> Funded:
+    """Resolves the opening funds of every account and process.
+
+    Args:
+        share_uj_max: cap on the account share given to a process that does not set `funds`.
+    """
+    declared = {account.name: account for account in accounts}
+    shares = _default_shares(declared, drafts, share_uj_max)
+    processes: list[ProcessConfig] = []
+    by_default: list[str] = []
+    for draft in drafts:
+        account = declared.get(draft.config.account)
+        if account is not None and not draft.table.has("account"):
+            draft.table.report_error(
+                "name",
+                f"an account is named {account.name!r} too",
+                code="MX1007",
+                hint=f'add account = "{account.name}" to the process, or rename one',
+            )
+        share = None if draft.funds_given else shares.get(draft.config.account)
+        if share is None and not draft.funds_given:
+            by_default.append(draft.config.name)
+        config = draft.config
+        if share is not None:
+            # Only an account with income can refill a process beyond its share.
+            budget_uj = config.default_budget_uj if account and account.income_share_ppm else None
+            config = msgspec.structs.replace(config, funds_uj=share, default_budget_uj=budget_uj)
+        processes.append(config)
+    sums: Counter[str] = Counter()
+    for process in processes:
+        sums[process.account] += process.funds_uj
+    result = [
+        AccountConfig(
+            name=a.name,
+            funds_uj=sums[a.name] if a.funds_uj is None else a.funds_uj,
+            income_share_ppm=a.income_share_ppm,
+        )
+        for a in accounts
+    ]
+    implicit_accounts = [
+        draft.config.name
+        for draft in drafts
+        if not draft.table.has("account") and draft.config.name not in declared
+    ]
+    result.extend(
+        AccountConfig(name=name, funds_uj=sums[name]) for name in dict.fromkeys(implicit_accounts)
+    )
+    return Funded(tuple(result), tuple(processes), frozenset(by_default))
+
+
+def _default_shares(
+    accounts: dict[str, AccountDraft], drafts: Sequence[ProcessDraft], share_uj_max: int | None
+) -> dict[str, int]:
+    """Returns, by account, the funds for each process that does not set `funds`.
+
+    Each gets an equal share of the unclaimed funds, rounded down; the remainder stays in the
+    account. An account with income allots the full `share_uj_max`, since it can pay later.
+    """
+    claimed: Counter[str] = Counter()
+    unfunded_counts: Counter[str] = Counter()
+    for draft in drafts:
+        if draft.funds_given:
+            claimed[draft.config.account] += draft.config.funds_uj
+        else:
+            unfunded_counts[draft.config.account] += 1
+    shares: dict[str, int] = {}
+    for name, count in unfunded_counts.items():
+        account = accounts.get(name)
+        if account is None or account.funds_uj is None:
+            continue
+        share = max(0, account.funds_uj - claimed[name]) // count
+        if share_uj_max is not None:
+            share = share_uj_max if account.income_share_ppm else min(share, share_uj_max)
+        shares[name] = share
+    return shares
+
+
+def fund_default_budgets(fleet: FleetConfig) -> FleetConfig:
+    """Gives accounts the credits from which they refill processes with a default budget.
+
+    If the fleet has a budget, these processes share what the others leave of it, and pay for their
+    model calls from it. Otherwise each gets its whole default budget, and the energy of its calls
+    is limited by `energy_max` alone. An account with an income refills from that income.
+    """
+    node = fleet.node
+    with_income = fleet.income_shares_ppm if node.power_mw is not None else {}
+    refilled = [p for p in fleet.processes if p.default_budget_uj and p.account not in with_income]
+    if not refilled:
+        return fleet
+    spare_uj = None
+    if node.budget_uj is not None:
+        spare_uj = max(0, node.budget_uj - fleet.opening_uj - resolve_prices(fleet, {}).escrows_uj)
+    additions: Counter[str] = Counter()
+    # The smallest limits come first, so that the others share what those cannot use.
+    refilled.sort(key=lambda p: (p.energy_max_uj is None, p.energy_max_uj))
+    for index, process in enumerate(refilled):
+        share_uj = (process.default_budget_uj or 0) - process.funds_uj
+        if spare_uj is not None:
+            # Reserve one share for the escrows of rewards that are not priced yet.
+            equal_uj = spare_uj // (len(refilled) - index + (not fleet.is_priced))
+            share_uj = equal_uj if process.energy_max_uj is None else min(share_uj, equal_uj)
+            spare_uj -= share_uj
+        additions[process.account] += share_uj
+    replace = msgspec.structs.replace
+    return replace(
+        fleet,
+        accounts=tuple(replace(a, funds_uj=a.funds_uj + additions[a.name]) for a in fleet.accounts),
+        processes=tuple(
+            replace(p, has_unpaid_calls=True) if p.default_budget_uj and spare_uj is None else p
+            for p in fleet.processes
+        ),
+    )
+
+
+def fit_budget(fleet: FleetConfig, defaulted: Collection[str]) -> FleetConfig:
+    """Reduces default funds to equal shares of the remaining budget, rounded down.
+
+    Explicit funds are unchanged. If no budget remains, the fleet is returned unchanged so that
+    validation reports the error.
+
+    Args:
+        fleet: a fleet whose escrows are already resolved.
+        defaulted: names of the processes that received the default funds.
+    """
+    budget_uj, needed_uj = fleet.node.budget_uj, fleet.opening_uj + fleet.escrows_uj
+    if budget_uj is None or budget_uj >= needed_uj:
+        return fleet
+    default_uj = sum(process.funds_uj for process in fleet.processes if process.name in defaulted)
+    share_uj = (budget_uj - needed_uj + default_uj) // max(1, len(defaulted))
+    if share_uj <= 0:
+        return fleet
+    reductions: Counter[str] = Counter()
+    processes: list[ProcessConfig] = []
+    for process in fleet.processes:
+        if process.name in defaulted:
+            reductions[process.account] += process.funds_uj - share_uj
+            process = msgspec.structs.replace(process, funds_uj=share_uj)
+        processes.append(process)
+    accounts = tuple(
+        msgspec.structs.replace(account, funds_uj=account.funds_uj - reductions[account.name])
+        for account in fleet.accounts
+    )
+    return msgspec.structs.replace(fleet, processes=tuple(processes), accounts=accounts)

@@ -1,0 +1,63 @@
+"""Parses `[[model]]` tables, which declare ONNX models that the host runs for guests."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+from maxwell.config.proof_reward_options import BATCH_MAX
+from maxwell.config.schema import ModelConfig
+from maxwell.proofs.profiles import SECURITY_LEVELS
+
+if TYPE_CHECKING:
+    from maxwell.config.table_reader import Table
+
+_DIGEST: Final = re.compile(r"[0-9a-f]{64}")
+
+
+def read_model(table: Table) -> ModelConfig:
+    """Parses one `[[model]]` table.
+
+    Raises:
+        ConfigError: MX1003 to MX1006.
+    """
+    name = table.name()
+    onnx, digest = table.text("onnx", default=""), table.text("digest", default="").lower()
+    if not (onnx or digest):
+        table.report_error(
+            None,
+            f"model {name!r} has neither onnx nor digest",
+            code="MX1003",
+            hint='such as onnx = "digits.onnx", or digest = "…" of a registered model',
+        )
+    if digest and not _DIGEST.fullmatch(digest):
+        table.report_error(
+            "digest",
+            f"digest: not a digest: {digest[:80]!r}",
+            code="MX1006",
+            hint="64 hexadecimal digits, as `maxwell model register` prints",
+        )
+    security = table.integer(
+        "security",
+        default=ModelConfig(name=name).security,
+        minimum=min(SECURITY_LEVELS),
+        maximum=max(SECURITY_LEVELS),
+    )
+    if security not in SECURITY_LEVELS:
+        table.report_error(
+            "security",
+            f"security: {security} bits are not offered",
+            code="MX1006",
+            hint=" or ".join(map(str, SECURITY_LEVELS)),
+        )
+    return ModelConfig(
+        name=name,
+        onnx=onnx,
+        digest=digest,
+        calibration=table.text("calibration", default=""),
+        batch_max=table.integer(
+            "batch_max", default=ModelConfig(name=name).batch_max, minimum=1, maximum=BATCH_MAX
+        ),
+        hiding=table.boolean("hiding", default=False),
+        security=security,
+    )

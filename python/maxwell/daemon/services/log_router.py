@@ -1,0 +1,95 @@
+"""The daemon's journal: sends process output to log files and events to the audit log."""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Final
+
+from maxwell.api.log_files import STDERR, STDOUT, LogWriter
+from maxwell.daemon.rpc.messages import LogAppended
+from maxwell.engine.core.journal import Journal
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from maxwell.daemon.rpc.channel import RpcChannel
+    from maxwell.daemon.rpc.messages import RpcRequest
+    from maxwell.daemon.storage.audit_log import AuditLog
+    from maxwell.engine.core.process_table import ProcessTable
+    from maxwell.records.segments import RetentionPolicy
+    from maxwell.records.status_snapshot import NodeView
+
+_LOG: Final = logging.getLogger("maxwell")
+
+
+class DaemonJournal(Journal):
+    """A journal with bounded memory use, for a long-running daemon.
+
+    Args:
+        folder: the log directory.
+        channel: the channel to the API process.
+        on_measure: called if startup has to wait for calibration.
+        records: the audit log; None discards events and receipts.
+        keep: retention policy for the logs of exited processes.
+
+    Attributes:
+        last_view: the node's state at the end of the last epoch.
+    """
+
+    def __init__(
+        self,
+        folder: Path,
+        channel: RpcChannel[RpcRequest],
+        *,
+        on_measure: Callable[[], None] | None = None,
+        records: AuditLog | None = None,
+        keep: RetentionPolicy | None = None,
+    ) -> None:
+        super().__init__(None, None, None, on_measure=on_measure)
+        self.logs = LogWriter(folder, keep)
+        self.receipts = self._audit_log = records
+        self.last_view: NodeView | None = None
+        self._channel = channel
+        self._process_table: ProcessTable | None = None
+        if records is not None:
+            records.set_warning_handler(lambda text: self.warn(0, text))
+
+    def event(self, name: str, t_ns: int, **fields: object) -> None:
+        """Writes an event to the audit log with a wall-clock timestamp."""
+        super().event(name, t_ns, **fields)
+        if self._audit_log is not None:
+            self._audit_log.event(name, fields)
+
+    def set_process_table(self, living: ProcessTable) -> None:
+        """Sets the process table used to map process names to log files."""
+        self._process_table = living
+
+    def view(self, view: NodeView) -> None:
+        """Stores the latest epoch's snapshot."""
+        self.last_view = view
+
+    def output(self, t_ns: int, process: str, stream: str, data: bytes) -> None:
+        """Appends process output to its log and notifies the API process."""
+        entry = None if self._process_table is None else self._process_table.by_name.get(process)
+        if entry is None:
+            return
+        length = self.logs.write(entry.number, STDOUT if stream == "stdout" else STDERR, data)
+        if length is not None:
+            self._channel.put(LogAppended(entry.number, length))
+        elif (why := self.logs.write_errors.get(entry.number)) is not None:
+            self.warn(t_ns, f"{process}: {why}")
+
+    def end_output(self, t_ns: int, process: str) -> None:
+        """Makes an exited process's log subject to the retention policy."""
+        del t_ns
+        entry = None if self._process_table is None else self._process_table.by_name.get(process)
+        if entry is not None:
+            self.logs.end(entry.number)
+
+    def warn(self, t_ns: int, text: str) -> None:
+        """Logs a warning unless it duplicates a recent one."""
+        if text not in self.warnings:
+            _LOG.warning("%s", text)
+        super().warn(t_ns, text)
+        del self.warnings[:-100]

@@ -1,0 +1,156 @@
+"""Builds client-facing status and explanations for active and exited processes."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from maxwell.api.models import Process
+from maxwell.daemon.storage.uploads import display_name
+from maxwell.observe.event_log_replay import ProcessHistory, Sample
+from maxwell.records.run import ProcessRecord
+
+if TYPE_CHECKING:
+    from maxwell.energy import NodeReading
+    from maxwell.engine.core.process import ProcessEntry
+
+TEXT_WIDTH = 100
+RESERVE_PPM = 1_000_000
+"""The node's minimum price."""
+
+
+class ExitedProcess(msgspec.Struct, frozen=True):
+    """The retained record of an exited process."""
+
+    process: Process
+    record: ProcessRecord
+    history: ProcessHistory
+
+
+def process_status(entry: ProcessEntry) -> Process:
+    """Returns a process's status as an API model."""
+    config, view, slot = entry.config, entry.view(), entry.slot
+    argv = config.command or (display_name(config.module), *config.args)
+    seconds = view.bankrupt_in_s
+    now_ns, usage = entry.seen_ns, entry.usage
+    return Process(
+        name=config.name,
+        pid=entry.number,
+        account=config.account,
+        state=view.state,
+        kind="command" if config.command else "module",
+        what=" ".join(argv),
+        submitted_at=datetime.fromtimestamp(entry.registered_s, UTC).isoformat(timespec="seconds"),
+        age_ms=max(0, now_ns - entry.registered_ns) // 1_000_000,
+        balance_credits=view.balance_credits if entry.death is None else 0,
+        paid_credits=view.paid_credits,
+        earned_credits=view.earned_credits,
+        energy_uj=view.energy_uj,
+        power_mw=view.power_mw,
+        # Prefer the configured bid: the cell applies a new one only when it next runs.
+        bid_ppm=config.bid_ppm or view.bid_ppm,
+        price_ppm=view.price_ppm,
+        memory_bytes=0 if slot is None else slot.memory_bytes,
+        results=view.results,
+        bankrupt_in_ms=None if seconds is None else int(seconds * 1_000),
+        outcome=view.outcome,
+        reason=view.reason,
+        exit_code=None if entry.death is None else entry.death.exit_code,
+        restarts=entry.restarts,
+        used_uj=usage.used_uj,
+        models=usage.models,
+        spend_max_microusd=config.spend_max_microusd,
+        energy_max_uj=config.energy_max_uj,
+        default_budget_uj=config.default_budget_uj,
+        limit_reached=entry.limit_reached,
+        warnings=tuple(entry.warnings),
+    )
+
+
+def exited_process(entry: ProcessEntry) -> ExitedProcess:
+    """Builds the record to retain for an exited process."""
+    record = entry.record()
+    return ExitedProcess(process_status(entry), record, _history(entry))
+
+
+def explain_process(
+    process: ExitedProcess | ProcessEntry, before: ExitedProcess | None = None
+) -> str:
+    """Explains why a process exited, or describes its current state.
+
+    `before` is the previous attempt, if the process was restarted.
+    """
+    from rich.console import Console
+
+    from maxwell.observe.explain import explain_record
+    from maxwell.observe.explain_text import explanation_view
+
+    if not isinstance(process, ExitedProcess):
+        return _active_text(process) + (
+            "" if before is None else _previous_attempt_text(before, process)
+        )
+    explanation = explain_record(process.record, process.history)
+    console = Console(width=TEXT_WIDTH, color_system=None, force_terminal=False)
+    with console.capture() as captured:
+        console.print(explanation_view(explanation, width=TEXT_WIDTH))
+    return captured.get()
+
+
+def format_bill(exited: ExitedProcess, reading: NodeReading) -> str:
+    """Returns the bill of an exited process, as `maxwell run` prints it."""
+    from maxwell.observe.exit_summary import accuracy_text, bill_lines
+
+    accuracy = accuracy_text(reading.provenance, reading.interval_uj, reading.metered_uj)
+    # A node checks conservation at every settlement and exits if it fails.
+    return "\n".join(bill_lines(exited.record, accuracy, is_conserved=True)) + "\n"
+
+
+def _previous_attempt_text(before: ExitedProcess, entry: ProcessEntry) -> str:
+    from maxwell.observe.process_list_format import exit_status_text
+
+    noun = "time" if entry.restarts == 1 else "times"
+    return f"Started again {entry.restarts:,} {noun}; before: {exit_status_text(before.process)}\n"
+
+
+def _active_text(entry: ProcessEntry) -> str:
+    from maxwell.observe.explain_command import call_facts
+    from maxwell.observe.number_format import joules, price, seconds
+
+    process = process_status(entry)
+    lines = [
+        f"{process.name} lives: {process.state}, {process.age_ms / 1e3:,.1f} s old",
+        f"It has burned {joules(process.energy_uj)}, paid {joules(process.paid_credits)} and "
+        f"earned {joules(process.earned_credits)}; {joules(process.balance_credits)} are left.",
+        f"It bids {price(process.bid_ppm)} credits/µJ, and paid {price(process.price_ppm)} last.",
+    ]
+    if process.state == "pending":
+        left_ns = entry.config.start_after_ns - entry.seen_ns
+        why = f"account {process.account!r} cannot pay its {joules(entry.funds_credits)} yet"
+        if entry.placed:
+            why = "it is being started"
+        elif left_ns > 0:
+            why = f"it starts in {seconds(left_ns / 1e9)}"
+        lines = [f"{process.name} waits: {why}"]
+    elif process.state == "broke" and 0 < (entry.config.bid_ppm or 0) < RESERVE_PPM:
+        lines.append(
+            f"It stands still: less than 1 credit/µJ buys no time. `maxwell bid {process.name} 1`"
+        )
+    elif process.bankrupt_in_ms is not None:
+        lines.append(f"At this rate its purse is empty in {process.bankrupt_in_ms / 1e3:,.0f} s.")
+    lines += call_facts(entry.record())
+    return "\n".join(lines) + "\n"
+
+
+def _history(entry: ProcessEntry) -> ProcessHistory:
+    """Returns a process's last second of samples, which is all that the engine retains."""
+    slot = entry.slot
+    bid_ppm, price_ppm = (0, 0) if slot is None else (slot.bid_ppm, slot.price_ppm)
+    samples = [
+        Sample(t_ns, "ready", bid_ppm, price_ppm, balance, energy_uj)
+        for t_ns, energy_uj, balance in entry.trend
+    ]
+    return ProcessHistory(
+        name=entry.name, funds_credits=entry.funds_credits, samples=samples, last=samples[-1:]
+    )

@@ -1,0 +1,87 @@
+"""Stores process meters in a shared-memory directory that survives a daemon crash.
+
+Recovery reads each process's spending from there, accurate to the last slice. After a reboot the
+meters are gone and only the state database is used.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from maxwell._native import KernelError, Slots
+from maxwell.engine.core.temp_dirs import SHARED_MEMORY
+
+ORPHAN_S: Final = 3_600.0
+_PREFIX: Final = "maxwell-node-"
+_OWNER: Final = "node"
+"""Name of the file that holds the owning daemon's state directory path."""
+BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
+
+
+def system_boot_id() -> str:
+    """Returns the Linux boot ID, or an empty string if it is unavailable."""
+    try:
+        return BOOT_ID.read_text("ascii").strip()
+    except OSError:
+        return ""
+
+
+class MeterFiles:
+    """Manages a state directory's meter files, one per daemon boot, under `shared`."""
+
+    def __init__(self, state: Path, *, shared: Path = SHARED_MEMORY) -> None:
+        mark = hashlib.sha256(os.fsencode(state)).hexdigest()[:24]
+        self._folder = shared / f"{_PREFIX}{os.getuid()}-{mark}"
+        if _ensure_private_directory(self._folder):
+            _sweep(shared)
+            (self._folder / _OWNER).write_bytes(os.fsencode(state))
+        else:
+            # Another user owns that path, or shared memory is unavailable.
+            self._folder = state / "meters"
+            self._folder.mkdir(mode=0o700, exist_ok=True)
+
+    def path(self, boot: int) -> Path:
+        return self._folder / f"slots-{boot}"
+
+    def read(self, boot: int) -> Slots | None:
+        """Opens the meters of an earlier boot, or returns None if they are gone."""
+        try:
+            return Slots.open(self.path(boot))
+        except (KernelError, OSError):
+            return None
+
+    def clear(self) -> None:
+        """Deletes the meters of earlier boots. Call before creating new meters."""
+        for path in self._folder.iterdir():
+            if path != self._folder / _OWNER:
+                path.unlink(missing_ok=True)
+
+    def close(self) -> None:
+        """Deletes the meter directory. Call only after all leases are settled."""
+        with suppress(OSError):
+            shutil.rmtree(self._folder)
+
+
+def _sweep(shared: Path) -> None:
+    """Deletes the meters of crashed daemons whose state directory no longer exists."""
+    for folder in shared.glob(f"{_PREFIX}{os.getuid()}-*"):
+        with suppress(OSError):
+            owner = folder / _OWNER
+            is_old = time.time() - owner.stat().st_mtime > ORPHAN_S
+            if is_old and not os.path.exists(owner.read_bytes()):
+                shutil.rmtree(folder)
+
+
+def _ensure_private_directory(folder: Path) -> bool:
+    try:
+        folder.mkdir(mode=0o700, exist_ok=True)
+        status = folder.lstat()
+    except OSError:
+        return False
+    return status.st_uid == os.getuid() and status.st_mode & 0o170077 == 0o040000

@@ -1,0 +1,147 @@
+"""Runs the model gateways of the engine's commands, one per command."""
+
+from __future__ import annotations
+
+import select
+from collections import OrderedDict
+from typing import TYPE_CHECKING, Final
+
+from maxwell.engine.core.cell_protocol import Withdrawn
+from maxwell.engine.core.hooks import Subsystem
+from maxwell.errors import InternalError
+from maxwell.gateway.environment import GATEWAY_VARIABLE
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from maxwell.engine.core.call_account import CallAccount
+    from maxwell.engine.core.cell_protocol import CellEvent
+    from maxwell.engine.core.hooks import EngineContext, UsageStore
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.drivers.process.call_refusals import Mode
+
+CALLERS_MAX: Final = 1_000
+"""Number of commands whose original environment is remembered."""
+
+
+class CommandCalls(Subsystem):
+    """Opens, polls and closes gateways; implements `CallContext`.
+
+    Args:
+        engine: the engine.
+        has_budget: whether credits are minted once, so that calls must be paid for.
+        mode: whether the engine runs a standalone command, a fleet or a node.
+    """
+
+    event_types = (Withdrawn,)
+
+    def __init__(self, engine: EngineContext, *, has_budget: bool, mode: Mode) -> None:
+        self._engine = engine
+        self.ledger = engine.economy.ledger
+        self.journal = engine.journal
+        self.has_budget = has_budget
+        self.mode: Mode = mode
+        self._open: dict[int, tuple[ProcessEntry, CallAccount]] = {}
+        """By the gateway's descriptor."""
+        self._waiting: dict[int, None] = {}
+        """Descriptors of the gateways with a waiting call, oldest first."""
+        self._callers: OrderedDict[str, Mapping[str, str]] = OrderedDict()
+        """The original environment of each command, by the address of its gateway."""
+        self._epoll = select.epoll()
+
+    @property
+    def poll_fd(self) -> int:
+        """Readable when a gateway has sent a message."""
+        return self._epoll.fileno()
+
+    def start(self, entry: ProcessEntry, environ: Mapping[str, str]) -> dict[str, str]:
+        """Opens a gateway and returns the command's environment.
+
+        Raises:
+            ConfigError: the command has a limit that could not be enforced.
+        """
+        from maxwell.engine.drivers.process.call_billing import open_calls
+
+        changed = open_calls(self, entry, environ)
+        if entry.calls is not None:
+            descriptor = entry.calls.gateway.fileno()
+            self._open[descriptor] = entry, entry.calls
+            self._epoll.register(descriptor, select.EPOLLIN)
+            self._callers[changed[GATEWAY_VARIABLE]] = environ
+            while len(self._callers) > CALLERS_MAX:
+                self._callers.popitem(last=False)
+        return changed
+
+    def caller_of(self, environ: Mapping[str, str]) -> Mapping[str, str] | None:
+        """Returns the original environment of the command that now has this one.
+
+        A job submitted by that command must call the provider, not the command's gateway, which
+        would bill each call a second time.
+        """
+        return self._callers.get(environ.get(GATEWAY_VARIABLE, ""))
+
+    def poll(self) -> None:
+        """Handles the gateways' messages, then retries the calls that were waiting."""
+        ready = [descriptor for descriptor, _ in self._epoll.poll(0)]
+        for descriptor in (*ready, *self._waiting):
+            gateway = self._open[descriptor][1].gateway
+            gateway.poll()
+            if gateway.is_waiting:
+                self._waiting[descriptor] = None
+            else:
+                self._waiting.pop(descriptor, None)
+
+    def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
+        """Books the credits that a cell took out of a purse."""
+        if not isinstance(event, Withdrawn) or entry.calls is None:
+            raise InternalError(f"unexpected event for model calls: {event!r}")
+        entry.calls.energy.withdrawn(event.requested, event.credits)
+
+    def before_exit(self, entry: ProcessEntry) -> None:
+        """Closes the gateway of an exiting command."""
+        if entry.calls is not None:
+            descriptor = entry.calls.gateway.fileno()
+            self._epoll.unregister(descriptor)
+            del self._open[descriptor]
+            self._waiting.pop(descriptor, None)
+            entry.calls.close()
+
+    def close(self) -> None:
+        """Closes all gateways."""
+        for _, calls in self._open.values():
+            calls.close()
+        self._epoll.close()
+
+    # CallContext.
+
+    @property
+    def now_ns(self) -> int:
+        """The engine's clock."""
+        return self._engine.clock.elapsed_ns
+
+    @property
+    def usage_store(self) -> UsageStore:
+        """Persists usage."""
+        return self._engine.usage_store
+
+    def peers(self, entry: ProcessEntry) -> Iterator[CallAccount]:
+        """Yields the gateways of the other processes that draw on the same account or grant."""
+        payer = self.ledger.grants.root_account(entry.config.account)
+        for other, calls in self._open.values():
+            if (
+                other is not entry
+                and self.ledger.grants.root_account(other.config.account) == payer
+            ):
+                yield calls
+
+    def settle(self, entry: ProcessEntry) -> None:
+        """Books what a process has spent so far."""
+        self._engine.settle(entry)
+
+    def withdraw(self, entry: ProcessEntry, credits: int) -> None:
+        """Asks a process's cell for credits from its purse."""
+        self._engine.send(entry, {"op": "withdraw", "pid": entry.pid, "credits": credits})
+
+    def fund(self, entry: ProcessEntry, credits: int) -> None:
+        """Returns credits to a process's purse."""
+        self._engine.fund(entry, credits)

@@ -1,0 +1,91 @@
+"""Prepares a command's environment, model gateway and sandbox, the same way in every mode."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, NamedTuple
+
+from maxwell.config.schema import COMMAND_MEMORY_MAX_BYTES
+from maxwell.engine.core.driver import Driver
+from maxwell.engine.drivers.process.call_warnings import start_warnings
+from maxwell.engine.drivers.process.single_command_fleet import admitted_program
+from maxwell.executor.handle import chosen_meter
+from maxwell.gateway.environment import is_set_up
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from pathlib import Path
+
+    from maxwell.config import ProcessConfig
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.workload import Admitted
+    from maxwell.engine.drivers.process.gateway_manager import CommandCalls
+    from maxwell.executor.confine.policy import Confinement
+
+
+class LaunchSpec(NamedTuple):
+    """The program that a supervisor executes."""
+
+    argv: Sequence[str]
+    environ: Mapping[str, str]
+    host_environ: Mapping[str, str]
+    """The environment before the sandbox filters it."""
+    memory_max: int | None
+
+
+def command_environment(spec: ProcessConfig) -> dict[str, str]:
+    """Returns a command's environment before the model gateway changes it."""
+    return dict(spec.env) if spec.env_only else {**os.environ, **dict(spec.env)}
+
+
+def needs_gateway(spec: ProcessConfig, environ: Mapping[str, str]) -> bool:
+    """Returns whether a command has a provider's settings or a dollar limit."""
+    return spec.spend_max_microusd is not None or is_set_up(environ)
+
+
+def prepare_launch(
+    entry: ProcessEntry,
+    calls: CommandCalls | None,
+    environ: Mapping[str, str],
+    *,
+    cwd: str | None,
+    confinement: Confinement | None,
+) -> LaunchSpec:
+    """Opens the command's model gateway if it needs one, and wraps it in its sandbox.
+
+    Raises:
+        MaxwellError: the command cannot be sandboxed, or its limit cannot be enforced.
+    """
+    argv, limit = entry.config.command, entry.config.memory_max_bytes
+    if calls is not None and needs_gateway(entry.config, environ):
+        environ = calls.start(entry, environ)
+    host_environ = environ
+    if confinement is not None:
+        address = None if entry.calls is None else entry.calls.address
+        argv, environ = confinement.wrap(argv, environ=environ, cwd=cwd, gateway_address=address)
+    return LaunchSpec(
+        argv, environ, host_environ, limit if limit < COMMAND_MEMORY_MAX_BYTES else None
+    )
+
+
+class CommandDriver(Driver):
+    """The part of the process driver that does not depend on the scheduler."""
+
+    name = "process"
+
+    def probe(self) -> None:
+        """Checks the configured CPU accounting backend."""
+        chosen_meter()
+
+    def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, Admitted]:
+        """Hashes each command's executable. A missing one fails when it starts."""
+        del base
+        return {
+            spec.name: admitted_program(spec.command[0], self._environment(spec)) for spec in specs
+        }
+
+    def start_warnings(self, spec: ProcessConfig) -> list[str]:
+        return start_warnings(spec, self._environment(spec))
+
+    def _environment(self, spec: ProcessConfig) -> Mapping[str, str]:
+        return command_environment(spec)

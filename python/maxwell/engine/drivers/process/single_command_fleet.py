@@ -1,0 +1,161 @@
+"""Represents a command as a one-process fleet, so that it produces the same records."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from hashlib import file_digest
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.config import (
+    AccountConfig,
+    FleetConfig,
+    NodeConfig,
+    ProcessConfig,
+    parse_node,
+    process_name,
+)
+from maxwell.config.node import parse_energy_max
+from maxwell.config.schema import (
+    COMMAND_MEMORY_MAX_BYTES,
+    CONFINED_MEMORY_MAX_BYTES,
+    CPU_BUDGET_UJ_DEFAULT,
+)
+from maxwell.config.table_reader import Source
+from maxwell.energy import EnergyModel, HostPaths
+from maxwell.energy.sources.rapl import RaplSource
+from maxwell.engine.core.workload import Admitted, ModuleInfo
+from maxwell.errors import EnergyError
+from maxwell.measurement_cache import load_measurement, store_measurement
+from maxwell.units import parse_bytes, parse_cost_microusd
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+BUDGET_UJ_DEFAULT: Final = 10_000_000
+"""10 J, two seconds of one core: the budget of a command without any limit."""
+FUNDS_UJ_POWER: Final = 2_000_000
+"""The opening balance under a power cap, before any income is minted."""
+
+
+def command_fleet(
+    argv: Sequence[str],
+    *,
+    node: Mapping[str, object],
+    name: str | None = None,
+    memory_max: str | None = None,
+    spend_max: str | None = None,
+    energy_max: str | None = None,
+    confine: bool = False,
+    cwd: str | None = None,
+) -> FleetConfig:
+    """Builds a fleet in which one command owns the whole budget.
+
+    Args:
+        argv: the command.
+        node: `[node]` settings. Without `budget` and `power`, the limits determine the budget.
+        name: the process name; defaults to the program name.
+        memory_max: the memory limit, such as `512 MiB`.
+        spend_max: the cost limit for model calls.
+        energy_max: the limit on all energy charges.
+        confine: whether to use a sandbox.
+        cwd: the working directory; defaults to the current one.
+
+    Raises:
+        ConfigError: a value is invalid.
+    """
+    cost_limit = None if spend_max is None else parse_cost_microusd(spend_max, what="--spend-max")
+    energy_limit = None if energy_max is None else parse_energy_max(energy_max)
+    config = parse_node(
+        dict(node), source=Source("command line"), overridden=node.keys() - {"cells"}
+    )
+    default_uj = None
+    if config.budget_uj is None and config.power_mw is None:
+        default_uj = energy_limit or (None if cost_limit is None else CPU_BUDGET_UJ_DEFAULT)
+        config = msgspec.structs.replace(config, budget_uj=default_uj or BUDGET_UJ_DEFAULT)
+    title = name or process_name(argv[0])
+    funds_uj = FUNDS_UJ_POWER if config.budget_uj is None else config.budget_uj
+    has_power = config.power_mw is not None
+    limit = None if memory_max is None else parse_bytes(memory_max, what="--memory-max")
+    default_limit = CONFINED_MEMORY_MAX_BYTES if confine else COMMAND_MEMORY_MAX_BYTES
+    return FleetConfig(
+        node=config,
+        accounts=(
+            AccountConfig(
+                name=title, funds_uj=funds_uj, income_share_ppm=1_000_000 if has_power else 0
+            ),
+        ),
+        processes=(
+            ProcessConfig(
+                name=title,
+                account=title,
+                command=tuple(argv),
+                confine=confine,
+                folder=None if cwd is None else Path(cwd),
+                funds_uj=funds_uj,
+                memory_max_bytes=limit or default_limit,
+                spend_max_microusd=cost_limit,
+                energy_max_uj=energy_limit,
+                default_budget_uj=default_uj,
+                has_unpaid_calls=default_uj is not None and energy_limit is None,
+                top_up=has_power,
+            ),
+        ),
+        base_dir=Path.cwd(),
+    )
+
+
+def command_model(node: NodeConfig) -> EnergyModel:
+    """Returns the energy model for a command, which is metered by CPU time only.
+
+    Calibration is skipped if the machine has no energy counter.
+    """
+    if node.core_power_mw is None:
+        try:
+            RaplSource(HostPaths(), lambda: 0)
+        except EnergyError:
+            pass
+        else:
+            from maxwell.engine.drivers.wasm.calibration import energy_model
+
+            return energy_model(node, cells=node.cells)
+    return EnergyModel.modelled(node.core_power_mw, node.idle_power_mw, cells=node.cells)
+
+
+class _Digest(msgspec.Struct, frozen=True):
+    digest: str
+
+
+def admitted_program(name: str, environ: Mapping[str, str]) -> Admitted:
+    """Returns an admission record that identifies an executable by its SHA-256.
+
+    Admission is free because nothing is compiled.
+    """
+    path = Path(shutil.which(name, path=environ.get("PATH", os.defpath)) or name)
+    try:
+        status = path.stat()
+        key = f"{path.resolve()} {status.st_size} {status.st_mtime_ns} {status.st_ino}"
+        known = load_measurement("program", key, _Digest)
+        if known is None:
+            with path.open("rb") as file:
+                known = _Digest(f"sha256:{file_digest(file, 'sha256').hexdigest()}")
+            store_measurement("program", key, known)
+        digest = known.digest
+    except OSError:
+        digest = f"sha256:{'0' * 64}"  # The file may be executable but not readable.
+    info = ModuleInfo(
+        module_bytes=0,
+        functions=0,
+        function_bytes_max=0,
+        memory_bytes_min=0,
+        memory_bytes_max=None,
+        has_start=True,
+        imports=[],
+        counted=[],
+        artifact_bytes=0,
+        cached=True,
+    )
+    return Admitted(path=path, digest=digest, artifact=path, info=info)

@@ -1,0 +1,77 @@
+"""Pauses, resumes and measures a baseline guest's OS process."""
+
+from __future__ import annotations
+
+import os
+import signal
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from maxwell.energy import ProcessCpuClock
+from maxwell.lab.result_ring_buffer import FLUSH
+
+if TYPE_CHECKING:
+    from maxwell.lab.plan import GuestSpec
+
+
+class Worker:
+    """A handle to a baseline guest process, which is initially stopped.
+
+    Args:
+        pid: a child of the zygote, which is not reaped during the experiment.
+        read_fd: non-blocking read end of the guest's result pipe.
+    """
+
+    def __init__(self, spec: GuestSpec, pid: int, read_fd: int) -> None:
+        self.spec = spec
+        self.pid = pid
+        self.read_fd = read_fd
+        self.partial = b""
+        """An incomplete line read from the result pipe."""
+        self.outcome = "survived"
+        self._clock = ProcessCpuClock(pid)
+        self._start_ns = 0
+
+    def fileno(self) -> int:
+        """Returns the file descriptor of the result pipe."""
+        return self.read_fd
+
+    def reset_clock(self) -> None:
+        """Resets the CPU time counter."""
+        self._start_ns = self._clock.read()
+
+    @property
+    def startup_ns(self) -> int:
+        """CPU time before `reset_clock`."""
+        return self._start_ns
+
+    def cpu_ns(self) -> int:
+        """Returns the process's CPU time since `reset_clock` was called."""
+        return self._clock.read() - self._start_ns
+
+    def pause(self) -> None:
+        """Pauses the process with SIGSTOP."""
+        self._signal(signal.SIGSTOP)
+
+    def resume(self) -> None:
+        """Resumes the process with SIGCONT."""
+        self._signal(signal.SIGCONT)
+
+    def flush(self) -> None:
+        """Tells the process to flush its results and stop. Poll `state` for completion."""
+        # Resume first. Otherwise SIGCONT could undo the stop that follows the flush.
+        self.resume()
+        self._signal(FLUSH)
+
+    def state(self) -> str:
+        """Returns the procfs state code, e.g. `T` (stopped), `Z` (zombie) or `X` (gone)."""
+        try:
+            text = Path(f"/proc/{self.pid}/stat").read_text(encoding="utf-8", errors="replace")
+        except OSError:
+            return "X"
+        return text[text.rfind(")") + 2 : text.rfind(")") + 3]
+
+    def _signal(self, number: signal.Signals) -> None:
+        with suppress(ProcessLookupError):
+            os.kill(self.pid, number)

@@ -1,0 +1,129 @@
+"""Formats a daemon's processes and accounts as plain text, as in `maxwell ps`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from maxwell.config.schema import RESERVE_PPM_DEFAULT
+from maxwell.observe.column_fitting import GAP, Column, plain_lines, short_name
+from maxwell.observe.number_format import joules, outcome_text, price, seconds, share, watts
+from maxwell.units import format_cost
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from maxwell.api.models import Account, Process
+
+COMMAND_WIDTH_MIN: Final = 12
+"""Minimum width of the command column; it is hidden if less space is left."""
+COMMAND_WIDTH_PREFERRED: Final = 24
+"""Preferred width of the command column. A uniform account column is dropped to make room."""
+
+
+def process_lines(processes: Sequence[Process], width: int | None) -> list[str]:
+    """Returns a header and one line per process."""
+    columns = [
+        Column(title="name", cells=[short_name(p.name) for p in processes], rank=0, justify="left"),
+        Column(title="state", cells=[state(p) for p in processes], rank=0, justify="left"),
+        Column(title="age", cells=[seconds(p.age_ms / 1_000) for p in processes], rank=2),
+        Column(title="energy", cells=[joules(p.energy_uj) for p in processes], rank=1),
+        Column(
+            title="power", cells=[_unless_exited(p, watts(p.power_mw)) for p in processes], rank=3
+        ),
+        Column(title="purse", cells=[joules(p.balance_credits) for p in processes], rank=0),
+        Column(title="broke in", cells=[time_to_bankruptcy(p) for p in processes], rank=1),
+        Column(title="account", cells=[p.account for p in processes], rank=4, justify="left"),
+    ]
+    if any(p.node for p in processes):
+        nodes = [p.node or "–" for p in processes]
+        columns.insert(2, Column(title="node", cells=nodes, rank=0, justify="left"))
+    if width is None:
+        columns.append(_command_column(processes, None))
+        return plain_lines(columns, None)
+    used_width = sum(column.width + GAP for column in columns)
+    if width - used_width < COMMAND_WIDTH_PREFERRED and len({p.account for p in processes}) == 1:
+        # The command is more informative than an account that all processes share.
+        used_width -= columns.pop().width + GAP
+    if width - used_width >= COMMAND_WIDTH_MIN:
+        columns.append(_command_column(processes, width - used_width))
+    return plain_lines(columns, width)
+
+
+def _command_column(processes: Sequence[Process], width: int | None) -> Column:
+    """Returns the command column, truncated to `width` characters."""
+    cells = [p.what if p.what.isprintable() else repr(p.what)[1:-1] for p in processes]
+    if width is not None:
+        cells = [_truncate_command(cell, width) for cell in cells]
+    return Column(title="what", cells=cells, rank=5, justify="left")
+
+
+def _truncate_command(command: str, width: int) -> str:
+    """Truncates a command line, dropping the program's directory first.
+
+    >>> _truncate_command("/home/ada/agent/.venv/bin/python3 agent.py", 20)
+    'python3 agent.py'
+    >>> _truncate_command("python3 train.py --epochs 7", 20)
+    'python3 train.py --…'
+    """
+    if len(command) > width:
+        program, space, rest = command.partition(" ")
+        command = program.rpartition("/")[2] + space + rest
+    return command if len(command) <= width else f"{command[: width - 1]}…"
+
+
+def account_lines(accounts: Sequence[Account], width: int | None) -> list[str]:
+    """Returns a header and one line per account."""
+    columns = [
+        Column(title="name", cells=[a.name for a in accounts], rank=0, justify="left"),
+        Column(title="balance", cells=[joules(a.balance_credits) for a in accounts], rank=0),
+        Column(title="share", cells=[share(a.share_ppm / 1e6) for a in accounts], rank=1),
+        Column(title="processes", cells=[f"{a.processes:,}" for a in accounts], rank=2),
+    ]
+    return plain_lines(columns, width)
+
+
+def exit_status_text(process: Process) -> str:
+    """Formats a process's exit status, including the reason unless it finished normally."""
+    if process.outcome is None:
+        return f"{process.name} {process.state}"
+    code = f" (exit code {process.exit_code})" if process.exit_code else ""
+    reason = "" if process.outcome == "finished" or not process.reason else f": {process.reason}"
+    lifetime = seconds(process.age_ms / 1_000)
+    return f"{process.name} {outcome_text(process.outcome)}{code} after {lifetime}{reason}"
+
+
+def bill_text(process: Process) -> str:
+    """Summarises a process's energy, charges and earnings."""
+    earned = f"; earned {joules(process.earned_credits)}" if process.earned_credits else ""
+    text = f"burned {joules(process.energy_uj)}; paid {joules(process.paid_credits)}{earned}"
+    cost = format_cost(sum(model.cost_microusd for model in process.models))
+    return f"{text}; model calls cost {cost}" if process.models else text
+
+
+def bid_text(process: Process) -> str:
+    """Formats a process's balance and bid."""
+    bids = f"bids {price(process.bid_ppm)}"
+    if 0 < process.bid_ppm < RESERVE_PPM_DEFAULT:
+        reserve_price = price(RESERVE_PPM_DEFAULT)
+        bids += f", below the lowest price of {reserve_price}: it gets no slice"
+    else:
+        bids += f", broke in {time_to_bankruptcy(process)}"
+    return f"{process.name}: purse {joules(process.balance_credits)}, {bids}"
+
+
+def state(process: Process) -> str:
+    """Returns a process's state, or its outcome if it has exited."""
+    if process.outcome == "finished" and process.exit_code:
+        return f"exit {process.exit_code}"
+    return (process.outcome or process.state).replace("_", " ")
+
+
+def time_to_bankruptcy(process: Process) -> str:
+    """Formats the time to bankruptcy; a dash after exit or if the balance is not falling."""
+    if process.outcome is not None or process.bankrupt_in_ms is None:
+        return "–"
+    return seconds(process.bankrupt_in_ms / 1_000)
+
+
+def _unless_exited(process: Process, text: str) -> str:
+    return "–" if process.outcome is not None else text

@@ -1,0 +1,101 @@
+"""Formats daily usage per account as a text table or CSV."""
+
+from __future__ import annotations
+
+import csv
+from io import StringIO
+from typing import TYPE_CHECKING, Final
+
+from maxwell.api.daily_usage import AccountDay
+from maxwell.observe.column_fitting import Column, plain_lines, short_name
+from maxwell.observe.number_format import joules, seconds
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+CSV_HEADER: Final = (
+    "day",
+    "account",
+    "energy_joules",
+    "paid_credits",
+    "earned_credits",
+    "results",
+    "ended_processes",
+    "cpu_seconds",
+    "model_calls",
+    "model_cost_microusd",
+)
+_FORMULA: Final = ("=", "+", "-", "@", "\t", "\r", "\n", "＝", "＋", "－", "＠")
+"""Leading characters that make a spreadsheet treat a cell as a formula."""
+_BYTE_ORDER_MARK: Final = "\ufeff"
+
+
+def csv_text(days: Sequence[AccountDay]) -> str:
+    """Returns CSV with a header and one row of exact values per day and account.
+
+    Names that look like formulas are prefixed with an apostrophe. A byte order mark is added when
+    needed, since some spreadsheets otherwise assume a legacy encoding.
+    """
+    text = StringIO()
+    writer = csv.writer(text)
+    writer.writerow(CSV_HEADER)
+    for day in days:
+        writer.writerow(
+            (
+                day.day,
+                _escape_formula(day.account),
+                _decimal(day.energy_uj, 6),
+                day.paid_credits,
+                day.earned_credits,
+                day.results,
+                day.ended,
+                _decimal(day.cpu_ns, 9),
+                day.model_calls,
+                day.model_cost_microusd,
+            )
+        )
+    written = text.getvalue()
+    return written if written.isascii() else _BYTE_ORDER_MARK + written
+
+
+def _escape_formula(name: str) -> str:
+    return f"'{name}" if name.startswith(_FORMULA) else name
+
+
+def _decimal(value: int, digits: int) -> str:
+    """Formats `value / 10**digits` as an exact decimal.
+
+    >>> _decimal(1_500_000, 6), _decimal(-1, 6)
+    ('1.500000', '-0.000001')
+    """
+    whole, rest = divmod(abs(value), 10**digits)
+    return f"{'-' if value < 0 else ''}{whole}.{rest:0{digits}}"
+
+
+def usage_lines(days: Sequence[AccountDay], width: int | None) -> list[str]:
+    """Returns a header, one line per day and account, and a total."""
+    rows = list(days)
+    if len(rows) > 1:
+        total = AccountDay(day="all", account="")
+        for day in days:
+            total.add(day.counters)
+        rows.append(total)
+    columns = [
+        Column(title="day", cells=[row.day for row in rows], rank=0, justify="left"),
+        Column(
+            title="account", cells=[short_name(row.account) for row in rows], rank=0, justify="left"
+        ),
+        Column(title="energy", cells=[joules(row.energy_uj) for row in rows], rank=0),
+        Column(title="paid", cells=[joules(row.paid_credits) for row in rows], rank=1),
+        Column(title="earned", cells=[joules(row.earned_credits) for row in rows], rank=3),
+        Column(title="results", cells=[f"{row.results:,}" for row in rows], rank=5),
+        Column(title="ended", cells=[f"{row.ended:,}" for row in rows], rank=4),
+        Column(title="CPU time", cells=[seconds(row.cpu_ns / 1e9) for row in rows], rank=2),
+    ]
+    if any(row.model_calls for row in rows):
+        cells = [f"{row.model_cost_microusd / 1e6:,.4f} USD" for row in rows]
+        columns += [
+            Column(title="calls", cells=[f"{row.model_calls:,}" for row in rows], rank=6),
+            Column(title="models", cells=cells, rank=1),
+        ]
+    return plain_lines(columns, width)
