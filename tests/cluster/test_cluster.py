@@ -84,6 +84,20 @@ def test_home_node_pays_exactly_once(members: Members) -> None:
     assert a.supply().expired_credits - before.expired_credits == paid
 
 
+def test_name_of_exited_pinned_process_is_reusable_on_a_peer(members: Members) -> None:
+    """The name is still in the home node's last heartbeat when the second job is submitted."""
+    a = members[0].client
+    a.ask(drain("a", on=True))  # Force remote placement.
+    try:
+        for name in ("reused-1", "reused-2"):
+            assert a.submit(["true"], name=name).wait().outcome == "finished"
+            status = a.submit("samples:hello.wasm", name=name).wait()
+            assert status.outcome == "finished"
+            assert status.node in ("b", "c")
+    finally:
+        a.ask(drain("a", on=False))
+
+
 def test_job_can_be_funded_from_any_node(members: Members) -> None:
     a, b, c = (member.client for member in members)
     a.ask(drain("a", on=True))  # Force remote placement.

@@ -149,7 +149,7 @@ class SubmissionRouter:
 
     async def _is_live(self, name: str) -> bool:
         """Returns whether a live process on any node has this name."""
-        return self._member.pinned.is_live(name) or await self._peers.has_live_process(name)
+        return await self._member.pinned.holds(name) or await self._peers.has_live_process(name)
 
     def _is_placed(self, row: JobRow) -> bool:
         reconciler, current = self._member.reconciler, self._member.jobs.get(row.name)

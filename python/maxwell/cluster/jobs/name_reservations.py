@@ -52,6 +52,27 @@ class PinnedProcesses:
         """Returns whether a live local process has this name."""
         return name in self._live_names
 
+    async def holds(self, name: str) -> bool:
+        """Returns whether this node uses a name, after withdrawing a stale claim to it.
+
+        An exited process's claim stays published until the next heartbeat. Until then, a peer
+        would reject a new job with that name.
+        """
+        reconciler = self._member.reconciler
+
+        def is_used() -> bool:
+            return name in self._live_names or name in self._claimed
+
+        def is_current() -> bool:
+            claim = reconciler.name_claims.get(name)
+            return is_used() or claim is None or claim.node != reconciler.name
+
+        if not is_current():
+            reconciler.request_heartbeat()
+            self._member.wake()
+            await self._member.wait_until(is_current, timeout_s=PUBLISH_TIMEOUT_S)
+        return is_used()
+
     async def claim(self, name: str) -> bool:
         """Publishes a name claim and returns whether it won. Always follow with `release`."""
         self._claimed.add(name)
@@ -62,9 +83,8 @@ class PinnedProcesses:
             row = reconciler.nodes.get(reconciler.name)
             return row is not None and (row.bound is None or name in row.bound)
 
-        if reconciler.has_lease(
-            self._member.now_ms()
-        ):  # Without a lease, peers cannot see the claim.
+        # Without a lease, peers cannot see the claim.
+        if reconciler.has_lease(self._member.now_ms()):
             await self._member.wait_until(is_published, timeout_s=PUBLISH_TIMEOUT_S)
         other, job = reconciler.name_claims.get(name), reconciler.jobs.get(name)
         return (other is None or other.node == reconciler.name) and (
