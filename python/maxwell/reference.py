@@ -21,7 +21,7 @@ The mechanism, in the order of the code:
 4. **Rescaling.** A change of bid changes the rate and nothing else: what is left of the clock
    stays, and now runs faster or slower. Otherwise a bidder could draw its clock at a high bid and
    then lower the bid.
-5. **The critical price.** The winner pays the least bid with which it would still have rung first:
+5. **The critical price.** The winner pays the least bid with which it would still have won:
    ``bid * (its wait / the runner-up's wait) ** T``. Its own bid cancels, so that no bid is better
    than the true value (dominant-strategy truthful for every realisation of the clocks), and the
    price is never above the bid (individually rational).
@@ -124,7 +124,7 @@ class Bidder:
 
 @dataclass(slots=True)
 class Auction:
-    """The exponential-race Vickrey auction of one cell.
+    """A randomised second-price auction that picks the next account to run on one core.
 
     Example:
         >>> auction = Auction(temperature=0.25, draw=seeded_draw(7))
@@ -165,7 +165,7 @@ class Auction:
         bidder.e = self.draw(bidder.account, bidder.wins)
 
     def price(self, winner: Bidder, losing_wait: float) -> float:
-        """Rule 5: the least bid with which ``winner`` would still have rung first.
+        """Rule 5: the least bid with which ``winner`` would still have won.
 
         Args:
             winner: The winner, with the clock that rings.

@@ -21,7 +21,7 @@ from daemon.conftest import child, served
 from daemon.fake_engine import ApiFixture, FakeEngine, process
 from maxwell.api import models as api
 from maxwell.api.log_files import STDERR
-from maxwell.cli.ui.screen import BEGIN
+from maxwell.cli.ui.terminal_redraw import BEGIN
 from maxwell.cli.ui.top_view import TopView
 from maxwell.daemon.rpc import messages
 from maxwell.observe.report import Report

@@ -18,7 +18,7 @@ from maxwell.engine.drivers.process.call_funds import CallEnergy
 from maxwell.engine.subsystems.top_up import TopUps
 from maxwell.gateway.purse import Purse
 from maxwell.market.ledger import Ledger
-from maxwell.records.amount import NOTHING, Amount
+from maxwell.records.energy_cost_pair import NOTHING, Amount
 
 
 class Job:

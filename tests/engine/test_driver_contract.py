@@ -12,7 +12,7 @@ from maxwell.config.schema import AccountConfig, FleetConfig, NodeConfig, Proces
 from maxwell.engine.cell_engine import CellEngine
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.driver import CAPABILITIES
-from maxwell.engine.core.journal import Journal
+from maxwell.engine.core.event_sink import Journal
 from maxwell.errors import MaxwellError
 from support.program import await_true
 

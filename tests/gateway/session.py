@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import contextmanager
 
 from maxwell.gateway.purse import Purse
-from maxwell.records.amount import NOTHING
+from maxwell.records.energy_cost_pair import NOTHING
 from support.provider import Behavior, serving
 
 from .conftest import GatewayHarness, ThreadGateway

@@ -7,7 +7,7 @@ import openai
 import pytest
 
 from maxwell.gateway.purse import Purse
-from maxwell.records.amount import NOTHING
+from maxwell.records.energy_cost_pair import NOTHING
 
 from .conftest import KILOJOULE, StartRun
 from .provider import ANTHROPIC_KEY, OPENAI_KEY, WORDS, Provider

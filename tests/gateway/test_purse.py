@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from maxwell.errors import InternalError
 from maxwell.gateway.purse import Purse
-from maxwell.records.amount import NOTHING, Amount
+from maxwell.records.energy_cost_pair import NOTHING, Amount
 
 
 def test_reservation_above_limit_is_rejected_without_side_effects() -> None:

@@ -23,7 +23,7 @@ from maxwell.energy import EnergyModel
 from maxwell.engine.drivers.wasm.calibration import energy_model
 from maxwell.errors import LabError
 from maxwell.lab import Experiment, Plan, scientist_vs_leech
-from maxwell.lab import plan as plans
+from maxwell.lab import experiment_workload as plans
 from maxwell.lab.experiment import run_side, solo_cost
 from maxwell.lab.result import SideName
 from maxwell.util.primes import is_prime

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from maxwell.errors import ConfigError
 from maxwell.lab import Plan
-from maxwell.lab.plan import CORES_MAX, FIRST, KINDS, LEECHES_MAX, OFFSETS, SPAN
+from maxwell.lab.experiment_workload import CORES_MAX, FIRST, KINDS, LEECHES_MAX, OFFSETS, SPAN
 from maxwell.lab.result_verifier import LIST_NAME, WRONG_ANSWERS_MAX, Sponsor
 from maxwell.util.primes import is_prime
 

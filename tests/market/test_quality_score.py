@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from maxwell.market.quality_score import (
+from maxwell.market.bid_multiplier import (
     QUALITY_NEW_PPM,
     QUALITY_ONE_PPM,
     QUALITY_PPM_MAX,

@@ -13,9 +13,8 @@ from typing import Any
 import pytest
 
 from maxwell.errors import ConfigError
-from maxwell.market.function_resolver import CallableResolver
 from maxwell.market.log_score import PROBABILITY_MIN, log2_q32
-from maxwell.market.resolver_factory import build_resolver
+from maxwell.market.python_result_verifier import CallableResolver
 from maxwell.market.resolvers import Resolver
 from maxwell.market.result_scoring import (
     MISSES_MAX,
@@ -24,6 +23,7 @@ from maxwell.market.result_scoring import (
     SuccessRates,
     reported_bits_q32,
 )
+from maxwell.market.result_verifier_factory import build_resolver
 from maxwell.util.fixed_point import ONE
 from maxwell.util.primes import is_prime
 
@@ -76,9 +76,8 @@ def test_reliable_failure_scores_nothing() -> None:
     found = records.record_success("junk", ONE // 100)
     assert found.bits_q32 <= 0
     assert len(found.own) <= MISSES_MAX + 1
-    assert (
-        records.record_success("junk", PROBABILITY_MIN).bits_q32 > 0
-    )  # the process can score again
+    # the process can score again
+    assert records.record_success("junk", PROBABILITY_MIN).bits_q32 > 0
 
 
 def test_history_is_transferred_on_restart_and_dropped_on_exit() -> None:

@@ -16,16 +16,16 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.audit.grants import GrantAuditor
 from maxwell.audit.overruns import add_overrun, overrun_warnings
 from maxwell.audit.result import Audit, Check
-from maxwell.audit.segment import SUMS_CODE, LedgerSnapshot, SegmentResult, read_segment
-from maxwell.audit.supply import MintSnapshot, SupplyAuditor
+from maxwell.audit.verify_credit_supply import MintSnapshot, SupplyAuditor
+from maxwell.audit.verify_grants import GrantAuditor
+from maxwell.audit.verify_segment import SUMS_CODE, LedgerSnapshot, SegmentResult, read_segment
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.receipts.checkpoint import Checkpoint
 from maxwell.receipts.cose import check_sign1, read_sign1
 from maxwell.receipts.key import format_public_key
-from maxwell.records.amount import Amount
+from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.run_directory import EVENTS_FILE, RECEIPTS_FILE
 from maxwell.records.segments import UNIX_TIME_MIN_NS, list_segments, segment_name
 from maxwell.units import NS_PER_S
@@ -232,7 +232,7 @@ def _check_continuity(
 
 
 def _add_receipt_checks(audit: Audit, state: AuditState) -> None:
-    """Adds the key and receipt checks passed so far to `audit`, in the format of a run audit."""
+    """Records the signing public key and a summary of the verified receipts in `audit`."""
     if state.first is None or state.before is None or not state.first.key:
         return
     audit.key = format_public_key(state.first.key)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.records.amount import NOTHING, Amount
+from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import OTHERS, total
 from maxwell.records.overruns import overrun_text
 

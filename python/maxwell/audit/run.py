@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final
 from maxwell.audit.node import audit_records
 from maxwell.audit.overruns import overrun_warnings, overruns_in
 from maxwell.audit.result import Audit, Check, Violation
-from maxwell.audit.run_events import check_events
 from maxwell.audit.verify_report import ReceiptIndex, check_report
+from maxwell.audit.verify_run_events import check_events
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.receipts.cose import check_sign1, read_sign1
 from maxwell.receipts.fields import CREDITS

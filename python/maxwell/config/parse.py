@@ -38,7 +38,7 @@ from maxwell.config.outbound_rules import read_request
 from maxwell.config.prediction_reward_options import is_question, parse_question
 from maxwell.config.processes import PROCESS_KEYS, read_process
 from maxwell.config.proof_reward_options import is_proof, parse_proof
-from maxwell.config.resolver_options import check_resolver
+from maxwell.config.result_verifier_options import check_resolver
 from maxwell.config.reward_prices import REWARD_KEYS, read_pricing, resolve_prices
 from maxwell.config.schema import (
     FUNDS_UJ_DEFAULT,

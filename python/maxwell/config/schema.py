@@ -121,7 +121,7 @@ class RewardConfig(msgspec.Struct, frozen=True, kw_only=True):
     (`proof`). With `pays_over_cost_ppm`, this is 0 until a trial run measures the cost.
     """
     options: dict[str, object] = {}
-    """The resolver's own keys, checked by `maxwell.config.resolver_options`."""
+    """The resolver's own keys, checked by `maxwell.config.result_verifier_options`."""
     pays_over_cost_ppm: int | None = None
     """Price in ppm of a result's cost, measured with the worker running alone here."""
     cost_credits: int | None = None

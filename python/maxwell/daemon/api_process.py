@@ -135,7 +135,7 @@ class ApiProcess:
 
     @property
     def needs_restart(self) -> bool:
-        """Whether the API process has died and its restart delay has passed."""
+        """Whether the API process has disconnected and started at least `RESTART_DELAY_S` ago."""
         return not self.channel.is_open and time.monotonic() - self._started_s >= RESTART_DELAY_S
 
     def restart(self) -> None:

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from maxwell.engine.cells.handle import Cell
     from maxwell.engine.core.cell_protocol import CellEvent, EpochReport
     from maxwell.engine.core.clock import RunClock
-    from maxwell.engine.core.journal import Journal
+    from maxwell.engine.core.event_sink import Journal
     from maxwell.engine.drivers.process.driver import ProcessDriver
     from maxwell.engine.drivers.process.gateway_manager import CommandCalls
     from maxwell.engine.drivers.process.result_socket import Reports

@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from maxwell.engine.core.driver import Driver
     from maxwell.engine.core.economy import Economy
     from maxwell.engine.core.energy_attribution import NodeEnergy
+    from maxwell.engine.core.event_sink import Journal
     from maxwell.engine.core.hooks import Subsystem
-    from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.process_table import ProcessTable
     from maxwell.engine.core.scheduler import Scheduler
     from maxwell.engine.core.workload import Admitted

@@ -9,9 +9,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
-from maxwell.gateway.calls import Call
-from maxwell.gateway.control_protocol import TariffEntry
+from maxwell.gateway.billing_protocol import TariffEntry
 from maxwell.gateway.model_request import ModelRequest
+from maxwell.gateway.paid_call_lifecycle import Call
 from maxwell.gateway.prices import prices_from_tariff
 from maxwell.gateway.published_rates import EnergyRates
 from maxwell.gateway.routes import CHAT, EMBEDDINGS, Route

@@ -6,7 +6,7 @@ import asyncio
 from itertools import count
 from typing import TYPE_CHECKING
 
-from maxwell.gateway.control_protocol import (
+from maxwell.gateway.billing_protocol import (
     LINE_BYTES_MAX,
     Granted,
     Join,
@@ -24,7 +24,7 @@ from maxwell.gateway.control_protocol import (
 if TYPE_CHECKING:
     import socket
 
-    from maxwell.records.amount import Amount
+    from maxwell.records.energy_cost_pair import Amount
     from maxwell.records.model_bill import CallRecord
 
 

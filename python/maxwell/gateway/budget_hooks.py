@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.gateway.shortfall import shortfall_text
-from maxwell.records.amount import NOTHING
+from maxwell.records.energy_cost_pair import NOTHING
 
 if TYPE_CHECKING:
-    from maxwell.records.amount import Amount
+    from maxwell.records.energy_cost_pair import Amount
     from maxwell.records.model_bill import CallStep
 
 

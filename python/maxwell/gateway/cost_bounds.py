@@ -8,7 +8,7 @@ from math import ceil
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.gateway.model_request import Attempt, ModelRequest
-from maxwell.records.amount import Amount
+from maxwell.records.energy_cost_pair import Amount
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -26,8 +26,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 from msgspec.structs import astuple
 
-from maxwell.gateway.budget_hooks import PurseOwner
-from maxwell.gateway.control_protocol import (
+from maxwell.gateway.billing_protocol import (
     LINE_BYTES_MAX,
     Granted,
     Join,
@@ -40,9 +39,10 @@ from maxwell.gateway.control_protocol import (
     read_by_owner,
     write,
 )
+from maxwell.gateway.budget_hooks import PurseOwner
 from maxwell.gateway.environment import key_variables, new_key, providers, variables
 from maxwell.gateway.tariff_file import read_tariff_file, tariff_file
-from maxwell.records.amount import NOTHING, Amount
+from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import Bill, CallRecord, CallStep
 
 if TYPE_CHECKING:

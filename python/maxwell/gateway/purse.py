@@ -17,7 +17,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from maxwell.errors import InternalError
-from maxwell.records.amount import NOTHING, Amount
+from maxwell.records.energy_cost_pair import NOTHING, Amount
 
 
 class Funds(Protocol):

@@ -12,15 +12,15 @@ from maxwell.gateway.cost_bounds import CostBound
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.model_request import HIDDEN_TOKENS, parse_request
 from maxwell.gateway.token_count_cache import prefix_digests
-from maxwell.records.amount import Amount
+from maxwell.records.energy_cost_pair import Amount
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
     from aiohttp import web
 
+    from maxwell.gateway.billing_protocol import ReserveMode
     from maxwell.gateway.budget_client import BudgetClient
-    from maxwell.gateway.control_protocol import ReserveMode
     from maxwell.gateway.model_request import ModelRequest
     from maxwell.gateway.routes import Route
     from maxwell.gateway.tariff import ModelRates

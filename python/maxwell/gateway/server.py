@@ -11,12 +11,12 @@ from aiohttp import web
 
 from maxwell.gateway.azure_deployments import identify_deployment
 from maxwell.gateway.budget_client import BudgetClient
-from maxwell.gateway.calls import Call
 from maxwell.gateway.environment import KEY_PREFIX
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.free_calls import forward_free
 from maxwell.gateway.json_values import as_object, as_text, decode
 from maxwell.gateway.model_request import parse_request
+from maxwell.gateway.paid_call_lifecycle import Call
 from maxwell.gateway.providers import PROVIDERS
 from maxwell.gateway.proxy_http import KEY_HEADERS, read_request, refusal_response
 from maxwell.gateway.published_rates import NAME_LENGTH_MAX, load
@@ -29,7 +29,7 @@ from maxwell.records.model_bill import CallRecord
 if TYPE_CHECKING:
     import socket
 
-    from maxwell.gateway.control_protocol import Setup
+    from maxwell.gateway.billing_protocol import Setup
 
 _REASON_LENGTH_MAX: Final = 500
 _CONNECT_TIMEOUT_S: Final = 30.0

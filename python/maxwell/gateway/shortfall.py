@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from maxwell.units import format_cost, format_energy
 
 if TYPE_CHECKING:
-    from maxwell.records.amount import Amount
+    from maxwell.records.energy_cost_pair import Amount
 
 
 def shortfall_text(required: Amount, left: tuple[int | None, int | None]) -> str:

@@ -18,8 +18,8 @@ from maxwell.gateway.error_responses import Refusal
 from maxwell.units import format_cost, format_energy, parse_cost_microusd, parse_energy_uj
 
 if TYPE_CHECKING:
+    from maxwell.gateway.billing_protocol import Setup
     from maxwell.gateway.budget_client import BudgetClient
-    from maxwell.gateway.control_protocol import Setup
 
 PATH: Final = "/parts"
 

@@ -7,7 +7,7 @@ from math import ceil
 from typing import TYPE_CHECKING
 
 from maxwell.gateway.published_rates import NAME_LENGTH_MAX
-from maxwell.records.amount import Amount
+from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.model_bill import CallRecord
 
 if TYPE_CHECKING:

@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from maxwell.lab.experiment import scientist_vs_leech
-    from maxwell.lab.plan import Kind, Plan
+    from maxwell.lab.experiment_workload import Kind, Plan
     from maxwell.lab.result import Experiment, GuestResult, Side
     from maxwell.lab.sweep import Sweep, leech_sweep
 
 _HOMES: Final = {
     "scientist_vs_leech": "maxwell.lab.experiment",
-    "Kind": "maxwell.lab.plan",
-    "Plan": "maxwell.lab.plan",
+    "Kind": "maxwell.lab.experiment_workload",
+    "Plan": "maxwell.lab.experiment_workload",
     "Experiment": "maxwell.lab.result",
     "GuestResult": "maxwell.lab.result",
     "Side": "maxwell.lab.result",

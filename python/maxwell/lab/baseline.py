@@ -21,7 +21,7 @@ import msgspec
 
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.errors import LabError
-from maxwell.lab.plan import MODULES, PUBLISHED_DIR
+from maxwell.lab.experiment_workload import MODULES, PUBLISHED_DIR
 from maxwell.lab.process_control import Worker
 from maxwell.lab.result import GuestResult, Side
 from maxwell.lab.schedulers import TICK_NS
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.energy import EnergyModel
-    from maxwell.lab.plan import GuestSpec, Plan
+    from maxwell.lab.experiment_workload import GuestSpec, Plan
     from maxwell.lab.result import SideName
     from maxwell.lab.result_verifier import Sponsor
     from maxwell.lab.schedulers import Scheduler

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, get_args
 import msgspec
 
 from maxwell.errors import ConfigError, LabError, choices_hint
-from maxwell.lab.plan import FUNDS_UJ, PAYS_OVER_COST
+from maxwell.lab.experiment_workload import FUNDS_UJ, PAYS_OVER_COST
 from maxwell.lab.result import BASELINE, OURS, Experiment, Side, SideName
 from maxwell.version import __version__
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.energy import EnergyModel
-    from maxwell.lab.plan import Plan
+    from maxwell.lab.experiment_workload import Plan
 
 SIDES: Final[tuple[SideName, ...]] = (
     "market",
@@ -143,7 +143,7 @@ def run_side(
         folder.mkdir()
         with Sponsor(plan, folder, patience=limit) as sponsor:
             if side in ("market", "equal-bids"):
-                from maxwell.lab.market import run_market
+                from maxwell.lab.maxwell_runner import run_market
 
                 result = run_market(
                     side,

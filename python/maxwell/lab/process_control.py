@@ -12,7 +12,7 @@ from maxwell.energy import ProcessCpuClock
 from maxwell.lab.result_ring_buffer import FLUSH
 
 if TYPE_CHECKING:
-    from maxwell.lab.plan import GuestSpec
+    from maxwell.lab.experiment_workload import GuestSpec
 
 
 class Worker:

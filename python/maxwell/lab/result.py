@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, Literal, cast
 
 import msgspec
 
-from maxwell.lab.plan import Kind
+from maxwell.lab.experiment_workload import Kind
 from maxwell.records.json_integers import JsonValue, to_json
 
 if TYPE_CHECKING:

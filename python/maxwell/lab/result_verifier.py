@@ -13,13 +13,13 @@ import os
 from collections import Counter
 from typing import TYPE_CHECKING, Final, Self
 
-from maxwell.market.prime_resolver import PrimeResolver
+from maxwell.market.prime_result_verifier import PrimeResolver
 from maxwell.market.resolvers import Verdict
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.lab.plan import Plan
+    from maxwell.lab.experiment_workload import Plan
 
 WRONG_ANSWERS_MAX: Final = 16
 LIST_NAME: Final = "results"

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.lab.experiment import SIDES, scientist_vs_leech
-from maxwell.lab.plan import KINDS, Kind
+from maxwell.lab.experiment_workload import KINDS, Kind
 from maxwell.lab.result import BASELINE, OURS, Experiment, Interval, SideName, interval
 from maxwell.records.json_integers import JsonValue, to_json
 from maxwell.util.machine import current_machine_label
@@ -15,7 +15,7 @@ from maxwell.util.machine import current_machine_label
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-    from maxwell.lab.plan import Plan
+    from maxwell.lab.experiment_workload import Plan
 
 SCHEMA: Final = "maxwell.lab.leech-sweep/1"
 LEECHES: Final = (0, 1, 3, 10)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.config.resolver_options import LINE_BYTES_MAX
+from maxwell.config.result_verifier_options import LINE_BYTES_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -24,7 +24,7 @@ from maxwell.market.result_scoring import ResultScore
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-    from maxwell.config.resolver_options import Stream
+    from maxwell.config.result_verifier_options import Stream
 
 DISTINCT_MAX: Final = 1 << 20
 """Maximum number of results stored per reward for deduplication (about 100 MB).

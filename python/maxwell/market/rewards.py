@@ -14,21 +14,21 @@ from typing import TYPE_CHECKING, Final, Literal
 
 import msgspec
 
-from maxwell.config.resolver_options import LINE_BYTES_MAX
+from maxwell.config.result_verifier_options import LINE_BYTES_MAX
 from maxwell.config.schema import RewardConfig
 from maxwell.errors import ConfigError, InternalError, choices_hint
 from maxwell.market.line_splitter import LineSplitter, decode_line
 from maxwell.market.process_counter_checks import ProcessId
-from maxwell.market.resolver_factory import build_resolver
 from maxwell.market.resolvers import Resolver, ResolverState
 from maxwell.market.result_scoring import ResultScore
+from maxwell.market.result_verifier_factory import build_resolver
 from maxwell.market.verification_queue import VerificationQueue
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
-    from maxwell.config.resolver_options import Stream
+    from maxwell.config.result_verifier_options import Stream
     from maxwell.market.ledger import Ledger
 
 STREAMS: Final[tuple[Stream, ...]] = ("stdout", "stderr", "report")

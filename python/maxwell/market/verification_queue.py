@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from maxwell.config.resolver_options import Stream
+    from maxwell.config.result_verifier_options import Stream
     from maxwell.market.process_counter_checks import ProcessId
 
 PROCESS_BUDGET_NS: Final = 20_000_000

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from maxwell.records.amount import NOTHING, Amount
+from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import Bill, CallRecord, ModelBill, total
 from maxwell.records.overruns import overrun_of, overrun_text
 from maxwell.units import format_cost, format_energy

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.records.amount import NOTHING, Amount
+from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.units import format_cost, format_energy
 
 if TYPE_CHECKING:

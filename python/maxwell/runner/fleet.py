@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
 
-from maxwell.engine.core.journal import Journal
+from maxwell.engine.core.event_sink import Journal
 from maxwell.engine.drivers.wasm.calibration import energy_model
 from maxwell.observe.report import Report
 from maxwell.runner.job_control import handle_suspend

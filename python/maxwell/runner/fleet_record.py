@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.engine.drivers.wasm.calibration import lower_cached_idle
-from maxwell.engine.drivers.wasm.overhead import Program, metering_overhead
+from maxwell.engine.drivers.wasm.metering_overhead import Program, metering_overhead
 from maxwell.records.run import CellRecord, RunRecord
 from maxwell.runner.record import finish_run
 

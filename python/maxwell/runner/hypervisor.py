@@ -186,7 +186,7 @@ class Hypervisor:
             options: resolver settings, such as `pattern` and `direction`.
         """
         if not isinstance(resolver, str):
-            from maxwell.market.function_resolver import function_resolver
+            from maxwell.market.python_result_verifier import function_resolver
 
             own = {key: value for key, value in options.items() if key not in {"results", "trial"}}
             self._resolvers[name] = function_resolver(resolver, own, what=f"reward {name!r}")

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import FleetConfig
     from maxwell.engine.core.cell_protocol import EpochReport
-    from maxwell.engine.core.journal import Journal
+    from maxwell.engine.core.event_sink import Journal
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
     from maxwell.market.resolvers import Resolver
     from maxwell.records.run import RunRecord

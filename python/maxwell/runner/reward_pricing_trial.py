@@ -25,7 +25,7 @@ from maxwell.engine.core.driver import capabilities_of
 from maxwell.engine.drivers.wasm.calibration import TRIAL_KIND
 from maxwell.engine.drivers.wasm.dir_copies import DirectoryCopies
 from maxwell.errors import ConfigError
-from maxwell.market.function_resolver import CallableResolver
+from maxwell.market.python_result_verifier import CallableResolver
 from maxwell.runner.trial_cache_key import TrialInputs, trial_key
 
 if TYPE_CHECKING:

@@ -267,7 +267,7 @@ def _plan(*, leeches: int, seed: int, kind: str, joules: float | None, cores: in
     import msgspec
 
     from maxwell.lab import Plan
-    from maxwell.lab.plan import CORES_DEFAULT, JOULES_PER_CORE_DEFAULT
+    from maxwell.lab.experiment_workload import CORES_DEFAULT, JOULES_PER_CORE_DEFAULT
 
     usable = len(os.sched_getaffinity(0))
     fields = {

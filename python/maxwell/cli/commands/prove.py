@@ -145,7 +145,7 @@ def _check_default_opening_path(secret: Path) -> None:
 
 
 def _save(proof: Proof, out: Path, secret: Path) -> None:
-    """Saves a proof and its input opening, restoring the old opening if that fails.
+    """Saves a proof and, if present, the secret that links it to its hidden input.
 
     Raises:
         ProofError: MX1700 if either file cannot be written.

@@ -47,7 +47,7 @@ def verify(settings: Settings, *, file: Path, key: str | None, json: bool) -> in
     it have spent of grants, and with --json of accounts, too. `maxwell audit` also compares a run's
     report and events with its receipts.
     """
-    from maxwell.audit.grants import spent_by
+    from maxwell.audit.verify_grants import spent_by
     from maxwell.grants.token import grant_of
     from maxwell.receipts.key import format_public_key, read_public_key
     from maxwell.units import format_energy

@@ -19,7 +19,7 @@ from maxwell.api.models import Sample
 from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json, rebid
 from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.ui.console import printable, stdout_console, terminal_width
-from maxwell.cli.ui.screen import Screen
+from maxwell.cli.ui.terminal_redraw import Screen
 from maxwell.errors import MaxwellError, NodeError
 
 if TYPE_CHECKING:

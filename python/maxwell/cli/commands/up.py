@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.service_files import is_journal, service_options
+from maxwell.cli.systemd_grafana_export import is_journal, service_options
 from maxwell.cli.ui.console import print_note
 from maxwell.cli.ui.logging_setup import start_logging
 

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING, Final, Protocol, Self
 
 from maxwell.cli.ui.console import print_note, stderr_console
-from maxwell.cli.ui.screen import Screen
+from maxwell.cli.ui.terminal_redraw import Screen
 from maxwell.observe.number_format import joules, outcome_text, price, seconds, watts
 from maxwell.runner.job_control import handle_suspend
 from maxwell.units import NS_PER_S

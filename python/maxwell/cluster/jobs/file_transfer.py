@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable
 
     from maxwell.cluster.core.rows import JobRow
-    from maxwell.cluster.jobs.context import MemberContext
+    from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.daemon.storage.uploads import UploadStore
 
 POLL_INTERVAL_S: Final = 0.5

@@ -15,7 +15,7 @@ from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
     from maxwell.api.models import Change
-    from maxwell.cluster.jobs.context import MemberContext
+    from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.daemon.http.engine_client import EngineClient
 
 PINNED_NAMES_MAX: Final = 64

@@ -12,7 +12,7 @@ from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.rows import JobRow
-    from maxwell.cluster.jobs.context import MemberContext
+    from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.daemon.http.engine_client import EngineClient
 
 TIMEOUT_S: Final = 10.0

@@ -177,9 +177,8 @@ class RequestDispatcher:
     def _respond(self, number: int, response: messages.Result) -> None:
         """Queues a response until the next commit, or immediately if writes are blocked."""
         if self.storage_error is not None and isinstance(response, messages.SubmitResult):
-            response = _uncommitted_error(
-                self.storage_error
-            )  # Compilation finished while writes were blocked.
+            # Compilation finished while writes were blocked.
+            response = _uncommitted_error(self.storage_error)
         self._channel.put(
             messages.RpcResponse(number, response), at_once=self.storage_error is not None
         )

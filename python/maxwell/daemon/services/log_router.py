@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.api.log_files import STDERR, STDOUT, LogWriter
 from maxwell.daemon.rpc.messages import LogAppended
-from maxwell.engine.core.journal import Journal
+from maxwell.engine.core.event_sink import Journal
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -122,7 +122,7 @@ class ProcessExited(msgspec.Struct, frozen=True, tag_field="event", tag="died"):
 
 
 class Revoked(msgspec.Struct, frozen=True, tag_field="event", tag="revoked"):
-    """A cell released an unstarted process for migration."""
+    """Reports that a worker (cell) removed an unstarted process, so that it can be migrated."""
 
     pid: int
 

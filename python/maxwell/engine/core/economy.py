@@ -33,7 +33,7 @@ class PayoutHistorySource(Protocol):
     """A reward source whose payout history is persisted so restarts never pay twice."""
 
     def memories(self) -> Iterator[tuple[str, ResolverState]]:
-        """Yields each reward's name and payout history."""
+        """Yields each reward's name and persistent state, such as paid results and best values."""
         ...
 
 
@@ -111,7 +111,7 @@ class Economy:
         self._history_sources.append(source)
 
     def memories(self) -> Iterator[tuple[str, ResolverState]]:
-        """Yields each reward's name and payout history."""
+        """Yields each reward's name and persistent state, such as paid results and best values."""
         for source in self._history_sources:
             yield from source.memories()
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.clock import RunClock
     from maxwell.engine.core.driver import Driver
     from maxwell.engine.core.economy import Economy
-    from maxwell.engine.core.journal import Journal
+    from maxwell.engine.core.event_sink import Journal
     from maxwell.engine.core.process import ExitStatus, ProcessEntry
 
 

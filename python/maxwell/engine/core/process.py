@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.config import ProcessConfig
-    from maxwell.engine.core.call_account import CallAccount
+    from maxwell.engine.core.model_call_interface import CallAccount
     from maxwell.engine.core.workload import Admitted
     from maxwell.records.model_bill import ModelBill
 

@@ -1,4 +1,4 @@
-"""The node's process table and its meter slots."""
+"""Tracks a node's processes and allocates each a slot for its usage counters and balances."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ from maxwell.engine.core.cell_protocol import InferenceRequested
 from maxwell.engine.core.hooks import Subsystem
 from maxwell.engine.core.process import ProcessEntry
 from maxwell.engine.subsystems.inference_bill import InferenceBill, InferenceCall
-from maxwell.engine.subsystems.inference_terms import CALL_NS_MAX, InferenceTerms, batch_max
+from maxwell.engine.subsystems.inference_prepayment import CALL_NS_MAX, InferenceTerms, batch_max
 from maxwell.errors import ConfigError, InternalError, ProofError
 from maxwell.inference.claim_signer import NO_BUYER, ClaimSigner
 from maxwell.inference.costs import FUEL_PER_MAC

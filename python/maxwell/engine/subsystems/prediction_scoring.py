@@ -1,4 +1,4 @@
-"""Scores, pays and logs processes' predictions, and tracks account quality."""
+"""Scores and logs predictions, pays their rewards and updates each account's bid multiplier."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from maxwell.engine.core.cell_protocol import (
 )
 from maxwell.engine.core.hooks import Subsystem
 from maxwell.errors import InternalError
+from maxwell.market.bid_multiplier import QUALITY_ONE_PPM, Quality
 from maxwell.market.novelty import NoveltyDetector
 from maxwell.market.prediction_rewards import Claim
-from maxwell.market.quality_score import QUALITY_ONE_PPM, Quality
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

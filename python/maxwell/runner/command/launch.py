@@ -105,7 +105,7 @@ def run_command(
         if pipes is not None:
             stack.callback(pipes.close)
         stack.callback(supervisor.close)
-        from maxwell.engine.core.journal import Journal
+        from maxwell.engine.core.event_sink import Journal
         from maxwell.engine.direct_engine import DirectEngine
         from maxwell.engine.drivers.process.direct_driver import DirectCommand
         from maxwell.engine.drivers.process.single_command_fleet import (

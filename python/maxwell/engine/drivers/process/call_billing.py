@@ -15,16 +15,16 @@ from maxwell.gateway.budget_hooks import PurseOwner
 from maxwell.gateway.environment import without_keys
 from maxwell.gateway.handle import Gateway
 from maxwell.gateway.purse import Purse
-from maxwell.records.amount import NOTHING, Amount
+from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import Bill, total
 from maxwell.records.overruns import overrun_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from maxwell.engine.core.call_account import CallAccount
+    from maxwell.engine.core.event_sink import Journal
     from maxwell.engine.core.hooks import UsageStore
-    from maxwell.engine.core.journal import Journal
+    from maxwell.engine.core.model_call_interface import CallAccount
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.drivers.process.call_refusals import Mode, RefusedCall
     from maxwell.executor.confine.policy import GatewayAddress

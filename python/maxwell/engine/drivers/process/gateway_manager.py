@@ -14,9 +14,9 @@ from maxwell.gateway.environment import GATEWAY_VARIABLE
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from maxwell.engine.core.call_account import CallAccount
     from maxwell.engine.core.cell_protocol import CellEvent
     from maxwell.engine.core.hooks import EngineContext, UsageStore
+    from maxwell.engine.core.model_call_interface import CallAccount
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.drivers.process.call_refusals import Mode
 

@@ -10,7 +10,7 @@ import select
 import socket
 from typing import TYPE_CHECKING, Final
 
-from maxwell.config.resolver_options import LINE_BYTES_MAX
+from maxwell.config.result_verifier_options import LINE_BYTES_MAX
 from maxwell.engine.core.cell_protocol import ResultReported
 from maxwell.engine.core.hooks import Subsystem
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from typing import TYPE_CHECKING, Final
 
-from maxwell.config.resolver_options import Stream, parse_function_options
+from maxwell.config.result_verifier_options import Stream, parse_function_options
 from maxwell.market.resolvers import ACCEPTED, DISTINCT_MAX, ResolverState, Verdict
 from maxwell.market.result_scoring import (
     REPORTED_BITS_MAX,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.config.resolver_options import check_resolver
+from maxwell.config.result_verifier_options import check_resolver
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -36,15 +36,15 @@ def build_resolver(
     """
     # Import on demand, so that a run without rewards loads no resolver.
     if resolver == "prime":
-        from maxwell.market.prime_resolver import PrimeResolver
+        from maxwell.market.prime_result_verifier import PrimeResolver
 
         return PrimeResolver(options, what=what)
     if resolver == "regex":
-        from maxwell.market.regex_resolver import RegexResolver
+        from maxwell.market.regex_result_verifier import RegexResolver
 
         return RegexResolver(options, what=what, deterministic=deterministic)
-    from maxwell.market.function_resolver import function_resolver
-    from maxwell.market.resolver_import import import_function
+    from maxwell.market.python_result_verifier import function_resolver
+    from maxwell.market.result_verifier_import import import_function
 
     check_resolver(resolver, options, what=what)
     function = import_function(resolver, what=what, base_dir=base_dir)

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.audit.grants import GrantUsage, add_exited_usage, apply_event, drawn_by
-from maxwell.audit.node_events import SegmentEvents
 from maxwell.audit.overruns import add_overrun
-from maxwell.audit.supply import MintLimits
+from maxwell.audit.verify_credit_supply import MintLimits
+from maxwell.audit.verify_grants import GrantUsage, add_exited_usage, apply_event, drawn_by
+from maxwell.audit.verify_node_events import SegmentEvents
 from maxwell.errors import BadReceipt
 from maxwell.grants.token import grant_of
 from maxwell.receipts.cose import check_sign1, read_sign1
@@ -25,7 +25,7 @@ from maxwell.receipts.segment import (
 )
 from maxwell.receipts.store import read_file
 from maxwell.receipts.verify import VerifiedState, Verifier
-from maxwell.records.amount import Amount
+from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.overruns import overrun_of
 from maxwell.records.run_directory import EVENTS_FILE, RECEIPTS_FILE
 from maxwell.records.segments import SEAL_FILE, segment_name

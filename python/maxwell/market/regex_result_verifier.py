@@ -5,7 +5,7 @@ from __future__ import annotations
 from fractions import Fraction
 from typing import TYPE_CHECKING, Final, cast
 
-from maxwell.config.resolver_options import parse_decimal, parse_regex_options
+from maxwell.config.result_verifier_options import parse_decimal, parse_regex_options
 from maxwell.errors import LedgerError
 from maxwell.market.resolvers import ResolverState, Verdict
 from maxwell.market.result_scoring import ResultScore, SuccessRates

@@ -10,7 +10,7 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
-from maxwell.records.amount import Amount
+from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.model_bill import CallRecord
 
 LINE_BYTES_MAX: Final = 4 << 20

@@ -13,7 +13,7 @@ import sys
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, cast
 
-from maxwell.config.resolver_options import split_reference
+from maxwell.config.result_verifier_options import split_reference
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:

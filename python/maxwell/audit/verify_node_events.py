@@ -5,9 +5,9 @@ from __future__ import annotations
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final, Self
 
-from maxwell.audit.grants import EVENTS
-from maxwell.audit.supply import EVENT as ALLOWED_EVENT
-from maxwell.audit.supply import read_mint_limits
+from maxwell.audit.verify_credit_supply import EVENT as ALLOWED_EVENT
+from maxwell.audit.verify_credit_supply import read_mint_limits
+from maxwell.audit.verify_grants import EVENTS
 from maxwell.audit.verify_report import DERIVED, NAMES, expected_values
 from maxwell.errors import BadReceipt
 from maxwell.records.events import parse_event
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from maxwell.audit.supply import MintLimits
+    from maxwell.audit.verify_credit_supply import MintLimits
     from maxwell.receipts.segment import BatchState
     from maxwell.receipts.verify import Chain
     from maxwell.records.events import Event
@@ -26,7 +26,7 @@ _PAID: Final = "paid_credits"
 
 
 class SegmentEvents:
-    """Reads and verifies a segment's events, one batch at a time.
+    """Verifies the events of one audit log segment, one signed batch at a time.
 
     Args:
         path: the event log, which does not exist until the first event is written.

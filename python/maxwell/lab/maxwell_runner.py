@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, Literal
 from maxwell.config import parse_fleet
 from maxwell.config.table_reader import Source
 from maxwell.errors import InternalError
-from maxwell.lab.plan import FUNDS_UJ, HORIZON_UJ, PAYS_OVER_COST, PUBLISHED_DIR
+from maxwell.lab.experiment_workload import FUNDS_UJ, HORIZON_UJ, PAYS_OVER_COST, PUBLISHED_DIR
 from maxwell.lab.result import GuestResult, Side
 from maxwell.runner.fleet import run_fleet
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import FleetConfig
     from maxwell.energy import EnergyModel
-    from maxwell.lab.plan import GuestSpec, Plan
+    from maxwell.lab.experiment_workload import GuestSpec, Plan
     from maxwell.lab.result_verifier import Sponsor
     from maxwell.observe.report import Report
     from maxwell.records.run import ProcessRecord
