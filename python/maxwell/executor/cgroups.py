@@ -104,7 +104,10 @@ class Cgroup:
 
     @property
     def _directories(self) -> list[str]:
-        """The distinct cgroup paths, with accounting last to minimize billed setup time."""
+        """The command's distinct cgroup directories, in the order in which it joins them.
+
+        The CPU accounting cgroup is last, so that as little setup time as possible is billed.
+        """
         directories = [self._limits, self._freezer, self._accounting]
         return list(dict.fromkeys(directory for directory in directories if directory is not None))
 

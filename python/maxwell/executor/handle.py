@@ -121,8 +121,8 @@ class SupervisorHandle:
             memory_max: the tree's memory limit in bytes.
             processes_max: the tree's process limit.
             meter: one of `cgroups.METERS`, or empty for the first available.
-            cell_core: the core of the cell that hosts the command.
-            is_held: whether a cell schedules the command instead of the supervisor.
+            cell_core: the core of the worker process that hosts the command.
+            is_held: whether a worker process schedules the command instead of the supervisor.
         """
         request = {
             "argv": list(argv),
@@ -169,11 +169,16 @@ class SupervisorHandle:
         return reports
 
     def _may_have_been_killed(self) -> bool:
-        """Waits for the watchdog; its exit status is lost if this process ignores SIGCHLD."""
+        """Waits for the watchdog to exit and returns whether a signal may have killed it.
+
+        Always true if this process ignores SIGCHLD, because the exit status is then lost.
+        """
         return self.process.wait() < 0 or signal.getsignal(signal.SIGCHLD) == signal.SIG_IGN
 
     def tree_settings(self, main: int, *, core_pj_per_ns: int) -> dict[str, object] | None:
-        """Returns a cell's settings for freezing and metering the tree; None if unsupported.
+        """Returns the settings that a worker process needs to pause and meter the command.
+
+        Returns None if the command's process tree cannot be paused on this host.
 
         Args:
             main: the command's PID.
@@ -183,7 +188,7 @@ class SupervisorHandle:
         return None if freezer is None else {"hold": freezer, "core_pj_per_ns": core_pj_per_ns}
 
     def allow(self, ceiling_ns: int, notice_ns: int) -> None:
-        """Sets the tree's cumulative CPU time limits.
+        """Sets cumulative CPU time limits for the command's process tree.
 
         Args:
             ceiling_ns: the CPU time at which the tree is frozen.

@@ -46,7 +46,10 @@ class ProcessTree:
         self._reaped_ns += cpu_ns
 
     def pids(self) -> list[int]:
-        """Returns the tree's PIDs, parents first, reusing a preceding `cpu_ns` scan."""
+        """Returns all descendant PIDs, parents first.
+
+        The first call after `cpu_ns` reuses that method's scan of `/proc`.
+        """
         seen, self._scanned_pids = self._scanned_pids, None
         return list(descendants()) if seen is None else seen
 

@@ -44,17 +44,17 @@ if TYPE_CHECKING:
     from maxwell.executor.protocol import Message
 
 POLL_NS: Final = 100_000_000
-"""The polling interval when the tree is far from its CPU time ceiling."""
+"""The usage polling interval while the command is far from its CPU time limit."""
 POLL_NS_MAX: Final = 1_000_000_000
 """The longest polling interval, for very large or idle trees."""
 POLL_SHARE: Final = 100
-"""Polling uses at most 1/N of the time, or 1/4 near the CPU time ceiling."""
+"""Target ratio of the polling interval to the CPU time of one poll; 4 near the CPU time limit."""
 POLL_NS_MIN: Final = 1_000_000
-"""The shortest polling interval, which bounds the overshoot per core."""
+"""The shortest polling interval, which bounds how far each core can exceed the CPU time limit."""
 POLL_NS_IDLE: Final = 16_000_000
 """The shortest polling interval while the tree is idle."""
 MEMORY_SHARE: Final = 200
-"""Memory sampling uses at most 1/N of the time."""
+"""Ratio of the memory sampling interval to one sample's duration, which limits the overhead."""
 TERM_DELAY_NS: Final = 100_000_000
 """Delay between the command's exit and SIGTERM to its remaining descendants."""
 KILL_DELAY_NS: Final = 5_000_000_000

@@ -59,11 +59,18 @@ class GroupSignalProbe:
         return self._reply_reader
 
     def query(self, number: int) -> None:
-        """Asks whether the watchdog has received a signal since the last query."""
+        """Asks whether the watchdog received signal `number` since the last query for it.
+
+        Call `read` to get the reply.
+        """
         os.write(self._query_writer, bytes([number]))
 
     def read(self) -> tuple[int, bool]:
-        """Waits for a response: the signal number and whether the watchdog received it."""
+        """Blocks until the watchdog replies to `query`; returns (signal number, received).
+
+        The watchdog shares the command's process group, so if it received the signal, the command
+        did too and the signal need not be forwarded.
+        """
         number, seen = os.read(self._reply_reader, 2)
         return number, bool(seen)
 

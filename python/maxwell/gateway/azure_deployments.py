@@ -44,7 +44,10 @@ async def identify_deployment(
     budget_client: BudgetClient,
     purse: int,
 ) -> web.StreamResponse | None:
-    """Probes an unknown deployment once; returns a provider error that the client should see."""
+    """Identifies an unpriced Azure deployment's model with one minimal, billed request.
+
+    Returns the provider's error response if it should be passed to the client, otherwise None.
+    """
     async with upstream.lock(f"deployment {name}"):
         facts = upstream.facts(name)
         if facts.is_probed or upstream.terms(name).prices is not None:

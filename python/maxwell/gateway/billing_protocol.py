@@ -1,4 +1,4 @@
-"""The JSON Lines protocol between the gateway process and the purse owner.
+"""The JSON Lines protocol between the gateway and its parent process, which holds the budget.
 
 Replies may arrive out of order, as funds become available. A reservation takes a round trip;
 settlement needs no reply.
@@ -62,12 +62,12 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
     """Initial configuration for the gateway process."""
 
     key: str
-    """API key for the root purse."""
+    """Gateway API key that spends from the run's root budget."""
     variables: dict[str, str]
     """The environment variables that contain the key."""
     is_confined: bool
     requires: tuple[bool, bool]
-    """Whether a model must have (an energy estimate, a price) for calls to be allowed."""
+    """Two flags: whether a model needs an energy estimate, and a price, to be called."""
     providers: dict[str, Provider]
     own: dict[str, TariffEntry]
     tariff_file: str
@@ -150,10 +150,10 @@ def write(message: ToGateway | ToOwner) -> bytes:
 
 
 def read_by_gateway(line: bytes) -> ToGateway:
-    """Decodes a control message sent from the purse owner to the gateway."""
+    """Decodes a control message sent to the gateway by its parent process."""
     return _to_gateway.decode(line)
 
 
 def read_by_owner(line: bytes) -> ToOwner:
-    """Decodes a control message sent from the gateway to the purse owner."""
+    """Decodes a control message sent by the gateway to its parent process."""
     return _to_owner.decode(line)

@@ -1,4 +1,4 @@
-"""The gateway's client for reserving and settling funds with the purse owner."""
+"""The gateway's client for reserving and settling funds with its parent process."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 class BudgetClient:
-    """Sends budget requests to the purse owner over the control socket."""
+    """Sends budget requests over the control socket to the process that holds the budget."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
@@ -39,14 +39,14 @@ class BudgetClient:
 
     @classmethod
     async def open(cls, control: socket.socket) -> tuple[BudgetClient, Setup]:
-        """Returns a connected client and the owner's initial `Setup` message."""
+        """Returns a connected client and the `Setup` message sent by the parent process."""
         reader, writer = await asyncio.open_unix_connection(sock=control, limit=LINE_BYTES_MAX)
         setup = read_by_gateway(await reader.readline())
         assert isinstance(setup, Setup)
         return cls(reader, writer), setup
 
     async def run(self) -> None:
-        """Dispatches replies to pending requests until the owner disconnects."""
+        """Dispatches replies to pending requests until the parent process disconnects."""
         while line := await self._reader.readline():
             granted = read_by_gateway(line)
             assert isinstance(granted, Granted)

@@ -1,4 +1,4 @@
-"""The hooks through which the owner of a purse controls its gateway."""
+"""Hooks that let the code managing a run's budget control the gateway's reservations."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class PurseOwner:
-    """Default hooks, for a purse that is neither shared nor persisted.
+    """Default gateway hooks, for a budget that is neither shared nor persisted.
 
     The gateway calls them from the thread that calls `Gateway.poll`.
     """

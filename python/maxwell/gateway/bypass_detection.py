@@ -44,7 +44,7 @@ _OTHER_KEYS: Final = frozenset({
     "AWS_BEARER_TOKEN_BEDROCK", "AZURE_AD_TOKEN", "AZURE_API_KEY", "CO_API_KEY", "GITHUB_API_KEY",
     "GOOGLE_API_KEY", "LAMBDA_API_KEY", "OR_API_KEY", "OVHCLOUD_API_KEY", "WX_API_KEY",
 })  # fmt: skip
-"""Keys whose prefix is also used for credentials that have nothing to do with models."""
+"""Provider key variables matched by full name, as unrelated credentials share their prefixes."""
 _RETAINED_KEYS: Final = frozenset(
     name for spec in PROVIDERS.values() if spec.url_in_code for name in spec.credentials
 )
@@ -52,7 +52,7 @@ _NAME_LENGTH_MAX: Final = 80
 
 ENV_FILE_NAME: Final = re.compile(r"\.env(?:rc)?(?:[-._~].*)?|.+\.env|\.flaskenv", re.DOTALL)
 COMMON_ENV_FILES: Final = (".env", ".env.local", ".env.development", ".env.production")
-"""Checked by name, so that they are found in a directory too large to list."""
+"""Common `.env` file names, looked up directly in case a directory is too large to list."""
 _NOT_LOADED: Final = re.compile(r"\b(?:example|sample|template|dist|envrc)\b")
 _ENCODINGS: Final = (
     (codecs.BOM_UTF32_LE, "utf-32-le"),
@@ -79,7 +79,7 @@ def is_provider_key(name: str) -> bool:
 
 
 def provider_variables(names: Iterable[str]) -> set[str]:
-    """Selects the names of provider keys, and of the addresses that the gateway replaces."""
+    """Returns the variable names that denote provider keys or URLs that the gateway replaces."""
     upper = {name: name.upper() for name in names if len(name) <= _NAME_LENGTH_MAX}
     unrouted = without_keys(dict.fromkeys(upper.values(), "set"))
     return {name for name in upper if upper[name] not in unrouted or is_provider_key(name)}

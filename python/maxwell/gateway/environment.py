@@ -103,7 +103,7 @@ def new_key() -> str:
 
 
 def key_variables(key: str, environ: Mapping[str, str], names: Iterable[str]) -> dict[str, str]:
-    """Returns `key` as the replacement for every credential of the named providers."""
+    """Returns environment variables that set the named providers' credentials to `key`."""
     found: dict[str, str] = {}
     for spec in (PROVIDERS[name] for name in names):
         found |= dict.fromkeys(_nonempty(spec.credentials, environ), key)
@@ -206,7 +206,10 @@ def _provider(name: str, environ: Mapping[str, str]) -> Provider:
 
 
 def _azure_path(url: str) -> str:
-    """Returns the API path included in an Azure endpoint; clients choose their mode by it."""
+    """Returns the `/openai...` or `/v1` suffix of an Azure URL, or an empty string.
+
+    Clients use this suffix to choose which API variant to call.
+    """
     match = re.search(r"(?<!/)/(?:openai(?:[/?].*)?|v1)$", url.strip().rstrip("/"))
     return match[0] if match else ""
 

@@ -63,7 +63,7 @@ _CLOSE_S_MAX: Final = 2.0
 
 
 class Gateway:
-    """Supervises a run's gateway process and pays for its calls from one purse.
+    """Supervises a run's gateway process and pays for its model calls from one budget.
 
     Args:
         purse: Pays for calls. Charge other costs to it only from the thread that calls `poll`.
@@ -106,7 +106,7 @@ class Gateway:
         self._held: dict[int, _InFlightCall] = {}
         self._waiting: dict[int, Reserve] = {}
         self._uncommitted: dict[int, Granted] = {}
-        """Replies that are held back until the owner has committed their reservations."""
+        """Reservation replies that are delayed until the reservations are durably stored."""
         self._bill = Bill()
         self._last_purse_id = 0
         self._exited_cpu_ns = 0
@@ -185,7 +185,10 @@ class Gateway:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether a call waits for funds or for a commit, which `fileno` does not signal."""
+        """Whether a model call is waiting for funds or for its reservation to be persisted.
+
+        Neither event makes `fileno` readable, so the caller must call `poll` again.
+        """
         return bool(self._waiting or self._uncommitted)
 
     def poll(self) -> None:
@@ -435,7 +438,7 @@ class _InFlightCall(NamedTuple):
     """The reservation and provisional record of an in-flight call."""
 
     number: int
-    """Purse ID."""
+    """ID of the budget that pays for the call; 0 is the run's root budget."""
     purse: Purse
     funds: Reservation
     call: CallRecord

@@ -168,7 +168,7 @@ class Call:
         return response
 
     def _settle_reported(self, state: StreamState, received_bytes: int) -> None:
-        """Settles by the reported usage if it is final, and otherwise by the upper bound."""
+        """Charges the provider-reported usage if it is final, or else the worst-case cost."""
         if self._is_settled:
             return
         usage = self._api.read_usage(self._parsed, state.answer)

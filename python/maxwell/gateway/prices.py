@@ -69,7 +69,7 @@ class Prices:
         context: Mapping[str, str],
         at: datetime,
     ) -> tuple[Decimal, Decimal]:
-        """Returns the highest cost of a request before any output, and of one output token.
+        """Returns the worst-case input cost (with request fees) and cost per output token.
 
         Args:
             kinds: the rates that may apply to the input and to the output.

@@ -35,7 +35,7 @@ class Funds(Protocol):
 
     @property
     def room(self) -> int | None:
-        """Funds available for new reservations."""
+        """Free funds minus any headroom kept for CPU charges: the most a call can reserve."""
         ...
 
     @property
@@ -62,7 +62,9 @@ class Funds(Protocol):
 
 
 class Balance:
-    """One currency of a purse. Each update checks granted = spent + reserved + free.
+    """Tracks either the energy or the dollars of a budget.
+
+    If the balance has its own limit, each update checks that granted = spent + reserved + free.
 
     Attributes:
         granted: The limit, or None if inherited or unlimited.
@@ -97,7 +99,7 @@ class Balance:
 
     @property
     def ceiling(self) -> int | None:
-        """The own or inherited spending limit, or None if unlimited."""
+        """This balance's spending limit, or else its parent's; None if unlimited."""
         if self.granted is not None or self._parent is None:
             return self.granted
         return self._parent.ceiling
@@ -118,7 +120,10 @@ class Balance:
 
     @property
     def room(self) -> int | None:
-        """Free funds minus the headroom for `charge`, or None if unlimited."""
+        """Funds available for new reservations, or None if unlimited.
+
+        These are the free funds minus the headroom kept for unreserved usage such as CPU time.
+        """
         if self.granted is not None:
             return max(0, self._free - self._headroom)
         return None if self._parent is None else self._parent.room
@@ -159,7 +164,7 @@ class Balance:
         self._check()
 
     def close(self) -> None:
-        """Returns free funds to the parent; open reservations follow when released."""
+        """Returns free funds to the parent balance now, and reserved funds once released."""
         self._closed = True
         if self._parent is not None and self.granted is not None:
             self._parent.release(self._free)
@@ -219,11 +224,11 @@ class Purse:
         self.overrun = NOTHING
         self._parent = _parent
         self._debt = NOTHING
-        """Cost that open reservations may still cover when they are released."""
+        """Unpaid cost, to be collected from the funds that open reservations release."""
 
     @property
     def is_blocked(self) -> bool:
-        """Whether an unpaid cost, here or in the parent purse, prevents reservations."""
+        """Whether the root budget has an unpaid cost, which blocks all new reservations."""
         if self._parent is not None:
             return self._parent.is_blocked
         return self.overrun != NOTHING or self._debt != NOTHING
@@ -271,11 +276,14 @@ class Purse:
         )
 
     def pay(self, held: Reservation, used: Amount) -> Amount:
-        """Settles a call at its true cost; returns the amount by which the overrun grew."""
+        """Settles a reservation at the call's actual cost, even if that exceeds the reservation.
+
+        Returns the amount added to `overrun`, the cost that the budget cannot cover.
+        """
         return self.collect(self.settle(held, used, beyond=True))
 
     def collect(self, unpaid: Amount = NOTHING) -> Amount:
-        """Pays an unpaid cost and earlier debt; returns the amount by which the overrun grew.
+        """Pays `unpaid` and earlier debt from free funds; returns the increase in `overrun`.
 
         A sub-budget passes any shortfall to its parent. A cost becomes an overrun only if the open
         reservations could not cover it either.

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from maxwell.records.model_bill import CallRecord
 
 _PREMIUM_DEFAULTS: Final = {"service_tier": ("priority", "fast"), "inference_geo": ("us",)}
-"""Account defaults that raise the price of a request that does not name the setting."""
+"""Higher-priced values that a provider account may default to if a request omits the setting."""
 _INPUT_SHARE_DIVISOR: Final = 5
 """If the input estimate exceeds a fifth of the funds, count its tokens before limiting output."""
 _COUNT_FROM_TOKENS: Final = 2 * HIDDEN_TOKENS
@@ -62,7 +62,7 @@ class _Offer(NamedTuple):
 
 
 class Reserver:
-    """Negotiates one call's reservation with the owner of the purse.
+    """Reserves funds for one model call, retrying with tighter cost estimates if denied.
 
     Attributes:
         at: the time whose prices apply to both the reservation and the bill.
@@ -152,7 +152,10 @@ class Reserver:
         return _Offer(bound, bound.shortest, mode, value if value and is_discounted else "")
 
     def _bound(self, value: str | None) -> CostBound:
-        """Returns the cost bound for a value of `open_setting`; None assumes the worst case."""
+        """Returns the call's cost bound if its unspecified pricing setting equals `value`.
+
+        An example of such a setting is `service_tier`. None assumes the most expensive value.
+        """
         parsed, setting = self._parsed, self._parsed.open_setting
         values = [value or self._account_default() or ""]
         if value is None:

@@ -71,7 +71,7 @@ _UNCONFINED_ONLY: Final = {
     GEMINI: r"(?:GET|DELETE) /v1beta/files(?:/[\w-]+)?",
     OLLAMA: r"(?:GET|HEAD) /|POST /api/(?:pull|create|copy)|DELETE /api/delete",
 }
-"""Free endpoints that expose the account's other data or reach other hosts."""
+"""Unbilled endpoints denied to sandboxed commands: they expose account data or other hosts."""
 
 
 class Route(NamedTuple):
@@ -99,7 +99,10 @@ class Route(NamedTuple):
 
 
 def find_route(method: str, path: str, *, is_confined: bool = True) -> Route:
-    """Resolves `[/KEY]/PROVIDER/ENDPOINT`; an unknown endpoint is neither paid nor free."""
+    """Resolves a request path of the form `[/KEY]/PROVIDER/ENDPOINT` to a `Route`.
+
+    For an unknown endpoint, the route's `api` is None and `is_free` is False.
+    """
     segments = [segment for segment in path.split("/") if segment]
     key = segments.pop(0) if segments and segments[0].startswith(KEY_PREFIX) else ""
     name = segments.pop(0) if segments and segments[0] in PROVIDERS else ""

@@ -1,4 +1,4 @@
-"""Sub-budgets: gateway keys limited to a share of a run's purse.
+"""Sub-budgets: gateway API keys that can spend only a share of a run's budget.
 
     POST /parts {"budget": "10 kJ", "spend_max": "0.10 USD"}
 
@@ -25,7 +25,11 @@ PATH: Final = "/parts"
 
 
 class Account(NamedTuple):
-    """A purse ID, and whether its limits require models to have (an energy estimate, a price)."""
+    """The budget that a gateway API key spends from.
+
+    `purse` is the budget's ID. The two flags in `requires` say whether a model needs an energy
+    estimate and a price, respectively, for the budget's limits to be enforced.
+    """
 
     purse: int
     requires: tuple[bool, bool]
@@ -39,7 +43,7 @@ class SubBudgetRequest(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class SubBudgets:
-    """Maps gateway keys to purses."""
+    """Creates and releases sub-budgets, and maps each gateway API key to its budget."""
 
     def __init__(self, setup: Setup, budget_client: BudgetClient) -> None:
         self._budget_client = budget_client

@@ -89,7 +89,9 @@ class Tariff:
         *,
         writes: bool,
     ) -> None:
-        """Checks that a model has the (energy estimate, price) that `requires` demands.
+        """Checks that a model has the rates needed to enforce a budget's limits.
+
+        The two flags in `requires` demand an energy estimate and a price, respectively.
 
         Raises:
             Refusal: a required rate is missing. The message shows the tariff file line to add.

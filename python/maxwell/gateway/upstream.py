@@ -89,11 +89,11 @@ class Upstream:
         return self._facts.setdefault(model, ModelFacts())
 
     def lock(self, name: str) -> asyncio.Lock:
-        """Returns the lock of a conversation or deployment."""
+        """Returns the lock that serializes calls to a stored conversation or Azure probes."""
         return self._locks.setdefault(name, asyncio.Lock())
 
     def listed(self, model: str) -> ModelRates:
-        """Returns a model's tariff rates without resolving learned deployment names."""
+        """Looks up rates by the given name, ignoring the model detected behind a deployment."""
         return self._tariff.terms(model, self.name, self.address)
 
     def terms(self, model: str | None) -> ModelRates:

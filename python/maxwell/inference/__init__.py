@@ -1,1 +1,1 @@
-"""Runs, proves, verifies and prices model inferences on behalf of guests."""
+"""Runs, proves, verifies and prices model inferences on behalf of Wasm workloads."""

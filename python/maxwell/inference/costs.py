@@ -1,6 +1,6 @@
 """Estimates the CPU cost of inference jobs from a model's tensor shapes.
 
-Before a job runs, `RESERVE_FACTOR` times its estimate is reserved from the guest's purse. The
+Before a job runs, `RESERVE_FACTOR` times its estimate is reserved from the caller's balance. The
 metered cost is then charged and the remainder refunded. Deterministic mode cannot read a clock, so
 it charges the estimate. The constants were measured with the digits models on one AMD EPYC (Zen 4)
 core and rounded up; `report.json` records the actual cost of a run.
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 RESERVE_FACTOR: Final = 4
 """Multiple of the estimate reserved before a job, to allow for cold caches and slower CPUs."""
 FUEL_PER_MAC: Final = 8
-"""Fuel per multiply-accumulate, equal to that of one ordinary guest instruction."""
+"""Wasm fuel charged per multiply-accumulate, equal to that of one ordinary Wasm instruction."""
 
 _RUN_FIXED_NS: Final = 200_000
 _RUN_NS_PER_KMAC: Final = 2_000
@@ -52,7 +52,7 @@ class ModelDimensions(msgspec.Struct, frozen=True, kw_only=True):
     activations: int
     """Total elements in all tensors, including the input."""
     sums: int
-    """Total accumulator elements that a process submits at tier T1."""
+    """Number of matrix product elements that a process submits for a Freivalds check (tier T1)."""
 
     @classmethod
     def of(cls, model: ProofModel) -> ModelDimensions:

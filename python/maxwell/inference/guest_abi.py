@@ -52,7 +52,7 @@ class Delivery(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def pack_order(issued: IssuedOrder, *, left_ns: int) -> bytes:
-    """Encodes an order for the guest."""
+    """Encodes an inference order in the binary layout that a Wasm workload reads."""
     return (
         _ORDER.pack(
             issued.number,
@@ -91,7 +91,7 @@ def parse_delivery(data: bytes) -> Delivery | None:
 
 
 def pack_paid(credits: int, output: bytes) -> bytes:
-    """Encodes the response to `deliver`."""
+    """Encodes the response to a Wasm `deliver` call: the credits paid, then the model output."""
     return _PAID.pack(credits) + output
 
 

@@ -39,7 +39,7 @@ class RunModel(msgspec.Struct, frozen=True, kw_only=True):
     shapes: ModelDimensions
     network: Network
     openings: int = 0
-    """Openings allowed per weight commitment; 0 for a non-hiding model."""
+    """How many proofs and refreshes one weight commitment allows; 0 for public weights."""
     security: int = SECURITY_DEFAULT
     """Security level of the model's proofs, in bits."""
     job_bytes_max: int = MEMORY_BYTES_MAX

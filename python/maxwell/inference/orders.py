@@ -85,9 +85,9 @@ class IssuedOrder(msgspec.Struct, kw_only=True):
     """Price derived from the model's shapes."""
     order: Order
     nullifier: bytes = b""
-    """Nullifier of the paid claim; empty until the order is paid."""
+    """Hash that prevents paying for this inference twice; empty until the order is paid."""
     is_checked: bool = False
-    """Whether a delivery is being verified, which suspends expiry."""
+    """Whether a submitted result is being verified, during which the order cannot expire."""
 
 
 class Payment(msgspec.Struct, frozen=True, kw_only=True):

@@ -74,7 +74,7 @@ class _LoadedModel:
         return [part.reshape(shape) for part, shape in zip(parts, shapes, strict=True)]
 
     def prove(self, x: NDArray[np.int16], context: bytes) -> Proof:
-        """Proves an inference, first refreshing a hiding model that has no proofs left."""
+        """Proves an inference, first replacing the weight commitment if it has no proofs left."""
         try:
             return self._refresh_and_prove(x, context)
         except ProofError as error:
@@ -105,7 +105,11 @@ class _LoadedModel:
                 return
 
     def audit(self, x: NDArray[np.int16], sums: Sequence[NDArray[np.int64]]) -> NDArray[np.int16]:
-        """Audits accumulators. On failure, regenerates the secret at this job's expense."""
+        """Checks submitted matrix products against secret vectors and returns the model output.
+
+        A failed check leaks information about the vectors, so they are regenerated at this job's
+        expense.
+        """
         try:
             return self._secret.audit(x, sums)
         except ProofError:

@@ -1,1 +1,1 @@
-"""HTTP broker that performs guests' `maxwell.request` calls under the operator's rules."""
+"""HTTP broker that performs Wasm workloads' `maxwell.request` calls if an allowlist permits."""

@@ -32,7 +32,7 @@ def resolve(target: Target, *, local: bool) -> list[str]:
     rebinding. Addresses of this machine and private networks are allowed only if `local` is true.
 
     Raises:
-        Refused: EHOSTUNREACH if resolution fails; EACCES if any address is not allowed.
+        OutboundError: EHOSTUNREACH if resolution fails; EACCES if any address is not allowed.
     """
     try:
         found = socket.getaddrinfo(target.host, target.port, type=socket.SOCK_STREAM)

@@ -267,7 +267,7 @@ def _shutdown_socket(sock: socket.socket) -> None:
 
 
 def _to_request_error(error: Exception, url: str, *, late: bool) -> OutboundError:
-    """Maps an HTTP client exception to a guest errno."""
+    """Converts an HTTP client exception to an `OutboundError` with the matching WASI errno."""
     import urllib3
 
     # Check this first: urllib3 derives NewConnectionError from TimeoutError.

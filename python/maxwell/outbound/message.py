@@ -60,7 +60,7 @@ RESPONSE_HEAD_BYTES_MAX: Final = 16 << 10
 
 
 class Request(msgspec.Struct, frozen=True):
-    """A parsed guest request."""
+    """A parsed HTTP request from a Wasm workload."""
 
     method: str
     target: Target
@@ -69,7 +69,7 @@ class Request(msgspec.Struct, frozen=True):
 
 
 def parse_request(data: bytes) -> Request:
-    """Reads a request.
+    """Parses a Wasm workload's HTTP request: a `METHOD URL` line, headers and a body.
 
     Raises:
         OutboundError: EINVAL, with the reason.

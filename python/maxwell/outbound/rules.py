@@ -32,7 +32,7 @@ def find_rule(rules: Iterable[RequestConfig], request: Request) -> RequestConfig
     """Returns the first rule that allows a request.
 
     Raises:
-        Refused: EACCES when none does.
+        OutboundError: EACCES when none does.
     """
     for rule in rules:
         if matches(rule, request):
@@ -48,7 +48,7 @@ def price_credits(rule: RequestConfig, bytes_moved: int) -> int:
 def reservation_terms(rules: Sequence[RequestConfig]) -> dict[str, int] | None:
     """Returns the highest prices and limits in `rules`, or None if there are no rules.
 
-    The cell uses them to reserve credits before a request is sent.
+    The worker process uses them to reserve credits before a request is sent.
     """
     if not rules:
         return None

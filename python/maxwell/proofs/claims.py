@@ -34,7 +34,7 @@ CLAIM_BYTES_MAX: Final = 2_048
 """Maximum encoded size accepted by the parser. A typical claim is about 800 bytes."""
 
 NULLIFIERS_MAX: Final = 1_048_576
-"""Nullifier capacity of `Payments`: 32 MiB of hashes, plus similar Python overhead."""
+"""Maximum paid inferences that `Payments` records: 32 MiB of hashes, plus similar overhead."""
 
 U64_MAX: Final = 2**64 - 1
 _CLAIM_DOMAIN: Final = b"maxwell claim v1\0"
@@ -83,7 +83,7 @@ def nullifier(model_digest: bytes, input_commitment: bytes, buyer_nonce: bytes) 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MeterStatement:
-    """A node's attestation of the process, nonce and meter readings for a slice."""
+    """A node's attestation of a process's identity, nonce and usage for one CPU time slice."""
 
     process_id: bytes
     slice_id: int
@@ -142,7 +142,7 @@ class Claim:
         return encode(self)
 
     def digest(self) -> bytes:
-        """Returns the hash that a proof takes as its context."""
+        """Returns the claim's hash, which is passed as a proof's `context` to bind the two."""
         return _hash(_CLAIM_DOMAIN, self.encode())
 
 
@@ -255,7 +255,7 @@ class Payments:
         epoch: int,
         verify: Callable[[Claim], None] | None = None,
     ) -> Claim:
-        """Accepts a claim for payment and records its nullifier. Rejection changes no state.
+        """Accepts a claim and records it to prevent double payment. Rejection changes no state.
 
         Args:
             signed: Untrusted claim.
@@ -294,7 +294,10 @@ class Payments:
         return claim
 
     def forget(self, nullifier: bytes) -> None:
-        """Removes a nullifier. Call this only when no outstanding order could match it."""
+        """Removes the hash (nullifier) that prevents an inference from being paid twice.
+
+        Call this only when no outstanding order could match that inference.
+        """
         self._paid.discard(nullifier)
 
 

@@ -1,4 +1,6 @@
-"""State of a hiding weight commitment: its secret seed, opening counter and lineage.
+"""State of a commitment to secret model weights: its seed, use counter and history.
+
+Each proof opens the commitment once, and only a limited number of openings is safe.
 
 A model's digest is the hash of its first header. When a commitment runs out of openings, the
 weights are committed again with fresh randomness. A link proof shows that the old and new roots
@@ -62,7 +64,7 @@ class HidingCommitment:
 
     @classmethod
     def new(cls, total: int = TOTAL_DEFAULT, *, lineage: Lineage = ()) -> HidingCommitment:
-        """Creates a commitment with a random seed and an in-memory opening counter.
+        """Creates a commitment with a random seed and an in-memory counter of `total` uses.
 
         Raises:
             ProofError: MX1700 if `total` is out of range.
@@ -147,7 +149,7 @@ def _fsync_dir(directory: Path) -> None:
 
 
 def encode_lineage(lineage: Lineage) -> bytes:
-    """Encodes a lineage as canonical CBOR, or as empty bytes if it has no entries."""
+    """Encodes a model's commitment history as canonical CBOR, or as empty bytes if it has none."""
     if not lineage:
         return b""
     data = import_optional("cbor2").dumps([list(entry) for entry in lineage], canonical=True)
@@ -156,7 +158,7 @@ def encode_lineage(lineage: Lineage) -> bytes:
 
 
 def decode_lineage(data: bytes) -> Lineage:
-    """Parses a lineage from untrusted bytes.
+    """Parses a model's commitment history (earlier headers and link proofs) from untrusted data.
 
     Raises:
         ProofError: MX1706 if it is malformed.
@@ -188,7 +190,7 @@ def decode_lineage(data: bytes) -> Lineage:
 
 
 def can_extend_lineage(lineage: Lineage, header: bytes) -> bool:
-    """Returns whether the lineage stays within verifier limits after adding `header`.
+    """Returns whether the commitment history stays within verifier limits if `header` is added.
 
     This runs before any opening is spent, so it estimates the size of the new link. Shapes and
     opening counts are unchanged, so a link is about as large as the previous one, and at most twice

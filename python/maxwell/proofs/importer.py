@@ -118,7 +118,7 @@ class Network:
         return self.to_real(semantics.run(self.proof_model, self.to_ints(x)))
 
     def bounds(self) -> list[Bound]:
-        """Returns the static bound of each operation."""
+        """Returns each operation's worst-case intermediate values over all valid inputs."""
         return check(self.proof_model, self.operations)
 
 

@@ -103,7 +103,7 @@ class Builder:
     # --- names -------------------------------------------------------------------------------
 
     def ref(self, node: Node, index: int, *, stored: bool | None = False) -> TensorRef:
-        """Returns a node's input, which must be an activation.
+        """Returns input `index` of an ONNX node, which must be a computed tensor, not a constant.
 
         `stored=True` requires quantised integers, False requires real values and None accepts both.
         """

@@ -96,7 +96,10 @@ class _TableBuilder:
     spans: list[Pair] = field(default_factory=list["Pair"])
 
     def get_or_add(self, fns: Sequence[ElementwiseFn], step: float, reach: Pair, where: str) -> int:
-        """Returns the index of a table that evaluates `fns` for every q in `reach`."""
+        """Returns the index of a lookup table for the function chain `fns`, adding it if needed.
+
+        The table maps each integer q in the inclusive range `reach` to the result for `q · step`.
+        """
         last = fns[-1]
         assert isinstance(last, FakeQuantise)
         lo, hi = last.grid.range
@@ -195,7 +198,11 @@ def _lower_step(
     options: Options,
     bits: int | None,
 ) -> tuple[Op, NDArray[np.int16] | None, int | None]:
-    """Returns a step's operation, weights and `Lowered.inexact_steps` entry."""
+    """Converts an IR step to an integer operation.
+
+    Returns the operation, its weights and the number of rounding thresholds that differ from ONNX
+    (None if not compared).
+    """
     grid = flow.grid_of(step.reads[0])
     if isinstance(step.part, IdentityPart):
         op: Op = Lookup(step.reads[0], Requant((256,), 8, 0))
@@ -275,7 +282,10 @@ def _exact_sum(flow: Flow, step: Step, ranges: Sequence[Pair]) -> tuple[Add, flo
 
 
 def _widened(unit: float, reach_real: Sequence[float], *, free: bool) -> float:
-    """Coarsens an adjustable scale if needed for one table to cover the reachable range."""
+    """Returns the quantisation scale `unit`, raised if needed so that `reach_real` fits int16.
+
+    One lookup table can then cover all values. The scale is changed only if `free` is true.
+    """
     least = max(reach_real) / (VALUE_MAX - 1)
     return max(unit, least) if free else unit
 

@@ -1,6 +1,6 @@
 """Data types and serialisation for the model format in docs/reference/proof-model.md.
 
-`semantics` evaluates a model, `bounds` checks it for overflow and the native prover reads its JSON
+`semantics` evaluates a model, `range_analysis` checks it for overflow and the prover reads its JSON
 form. Weights are serialised separately, as int16 blocks concatenated in operation order.
 """
 
@@ -54,7 +54,7 @@ class Table:
 
     @property
     def q_hi(self) -> int:
-        """The largest q with an entry."""
+        """The largest input value that the lookup table covers."""
         return self.q_lo + len(self.values) - 1
 
     @property
@@ -65,7 +65,10 @@ class Table:
 
 @dataclass(frozen=True, slots=True)
 class Requant:
-    """Parameters that requantise an accumulator: `table[(acc · m + 2^(s-1)) >> s]`."""
+    """Parameters that rescale an operation's integer sum (accumulator) to an int16 output.
+
+    The output is `table[(acc · m + 2^(s-1)) >> s]` for accumulator acc, multiplier m and shift s.
+    """
 
     multipliers: tuple[int, ...]
     """A single multiplier, or one per output channel for `Dense` and `Conv2d`."""
@@ -104,7 +107,7 @@ class Conv2d:
 
 @dataclass(frozen=True, slots=True)
 class Add:
-    """Elementwise scaled addition: `m_a · a + m_b · b`."""
+    """Elementwise weighted sum of two tensors: `scales[0] · input + scales[1] · other`."""
 
     input: int
     other: int
@@ -146,7 +149,7 @@ NAMES: Final[Mapping[type[Op], str]] = {
 class ProofModel:
     """An integer model whose execution can be proved.
 
-    The constructor does not validate its arguments; use `bounds.check`.
+    The constructor does not validate its arguments; use `range_analysis.check`.
     """
 
     input_shape: Shape

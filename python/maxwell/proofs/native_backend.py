@@ -105,7 +105,7 @@ def run(
 
 
 def link(old: Registered, new: Registered) -> bytes:
-    """Proves that two commitments hold the same weights, using one opening of each.
+    """Proves that two commitments hold the same weights, spending one allowed use of each.
 
     Raises:
         ProofError: MX1716 if either commitment has no openings left.

@@ -33,19 +33,19 @@ TOTAL_MAX: Final = 256
 
 
 class Openings(Protocol):
-    """Counts the openings of one hiding commitment."""
+    """Counts the uses (openings) of a commitment to secret weights, since too many leak them."""
 
     @property
     def total(self) -> int:
-        """The total number of openings allowed."""
+        """The number of times the weight commitment may be used for proofs and refreshes."""
         ...
 
     def used(self) -> int:
-        """Returns the number of openings recorded so far."""
+        """Returns how many uses of the weight commitment have been recorded."""
         ...
 
     def spend(self, *, reserve: int) -> None:
-        """Durably records one opening. Call this before opening the commitment.
+        """Durably records one use (opening) of the weight commitment. Call this before the use.
 
         Args:
             reserve: Number of openings that must remain afterwards.
@@ -57,7 +57,7 @@ class Openings(Protocol):
 
 
 def refresh_reserve(total: int) -> int:
-    """Returns the number of openings reserved for refreshing the commitment.
+    """Returns how many of a weight commitment's uses (openings) are reserved for replacing it.
 
     A refresh spends an opening before saving anything. A second one is reserved so that a full disk
     or a crash does not leave the model unusable. With only three openings there is no spare.
@@ -66,12 +66,15 @@ def refresh_reserve(total: int) -> int:
 
 
 def proofs_left(openings: Openings) -> int:
-    """Returns the number of proofs remaining, excluding openings reserved for refreshes."""
+    """Returns how many more proofs a weight commitment allows before it must be replaced."""
     return max(0, openings.total - openings.used() - refresh_reserve(openings.total))
 
 
 def opened_before(openings: Openings) -> int:
-    """Returns the used count for the native prover. An unreadable counter counts as exhausted."""
+    """Returns how often a weight commitment has been used, to initialise the native prover.
+
+    If the counter is unreadable, returns the limit, so that no further proofs are made.
+    """
     try:
         return min(openings.total, openings.used())
     except ProofError:
@@ -79,7 +82,7 @@ def opened_before(openings: Openings) -> int:
 
 
 class MemoryOpenings:
-    """An in-memory opening counter for a commitment used only by this process.
+    """Counts in memory the uses (openings) of a weight commitment private to this process.
 
     Args:
         total: Total number of openings allowed.
@@ -98,7 +101,7 @@ class MemoryOpenings:
 
 
 class FileOpenings:
-    """A file-backed opening counter shared by all processes on the machine.
+    """Counts a weight commitment's uses (openings) in a file shared by all local processes.
 
     Before each opening, one byte is appended under a lock and fsynced. A one-byte write cannot be
     torn. A missing file counts as exhausted, because restarting the count could leak the weights.
@@ -128,7 +131,7 @@ class FileOpenings:
             return os.fstat(descriptor).st_size
 
     def spend(self, *, reserve: int) -> None:
-        """Durably records one opening; raises MX1715 if the file is missing or not writable."""
+        """Durably records one use of the commitment; raises MX1715 if the file is unusable."""
         with self._opened(os.O_WRONLY | os.O_APPEND) as descriptor:
             fcntl.flock(descriptor, fcntl.LOCK_EX)
             _check(os.fstat(descriptor).st_size, self.total, reserve)

@@ -64,7 +64,11 @@ class Proof:
     network: Network | None = field(default=None, repr=False)
 
     def __getstate__(self) -> dict[str, object]:
-        """Omits the weights and input opening when a hiding proof is pickled or copied."""
+        """Returns the state to pickle or copy, without secrets if the proof is zero-knowledge.
+
+        The omitted fields are `network` (the weights) and `opening` (the input commitment's
+        secret).
+        """
         state: dict[str, object] = dict(self.__dict__)
         if self.hiding:
             state["network"] = state["opening"] = None
@@ -72,7 +76,7 @@ class Proof:
 
     @cached_property
     def digest(self) -> str:
-        """The model digest, computed from the first header in the proof's lineage.
+        """The model digest: the hash of its original header, before any commitment refresh.
 
         Only `verify` establishes that the current header commits to the same weights.
         """

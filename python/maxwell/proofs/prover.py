@@ -123,17 +123,17 @@ class Model:
 
     @property
     def openings(self) -> int:
-        """The number of openings allowed per commitment, or 0 for a non-hiding model."""
+        """How many proofs and refreshes one weight commitment allows; 0 for public weights."""
         return 0 if self._hidden is None else self._hidden.openings.total
 
     @property
     def proofs_left(self) -> int | None:
-        """The number of proofs left before a refresh is needed, or None for a non-hiding model."""
+        """Proofs left until the hidden weights need a new commitment; None for public weights."""
         return None if self._hidden is None else proofs_left(self._hidden.openings)
 
     @property
     def digest(self) -> str:
-        """The hexadecimal digest (D_M) that proofs are verified against. Unchanged by a refresh."""
+        """The hexadecimal model digest that proofs are verified against. Unchanged by `refresh`."""
         lineage = () if self._hidden is None else self._hidden.lineage
         return native_backend.digest(first_header(lineage, self.header)).hex()
 

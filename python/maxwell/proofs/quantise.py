@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 Floats: TypeAlias = "NDArray[np.float64]"
 
 MULTIPLIER_BITS: Final = 13
-"""Default multiplier precision. The relative error is at most 2^-14, or 0.008 at q = 127."""
+"""Default multiplier precision. The relative error is at most 2^-14: 0.008 on an output of 127."""
 
 
 GRID_MIN: Final = 2.0**-60
@@ -195,7 +195,9 @@ def table_values(
 
 
 def leading_scale(fns: Sequence[ElementwiseFn]) -> float | None:
-    """Returns the scale of the chain's first `FakeQuantise`; None after a `SmoothActivation`.
+    """Returns the scale of the first `FakeQuantise` in `fns`.
+
+    Returns None if there is none, or if a `SmoothActivation` precedes it.
 
     Clamping commutes with rounding to a grid, so leading clamps are ignored.
     """

@@ -54,9 +54,9 @@ class Bound:
     """Worst-case values of an operation over all in-range inputs."""
 
     accumulator_max: int
-    """Largest |acc| of any channel."""
+    """Largest absolute value of the accumulator (the sum before rescaling) in any channel."""
     product_max: int
-    """Largest |acc| · m + 2^(s-1) of any channel; below 2^62."""
+    """Largest `abs(accumulator) · multiplier + 2^(shift-1)` of any channel; below 2^62."""
     q_lo: int
     q_hi: int
 
@@ -69,7 +69,10 @@ def next_power_of_two(cells: int) -> int:
 def accumulator_bounds(
     op: Op, ranges: Sequence[Pair], weights: NDArray[np.int16] | None
 ) -> tuple[int, ...]:
-    """Returns `B_c`, the largest |acc| per output channel; unweighted ops have one entry."""
+    """Returns the largest possible absolute sum (accumulator) of each output channel.
+
+    Operations without weights have a single entry.
+    """
     x_max = max(map(abs, ranges[op.input]))
     if isinstance(op, Dense | Conv2d):
         assert weights is not None

@@ -54,7 +54,7 @@ def onnx_round(acc: NDArray[np.int64], ratio: np.float32) -> NDArray[np.float32]
 
 
 def thresholds(ratio: np.float32, span: tuple[int, int], bound: int) -> NDArray[np.int64]:
-    """Returns T_k, the smallest acc that rounds to k, for k from `span[0] + 1` to `span[1]`.
+    """Returns the smallest accumulator that ONNX rounds to each k with `span[0] < k <= span[1]`.
 
     Thresholds outside the reachable range ±`bound` are approximate.
     """

@@ -39,7 +39,7 @@ class SecretVectors:
             tests.
 
     Raises:
-        ProofError: The model fails `bounds.check`.
+        ProofError: The model fails `range_analysis.check`.
     """
 
     def __init__(

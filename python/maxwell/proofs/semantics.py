@@ -2,7 +2,7 @@
 
 It follows docs/reference/proof-model.md directly and shares no code with the native prover, which
 is tested against it. Products use float64, which is fast and exact, when accumulators stay below
-2^53, and int64 otherwise. `bounds.check` guarantees that neither overflows.
+2^53, and int64 otherwise. `range_analysis.check` guarantees that neither overflows.
 """
 
 from __future__ import annotations
@@ -94,7 +94,10 @@ def channel_axis(op: Op) -> int:
 def requantise(
     acc: NDArray[np.int64], requant: Requant, table: Table, axis: int = -1
 ) -> NDArray[np.int16]:
-    """Returns `table[(acc · m + 2^(s-1)) >> s]`, rounding ties towards positive infinity.
+    """Rescales accumulators and maps them through a lookup table to int16 outputs.
+
+    Computes `table[(acc · multiplier + 2^(shift-1)) >> shift]`, which rounds ties towards positive
+    infinity.
 
     `acc` holds exact accumulators with the batch axis first. `axis` is the channel axis, used when
     multipliers are per channel.
@@ -152,7 +155,10 @@ def _bias(bias: tuple[int, ...], after: tuple[int, ...]) -> NDArray[np.int64]:
 
 
 def _strided(x: NDArray[Cell], op: Conv2d | AvgPool) -> NDArray[Cell]:
-    """Returns every window: `(batch, C, OH, OW, KH, KW)`."""
+    """Returns all sliding windows of the zero-padded input.
+
+    The shape is `(batch, channels, out_height, out_width, kernel_height, kernel_width)`.
+    """
     top, left, bottom, right = op.pads
     wide = np.pad(x, ((0, 0), (0, 0), (top, bottom), (left, right)))
     views = np.lib.stride_tricks.sliding_window_view(wide, op.kernel, axis=(2, 3))
@@ -160,6 +166,9 @@ def _strided(x: NDArray[Cell], op: Conv2d | AvgPool) -> NDArray[Cell]:
 
 
 def patches(x: NDArray[np.int16], op: Conv2d) -> NDArray[np.int16]:
-    """Returns the windows as rows: `(batch, OH, OW, C · KH · KW)`."""
+    """Flattens each convolution window of the input into a row (im2col).
+
+    The shape is `(batch, out_height, out_width, channels · kernel_height · kernel_width)`.
+    """
     views = np.moveaxis(_strided(x, op), 1, 3)
     return views.reshape(*views.shape[:3], -1)

@@ -224,7 +224,7 @@ class ModelStore:
         return self._read(digest, "header.bin")
 
     def openings(self, digest: str) -> FileOpenings | None:
-        """Returns a hiding model's opening counter, or None if no secret is stored for it."""
+        """Returns the use counter of a model's weight commitment; None if no secret is stored."""
         from maxwell.proofs.hiding_commitment import COMMITMENTS_DIR, HidingCommitment
 
         if not (self.folder / digest / COMMITMENTS_DIR).is_dir():

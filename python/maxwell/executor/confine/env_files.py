@@ -47,7 +47,10 @@ _REFERENCE: Final = re.compile(r"\$\{?(\w+)")
 _EMBEDDED_SECRETS_MAX: Final = 100
 """Limit on API keys searched for inside other values; each search scans the whole file."""
 _SECRET_LENGTH_MIN: Final = 16
-"""A shorter key, such as `ollama`, is a placeholder that other settings may equal by chance."""
+"""Minimum length of an API key that is also masked where it appears in other values.
+
+A shorter key, such as `ollama`, is a placeholder that other settings may equal by chance.
+"""
 
 
 def mask_env_files(mounts: MountPlan, explicit: Sequence[str], gateway: Mapping[str, str]) -> None:

@@ -35,12 +35,12 @@ _SHARED: Final = (
 )  # fmt: skip
 """The working directory may not be one of these or an ancestor of one."""
 _SECRET_SCAN_ROOTS: Final = ("/etc", "/opt", "/usr/local")
-"""Scanned for files that are not world-readable; packages install none elsewhere."""
+"""Directories scanned for non-world-readable files to hide; packages install none elsewhere."""
 _ENTRIES_MAX: Final = 50_000
 """The scan limit, about 0.1 s. When running as root, unscanned directories are hidden."""
 _SCRATCH: Final = (Path("/tmp"), Path("/dev/shm"))  # noqa: S108 - confined code gets its own
 SCRATCH_BYTES: Final = 1 << 30
-"""The size limit of each scratch tmpfs, whose memory is not charged rent."""
+"""The size limit of each scratch tmpfs, whose memory is not billed to the command."""
 _SOCKETS: Final = Path("/proc/net/unix")
 """Lists the Unix sockets of all users."""
 
@@ -105,7 +105,10 @@ class MountPlan:
         self._rules[target] = ("--ro-bind", str(source), str(target))
 
     def replace(self, path: Path, content: bytes) -> None:
-        """Mounts an immovable read-only file with `content` over a resolved path."""
+        """Covers a resolved path in the sandbox with a read-only file holding `content`.
+
+        The command cannot rename the file or its parent directories.
+        """
         if self._is_writable(path):
             self._pin(path)
         self._rules[path] = ("--ro-bind-data", str(FIRST_FILE_FD + len(self.files)), str(path))

@@ -38,7 +38,7 @@ _STDERR_BYTES: Final = 4_096
 SECCOMP_FD: Final = 7
 """The descriptor that bubblewrap reads `seccomp_filter` from."""
 FIRST_FILE_FD: Final = 8
-"""The first of the descriptors that bubblewrap reads replaced files from."""
+"""First of the consecutive descriptors that pass masked `.env` file contents to bubblewrap."""
 FILES_VARIABLE: Final = "maxwell:files"
 """Carries replaced files' contents as comma-separated hex. It is removed before `execve`."""
 

@@ -21,7 +21,7 @@ IMAGE_TOKENS: Final = 12_000
 """Maximum tokens per image, unless `_IMAGE_TOKENS_BY_MODEL` overrides it."""
 _IMAGE_TOKENS_BY_MODEL: Final = {"4o-mini": 50_000, "claude": 5_000}
 _SUMMARY_TOKENS: Final = 4_096
-"""Allowance for a compaction summary when the request's own maximum is smaller."""
+"""Output tokens to reserve for a provider's summary of the input, even above the request limit."""
 _DEPTH_MAX: Final = 40
 _IMAGES: Final = frozenset({"image", "image_url", "input_image", "computer_screenshot"})
 _AUDIO: Final = frozenset({"input_audio", "audio_url"})
@@ -158,7 +158,7 @@ def hosted_feature_error(feature: str) -> Refusal:
 
 
 def inspect_tools(request: ModelRequest, tools: object) -> None:
-    """Adds the hidden prompts of client-side tools to the input bound.
+    """Adds the tokens of provider-injected tool definitions to `request.input_tokens`.
 
     Raises:
         Refusal: a tool runs at the provider.
@@ -195,13 +195,16 @@ def inspect_content(request: ModelRequest, content: object) -> None:
 
 
 def add_image(request: ModelRequest, encoded: object) -> None:
-    """Counts an image as the model's maximum per image instead of its encoded length."""
+    """Adjusts `request.input_tokens` to count an image at the model's per-image maximum.
+
+    The maximum replaces the length of the image's encoded data, which was counted as text.
+    """
     sizes = (tokens for name, tokens in _IMAGE_TOKENS_BY_MODEL.items() if name in request.model)
     request.input_tokens += next(sizes, IMAGE_TOKENS) - len(as_text(encoded))
 
 
 def add_compaction(request: ModelRequest, trigger_tokens: int) -> None:
-    """Reserves a pass in which the provider summarizes the input."""
+    """Adds to `request.attempts` a billable pass in which the provider summarizes the input."""
     may_trigger = request.references or request.input_tokens >= trigger_tokens
     request.attempts.append(
         Attempt(request.model, output_floor=_SUMMARY_TOKENS if may_trigger else 0)
