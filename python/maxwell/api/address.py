@@ -79,17 +79,17 @@ class Address(NamedTuple):
 
     @property
     def is_away(self) -> bool:
-        """The released name of `is_remote`."""
+        """Backward-compatible alias of `is_remote`."""
         return self.is_remote
 
     @property
     def whole(self) -> str:
-        """The released name of `full_url`."""
+        """Backward-compatible alias of `full_url`."""
         return self.full_url
 
     @property
     def takes_files(self) -> bool:
-        """The released name of `requires_upload`."""
+        """Backward-compatible alias of `requires_upload`."""
         return self.requires_upload
 
 

@@ -251,7 +251,7 @@ class AsyncProcess(Handle):
         return await self._node.ask(requests.kill(self.name, reason))
 
     async def fund(self, energy: str) -> Process:
-        """Transfers energy, such as `2 J`, from the process's account to its purse."""
+        """Transfers energy, such as `2 J`, from the paying account to the process's balance."""
         return await self._node.ask(requests.fund(self.name, energy))
 
     async def bid(self, price: float | None = None, *, urgency: float | None = None) -> Process:

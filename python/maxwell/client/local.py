@@ -123,7 +123,7 @@ def local_node(
     Args:
         power: the power cap, such as `12 W`.
         budget: a fixed energy budget, instead of a power cap.
-        cells: the number of cores that run guests.
+        cells: the number of cores that run workloads.
     """
     given = {"--power": power, "--budget": budget, "--cells": cells}
     options = [[name, str(value)] for name, value in given.items() if value is not None]

@@ -110,7 +110,7 @@ def kill(name: str, reason: str | None = None) -> ApiRequest[Process]:
 
 
 def fund(name: str, energy: str) -> ApiRequest[Process]:
-    """Requests a transfer from a process's account to its purse."""
+    """Requests a transfer from the paying account to a process's balance."""
     body = _json(Fund(energy=energy))
     return ApiRequest("POST", process_path(name, "/fund"), Process, body, is_idempotent=False)
 

@@ -23,17 +23,20 @@ class Terms(TypedDict, total=False):
     account: str | None
     """The account that pays; `default` if omitted."""
     funds: str | None
-    """The opening balance of the process's purse, such as `5 J`."""
+    """The process's initial balance, such as `5 J`."""
     urgency: float | None
-    """0 to 1; the proxy bids urgency × purse / horizon."""
+    """How aggressively to bid for CPU time, from 0 to 1.
+
+    The automatic bid is urgency × the process's balance / its `horizon` setting.
+    """
     bid: float | None
-    """Credits per microjoule, instead of the proxy's bid."""
+    """A fixed bid for CPU time in credits per microjoule, instead of the automatic bid."""
     env: Mapping[str, str] | None
     """Environment variables. By default a command inherits the caller's; a module has none."""
     dirs: Sequence[str]
     """Directories to mount for a module: `HOST:GUEST` or `HOST:GUEST:ro`."""
     files: Mapping[str, str | os.PathLike[str]]
-    """Local files to upload for a module, keyed by their read-only guest path."""
+    """Local files to upload, keyed by the read-only path at which the module sees them."""
     confine: bool
     """Whether to sandbox a command to its directory, system files and the given `env`."""
     cwd: str | os.PathLike[str] | None
@@ -58,9 +61,9 @@ class Terms(TypedDict, total=False):
     energy_max: str | None
     """Lifetime limit on everything the job pays for, model calls included, such as `100 kJ`."""
     masked_files: Sequence[str]
-    """Files, besides `.env`, whose keys a confined command must not see."""
+    """Files, besides `.env`, with API keys that a sandboxed command must not see."""
     top_up: bool
-    """Whether the account automatically refills the process's purse."""
+    """Whether the account automatically refills the process's balance."""
     restart: Literal["never", "lost", "always"] | None
     """The restart policy."""
     stdin: int | str | None

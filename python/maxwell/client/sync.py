@@ -279,7 +279,7 @@ class SyncProcess(Handle):
         return self._node.ask(requests.kill(self.name, reason))
 
     def fund(self, energy: str) -> Process:
-        """Transfers energy, such as `2 J`, from the process's account to its purse."""
+        """Transfers energy, such as `2 J`, from the paying account to the process's balance."""
         return self._node.ask(requests.fund(self.name, energy))
 
     def bid(self, price: float | None = None, *, urgency: float | None = None) -> Process:

@@ -1,4 +1,4 @@
-"""Kills orphans of a crashed daemon: cells, the API process, supervisors and commands.
+"""Kills orphans of a crashed daemon: workers, the API process, supervisors and commands.
 
 They normally exit on their own. Every descendant of the daemon inherits a marker environment
 variable. The next daemon kills any marked survivors before it reads their meters or binds its
@@ -33,7 +33,7 @@ def daemon_marker(state: Path) -> str:
 
 
 def kill_orphans(state: Path) -> int:
-    """Terminates a state directory's orphans and returns how many needed SIGKILL.
+    """Kills processes left by the previous daemon of `state`; returns how many needed SIGKILL.
 
     Raises:
         NodeError: MX2003 if a process does not exit within the timeout.

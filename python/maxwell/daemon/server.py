@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 PROCESSES_MAX: Final = 10_000
 """Maximum number of concurrent processes."""
 OPENING_S: Final = 60
-"""Seconds of income in the opening balance, so that a new node can run jobs immediately."""
+"""A new node's initial balance, in seconds of income, so that it can run jobs immediately."""
 DRAIN_TIMEOUT_NS: Final = 7_000_000_000
 """Shutdown timeout for commands: a five-second grace period plus time for cleanup."""
 IDLE_S: Final = 1.0
@@ -122,7 +122,7 @@ class Daemon:
         self._tried_s = 0.0
 
     def stop(self) -> None:
-        """Requests a graceful shutdown, which settles all leases."""
+        """Requests a graceful shutdown, which settles the charges of all processes."""
         self._stopping = True
         with suppress(OSError):
             os.write(self._wakeup_write, b"!")  # Wake the loop, which may sleep for a second.

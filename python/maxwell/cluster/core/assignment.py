@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from random import Random
 
 COORDINATOR_DELAY_MS: Final = 2_000
-"""Extra delay per rank before a fallback coordinator acts on a job."""
+"""Delay between one node's turn to assign a job and the next node's turn as a fallback."""
 OFFER_TIMEOUT_MS: Final = 3_000
 """Time for a node to accept a job before it is offered to another."""
 REOFFER_DELAY_MS: Final = 5_000
@@ -25,7 +25,10 @@ REOFFER_DELAY_MS: Final = 5_000
 TOO_HOT: Final = ("distress", "draining", "asleep")
 """Thermal states in which a node accepts no jobs."""
 UNPAID_ATTEMPTS_MAX: Final = 16
-"""Maximum unpaid attempts per job. At the limit, the job waits for its home node to pay."""
+"""Maximum number of a job's remote attempts that may await payment.
+
+At the limit, the job is not assigned until the node it was submitted to pays for them.
+"""
 
 
 class JobAssignment(LeaseManager):
@@ -51,7 +54,10 @@ class JobAssignment(LeaseManager):
         self._free_slots = free_slots
 
     def pick_node(self, row: JobRow) -> str:
-        """Chooses a node for a job, assuming that it is funded; empty if none is eligible."""
+        """Returns a node name for a job, or an empty string if no node is eligible.
+
+        Assumes that funds for running the job on another node are already reserved.
+        """
         return self._choose_node(replace(row, grants=("any",)))
 
     def submit(self, row: JobRow, target: str) -> WriteJob | None:
@@ -103,7 +109,7 @@ class JobAssignment(LeaseManager):
             self._offer(replace(row, refused=(), reason=f"node {row.node} is gone"), actions)
 
     def _rank(self, job: str) -> int:
-        """Returns this node's position in the order of a job's coordinators."""
+        """Returns this node's position in the order in which nodes try to assign a job."""
         order = rank_coordinators(job, [node.name for node in self.nodes.values() if node.is_up])
         return order.index(self.name) if self.name in order else len(order)
 
@@ -145,7 +151,7 @@ class JobAssignment(LeaseManager):
         self._write(self._reserved_row(row), actions)
 
     def _count_assignment(self, target: str) -> None:
-        """Counts an assignment against a node until its next heartbeat."""
+        """Adds a newly assigned job to the estimated load of `target` until its next heartbeat."""
         self._assigned[target] = self._assigned.get(target, 0) + 1
 
     def _reserved_row(self, row: JobRow) -> JobRow:

@@ -12,7 +12,7 @@ from maxwell.cluster.core.state_cache import ClusterState, ObservedRevision
 
 
 class LeaseManager(ClusterState):
-    """Renews this node's lease and fences peers whose leases have expired.
+    """Renews this node's lease to run jobs, and marks peers with expired leases as failed.
 
     Args:
         name: the node name.
@@ -83,7 +83,8 @@ class LeaseManager(ClusterState):
     def on_rollback(self, now_ms: int) -> None:
         """Handles a JetStream rollback, such as a restored backup or a wiped store.
 
-        Newer cached rows are rewritten, and job assignment is suspended meanwhile.
+        Cached job rows that are newer than the store's are written back to the store. Job
+        assignment is suspended meanwhile.
         """
         self._rows_to_restore = dict(self.jobs)
         self._recovery_until_ms = now_ms + LEASE_MS + MARGIN_MS
@@ -126,14 +127,20 @@ class LeaseManager(ClusterState):
         self._last_heartbeat_ms = -HEARTBEAT_MS
 
     def leave(self) -> WriteNode | None:
-        """Returns the write for a graceful leave, or None if this node does not own its row."""
+        """Returns the store write that marks this node as having left the cluster.
+
+        Returns None if the node's row is missing or has another node ID or lease epoch.
+        """
         row, seen = self.nodes.get(self.name), self._node_revisions.get(self.name)
         if row is None or seen is None or (row.id, row.epoch) != (self._id, self.epoch):
             return None
         return WriteNode(replace(row, state="left", jobs=0), seen.revision)
 
     def _renew_lease(self, now_ms: int, actions: list[Action]) -> None:
-        """Queues a heartbeat when one is due, starting a new epoch if the node was fenced."""
+        """Queues a heartbeat when one is due.
+
+        Starts a new lease epoch if this node's row is missing, outdated or marked as down.
+        """
         seen = self._node_revisions.get(self.name, ObservedRevision(0, 0))
         row = self.nodes.get(self.name)
         is_fenced = row is None or row.id != self._id or row.epoch != self.epoch
@@ -157,7 +164,7 @@ class LeaseManager(ClusterState):
         actions.append(WriteNode(heartbeat, seen.revision))
 
     def _fence_expired(self, now_ms: int, actions: list[Action]) -> None:
-        """Fences peers that have sent no heartbeat for longer than their lease."""
+        """Marks peers as failed (`fenced`) if they sent no heartbeat for longer than a lease."""
         if not self.has_lease(now_ms):
             return
         for name, row in self.nodes.items():

@@ -60,7 +60,7 @@ def _cost(node: NodeRow, assigned: int) -> tuple[float, float]:
 
 
 def rank_coordinators(job: str, nodes: Collection[str]) -> list[str]:
-    """Ranks nodes as coordinators of an unassigned job, by rendezvous hashing."""
+    """Returns the order in which nodes try to assign a job, using rendezvous hashing."""
 
     def rank(node: str) -> bytes:
         return hashlib.blake2b(f"{job}\n{node}".encode(), digest_size=8).digest()

@@ -25,7 +25,10 @@ if TYPE_CHECKING:
 
 RETRY_MS: Final = 500
 SHORT_JOB_MS: Final = 500
-"""A job that finishes this quickly on its home node skips the `running` write."""
+"""Delay before a job that runs on the node it was submitted to is published as `running`.
+
+A job that finishes sooner saves that write.
+"""
 _WITHDRAWN: Final = (
     '{"code":"MX2030","message":"the cluster did not answer when it was submitted",'
     '"hint":"submit it again"}'
@@ -41,7 +44,10 @@ class Reconciler(JobAssignment):
     # Input events.
 
     def adopt(self, name: str, job: str, fence: int) -> None:
-        """Tracks an attempt from before an API process restart; it may have been reassigned."""
+        """Resumes tracking a job attempt that started before the API process restarted.
+
+        The job may have been reassigned to another node in the meantime.
+        """
         self.attempts[name] = LocalAttempt(job, fence, 0)
 
     def on_started(self, name: str, fence: int, pid: int) -> None:
@@ -98,7 +104,10 @@ class Reconciler(JobAssignment):
                 attempt.target = ""
 
     def with_local_state(self, row: JobRow) -> JobRow:
-        """Returns a job's row, updated with a local start that is not yet published."""
+        """Returns a job's row, marked as running if the job has already started on this node.
+
+        The stored row can still say `reserved`, because starts are published with a delay.
+        """
         attempt = self.attempts.get(row.name)
         if row.state != "reserved" or attempt is None or not attempt.is_for(row) or not attempt.pid:
             return row
@@ -175,7 +184,7 @@ class Reconciler(JobAssignment):
             self._write(self._rows_to_restore[name], actions)
 
     def _amend(self, name: str, row: JobRow | None, actions: list[Action]) -> None:
-        """Writes a job's pending amendments, or drops them if already applied."""
+        """Writes the queued updates to a job's row, or drops them if they change nothing."""
         changes = self._amendments.get(name, [])
         changed = row
         for change in changes:
@@ -266,7 +275,10 @@ class Reconciler(JobAssignment):
 
 
 def _with_grant_released(row: JobRow) -> JobRow:
-    """Returns the row with an unstarted attempt's grant freed for the next attempt."""
+    """Returns the row without its current remote attempt, which failed to start.
+
+    The funds reserved for that attempt become available to the next one.
+    """
     if not row.lives or row.lives[-1].fence != row.fence:
         return row
     return replace(row, lives=row.lives[:-1], grants=(row.lives[-1].grant, *row.grants))

@@ -58,7 +58,7 @@ class NodeRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
 
 
 class TopUp(msgspec.Struct, frozen=True, gc=False):
-    """A top-up for a job running outside its home node."""
+    """Extra credits for a job running on a node other than the one it was submitted to."""
 
     grant: str
     """The ID of the reservation on the home node."""
@@ -66,7 +66,10 @@ class TopUp(msgspec.Struct, frozen=True, gc=False):
 
 
 class RemoteAttempt(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """A job attempt outside the home node, tracked until it is paid for."""
+    """One run of a job on a node other than its home node, which received the submission.
+
+    The attempt stays in the job's row until the home node has paid for it.
+    """
 
     node: str
     fence: int
@@ -97,7 +100,7 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     sent: str = ""
     """The SHA-256 of the directory archive as submitted."""
     folder_at: str = ""
-    """The directory's path on the home node; cleared after write-back."""
+    """The `--carry` directory's path on the home node; cleared once results are copied there."""
     warnings: tuple[str, ...] = ()
     """Warnings about files skipped when the job's directory was sent, saved or written back."""
     restart: Restart = "never"
@@ -109,11 +112,11 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     epoch: int = 0
     """The assigned node's lease epoch when it claimed the job."""
     fence: int = 0
-    """The fencing token, incremented by each reservation to invalidate earlier attempts."""
+    """The fencing token: incremented when a node claims the job, to invalidate older attempts."""
     pid: int = 0
     """The process ID on the assigned node."""
     grants: tuple[str, ...] = ()
-    """Unused grants that the home node has reserved for remote attempts."""
+    """IDs of unused credit reservations that will pay for attempts on other nodes."""
     lives: tuple[RemoteAttempt, ...] = ()
     """Remote attempts that have not been paid for."""
     refused: tuple[str, ...] = ()

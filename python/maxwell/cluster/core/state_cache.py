@@ -10,7 +10,10 @@ if TYPE_CHECKING:
     from maxwell.records.job_usage import JobUsage
 
 CLOCK_STEP_MS_MAX: Final = 1_000
-"""The most time counted between clock readings; twice the polling interval."""
+"""Maximum elapsed time counted between two clock readings; twice the polling interval.
+
+The limit prevents a suspend of this node from making its peers appear unresponsive.
+"""
 WITHDRAWN_MAX: Final = 1_000
 """Maximum withdrawn job IDs retained. The oldest is evicted first."""
 
@@ -50,7 +53,7 @@ class LocalAttempt:
 
 
 class NameClaim(NamedTuple):
-    """A name claim by a live process that is pinned to one node."""
+    """Records which node holds a name for a live process that can run only on that node."""
 
     node: str
     revision: int
@@ -154,7 +157,7 @@ class ClusterState:
         self._dirty.add(name)
 
     def withdraw(self, id: str) -> None:  # noqa: A002
-        """Cancels a job if its row appears after the submission was reported as failed."""
+        """Records a failed submission's job ID, to cancel the job if a late write creates it."""
         self.withdrawn[id] = None
         if len(self.withdrawn) > WITHDRAWN_MAX:
             del self.withdrawn[next(iter(self.withdrawn))]
@@ -166,7 +169,7 @@ class ClusterState:
         return self._awake_ms
 
     def _update_name_claims(self, row: NodeRow, revision: int) -> None:
-        """Updates a node's name claims, releasing them all if the node is down."""
+        """Updates the process names that a node has reserved; a node that is down loses all."""
         names = {*(row.bound or ())} if row.is_up else set[str]()
         for name in [name for name, claim in self.name_claims.items() if claim.node == row.name]:
             if name not in names:

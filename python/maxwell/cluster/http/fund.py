@@ -71,7 +71,7 @@ class JobFunding:
         return await self._post_to_peer(row.node, f"{row.name}/give", top_up)
 
     async def apply_top_up(self, name: str, gift: TopUp) -> api.Process:
-        """Credits a local job with a top-up reserved by its home node."""
+        """Adds credits to a local job once its row shows that the paying node reserved them."""
         row = self._member.reconciler.jobs.get(name)
         if row is None or not await self._member.wait_until(
             lambda: self._is_recorded(row, gift), timeout_s=CONFIRM_TIMEOUT_S
@@ -101,7 +101,7 @@ class JobFunding:
 
 
 def _with_top_up(row: JobRow, fence: int, top_up: TopUp) -> JobRow:
-    """Returns the row with a top-up added to an attempt, if that attempt is still open."""
+    """Returns the row with a top-up added to the unpaid attempt with token `fence`, if any."""
     attempts = tuple(
         replace(attempt, gifts=(*attempt.gifts, top_up))
         if attempt.fence == fence and top_up not in attempt.gifts

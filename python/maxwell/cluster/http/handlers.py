@@ -72,7 +72,7 @@ class ClusterHandlers(LocalHandlers):
         self.name = member.name
 
     async def take(self, submission: api.Submission) -> list[str]:
-        """Schedules a job on any node, or runs a pinned submission locally."""
+        """Schedules a job on any node, or runs it here if it depends on this node."""
         if REQUEST_GRANT.get() or not self._member.is_connected:
             return await super().take(submission)
         return await self._router.submit(submission)
@@ -215,7 +215,7 @@ class ClusterHandlers(LocalHandlers):
         return await self.killer.kill(row, reason)
 
     async def fund(self, request: Request) -> Response:
-        """Tops up a process from its account on its home node."""
+        """Adds credits to a process from its account on the node it was submitted to."""
         row = await self._locator.job(request)
         if row is not None:
             requested = read_funding(await read_json_body(request, api.Fund), row.name)

@@ -108,7 +108,9 @@ class _PendingRegistration:
         self._deadline_ms = member.now_ms() + REGISTER_TIMEOUT_S * 1_000
 
     async def write(self, name: str) -> JobRow:
-        """Tries to register a name and returns the winning row, which may be another job's.
+        """Tries to create the job's row under `name`, and returns the row stored under it.
+
+        The returned row belongs to another job if that job took the name first.
 
         Trying another name before the outcome is known could run the job twice.
         """
@@ -141,7 +143,7 @@ class _PendingRegistration:
                 raise cluster_timeout_error(f"{name!r} was not submitted")
 
     async def release_unused(self, stored: JobRow | None) -> None:
-        """Releases reserved energy that the job's row does not reference."""
+        """Refunds credits reserved during registration that the stored job row does not use."""
         referenced: set[str] = set()
         if stored is not None and stored.id == self._row.id:
             referenced = {*stored.grants, *(attempt.grant for attempt in stored.lives)}

@@ -52,7 +52,10 @@ class JobLocator:
         return await self._refresh_reserved(row)
 
     async def _refresh_reserved(self, row: JobRow) -> JobRow:
-        """Refreshes a reserved job's row from its node, which publishes starts with a delay."""
+        """Asks the node that claimed a job whether it has started, and returns the latest row.
+
+        The cached row may be stale, because nodes publish starts with a delay.
+        """
         if row.state != "reserved" or not self.is_up(row.node):
             return row
         try:
@@ -111,7 +114,10 @@ class JobLocator:
                 next_chunk.cancel()
 
     async def remote_job(self, request: Request) -> JobRow | None:
-        """Returns the requested job's row, or None if it started locally or is not a job."""
+        """Returns the requested job's row if the job is on another node or has not started.
+
+        Returns None if the job has started on this node or the name is not a cluster job.
+        """
         row = await self.job(request)
         is_local = row is not None and row.node == self._member.name and row.pid
         return None if is_local else row

@@ -61,7 +61,7 @@ class SubmissionRouter:
         self._registration = JobRegistration(member, self._is_live)
 
     async def submit(self, submission: api.Submission) -> list[str]:
-        """Schedules a job on any node, or runs a pinned submission locally."""
+        """Schedules a job on any node, or runs it here if it needs this node's resources."""
         if not is_portable(submission):
             return await self._submit_pinned(submission)
         if pending_uploads(submission):
@@ -123,7 +123,7 @@ class SubmissionRouter:
         return [row.name]
 
     async def _submit_pinned(self, submission: api.Submission) -> list[str]:
-        """Runs a pinned submission locally under a name that is unique in the cluster."""
+        """Runs a submission that needs this node's resources, under a cluster-wide unique name."""
         process, pinned = submission.process, self._member.pinned
         if process is None:
             return await self._submit_local(submission)

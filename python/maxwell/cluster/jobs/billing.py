@@ -43,7 +43,10 @@ class RemoteBilling:
         self._member = member
         self._engine = engine
         self._next_grants: dict[str, str] = {}
-        """The grant for each job's next attempt, by job ID, in case JetStream loses it."""
+        """The credit reservation ID for each job's next attempt, by job ID.
+
+        This copy is used if JetStream loses the one in the job's row.
+        """
 
     async def check_account(self, account: str) -> None:
         """Checks that an account exists on this node.
@@ -121,7 +124,10 @@ class RemoteBilling:
                 await self._maintain_reservation(row)
 
     async def _bill_overdue(self) -> None:
-        """Bills attempts that ended unmonitored or whose home node was unreachable."""
+        """Sends the outstanding bills for job attempts that ended on this node.
+
+        A bill is outstanding if the exit was not observed or the paying node was unreachable.
+        """
         attempts = self._member.reconciler.attempts
         overdue = [
             (row, attempt)

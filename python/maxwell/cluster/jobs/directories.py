@@ -143,7 +143,10 @@ class JobDirectories:
             return self._uploads.add_pinned(Path(out.name)), skipped
 
     def _retain(self, path: Path) -> list[str]:
-        """Sets undelivered results aside if possible, and returns a warning with their location."""
+        """Keeps results that could not be delivered, and returns a warning with their location.
+
+        Returns an empty list if they cannot be kept, for example because disk space is low.
+        """
         with suppress(OSError):
             if path.exists() and not path.is_symlink() and not self._is_disk_low():
                 self._undelivered.mkdir(mode=0o700, parents=True, exist_ok=True)

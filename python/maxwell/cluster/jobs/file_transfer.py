@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 POLL_INTERVAL_S: Final = 0.5
 CLEANUP_S: Final = 60.0
-"""Unused files are unpinned after this much uninterrupted cluster membership."""
+"""Interval between cleanups of unused job files. Losing the cluster lease resets the timer."""
 STALL_TIMEOUT_S: Final = 60.0
 WARNINGS_MAX: Final = 20
 """Maximum number of warnings stored per job; the oldest are dropped."""
@@ -115,7 +115,7 @@ class JobFiles:
             self._member.reconciler.amend(row.name, row.id, append)
 
     async def retain(self) -> None:
-        """Pins the files that jobs need, and periodically unpins the rest."""
+        """Protects the files that jobs need from expiry, and periodically releases the rest."""
         member = self._member
         cleanup_at_s = time.monotonic() + CLEANUP_S
         while True:

@@ -72,7 +72,7 @@ class LocalJobs:
         """Each job's original bid."""
         self._frozen: set[str] = set()
         self._last_lease = Lease(0, 0)
-        """The last lease sent to the cells."""
+        """The last lease sent to the worker processes."""
         self._stopping: set[tuple[str, int]] = set()
         self._unpacked: set[str] = set()
         """Jobs that may have a working directory on this node."""
@@ -110,7 +110,7 @@ class LocalJobs:
         self._spawn(self._kill(name, fence, reason))
 
     def update_lease(self, lease: Lease) -> None:
-        """Sends the lease deadline to the cells, which pause jobs if it is not renewed."""
+        """Sends the lease deadline to the worker processes, which pause jobs once it passes."""
         if lease.until_ms != self._last_lease.until_ms:
             self._last_lease = lease
             self._spawn(self._send(messages.Lease(lease.epoch, lease.until_ms)))

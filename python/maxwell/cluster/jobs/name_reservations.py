@@ -53,7 +53,9 @@ class PinnedProcesses:
         return name in self._live_names
 
     async def holds(self, name: str) -> bool:
-        """Returns whether this node uses a name, after withdrawing a stale claim to it.
+        """Returns whether a live process or a pending submission on this node uses `name`.
+
+        If neither does, first withdraws any claim to the name that this node still publishes.
 
         An exited process's claim stays published until the next heartbeat. Until then, a peer
         would reject a new job with that name.
@@ -74,7 +76,10 @@ class PinnedProcesses:
         return is_used()
 
     async def claim(self, name: str) -> bool:
-        """Publishes a name claim and returns whether it won. Always follow with `release`."""
+        """Tries to reserve a process name across the cluster, and returns whether it succeeded.
+
+        Always call `release` afterwards.
+        """
         self._claimed.add(name)
         self._publish()
         reconciler = self._member.reconciler

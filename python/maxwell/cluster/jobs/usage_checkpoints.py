@@ -22,7 +22,10 @@ TIMEOUT_S: Final = 10.0
 async def store_checkpoint(
     member: MemberContext, engine: EngineClient, checkpoint: messages.Checkpoint
 ) -> None:
-    """Persists and acknowledges a job's usage checkpoint, unless its attempt is superseded."""
+    """Writes a job's usage checkpoint to its row, then confirms the write to the engine.
+
+    Does neither if a newer attempt of the job has replaced the local one.
+    """
     reconciler, name = member.reconciler, checkpoint.name
     attempt = reconciler.attempts.get(name)
     if attempt is None:

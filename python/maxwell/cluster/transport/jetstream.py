@@ -34,8 +34,10 @@ PING_INTERVAL_S: Final = 2
 MISSED_PINGS_MAX: Final = 2
 """Unanswered pings before failover. A crashed host does not close its connections."""
 RECONNECT_TIMEOUT_S: Final = 2
-"""Reconnect timeout per server. Failover takes 3 × 2 s + 2 s, within the 16 s or more left on the
-lease.
+"""Reconnect timeout per server.
+
+Failover takes three 2 s ping intervals plus this timeout. That fits within the 16 s or more that
+remain on the node's lease.
 """
 REPLICAS: Final = 3
 ROW_BYTES_MAX: Final = 512 << 10
@@ -249,7 +251,7 @@ class ClusterStore:
         self._on_synced()
 
     async def _monitor_watch(self) -> None:
-        """Monitors the watch and returns if it stalls."""
+        """Returns once the subscription to row updates has stalled or the store is closed."""
         is_behind = False
         while not self._is_closed:
             messages = self._message_count

@@ -35,7 +35,10 @@ _ALLOWED_PROCESS_KEYS: Final = {
     *("name", "account", "module", "args", "env", "stdin", "funds", "urgency", "bid_ppm"),
     *("horizon", "memory_max", "deadline", "top_up", "restart", "start_after", "energy_max"),
 }
-"""Process keys that cannot refer to host resources, provided that files are uploaded."""
+"""Process settings allowed for a client whose only credential is a grant.
+
+None of them can refer to host resources, provided that files are uploaded.
+"""
 
 
 def grant_of(headers: Headers) -> str:
@@ -93,7 +96,10 @@ def _mint_name() -> str:
 
 
 def check_submission(body: Submission) -> None:
-    """Raises `ConfigError` (MX1009) if a grant-only client asks for host resources."""
+    """Rejects requests for host resources from a client whose only credential is a grant.
+
+    Raises `ConfigError` (MX1009).
+    """
     if not _IS_GRANT_ONLY.get():
         return
     hint = "send a module along, or have the node's owner submit it"

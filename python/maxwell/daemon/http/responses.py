@@ -26,7 +26,7 @@ _STATUS: Final = {
     "MX2005": 409,
 }
 _CLIENT_ERROR_PREFIXES: Final = ("MX10", "MX11", "MX12", "MX15")
-"""Code prefixes of client errors: an invalid configuration, module, guest or bid."""
+"""Code prefixes of client errors: an invalid configuration, module, workload or bid."""
 
 encode: Final = msgspec.json.Encoder().encode
 

@@ -1,4 +1,4 @@
-"""The TLS listener for remote clients. Detects plain HTTP so it can get a clear error."""
+"""The TLS listener for remote clients. Detects plain HTTP clients to send them a clear error."""
 
 from __future__ import annotations
 

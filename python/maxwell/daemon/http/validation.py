@@ -42,7 +42,7 @@ ID_LENGTH_MAX: Final = 64
 FILES_MAX: Final = 4_096
 """Maximum number of files per submission, equal to a fleet's process limit."""
 _RESOLVERS: Final = ("prime", "regex")
-"""Reward resolvers that submissions may use; they need only the reported result lines."""
+"""Result verifiers that submitted rewards may use; they need only the reported result lines."""
 _BID_PPM_MAX: Final = 2**53
 
 R = TypeVar("R")
@@ -200,7 +200,7 @@ def _with_masks(process: ProcessConfig, names: list[str]) -> ProcessConfig:
 
 
 def _ignored_keys(tables: Mapping[str, object]) -> tuple[str, ...]:
-    """Returns a warning that names the `[node]` keys of a valid fleet file."""
+    """Returns a warning that a submitted fleet file's `[node]` settings, if any, are ignored."""
     keys = cast("Mapping[str, object]", tables.get("node", {}))
     if not keys:
         return ()
@@ -254,7 +254,10 @@ def _reject_unsupported_sections(name: str, fleet: FleetConfig) -> None:
 
 
 def _priced(fleet: FleetConfig) -> FleetConfig:
-    """Measures the local cost of a result for rewards that pay a multiple of that cost."""
+    """Returns the fleet with amounts set for rewards that pay a multiple of a result's cost.
+
+    The cost of producing one result is measured on this machine.
+    """
     if fleet.is_priced:
         return fleet
     from maxwell.config import parse_node
@@ -342,7 +345,7 @@ def read_account(body: NewAccount) -> OpenAccount:
 
 
 def _scaled(key: str, value: float | Decimal, scale: int, *, most: int, least: int = 0) -> int:
-    """Converts a number to fixed point and checks it against bounds in the scaled unit."""
+    """Returns `round(value * scale)`; raises `ConfigError` if outside `least` to `most`."""
     scaled = round(value * scale)
     if not least <= scaled <= most:
         raise ConfigError(

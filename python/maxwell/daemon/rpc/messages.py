@@ -47,7 +47,7 @@ class SubmittedReward(msgspec.Struct, frozen=True):
 
     reward: RewardConfig
     options: str
-    """Resolver options as JSON, because their integers may exceed 64 bits."""
+    """Options of the reward's result verifier, as JSON because integers may exceed 64 bits."""
 
 
 class Submit(msgspec.Struct, frozen=True, tag="submit"):
@@ -74,7 +74,7 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
     replicates_usage: bool = False
     """Whether the engine must send `Checkpoint` messages for the process."""
     warnings: tuple[str, ...] = ()
-    """Warnings about the submission; its first process carries them."""
+    """Warnings about the submission, which are reported in the status of its first process."""
 
 
 class Kill(msgspec.Struct, frozen=True, tag="end"):
@@ -85,7 +85,7 @@ class Kill(msgspec.Struct, frozen=True, tag="end"):
 
 
 class Give(msgspec.Struct, frozen=True, tag="give"):
-    """Transfers credits to a process's purse or to an account."""
+    """Transfers credits to a process's balance or to an account."""
 
     name: str
     credits: int
@@ -101,14 +101,17 @@ class Rebid(msgspec.Struct, frozen=True, tag="rebid"):
 
 
 class Lease(msgspec.Struct, frozen=True, tag="lease"):
-    """Lets the cluster jobs of a lease epoch run until `until_ms` after system boot."""
+    """Tells the engine how long this node may keep running its cluster jobs.
+
+    Jobs of lease generation `epoch` may run until `until_ms` milliseconds after system boot.
+    """
 
     epoch: int
     until_ms: int
 
 
 class Renew(msgspec.Struct, frozen=True, tag="renew"):
-    """Moves a cluster job to a new lease epoch."""
+    """Lets a cluster job run under the node's new lease after the previous lease expired."""
 
     name: str
     epoch: int

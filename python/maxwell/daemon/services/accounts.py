@@ -41,7 +41,7 @@ class AccountManager:
         """Last-use time of each account that a submission created."""
         self._checked_s = time.monotonic()
         self._free_numbers: list[int] = []
-        """Numbers of closed accounts, reused because cells retain state for every bidder."""
+        """Numeric IDs of closed accounts, reused because workers retain state for every ID."""
         for name, row in self._rows.load().items():
             economy.adopt_account(name, row.number)
             self._shares[name] = row.share_ppm if has_income else 0
@@ -273,7 +273,7 @@ def credit_supply(engine: CellEngine) -> Supply:
 
 
 def log_mint_limits(engine: CellEngine) -> None:
-    """Records the node's minting limits in the audit log."""
+    """Records the node's initial credits, energy budget and power cap in the audit log."""
     ledger = engine.economy.ledger
     engine.journal.event(
         "allowed",

@@ -32,7 +32,10 @@ class CompileResult(NamedTuple):
 
 
 def _failed(number: int, error: BaseException) -> CompileResult:
-    """Rejects one submission, so that no error stops the daemon or leaves a client waiting."""
+    """Converts any exception to a failed result for submission `number`.
+
+    This prevents an error from stopping the daemon or leaving a client waiting.
+    """
     if not isinstance(error, MaxwellError):
         error = InternalError(f"admission: {type(error).__name__}: {error}")
     error.message = error.message.encode(errors="backslashreplace").decode()

@@ -78,7 +78,7 @@ class RequestDispatcher:
     """Handles requests from the API process inside the engine process.
 
     Attributes:
-        trouble: the storage error that currently blocks writes, if any.
+        storage_error: the storage error that currently blocks writes, if any.
     """
 
     def __init__(
@@ -142,7 +142,7 @@ class RequestDispatcher:
 
         Args:
             waiting: the processes, by their previous number.
-            successors: the previous purse IDs of those that were running.
+            successors: the previous ledger IDs of those that were running.
         """
         log_mint_limits(self._engine)
         self._sponsors.restore(waiting, successors)
@@ -175,7 +175,7 @@ class RequestDispatcher:
         self._publish_and_reap()
 
     def _respond(self, number: int, response: messages.Result) -> None:
-        """Queues a response until the next commit, or immediately if writes are blocked."""
+        """Queues a response to send after the next commit, or at once if commits are failing."""
         if self.storage_error is not None and isinstance(response, messages.SubmitResult):
             # Compilation finished while writes were blocked.
             response = _uncommitted_error(self.storage_error)
@@ -197,7 +197,11 @@ class RequestDispatcher:
         self._awaiting_commit.clear()
 
     def epoch(self) -> None:
-        """Publishes process events, expires income and sends samples at the end of an epoch."""
+        """Runs periodic tasks at the end of each accounting interval (epoch).
+
+        Publishes process events, checkpoints usage, caps accumulated income, closes idle accounts
+        and sends status samples.
+        """
         self._publish_and_reap()
         self._checkpoints.epoch()
         self._accounts.expire_income()

@@ -396,7 +396,7 @@ class GrantManager:
         return [grant.accounts[index] for index in missing]
 
     def _nearest(self, grant: Grant) -> str:
-        """Returns the token's narrowest sub-grant that is registered in the ledger."""
+        """Returns the account of the token's most deeply nested grant that the ledger knows."""
         return next(name for name in reversed(grant.accounts) if name in self._ledger.grants)
 
     # Expiry.
@@ -464,7 +464,7 @@ class GrantManager:
 
 
 def _allowance(grant: Grant, index: int) -> Allowance:
-    """Returns the limits of one block of a grant."""
+    """Returns the limits in block `index` of a token: 0 is the grant, the rest are sub-grants."""
     block = grant.blocks[index]
     return Allowance(
         parent=grant.accounts[index - 1] if index else "",

@@ -63,7 +63,7 @@ class MetricsCollector:
         self._usage.sample(self._engine.processes)
 
     def record_exit(self, number: int, record: ProcessRecord) -> None:
-        """Records a process exit. Call in the transaction that closes its lease."""
+        """Records a process exit. Call in the transaction that settles its final charges."""
         self._usage.record_exit(number, record)
         self._exit_counts[record.outcome] += 1
 

@@ -1,4 +1,4 @@
-"""Opens, funds and closes a node's sponsors.
+"""Opens, funds and closes sponsors: the balances that pay rewards for results.
 
 A submission's sponsors are scoped to it, and closed when their last worker exits. Sponsors from the
 node's configuration file have the prefix `node:`, which submissions cannot use.
@@ -46,11 +46,11 @@ class SponsorManager:
         self._rewards: set[str] = set()
 
     def restore(self, waiting: Mapping[int, ProcessRow], successors: Mapping[int, int]) -> None:
-        """Restores the previous boot's sponsors and closes those without workers.
+        """Restores the previous boot's reward sponsors and closes those that no process uses.
 
         Args:
             waiting: the processes to resume, by their previous number.
-            successors: their previous purse IDs, by the same key.
+            successors: their previous ledger IDs, by the same key.
         """
         paid: dict[str, dict[str, str]] = {}
         for name, value in self._results.load().items():
@@ -68,7 +68,9 @@ class SponsorManager:
         self._economy.restore_payout_history(paid, successors.values())
 
     def open(self, work: Submit, processes: Iterable[ProcessConfig]) -> list[ProcessConfig]:
-        """Opens a submission's sponsors that have workers, funded by the default account.
+        """Opens the submitted sponsors whose rewards any of `processes` can earn.
+
+        The default account funds them.
 
         Returns:
             The processes, with reward names replaced by their node-wide unique names.
@@ -108,7 +110,10 @@ class SponsorManager:
         return replace(reward, name=name, sponsor=sponsor)
 
     def release(self, rewards: Sequence[str]) -> None:
-        """Releases a finished process's rewards and closes sponsors left without workers."""
+        """Records that a process that could earn `rewards` has finished.
+
+        Closes each sponsor whose rewards no remaining process can earn.
+        """
         if not rewards:
             return
         for name, sponsor in list(self._sponsors.items()):
@@ -149,7 +154,9 @@ def with_node_prefix(fleet: FleetConfig) -> FleetConfig:
 def fund_configured_sponsors(
     persistent: PersistentState, ledger: Ledger, sponsors: Sequence[SponsorConfig]
 ) -> list[str]:
-    """Funds each configured sponsor's escrow, once across all boots, and returns warnings.
+    """Funds each configured sponsor's reward balance, and returns warnings about shortfalls.
+
+    Credits transferred during earlier boots are not transferred again.
 
     The escrow comes from the `default` account, which is refunded if the sponsor is removed from
     the configuration.

@@ -106,7 +106,7 @@ class SubmissionManager:
         self._previous_pids: Mapping[int, int] = {}
 
     def resume(self, waiting: Mapping[int, ProcessRow], successors: Mapping[int, int]) -> None:
-        """Resubmits the processes recovered from the previous boot; see `Desk.resume`."""
+        """Resubmits the previous boot's processes; see `RequestDispatcher.resume`."""
         self._recovered, self._previous_pids = dict(waiting), successors
         for number, row in waiting.items():
             wait_ns = max(0, int((row.due_s - time.time()) * 1e9))

@@ -23,13 +23,16 @@ if TYPE_CHECKING:
 INTERVAL_NS: Final = 4_000_000_000
 """Interval for retries, and for checkpoints of CPU usage under `energy_max`."""
 UNREPORTED_S: Final = 30
-"""CPU time that a job may use after its last checkpoint: the interval, plus the 20 s for which a
-disconnected node keeps running its jobs, plus a margin."""
+"""Upper bound on the CPU time that a job can use after its last checkpoint.
+
+The sum of `INTERVAL_NS`, the 20 s for which a disconnected node keeps running its jobs, and a
+margin.
+"""
 
 
 @dataclass
 class _Replica:
-    """The checkpoint versions of one process."""
+    """Tracks which usage checkpoints of a process were sent to and confirmed by the cluster."""
 
     sent: int = 0
     required: int = 0
@@ -65,7 +68,10 @@ class Checkpoints(UsageStore):
                 replica.required = replica.sent
 
     def is_committed(self, entry: ProcessEntry) -> bool:
-        """Returns whether the last reservation is on disk and, if required, in the cluster."""
+        """Returns whether the cost reserved for the latest model call is stored, if it must be.
+
+        Commits the database if needed. Replicated usage must also be confirmed by the cluster.
+        """
         replica = self._replicas.get(entry.number)
         if replica is not None and replica.confirmed < replica.required:
             return False
@@ -102,7 +108,10 @@ class Checkpoints(UsageStore):
         return replica
 
     def _unreported_uj(self, entry: ProcessEntry) -> int:
-        """Returns what the process could spend on CPU time before a failure stops it."""
+        """Returns the most energy the process could pay for CPU time after its last checkpoint.
+
+        Returns 0 if the process has no `energy_max` limit.
+        """
         config = entry.config
         if config.energy_max_uj is None:
             return 0
@@ -115,6 +124,6 @@ class Checkpoints(UsageStore):
 
 
 def _is_limited(entry: ProcessEntry) -> bool:
-    """Returns whether a limit, a budget or a grant depends on the process's reservations."""
+    """Returns whether the process's model calls count against a limit, budget or grant."""
     is_paid = entry.calls is not None and entry.calls.energy.is_paid
     return is_paid or entry.config.has_lifetime_limit

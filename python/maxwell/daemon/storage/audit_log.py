@@ -128,7 +128,7 @@ class AuditLog(Accounting):
         self._digest = sha256()
         self._batch = LogChunk(segment=0, events_at=0, receipts_at=0)
         self._key = 0
-        """Outbox key of the current batch; 0 while the batch is empty."""
+        """Key of the current batch in the queue of unwritten records; 0 if the batch is empty."""
         self._bytes = 0
         """Size of the events in the current batch."""
         self._settled_ns = 0
@@ -161,7 +161,7 @@ class AuditLog(Accounting):
             self._sign()
 
     def placed(self, entry: ProcessEntry) -> None:
-        """Registers a process whose lease was just opened."""
+        """Starts the chain of receipts for a newly funded process, unless it already has one."""
         if not self._book.has_chain(entry.pid):
             self._book.start_chain(entry.pid, identity_of(entry).encoded(), self._dates.now_ns())
 
@@ -194,7 +194,7 @@ class AuditLog(Accounting):
         reading: NodeReading,
         ending: str,
     ) -> None:
-        """Writes a process's final receipt. Its lease must already be closed."""
+        """Writes a process's final receipt. The ledger must have settled its final charges."""
         del t_ns
         self._add(entry, slot, ledger, reading, ending)
 
@@ -219,7 +219,7 @@ class AuditLog(Accounting):
         self.event("died", {"process": name, "outcome": "lost", "reason": reason})
 
     def turn(self) -> None:
-        """Signs pending records and rotates the segment if it is full or old."""
+        """Signs pending records if due, and rotates the log files if they are too large or old."""
         position, now_ns = self._book.position, self._dates.now_ns()
         if self._key and now_ns - position.t_ns >= BATCH_NS:
             self._sign()
@@ -234,7 +234,10 @@ class AuditLog(Accounting):
             self._begin_segment()
 
     def stop(self) -> None:
-        """Signs pending records and seals the segment. The next commit persists both."""
+        """Signs pending records and marks the current log segment as complete.
+
+        The next database commit persists both changes.
+        """
         self._finish_segment()
 
     # Segments.
@@ -265,7 +268,10 @@ class AuditLog(Accounting):
             self._changed()
 
     def _skip_newer_segments(self) -> str:
-        """Skips segments newer than a restored database; returns the gap's reason, if any."""
+        """Advances the log position past audit files written after the restored backup was made.
+
+        Returns the reason to record for the gap, or an empty string if nothing was skipped.
+        """
         position = self._book.position
         newest = max(list_segments(self._folder), default=0)
         path = self._folder / f"{position.segment:06}" / "receipts.cbor"
@@ -314,7 +320,7 @@ class AuditLog(Accounting):
         )
 
     def _drop_unwritten(self) -> str:
-        """Drops unwritten batches and returns a gap description for the next segment."""
+        """Discards records not yet written to the log files, and returns a gap description."""
         position, outbox = self._book.position, self._outbox
         keys = outbox.unwritten()
         first = outbox.chunks[keys[0]]

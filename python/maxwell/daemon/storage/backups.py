@@ -29,9 +29,12 @@ if TYPE_CHECKING:
     from collections.abc import Generator
 
 FENCE_INTERVAL_S: Final = 60.0
-"""Minimum interval between updates of the fence file."""
+"""Minimum interval between updates of the version file that detects database rollbacks."""
 RESTORE_PID_GAP: Final = 1_000_000
-"""Upper bound on the process IDs issued between fence updates; a restore skips this many."""
+"""Number of process IDs that a restore skips, so that none is reused.
+
+This is an upper bound on the IDs issued between two updates of the version file.
+"""
 REPLACED_DATABASE_FILE: Final = f"{DATABASE_FILE}.replaced"
 """File name under which a restore saves the previous database."""
 _BACKUP_KEY: Final = "backup"
@@ -88,7 +91,7 @@ class RollbackFence:
             self._progress = self._rows[_ROW] = progress
 
     def sync(self, *, at_once: bool = False) -> None:
-        """Periodically writes the committed version to the fence file. Call after commits."""
+        """Periodically saves the database's version for rollback detection. Call after commits."""
         now_s = time.monotonic()
         if self._synced_s and now_s - self._synced_s < FENCE_INTERVAL_S and not at_once:
             return
@@ -202,7 +205,10 @@ def _move_foreign_records(state: StateDirectory, public_key: bytes) -> Path | No
 
 
 def _restart_audit_trail(database: Path) -> None:
-    """Abandons the open audit segment, which cannot be continued without its files and its key."""
+    """Marks a restored database's audit log segment as complete, so that a new one is started.
+
+    The old segment cannot be continued without its files and its signing key.
+    """
     with closing(Store(database)) as store:
         outbox = store.table("outbox", LogChunk)
         for number, piece in outbox.load().items():
@@ -216,7 +222,10 @@ def _restart_audit_trail(database: Path) -> None:
 
 
 def _pass_fence(database: Path, fence: DatabaseVersion) -> tuple[str, str]:
-    """Advances a database past the fence, and returns its old and new timestamps."""
+    """Raises a restored database's version to at least `fence`, to pass the rollback check.
+
+    Returns the database's last-write time before and after the change.
+    """
     with closing(Store(database)) as store:
         rows, boots = store.table(_TABLE, DatabaseVersion), store.table("life", BootRecord)
         last = rows.load().get(_ROW, DatabaseVersion())

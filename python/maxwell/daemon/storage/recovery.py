@@ -1,5 +1,8 @@
 """Crash recovery: restores the ledger and the processes of the previous boot.
 
+A lease is the ledger's record of a process's funds. A meter is the process's usage counters in
+shared memory.
+
 Each open lease is settled from its process's meter, which is accurate to one slice. After a power
 failure there are no meters, so the last settlement is used. External operations in flight, such as
 model calls, are charged in full. Recovery commits in one transaction with the new boot number, so
@@ -50,7 +53,7 @@ class LostProcess(NamedTuple):
     statement: ProcessStatement
     """The process's final ledger statement."""
     slot: Slot | None
-    """The process's meter; None after a power failure."""
+    """The process's shared-memory usage counters; None after a power failure."""
 
 
 class RecoveryResult(NamedTuple):
@@ -74,7 +77,9 @@ class _ModuleMetadata(NamedTuple):
 
 
 def recover(persistent: PersistentState, meters: MeterFiles) -> RecoveryResult:
-    """Settles the previous boot's leases in memory; `commit_boot` persists the result.
+    """Restores the ledger and settles the charges of the previous boot's processes.
+
+    The changes stay in memory until `commit_boot` persists them.
 
     Raises:
         NodeError: MX2008 if the database is unreadable or the ledger does not balance.
@@ -158,7 +163,7 @@ def _read_ledger(persistent: PersistentState, leases: dict[int, LeaseRow]) -> Le
 
 
 def _meter(slots: Slots | None, pid: int, row: LeaseRow) -> Slot | None:
-    """Returns a process's meter, or None if it is missing or was never initialized."""
+    """Returns a process's shared-memory usage counters, or None if missing or uninitialized."""
     if slots is None or row.place >= slots.capacity:
         return None
     slot = slots.read(row.place)
@@ -197,7 +202,7 @@ def _exit_record(
 
 
 def _meter_from_lease(row: LeaseRow) -> SimpleNamespace:
-    """Reconstructs a meter from the last settlement."""
+    """Rebuilds a process's lost usage counters from the charges last recorded in the ledger."""
     lease = row.lease
     known = {
         "energy_uj": lease.burned,
@@ -217,7 +222,9 @@ def _meter_from_lease(row: LeaseRow) -> SimpleNamespace:
 def lost_receipt_values(
     last: Receipt | None, statement: ProcessStatement, slot: Slot | None
 ) -> dict[int, dict[int, int | str]]:
-    """Returns the final receipt values: credits from the ledger, others as last known.
+    """Returns the values for the final receipt of a process lost in a daemon crash.
+
+    Credit amounts come from the ledger. Other fields keep their last known values.
 
     Args:
         last: the process's previous receipt, if any.

@@ -1,4 +1,4 @@
-"""Stores process meters in a shared-memory directory that survives a daemon crash.
+"""Stores process usage counters (meters) in shared memory that survives a daemon crash.
 
 Recovery reads each process's spending from there, accurate to the last slice. After a reboot the
 meters are gone and only the state database is used.
@@ -33,7 +33,7 @@ def system_boot_id() -> str:
 
 
 class MeterFiles:
-    """Manages a state directory's meter files, one per daemon boot, under `shared`."""
+    """Manages a node's usage counter files, one per daemon boot, in the directory `shared`."""
 
     def __init__(self, state: Path, *, shared: Path = SHARED_MEMORY) -> None:
         mark = hashlib.sha256(os.fsencode(state)).hexdigest()[:24]
@@ -50,7 +50,7 @@ class MeterFiles:
         return self._folder / f"slots-{boot}"
 
     def read(self, boot: int) -> Slots | None:
-        """Opens the meters of an earlier boot, or returns None if they are gone."""
+        """Opens the usage counters of an earlier daemon boot, or returns None if they are gone."""
         try:
             return Slots.open(self.path(boot))
         except (KernelError, OSError):
@@ -63,7 +63,7 @@ class MeterFiles:
                 path.unlink(missing_ok=True)
 
     def close(self) -> None:
-        """Deletes the meter directory. Call only after all leases are settled."""
+        """Deletes the usage counter directory. Call only after all charges are settled."""
         with suppress(OSError):
             shutil.rmtree(self._folder)
 

@@ -49,12 +49,15 @@ class BootRecord(msgspec.Struct, frozen=True):
 
 
 class LeaseRow(msgspec.Struct, frozen=True, array_like=True):
-    """A process's persisted lease. Encoded as an array, so append new fields."""
+    """A running process's persisted balance and charges.
+
+    Encoded as an array, so new fields must be added at the end.
+    """
 
     number: int
-    """The process number. The row's key is the purse ID."""
+    """The process number that clients see. The row's key is the process's ID in the ledger."""
     place: int
-    """Index of the process's meter slot."""
+    """Index of the process's usage counters in shared memory."""
     balance: int
     results: int
     lease: Lease
@@ -78,7 +81,7 @@ class ProcessRow(msgspec.Struct, frozen=True):
     prior: JobUsage = NO_USAGE
     """The usage of the job's finished attempts."""
     models: tuple[ModelBill, ...] = ()
-    """The model calls of the running attempt, with those in flight at their reservations."""
+    """The running attempt's model usage; unfinished calls count at their reserved maximum cost."""
     replicates_usage: bool = False
 
 
@@ -86,7 +89,7 @@ class AccountRow(msgspec.Struct, frozen=True):
     """A persisted account."""
 
     number: int
-    """The ID by which cells identify the account."""
+    """The ID by which worker processes identify the account."""
     share_ppm: int
     is_brought: bool = False
     """Whether a submission created the account, so that it is closed when idle."""
@@ -118,7 +121,7 @@ class PersistentState:
     """Writes ledger and process changes to the state database.
 
     Attributes:
-        life: the current boot record.
+        boot_table: holds the current boot record.
         accounts: accounts by name.
         sponsors: the rewards of each submission-created sponsor, by sponsor name.
         endowed: credits given to each sponsor in the node's configuration file, by name.

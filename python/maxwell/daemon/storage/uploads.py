@@ -224,12 +224,15 @@ class UploadStore:
             raise _storage_error(self.folder, error) from error
 
     def migrate_pins(self) -> None:
-        """Pins every file in a state directory that was written before pins existed."""
+        """Protects all uploads from expiry if the state directory predates the pins directory."""
         if not self._pins.exists():
             self.pin(folder.name for folder in self._folders())
 
     def unpin_except(self, needed: Collection[str]) -> None:
-        """Unpins unneeded files. Recently used ones stay pinned: their job may be in transit."""
+        """Removes expiry protection from files whose digests are not in `needed`.
+
+        Recently used files stay protected, because this node may not have seen their job yet.
+        """
         with _locked(self.folder):
             recent = {folder.name for folder in self._folders() if not _is_expired(folder)}
             for marker in self._pins.glob("*"):

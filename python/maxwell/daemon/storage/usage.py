@@ -124,7 +124,7 @@ class UsageTracker:
             self._add_to_active(account, counters)
 
     def record_exit(self, number: int, record: ProcessRecord) -> None:
-        """Counts a process's final usage. Call in the transaction that closes its lease."""
+        """Counts a process's final usage. Call in the transaction that settles its charges."""
         self._roll_over_day()
         before = self._counted.pop(number, _ZERO)
         self._add(reporting_account(record.account), map(sub, _final_counters(record), before))
@@ -174,7 +174,10 @@ class UsageTracker:
 
 
 def reporting_account(account: str) -> str:
-    """Returns the reporting account. Sub-grants, possibly thousands, map to their root."""
+    """Returns the account to report usage under: the root grant for a sub-grant, else `account`.
+
+    A grant may have thousands of sub-grants.
+    """
     return grant_of(account) or account
 
 
