@@ -89,7 +89,7 @@ def check_engine() -> Check:
 
 
 def check_cores() -> Check:
-    """Reports how many cores are available for cells."""
+    """Reports how many CPU cores are available for worker processes, which use one each."""
     usable = sorted(os.sched_getaffinity(0))
     total = os.cpu_count() or len(usable)
     detail = f"{len(usable)} of {total} cores usable: at most {len(usable)} cells"
@@ -241,7 +241,7 @@ def check_open_files() -> Check:
 
 
 def check_shared_memory(directory: Path) -> Check:
-    """Checks free space for the slots shared between the parent and its cells."""
+    """Checks that shared memory has enough free space for usage counters and balances."""
     try:
         free = shutil.disk_usage(directory).free
     except OSError as error:

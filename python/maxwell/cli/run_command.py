@@ -67,7 +67,11 @@ def run_script(context: click.Context, settings: Settings) -> int:
 def _run(
     options: Mapping[str, object], settings: Settings, argv: tuple[str, ...], *, confined: str
 ) -> int:
-    """Runs a command. A non-empty `confined` enables the sandbox and describes it."""
+    """Runs `argv` as a metered command and returns the CLI's exit code.
+
+    If `confined` is not empty, the command runs in the sandbox, and `confined` is the description
+    of its restrictions that the user sees.
+    """
     for name, why in _REFUSED.items():
         if options[name] not in (None, ()) and options[name] is not False:
             raise click.UsageError(why)
@@ -144,7 +148,7 @@ def _run(
 def _show(
     report: Report, settings: Settings, folder: RunDirectory | None, *, as_json: bool
 ) -> bool:
-    """Saves the report and prints the bill; returns whether it could be saved."""
+    """Saves the report and prints the cost summary. Returns False if saving failed."""
     from maxwell.observe.exit_summary import exit_summary_lines
 
     saved = True

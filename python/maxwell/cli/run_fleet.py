@@ -130,7 +130,10 @@ def select_run_directory(out: Path | None, name: str) -> RunDirectory:
 
 
 def claim_run_directory(run_dir: RunDirectory, settings: Settings) -> str | None:
-    """Creates and locks a run directory; returns a notice if it replaces a run.
+    """Creates and locks a run directory.
+
+    Returns a notice for the user if an earlier run will be replaced, or None if there is no earlier
+    run or `--quiet` is set.
 
     Raises:
         ConfigError: The directory is unusable.
@@ -150,7 +153,7 @@ def format_timestamp(time_ns: int) -> str:
 
 
 def power_text(config: FleetConfig, report: Report) -> str | None:
-    """Describes the credits minted under the power cap, or returns None without one."""
+    """Describes the credits issued under the run's power cap; None if there is no cap."""
     cap_mw = config.node.power_mw
     if cap_mw is None:
         return None
@@ -163,7 +166,10 @@ def power_text(config: FleetConfig, report: Report) -> str | None:
 
 
 def rewards_text(config: FleetConfig) -> str | None:
-    """Describes the payouts of rewards priced by their measured cost."""
+    """Describes what each cost-priced reward pays and what a result costs on this machine.
+
+    Returns None if no reward's price was derived from a measured cost.
+    """
     parts = [
         f"{reward.name} paid {joules(reward.pays_credits)} for what costs "
         f"{joules(reward.cost_credits)} on this machine"
@@ -224,14 +230,18 @@ def show_report(
 
 
 def fleet_exit_code(report: Report) -> int:
-    """Returns 0 unless the run was interrupted or failed its conservation check."""
+    """Returns 0 unless the run was interrupted or its credit ledger did not balance."""
     if not report.conservation_ok:
         return EXIT_INTERNAL
     return EXIT_INTERRUPTED if report.record.interrupted else EXIT_OK
 
 
 def single_exit_code(report: Report) -> int:
-    """Returns the guest's exit code, or the code mapped to its outcome."""
+    """Returns the CLI's exit code for a run of a single process.
+
+    The code follows from the process's outcome and its own exit code, unless the run was
+    interrupted or its credit ledger did not balance.
+    """
     if not report.conservation_ok:
         return EXIT_INTERNAL
     if report.record.interrupted:

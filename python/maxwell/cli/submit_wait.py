@@ -113,7 +113,10 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
 
 
 def _has_input() -> bool:
-    """Returns whether stdin can be read without triggering SIGTTIN."""
+    """Returns False if stdin is a terminal and this process is not its foreground job.
+
+    Reading it would then stop this process with SIGTTIN.
+    """
     try:
         return not os.isatty(0) or os.tcgetpgrp(0) == os.getpgrp()
     except OSError:

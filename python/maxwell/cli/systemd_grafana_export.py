@@ -95,5 +95,5 @@ def _given_arguments(context: click.Context) -> Iterator[str]:
 
 
 def is_journal() -> bool:
-    """Returns whether stderr goes to the systemd journal, which others may read."""
+    """Returns whether stderr goes to the systemd journal, which other users may read."""
     return "INVOCATION_ID" in os.environ and not sys.stderr.isatty()

@@ -1,4 +1,4 @@
-"""Computes the default opening funds of accounts and processes."""
+"""Computes the default initial balances of accounts and processes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class AccountDraft(NamedTuple):
-    """An account whose funds may still depend on its processes."""
+    """A parsed account. If its funds are unset, they are later derived from its processes."""
 
     name: str
     funds_uj: int | None
@@ -40,7 +40,10 @@ def read_account(table: Table) -> AccountDraft:
 
 
 class Funded(NamedTuple):
-    """Accounts, including implicit per-process ones, and processes with funds resolved."""
+    """A fleet's accounts and processes after their initial balances have been determined.
+
+    Includes the accounts created for processes that do not name one.
+    """
 
     accounts: tuple[AccountConfig, ...]
     processes: tuple[ProcessConfig, ...]
@@ -54,7 +57,7 @@ def resolve_funds(
     *,
     share_uj_max: int | None = None,
 ) -> Funded:
-    """Resolves the opening funds of every account and process.
+    """Determines the initial balance of every account and process.
 
     Args:
         share_uj_max: cap on the account share given to a process that does not set `funds`.
@@ -131,7 +134,10 @@ def _default_shares(
 
 
 def fund_default_budgets(fleet: FleetConfig) -> FleetConfig:
-    """Gives accounts the credits from which they refill processes with a default budget.
+    """Adds credits to accounts so that they can top up processes that have a default budget.
+
+    A process has a default budget if it sets `energy_max` or `spend_max`, but neither `funds` nor
+    `top_up`.
 
     If the fleet has a budget, these processes share what the others leave of it, and pay for their
     model calls from it. Otherwise each gets its whole default budget, and the energy of its calls
@@ -168,7 +174,9 @@ def fund_default_budgets(fleet: FleetConfig) -> FleetConfig:
 
 
 def fit_budget(fleet: FleetConfig, defaulted: Collection[str]) -> FleetConfig:
-    """Reduces default funds to equal shares of the remaining budget, rounded down.
+    """Lowers the processes' default funds so that the fleet fits within its budget.
+
+    Each process with default funds gets an equal share of the remaining budget, rounded down.
 
     Explicit funds are unchanged. If no budget remains, the fleet is returned unchanged so that
     validation reports the error.

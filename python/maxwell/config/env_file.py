@@ -161,7 +161,11 @@ def _evaluate(source: str, scope: Mapping[str, str]) -> str:
 def _interpolate(
     tokens: Iterator[re.Match[str]], scope: Mapping[str, str] | None, depth: int = 0
 ) -> str:
-    """Expands tokens up to the brace that closes `depth`. Without a scope, only skips them."""
+    """Expands the variable references in `tokens` with the values in `scope`.
+
+    Inside a `${...}` reference (`depth` > 0), stops at its closing brace. If `scope` is None,
+    consumes the tokens without looking up variables.
+    """
     if depth > _NESTING_MAX:
         raise ValueError(f"references are nested more than {_NESTING_MAX} levels deep")
     parts: list[str] = []

@@ -51,5 +51,8 @@ def sensor_path(text: str, base_dir: Path) -> str:
 
 
 def peak_default(trip_c: int) -> int:
-    """Returns the default simulated peak: above the trip point, to trigger throttling."""
+    """Returns the default simulated temperature at full power, in degrees Celsius.
+
+    It is above the temperature limit `trip_c` so that the simulation triggers throttling.
+    """
     return min(trip_c + PEAK_ABOVE_TRIP_C, PEAK_C_MAX)

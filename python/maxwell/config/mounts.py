@@ -1,4 +1,4 @@
-"""Parses a guest's directory mounts and standard input.
+"""Parses a workload's directory mounts and standard input.
 
 `dirs` is either a table from guest path to host path::
 

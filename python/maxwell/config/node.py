@@ -57,7 +57,7 @@ def parse_node(
 
     Args:
         overridden: keys set on the command line, for error messages.
-        cpus: number of CPUs available to cells; defaults to this process's CPU affinity.
+        cpus: number of CPUs available to workers; defaults to this process's CPU affinity.
 
     Raises:
         ConfigError: MX1001 to MX1009.
@@ -130,7 +130,10 @@ CAN_TIME: Final = os.uname().machine == "x86_64"
 
 
 def _metering(table: Table, *, deterministic: bool) -> tuple[bool, int | None]:
-    """Returns whether metering is timed, and the slice length in nanoseconds if set."""
+    """Returns whether usage is metered by time rather than Wasm fuel, and the slice length.
+
+    The length of a time slice is in nanoseconds, or None if it is not set.
+    """
     counted_only = [key for key in ("quantum_fuel", "slice_quanta") if table.has(key)]
     default_mode = "counted" if deterministic or counted_only or not CAN_TIME else "timed"
     timed = table.choice("metering", ("counted", "timed"), default=default_mode) == "timed"

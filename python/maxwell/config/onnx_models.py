@@ -1,4 +1,4 @@
-"""Parses `[[model]]` tables, which declare ONNX models that the host runs for guests."""
+"""Parses `[[model]]` tables, which declare ONNX models that Wasm workloads can call."""
 
 from __future__ import annotations
 

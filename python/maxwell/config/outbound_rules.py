@@ -1,4 +1,4 @@
-"""Parses `[[request]]` rules, which allow outbound HTTP requests from guests."""
+"""Parses `[[request]]` rules, which allow outbound HTTP requests from Wasm workloads."""
 
 from __future__ import annotations
 

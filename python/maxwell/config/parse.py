@@ -7,7 +7,7 @@ These defaults depend on other keys:
 - Process `funds`: 20 J. If its account sets `funds`, an equal share of the unclaimed amount,
   rounded down. If the budget is too small, an equal share of the remaining budget.
 - A process with `energy_max` or `spend_max` but no `funds`: its account also holds a default budget
-  (`energy_max`, otherwise 10 kJ), from which it refills the purse.
+  (`energy_max`, otherwise 10 kJ), from which it refills the process's balance.
 - `budget` without `power`: the sum of all opening funds and escrows.
 - Sponsor `escrow`: the sum over its rewards of price times expected `results`.
 - `cells`: one per available CPU, or 1 in deterministic mode, whose results must not depend on the
@@ -138,7 +138,7 @@ def parse_fleet(
         base_dir: base directory for relative paths.
         source: origin shown in error messages; defaults to `fleet`.
         node_overrides: see `load_fleet`.
-        cpus: number of CPUs available to cells; defaults to this process's CPU affinity.
+        cpus: number of CPUs available to workers; defaults to this process's CPU affinity.
         funds_uj_max: opening funds of a process that does not set `funds`. None means 20 J, or an
             equal share of its account's explicit funds.
         use: see `load_fleet`.

@@ -27,7 +27,7 @@ _PREDICATE: Final = ("test", "from", "to", "deadline")
 
 
 class StreamOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Options of a `stream` reward, which reveals a text symbol by symbol."""
+    """Options of a `stream` reward, which pays for predicting the next symbol of a text."""
 
     file: str
     """A path relative to the fleet file, or `cache:path`."""
@@ -41,7 +41,7 @@ class StreamOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PredicateOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Options of a `predicate` reward, for which the host tests a property of numbers."""
+    """Options of a `predicate` reward, which pays for predicting a property of numbers."""
 
     test: str
     least: int
@@ -53,7 +53,10 @@ QuestionOptions: TypeAlias = StreamOptions | PredicateOptions
 
 
 def is_question(resolver: str) -> bool:
-    """Returns whether a resolver pays per bit for predictions rather than per result."""
+    """Returns whether the reward type `resolver` pays for predictions rather than results.
+
+    Predictions are paid per bit of information.
+    """
     return resolver in QUESTION_RESOLVERS
 
 

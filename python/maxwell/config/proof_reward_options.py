@@ -43,7 +43,7 @@ class ProofOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def is_proof(resolver: str) -> bool:
-    """Returns whether a resolver pays for verified inferences."""
+    """Returns whether the reward type `resolver` pays for verified model inferences."""
     return resolver == PROOF_RESOLVER
 
 

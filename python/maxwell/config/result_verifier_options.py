@@ -1,4 +1,7 @@
-"""Parses the options of the `prime`, `regex` and `python:` reward resolvers."""
+"""Parses the options of the `prime`, `regex` and `python:` result verifiers.
+
+A reward's verifier, called its resolver, decides whether a submitted result is paid.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +40,7 @@ _STREAMS: Final[dict[str, frozenset[Stream]]] = {
 
 
 class PrimeOptions(NamedTuple):
-    """Options of a `prime` resolver. Both bounds are inclusive."""
+    """Options of a reward that pays for prime numbers. Both bounds are inclusive."""
 
     streams: frozenset[Stream]
     low: int
@@ -45,7 +48,10 @@ class PrimeOptions(NamedTuple):
 
 
 class RegexOptions(NamedTuple):
-    """Options of a `regex` resolver; see `maxwell.market.RegexResolver`."""
+    """Options of a reward whose results must match a regular expression.
+
+    See `maxwell.market.RegexResolver`.
+    """
 
     streams: frozenset[Stream]
     pattern: regex.Pattern[str]
@@ -55,7 +61,10 @@ class RegexOptions(NamedTuple):
 
 
 class FunctionOptions(NamedTuple):
-    """Options of a `python:` resolver; see `maxwell.market.CallableResolver`."""
+    """Options of a reward whose results are verified by a Python function.
+
+    See `maxwell.market.CallableResolver`.
+    """
 
     streams: frozenset[Stream]
     base_rate: int | None
@@ -63,7 +72,7 @@ class FunctionOptions(NamedTuple):
 
 
 def check_resolver(resolver: str, options: Mapping[str, object], *, what: str) -> None:
-    """Validates a reward's resolver and options without importing sponsor code.
+    """Validates a reward's result verifier and options without importing user code.
 
     Args:
         resolver: `prime`, `regex` or `python:module:function`.
@@ -215,7 +224,7 @@ def _flag_option(options: Mapping[str, object], key: str, *, what: str) -> bool:
 
 
 def _rate_option(options: Mapping[str, object], *, what: str) -> int | None:
-    """Returns the base rate in units of 2^-32."""
+    """Parses the `base_rate` probability into units of 2^-32; returns None if it is unset."""
     value = options.get("base_rate")
     if value is None:
         return None

@@ -35,7 +35,7 @@ Metering = Literal["counted", "timed"]
 
 
 class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """The `[node]` table: cell count, energy limit and scheduler settings."""
+    """The `[node]` table: number of worker processes, energy limit and scheduler settings."""
 
     cells: int = 1
     """Number of worker processes, each pinned to one core."""
@@ -101,7 +101,7 @@ class AccountConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SponsorConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """A sponsor that pays rewards from an escrow."""
+    """A sponsor, which pays rewards from credits set aside in advance (its escrow)."""
 
     name: str
     escrow_uj: int
@@ -153,7 +153,7 @@ class RequestConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ModelConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """A model that the host runs for guests."""
+    """An ONNX model that the host runs on behalf of Wasm workloads."""
 
     name: str
     onnx: str = ""
@@ -171,7 +171,7 @@ class ModelConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DirConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """A host directory mounted into a guest."""
+    """A host directory mounted into a Wasm workload's file system."""
 
     guest: str
     """Absolute path inside the guest."""
@@ -260,12 +260,12 @@ class FleetConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def opening_uj(self) -> int:
-        """Opening funds of all accounts."""
+        """Sum of all accounts' initial balances, in microjoules."""
         return sum(account.funds_uj for account in self.accounts)
 
     @property
     def escrows_uj(self) -> int:
-        """Escrows of all sponsors."""
+        """Total that sponsors set aside to pay rewards, in microjoules."""
         return sum(sponsor.escrow_uj for sponsor in self.sponsors)
 
     @property

@@ -55,7 +55,7 @@ class Source:
 
     @cached_property
     def _key_lines(self) -> dict[KeyPath, int]:
-        """Line numbers, computed on the first error so that valid files are scanned once."""
+        """Line number of each key, computed on the first error to avoid rescanning valid files."""
         return {} if self._text is None else find_key_lines(self._text)
 
     def locate(self, table: str, index: int | None, key: str | None) -> str:
@@ -249,7 +249,10 @@ class Table:
         return value
 
     def ratio(self, key: str, *, default: int, scale: int) -> int:
-        """Returns a ratio in [0, 1] times `scale`, rejecting precision finer than 1 / scale."""
+        """Reads a number from 0 to 1 and returns it multiplied by `scale`, as an integer.
+
+        Reports an error if the number is not a multiple of 1 / `scale`.
+        """
         if key not in self._data:
             return default
         value = self._data[key]

@@ -134,6 +134,9 @@ def _items(top: Table, key: str) -> Sequence[object]:
 
 
 def _replica_count(process: object) -> int:
-    """Returns a process table's `count`, clamped. Range errors are reported separately."""
+    """Returns a `[[process]]` table's `count`, limited to between 1 and `COUNT_MAX`.
+
+    Range errors are reported separately.
+    """
     count = cast(Mapping[str, object], process).get("count") if isinstance(process, Mapping) else 1
     return min(count, COUNT_MAX) if isinstance(count, int) and count > 0 else 1

@@ -30,7 +30,7 @@ def check_fleet(fleet: FleetConfig, *, cpus: int | None = None, where: str = "fl
     """Validates names, references, totals and limits across the tables of a fleet.
 
     Args:
-        cpus: number of CPUs available to cells; None skips this check.
+        cpus: number of CPUs available to workers; None skips this check.
         where: prefix for error messages, such as the file name.
 
     Raises:
@@ -42,7 +42,9 @@ def check_fleet(fleet: FleetConfig, *, cpus: int | None = None, where: str = "fl
 
 
 class FleetValidator:
-    """Validates a fleet in two steps. `references` also accepts a partly parsed fleet.
+    """Validates a fleet in two steps: `check_references`, then `check_limits`.
+
+    The first step also accepts a partly parsed fleet.
 
     Args:
         where: prefix for error messages, such as the file name.
@@ -111,7 +113,7 @@ class FleetValidator:
         """Checks limits and totals. The fleet must have parsed without errors.
 
         Args:
-            cpus: number of CPUs available to cells; None skips this check.
+            cpus: number of CPUs available to workers; None skips this check.
 
         Raises:
             ConfigError: this step or an earlier one recorded an error.

@@ -32,7 +32,7 @@ def accuracy_text(provenance: str, interval_uj: int, metered_uj: int) -> str:
 
 
 def bill_lines(process: ProcessRecord, accuracy: str, *, is_conserved: bool) -> list[str]:
-    """Formats a process's outcome, usage and charges, plus advice if it is a command.
+    """Formats a process's outcome, usage and charges, plus advice for a Linux command.
 
     Args:
         accuracy: the result of `accuracy_text`.
@@ -62,7 +62,7 @@ def bill_lines(process: ProcessRecord, accuracy: str, *, is_conserved: bool) -> 
 
 
 def _usage_text(process: ProcessRecord) -> str:
-    """Returns a command's CPU time, or a module's slices and their mean price."""
+    """Formats a command's CPU time, or a Wasm module's time slice count and mean price."""
     if process.metered_by:
         return f"{format_duration(process.cpu_ns)} of CPU time"
     burned = process.energy_uj - process.uncollected_uj
@@ -88,8 +88,8 @@ def _charges_text(process: ProcessRecord) -> str:
 def _refund_text(process: ProcessRecord) -> str:
     """Formats the refund to a process's account.
 
-    A bankrupt guest has an empty purse and gets back only its memory bond, which it could not
-    spend. A command has no bond and is stopped with a tenth of its budget left.
+    A bankrupt Wasm module has a zero balance and gets back only its memory deposit (bond), which it
+    could not spend. A command pays no deposit and is stopped with a tenth of its budget left.
     """
     refund = format_energy(process.returned_credits)
     if process.outcome != "bankrupt" or process.metered_by:

@@ -60,9 +60,9 @@ def load_exited_process(records: Path, name: str) -> tuple[ProcessRecord, Proces
 def _last_attempt(
     path: Path, name: str, *, require_exit: bool
 ) -> tuple[Event | None, Event | None]:
-    """Returns the spawn and exit events of a process's last attempt in a segment.
+    """Returns the spawn and exit events of a process's last attempt in one event log file.
 
-    With `require_exit`, considers only attempts that exit in this segment.
+    With `require_exit`, considers only attempts that exit in this file.
     """
     spawned: Event | None = None
     found: tuple[Event | None, Event | None] = (None, None)
@@ -78,7 +78,10 @@ def _last_attempt(
 
 
 def _receipt_totals(path: Path, name: str) -> dict[str, int]:
-    """Returns the totals in the last receipt of a lost process, which no cell reported."""
+    """Returns a process's usage totals from its last signed receipt.
+
+    Used for a process with the outcome `lost`, whose worker never reported final totals.
+    """
     from maxwell.audit.verify_report import expected_values
     from maxwell.receipts.standalone_receipt import iter_receipts
     from maxwell.receipts.store import read_file

@@ -197,14 +197,14 @@ def explain_record(process: ProcessRecord, history: ProcessHistory) -> Explanati
 
 
 def _last_samples(history: ProcessHistory) -> tuple[Sample, ...]:
-    """Returns the samples of a process's last running epochs, then its final sample."""
+    """Returns the last samples taken while a process ran, followed by its final sample."""
     if history.final is None or history.final in history.last:
         return tuple(history.last)
     return (*history.last, history.final)
 
 
 def opening_credits(process: ProcessRecord) -> int:
-    """Returns a process's total funding: opening funds, top-ups and net transfers.
+    """Returns a process's total funding: initial funds, top-ups and net transfers.
 
     Derived from the identity funded + earned = paid + stakes lost + returned.
     """
@@ -267,7 +267,10 @@ def _rates(process: ProcessRecord, history: ProcessHistory) -> tuple[int, int]:
 
 
 def _rent_per_s(process: ProcessRecord) -> int:
-    """Returns a process's mean rent per second, which is also the size of its rent reserve."""
+    """Returns a process's mean memory rent in credits per second, including unpaid rent.
+
+    This also equals the part of its balance that is reserved for rent.
+    """
     lifetime_ns = process.died_ns - process.born_ns
     if lifetime_ns <= 0:
         return RENT_CREDITS_PER_S
@@ -337,7 +340,7 @@ def _inferences(process: ProcessRecord) -> str:
 
 
 def _rent_shortfall_text(process: ProcessRecord, lifetime: str) -> str:
-    """Describes a process's rent shortfall."""
+    """Returns a sentence that states how much memory rent a process could not pay."""
     return (
         f"After {lifetime} the purse could not pay its rent, about {_rent_per_s(process):,} "
         f"credits/s for {format_bytes(process.memory_bytes_max)} at most: "
@@ -346,7 +349,10 @@ def _rent_shortfall_text(process: ProcessRecord, lifetime: str) -> str:
 
 
 def _erasure_facts(process: ProcessRecord) -> list[str]:
-    """Describes erased bits by tier, if any erasure tax was charged."""
+    """Describes how much data a process erased, in which ways, and the tax charged for that.
+
+    Returns an empty list if it paid no erasure tax, or neither freed nor discarded data.
+    """
     if process.tax_credits == 0 or process.freed_bits + process.discarded_bits == 0:
         return []
     left_bits = process.erased_bits - process.freed_bits - process.discarded_bits
@@ -380,7 +386,7 @@ def _earnings_text(process: ProcessRecord) -> str:
 
 
 def _information_facts(process: ProcessRecord) -> list[str]:
-    """Describes the information value of a process's predictions and results."""
+    """Describes how many bits of information a process's predictions and results scored."""
     facts: list[str] = []
     rate = bits(process.bits_q32 * 1_000_000 // max(process.total_energy_uj, 1))
     per_joule = f", {rate} bits/J" if process.bits_q32 > 0 else ""

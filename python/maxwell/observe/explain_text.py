@@ -69,7 +69,11 @@ def _item(text: str) -> Text:
 
 
 def _span(explanation: Explanation) -> str:
-    """Labels the period that the balance history covers; a daemon retains only the end."""
+    """Returns the balance chart's period label: `life`, or `last` and a duration.
+
+    The latter is used if the samples cover less than half of the process's lifetime, which can
+    happen because a daemon keeps only recent samples.
+    """
     points = explanation.balances
     known_ns = explanation.died_ns - points[0][0] if points else 0
     return f"last {format_elapsed(known_ns)}" if known_ns * 2 < explanation.lived_ns else "life"

@@ -1,6 +1,6 @@
-"""Reconstructs a process from the events of a run that was killed before its report.
+"""Rebuilds a process's record from the event log of a run killed before writing a report.
 
-A process still alive at the last event is `lost` and has the totals of the last epoch.
+A process still alive at the last event gets the outcome `lost` and its last sampled totals.
 """
 
 from __future__ import annotations

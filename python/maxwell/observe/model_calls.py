@@ -56,7 +56,11 @@ def call_lines(process: ProcessRecord) -> list[str]:
 
 
 def _sum_text(amount: str, sources: list[str], noun: str) -> str:
-    """Labels a total as a lower bound or as unknown if some models have no known rate."""
+    """Qualifies a formatted total when some models have no known price or energy rate.
+
+    Returns `amount` if all rates are known, "at least" `amount` if only some are, and "an unknown
+    amount of" `noun` if none is.
+    """
     if all(sources):
         return amount
     return f"at least {amount}" if any(sources) else f"an unknown amount of {noun}"
@@ -121,7 +125,7 @@ class ModelCallReplay:
                 self.paid_credits += paid
 
     def models(self) -> tuple[ModelBill, ...]:
-        """Returns charges per model. Calls still in flight are charged their reservation."""
+        """Returns charges per model, billing unfinished calls the amount reserved for them."""
         for call, amount, paid in self._open.values():
             self.paid_credits += paid
             self._bill.add_interrupted(call, amount)

@@ -226,7 +226,7 @@ def _table(
     columns: Mapping[str, tuple[Kind, str, Callable[[T], str]]],
     labels: Callable[[T], Mapping[str, str]],
 ) -> list[str]:
-    """Formats one metric per column, with one sample per row."""
+    """Formats `rows` as Prometheus metrics: one metric per column, one sample per row."""
     labelled = [(labels(row), row) for row in rows]
     lines: list[str] = []
     for name, (kind, text, formatter) in columns.items():

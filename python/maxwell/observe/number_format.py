@@ -104,7 +104,7 @@ def seconds(value: float) -> str:
 
 
 def bits(q32: int) -> str:
-    """Formats information given in units of 2^-32 bit.
+    """Formats a number of bits, given as a fixed-point integer in units of 2^-32 bit.
 
     >>> bits(3 << 31), bits(-(52_364 << 32)), bits(0)
     ('1.50', '-52,364', '0')

@@ -91,7 +91,7 @@ class _Line(msgspec.Struct, frozen=True):
 
     @property
     def ended_ns(self) -> int:
-        """Exit time on the run's clock if it was logged, otherwise on the cell's clock."""
+        """Exit time from the run's event log or, if not logged, from the worker's own clock."""
         died_ns = self.history.died_ns
         return self.record.died_ns if died_ns is None else died_ns
 
@@ -179,7 +179,7 @@ def _draw_price(axes: Axes, history: History, record: RunRecord) -> None:
 
 
 def _draw_purses(axes: Axes, lines: Sequence[_Line]) -> None:
-    """Plots each balance until exit, with labelled processes in colour on top."""
+    """Plots each process's balance over time; those in the legend are in colour and on top."""
     labelled = _labelled_lines(lines)
     names = {line.record.name for line in labelled}
     others = [line for line in lines if line.record.name not in names]

@@ -77,7 +77,7 @@ class Report:
 
     @property
     def credits(self) -> Credits:
-        """Breakdown of the minted credits."""
+        """Breakdown of the credits issued during the run."""
         return self._record.credits
 
     @cached_property

@@ -154,7 +154,7 @@ def energy_line(energy: EnergySplit, setup: EnergySplit, setup_ns: int, *, width
 def summary(
     report: Report, *, power: str | None = None, rewards: str | None = None
 ) -> RenderableType:
-    """Renders a run's totals: conservation check, energy, credits, price and provenance.
+    """Renders a run's totals: ledger check, energy, credits, price and measurement source.
 
     Metering overhead appears only in `report.json`, because a single run's sample is too noisy.
     `make bench` measures it.
@@ -423,7 +423,7 @@ def _unless_exited(process: ProcessView, text: str) -> str:
 
 
 def _if_ran(process: ProcessView, text: str) -> str:
-    """Returns `text`, or a dash if the process never paid for a slice."""
+    """Returns `text`, or a dash if the process never paid for a CPU time slice."""
     return text if process.price_ppm else "–"
 
 

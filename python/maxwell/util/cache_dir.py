@@ -52,7 +52,7 @@ def make_cache(folder: Path) -> None:
 
 
 def _checkout() -> Path | None:
-    """Returns the repository that this package is imported from; None for an installed one."""
+    """Returns the root of the source checkout, or None if Maxwell is an installed package."""
     folder = Path(__file__).resolve().parents[3]
     ours = (folder / "Makefile", folder / "tools" / "prepare_fleet.py", folder / "Cargo.toml")
     return folder if all(file.is_file() for file in ours) else None

@@ -1,4 +1,4 @@
-"""The Q32 fixed-point format of probabilities and information scores."""
+"""Fixed-point format with 32 fractional bits (Q32) for probabilities and information scores."""
 
 from __future__ import annotations
 

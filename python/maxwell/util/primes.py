@@ -34,7 +34,10 @@ def is_prime(n: int) -> bool:
 
 
 def _passes(n: int, base: int, odd: int, twos: int) -> bool:
-    """Whether `n` is a strong probable prime to `base`; n - 1 = odd · 2^twos."""
+    """Returns whether `n` passes one round of the Miller–Rabin primality test with `base`.
+
+    `odd` and `twos` must satisfy `n - 1 == odd * 2**twos`.
+    """
     x = pow(base, odd, n)
     if x in (1, n - 1):
         return True

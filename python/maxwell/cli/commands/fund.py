@@ -1,4 +1,4 @@
-"""`maxwell fund`: adds energy to a process's purse."""
+"""`maxwell fund`: adds energy credits to a process's balance."""
 
 from __future__ import annotations
 

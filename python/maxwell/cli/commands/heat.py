@@ -1,4 +1,4 @@
-"""`maxwell heat`: shows a heat node's status or runs a heat node."""
+"""`maxwell heat`: runs a node that prices work by temperature, or shows its status."""
 
 from __future__ import annotations
 

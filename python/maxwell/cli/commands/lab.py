@@ -210,7 +210,7 @@ def leech_sweep_command(
 
 
 def experiment_table(result: Experiment) -> Table:
-    """Builds a table with one row per scheduler."""
+    """Builds a table that compares the schedulers' results and energy use, one per row."""
     from rich.table import Table
 
     table = Table(box=None, pad_edge=False)
@@ -232,7 +232,7 @@ def experiment_table(result: Experiment) -> Table:
 
 
 def _outcomes(side: Side) -> str:
-    """Formats outcome counts by guest kind."""
+    """Formats how many workloads of each kind ended with each outcome under one scheduler."""
     parts: list[str] = []
     for kind, counts in side.outcomes.items():
         text = ", ".join(f"{count} {outcome}" for outcome, count in counts.items())

@@ -134,7 +134,7 @@ def _print(report: HeatReport) -> None:
 
 
 def _ablation(settings: Settings, nodes: int, seeds: int, scenario: str, *, as_json: bool) -> int:
-    """Runs the ablation and prints one row per policy and utilisation."""
+    """Compares thermal policies in simulation; prints one row per policy and load level."""
     import msgspec
     from rich.table import Table
 

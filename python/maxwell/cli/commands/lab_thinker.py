@@ -1,4 +1,4 @@
-"""`maxwell lab thinker-vs-miner`: compares honest, cheating and wasteful guests."""
+"""`maxwell lab thinker-vs-miner`: compares honest, cheating and wasteful workloads."""
 
 from __future__ import annotations
 
@@ -99,7 +99,7 @@ def command(
 
 
 def rows(result: ThinkerVsMiner) -> list[tuple[str, ...]]:
-    """Returns one table row per guest and seed."""
+    """Returns a table row of outcome, energy and earnings for each workload and random seed."""
     from maxwell.observe.number_format import joules, seconds
 
     return [

@@ -127,7 +127,9 @@ def command(
 
 
 def _check_default_opening_path(secret: Path) -> None:
-    """Checks that the default opening path would not overwrite an unrelated file.
+    """Checks that saving a hidden input's secret would not overwrite an unrelated file.
+
+    The secret, called an opening, links a proof to its input. `secret` is its default path.
 
     Raises:
         ProofError: MX1700 if the path holds anything but an input opening.

@@ -250,7 +250,7 @@ def command(
 
 
 def _process_options(context: click.Context) -> list[str]:
-    """Returns the names of the given options that apply to a single process."""
+    """Returns the names of the options that the user set and that configure a single process."""
     return [
         "ARGS" if parameter.name == "args" else "/".join(parameter.opts)
         for parameter in context.command.params
@@ -267,7 +267,7 @@ def _report_upload(content: UploadFile) -> None:
 
 
 def _read_inputs(texts: tuple[str, ...]) -> tuple[str | None, dict[str, str]]:
-    """Parses `--input` into the stdin file and a map from guest paths to host files."""
+    """Parses `--input` into the stdin file and a map from the job's paths to local files."""
     files: dict[str, str] = {}
     streams: list[str] = []
     for text in texts:

@@ -114,9 +114,10 @@ def command(
 def process_of_node(
     name: str, run: Path | None, node: str | None, settings: Settings
 ) -> SyncProcess | None:
-    """Resolves a name to a daemon process, or None if a run should be read instead.
+    """Returns the daemon's process `name`, or None if the caller should read a saved run.
 
-    Without `--run` or `--node`, selects the newer match and prints the choice.
+    Without `--run` or `--node`, looks in both the daemon and the latest run, selects the newer
+    match and prints the choice.
 
     Raises:
         NodeError: The selected node is unreachable or has no such process.
@@ -166,7 +167,7 @@ def _newest_run() -> RunDirectory | None:
 
 
 def _has_process(run_dir: RunDirectory, name: str) -> bool:
-    """Returns whether a run contains the process; assumes so if it has no report."""
+    """Returns True if a run's report lists the process, or if the run has no report to check."""
     return not run_dir.report.is_file() or name in _names(run_dir)
 
 
@@ -193,7 +194,7 @@ def chosen_run(run: Path | None, settings: Settings) -> RunDirectory:
 
 
 def _resolve_run_directory(run: Path | None) -> RunDirectory:
-    """Resolves a run directory from its path, one of its files or the default."""
+    """Returns the run directory that `run` names or is a file of, or the default if None."""
     if run is not None:
         named = RunDirectory(run.parent)
         is_report = run.name == named.report.name

@@ -48,15 +48,15 @@ class Observer(Protocol):
         ...
 
     def on_compile(self, module: Compiling) -> None:
-        """Called for each module compiled before the first epoch."""
+        """Called for each Wasm module that is compiled before the workloads start."""
         ...
 
     def on_trial(self, trial: TrialProgress) -> None:
-        """Called when a worker's trial run starts."""
+        """Called when a workload starts a trial run to determine a reward's price."""
         ...
 
     def on_view(self, view: NodeView) -> None:
-        """Called with the node's state after each epoch."""
+        """Called with the node's state after each epoch (accounting interval)."""
         ...
 
     def on_end(self, record: RunRecord) -> None:
@@ -253,7 +253,10 @@ class WaitingLine:
 
 
 def observer_for(settings: Settings, title: str) -> Observer:
-    """Selects the progress display. Verbose mode avoids the table, which logs corrupt."""
+    """Selects the progress display: a live table, plain lines or none.
+
+    Verbose mode uses plain lines because log messages would corrupt the table.
+    """
     if settings.quiet:
         return SilentObserver()
     if not settings.progress:
@@ -270,7 +273,7 @@ def compiling(module: Compiling) -> str:
 
 
 def trial_message(trial: TrialProgress) -> str:
-    """Formats the progress message for a trial run."""
+    """Formats the progress message for a trial run that determines a reward's price."""
     return f"running {trial.worker} alone, once, to find what {trial.reward} should pay"
 
 

@@ -69,7 +69,7 @@ class Inspection(msgspec.Struct, frozen=True):
 def inspection(
     network: Network, digest: str | None, header: bytes | None, openings: Openings | None
 ) -> Inspection:
-    """Summarizes a model from its network, commitment header and opening counts."""
+    """Builds the `maxwell model inspect` summary of a model's operations and proof settings."""
     profile = None if header is None else profile_of(header)
     model = network.proof_model
     shapes, bounds = model.shapes(), network.bounds()
