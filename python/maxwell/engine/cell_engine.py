@@ -1,4 +1,4 @@
-"""Assembles the engine for fleets and the daemon, whose processes bid for time on cells.
+"""Assembles the engine for fleets and the daemon, whose processes bid for CPU time.
 
 The order of the subsystems matters: thermal control sets prices before placement, requests are
 answered before results are evaluated, receipts are signed after settlement, and metrics come last.
@@ -59,12 +59,12 @@ class RecoveredState(NamedTuple):
 
     ledger: Ledger
     meters: Path
-    """Location of the shared meter slots, chosen so that they survive a daemon restart."""
+    """Path of the shared usage counters file, chosen so that it survives a daemon restart."""
     last_pid: int
 
 
 class CellEngine(Engine):
-    """An engine whose scheduler is a pool of cells.
+    """An engine that schedules workloads on a pool of per-core worker processes (cells).
 
     Args:
         stack: receives the cleanup callbacks; the event loop decides when to close it.
@@ -293,7 +293,7 @@ class CellEngine(Engine):
     # Cells.
 
     def send_signal(self, number: int) -> None:
-        """Sends a signal to all cells and to the prover."""
+        """Sends a signal to all worker processes (cells) and to the inference prover."""
         self.cell_pool.send_signal(number)
         if self.inferences is not None:
             self.inferences.prover.send_signal(number)
@@ -306,7 +306,7 @@ class CellEngine(Engine):
                 self.handle_cell_crash(cell)
 
     def handle_report(self, report: EpochReport) -> None:
-        """Processes a cell's epoch report and dispatches its events."""
+        """Records the price and load in a worker's periodic report and dispatches its events."""
         if report.price_mean_ppm:
             self.stats.price_ppm = report.price_mean_ppm
         if report.slices:
@@ -341,7 +341,7 @@ class CellEngine(Engine):
         self.dispatch(entry, event)
 
     def handle_cell_crash(self, cell: Cell) -> None:
-        """Handles a cell crash: settles its started processes as `lost` and restarts it."""
+        """Restarts a crashed worker (cell) and ends the processes it had started as `lost`."""
         how = self.cell_pool.reap(cell)
         # Commands that are still starting will be sent to the replacement cell.
         lost = [

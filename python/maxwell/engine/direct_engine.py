@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class DirectEngine(Engine):
-    """An engine with the direct scheduler and one command, which waits for `start`.
+    """An engine that runs one command without an auction. Call `start` to execute the command.
 
     Args:
         stack: receives the cleanup callbacks.

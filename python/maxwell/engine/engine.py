@@ -76,7 +76,7 @@ class Engine(ABC):
         self.epoch = 0
         self.stopping: str | None = None
         self.commit: Callable[[], bool] = lambda: True
-        """Persists the ledger. Returns whether it is durable, so external calls may proceed."""
+        """A callback that persists the ledger. Paid external calls wait until it returns True."""
         self.usage_store = UsageStore()
         self.subsystems: tuple[Subsystem, ...] = ()
         self._subscribers: dict[type[CellEvent], list[Subsystem]] = {}
@@ -196,14 +196,14 @@ class Engine(ABC):
         return fields
 
     def settle(self, entry: ProcessEntry) -> Slot:
-        """Posts a live process's spending to the ledger and returns its meter slot."""
+        """Records a live process's spending in the ledger and returns its usage counters."""
         slot = self.processes.slot(entry)
         if entry.is_alive:
             self.economy.ledger.settle(entry.pid, slot)
         return slot
 
     def fund(self, entry: ProcessEntry, credits: int) -> None:
-        """Adds credits to a purse; deferred while the process is starting or migrating."""
+        """Adds credits to a process's balance. Delivery waits while it is starting or migrating."""
         credits = admit_credits(self.economy.ledger, entry, credits)
         if entry.revoking or not entry.is_scheduled:
             entry.withheld_credits += credits
@@ -211,7 +211,7 @@ class Engine(ABC):
             self.send(entry, {"op": "fund", "pid": entry.pid, "credits": credits})
 
     def send(self, entry: ProcessEntry, message: Message) -> None:
-        """Sends a message to a process's cell."""
+        """Sends a control message to the worker (cell) that schedules a process."""
         if entry.cell is not None:
             self.scheduler.send(entry.cell, message)
 
@@ -270,7 +270,7 @@ class Engine(ABC):
     # Process exit and shutdown.
 
     def end(self, entry: ProcessEntry, status: ExitStatus, t_ns: int) -> None:
-        """Records the exit of a process that has left its cell or never reached one."""
+        """Records the exit of a process that is no longer, or was never, running on a worker."""
         if entry.death is not None:
             return
         if not entry.placed:

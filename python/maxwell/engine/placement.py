@@ -1,4 +1,4 @@
-"""Places processes on cells, migrates them to idle cells and handles kill requests."""
+"""Assigns processes to per-core workers (cells), rebalances them and handles kill requests."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ if TYPE_CHECKING:
 
 
 class Placement(Subsystem):
-    """Assigns processes to cells.
+    """Assigns processes to per-core workers (cells).
 
-    `horizon_uj` is the default bidding horizon. If it is None, each process defaults to a quarter
-    of its own funds.
+    `horizon_uj` is the default bidding horizon: the amount of energy over which automatic bids
+    spread a process's balance. If it is None, each process uses a quarter of its own funds.
     """
 
     event_types = (Started, Revoked)
@@ -208,7 +208,7 @@ class Placement(Subsystem):
             self._engine.fund(entry, credits)
 
     def _move(self, entry: ProcessEntry) -> None:
-        """Places a released process again, with a new pid and the same balance."""
+        """Moves an unstarted process to the least busy worker, with a new pid and equal balance."""
         economy, now_ns = self._engine.economy, self._engine.clock.elapsed_ns
         credits = self._engine.close_lease(entry, MOVED, now_ns)
         entry.revoking = False

@@ -1,4 +1,4 @@
-"""Prices and runs a fleet in the foreground, for `maxwell run` and `Hypervisor`."""
+"""Sets reward prices and runs a fleet in the foreground, for `maxwell run` and `Hypervisor`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The parts of a run record that only a run on cells has."""
+"""Builds the fleet-only parts of a run record: per-worker statistics and metering overhead."""
 
 from __future__ import annotations
 

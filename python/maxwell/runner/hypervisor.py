@@ -72,7 +72,7 @@ class Process:
 
     @property
     def balance_credits(self) -> int:
-        """Credits in its purse at the end of the last epoch."""
+        """The process's credit balance at the end of the last epoch (100 ms accounting period)."""
         return 0 if self.view is None else self.view.balance_credits
 
     def kill(self, reason: str = "killed by its owner") -> None:
@@ -161,7 +161,7 @@ class Hypervisor:
         self._accounts.append({"name": name, "funds": funds, "income_share": income_share})
 
     def sponsor(self, name: str, *, escrow: Quantity) -> None:
-        """Opens a sponsor that pays for results."""
+        """Adds a sponsor: an account, funded with `escrow`, that pays rewards for results."""
         self._sponsors.append({"name": name, "escrow": escrow})
 
     def reward(

@@ -82,7 +82,7 @@ class FleetRunner:
             self._engine.placement.kill(name, reason)
 
     def pause(self) -> None:
-        """Suspends the cells and the prover before this process is suspended."""
+        """Suspends the worker and prover subprocesses before this process is suspended."""
         self._clock.pause()
         self._signal(signal.SIGSTOP)
 

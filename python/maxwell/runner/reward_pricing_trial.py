@@ -324,7 +324,7 @@ def _copy_writable_dirs(worker: ProcessConfig, directory: Path) -> tuple[DirConf
 def _fresh_resolvers(
     reward: RewardConfig, worker: ProcessConfig, resolvers: Mapping[str, Resolver]
 ) -> dict[str, Resolver]:
-    """Returns resolvers with empty history, so trial results remain payable in the run."""
+    """Returns result verifiers with no history, so the real run still pays for the same results."""
     fresh: dict[str, Resolver] = {}
     for name in worker.rewards:
         original = resolvers.get(name)

@@ -23,7 +23,10 @@ if TYPE_CHECKING:
     from maxwell.engine.core.energy_attribution import NodeEnergy
 
 GUESTS_PER_CELL_MAX: Final = 5_000
-"""Limit on live guests per cell. At 5 mappings each, they fit the usual 65,530 maximum."""
+"""Maximum number of live Wasm instances per worker process (cell).
+
+Each needs 5 memory mappings, so the total fits Linux's usual limit of 65,530 per process.
+"""
 CELL_TIMEOUT_S: Final = 60.0
 """Timeout for a cell to become ready, or to send its final report."""
 
@@ -239,7 +242,10 @@ def cell_configs(
 
 
 def _rates(model: EnergyModel, *, timed: bool) -> dict[str, int]:
-    """Returns the billing rates for cells. Timed guests pay no fuel, byte or call charge."""
+    """Returns the energy rates that worker processes use for billing.
+
+    With `timed`, CPU time replaces the charges for fuel (Wasm instructions), bytes and host calls.
+    """
     return {
         "alpha_pj_per_fuel": 0 if timed else model.alpha_pj_per_fuel,
         "beta_pj_per_ns": model.core_power_mw if timed else model.beta_pj_per_ns,

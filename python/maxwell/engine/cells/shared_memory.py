@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 def create_slots(path: Path, capacity: int) -> Slots:
-    """Creates the memory-mapped file of meter slots.
+    """Creates the memory-mapped file that holds each process's usage counters and balances.
 
     Raises:
         MaxwellError: MX1901 if shared memory cannot be allocated.

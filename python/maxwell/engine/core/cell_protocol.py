@@ -23,7 +23,7 @@ Message: TypeAlias = dict[str, object]
 
 
 class Started(msgspec.Struct, frozen=True, tag_field="event", tag="started"):
-    """A process ran its first slice."""
+    """Reports that a process ran its first CPU time slice."""
 
     pid: int
     t_ns: int
@@ -43,7 +43,7 @@ class ResultReported(msgspec.Struct, frozen=True, tag_field="event", tag="report
     pid: int
     line: bytes
     staked: int
-    """Credits deducted from the purse as a stake on the result."""
+    """Credits taken from the process's balance as a deposit, at risk if the result is wrong."""
 
 
 class PredictionsScored(msgspec.Struct, frozen=True, tag_field="event", tag="beliefs"):
@@ -78,7 +78,7 @@ class Transferred(msgspec.Struct, frozen=True, tag_field="event", tag="transfer"
 
 
 class Withdrawn(msgspec.Struct, frozen=True, tag_field="event", tag="withdrawn"):
-    """A cell took credits out of a purse for a model call, as the engine requested."""
+    """Confirms that a worker debited a process's balance for a model call, as the engine asked."""
 
     pid: int
     requested: int
@@ -86,7 +86,7 @@ class Withdrawn(msgspec.Struct, frozen=True, tag_field="event", tag="withdrawn")
 
 
 class OutboundRequested(msgspec.Struct, frozen=True, tag_field="event", tag="request"):
-    """A guest made an outbound request, prepaid from its purse."""
+    """Reports a Wasm process's outbound HTTP request, prepaid from its balance."""
 
     pid: int
     id: int
@@ -95,7 +95,7 @@ class OutboundRequested(msgspec.Struct, frozen=True, tag_field="event", tag="req
 
 
 class InferenceRequested(msgspec.Struct, frozen=True, tag_field="event", tag="inference"):
-    """A guest made an inference call (order, infer or deliver), prepaid from its purse."""
+    """Reports a Wasm process's `order`, `infer` or `deliver` call, prepaid from its balance."""
 
     pid: int
     id: int
@@ -111,7 +111,7 @@ class InferenceRequested(msgspec.Struct, frozen=True, tag_field="event", tag="in
 
 
 class ProcessExited(msgspec.Struct, frozen=True, tag_field="event", tag="died"):
-    """A process exited. Its meter slot holds the final usage."""
+    """Reports that a process exited. Its shared-memory counters hold the final usage."""
 
     pid: int
     t_ns: int
@@ -128,7 +128,10 @@ class Revoked(msgspec.Struct, frozen=True, tag_field="event", tag="revoked"):
 
 
 class UnknownProcess(msgspec.Struct, frozen=True, tag_field="event", tag="unknown"):
-    """A cell received credits for an exited process. They remain in its lease."""
+    """Reports that a worker (cell) received credits for a process that had already exited.
+
+    The credits stay in the process's ledger lease and are refunded when the lease closes.
+    """
 
     pid: int
     credits: int

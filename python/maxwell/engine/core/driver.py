@@ -27,7 +27,7 @@ class Capabilities(NamedTuple):
     deterministic: bool
     """A workload can run in virtual time and be replayed."""
     movable: bool
-    """A workload can change cells until its first slice."""
+    """A workload can move to another worker process (cell) until it first runs."""
     graceful_stop: bool
     """A workload is asked to exit before it is killed, and keeps an energy reserve to do so."""
     model_gateway: bool

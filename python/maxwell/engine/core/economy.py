@@ -1,4 +1,4 @@
-"""The node's ledger, mint, sponsors and per-epoch income.
+"""Manages a node's credits: the ledger, credit issuance, reward sponsors and periodic income.
 
 This module does not communicate with cells: methods return credit amounts, and the engine delivers
 them to purses. The ledger asserts conservation on every entry, and `check` verifies it across all
@@ -131,7 +131,7 @@ class Economy:
         self.rewards.track()
 
     def open_lease(self, entry: ProcessEntry) -> int:
-        """Leases a process's funds, charges admission and returns the opening balance.
+        """Funds a process from its account, charges the admission fee and returns the balance.
 
         Raises:
             InsufficientEnergy: MX1301 if the account or the process's funds are insufficient.
@@ -255,7 +255,7 @@ class Economy:
         return self.ledger.close(entry.pid, slot)
 
     def set_cap(self, ppm: int) -> None:
-        """Sets the share of the power cap that is minted, in ppm."""
+        """Sets the fraction of the power cap that is issued as credits, in parts per million."""
         self._mint.set_cap(ppm)
 
     def set_idle(self, idle_power_mw: int) -> None:
@@ -265,7 +265,10 @@ class Economy:
     def income(
         self, entries: Iterable[ProcessEntry], *, elapsed_ns: int, system_uj: int
     ) -> dict[str, int]:
-        """Mints credits and pays the basic income; returns the amount each account received."""
+        """Issues new credits, pays the basic income and returns the amount each account received.
+
+        The basic income is an equal payment to every account that has a live process.
+        """
         by_account = self._mint.epoch(self.ledger, elapsed_ns=elapsed_ns, system_uj=system_uj)
         alive = [entry for entry in entries if entry.is_alive]
         accounts = list(dict.fromkeys(self.payer_of(entry.config.account) for entry in alive))
@@ -276,7 +279,10 @@ class Economy:
         return by_account
 
     def close_questions(self, pid: int) -> list[Message]:
-        """Closes questions whose escrow is empty and returns the messages for the cell."""
+        """Closes a process's prediction rewards (questions) whose sponsors have no funds left.
+
+        Returns the messages that notify the process's worker.
+        """
         return [
             {"op": "question", "pid": pid, "question": number, "open": False}
             for number in self.questions.close_empty(pid)
@@ -322,7 +328,7 @@ class Economy:
         return self.ledger.totals(dict(slots))
 
     def check(self, slots: Mapping[int, Slot]) -> None:
-        """Checks that credits are conserved across the ledger and the meter slots.
+        """Checks that the ledger and the per-process counters together account for every credit.
 
         Raises:
             InternalError: MX1302 to MX1304.

@@ -85,7 +85,7 @@ class NodeEnergy:
         return CpuTimes(cells_ns=sum(cell.totals().slice_ns for cell in self._cells))
 
     def watch_prover(self, cpu_ns: Callable[[], int], charged_uj: Callable[[], int]) -> None:
-        """Meters the prover, excluding work billed to processes from system energy.
+        """Adds the inference prover's energy to system overhead, less what processes are billed.
 
         Args:
             cpu_ns: returns the running prover's CPU time.
@@ -116,7 +116,7 @@ class NodeEnergy:
         return self._meter.read()
 
     def system_uj(self, reading: NodeReading) -> int:
-        """Returns the energy used by the engine, its helpers and the cells outside slices.
+        """Returns the overhead energy of the engine, its helpers and its workers (cells), in µJ.
 
         Context-switch energy that was billed to processes is excluded. Cell overhead is measured in
         wall-clock time and capped at the cell's CPU time outside slices.

@@ -23,7 +23,10 @@ if TYPE_CHECKING:
 
 
 class UsageStore:
-    """Persists the usage of running processes. A run restarts nothing and uses these defaults."""
+    """Hooks that persist the usage of running processes, so that limits survive a restart.
+
+    The defaults store nothing, because `maxwell run` never restarts a process.
+    """
 
     def save(self, entry: ProcessEntry, *, is_reservation: bool) -> None:
         """Records the usage of a process, including the reservations of its calls in flight."""
@@ -69,7 +72,7 @@ class EngineContext(Protocol):
 
     @property
     def commit(self) -> Callable[[], bool]:
-        """Persists the ledger. Returns whether it is durable, so external calls may proceed."""
+        """A callback that persists the ledger. Paid external calls wait until it returns True."""
         ...
 
     @property
@@ -90,11 +93,11 @@ class EngineContext(Protocol):
         ...
 
     def settle(self, entry: ProcessEntry) -> Slot:
-        """Posts a live process's spending to the ledger and returns its meter slot."""
+        """Records a live process's spending in the ledger and returns its usage counters."""
         ...
 
     def end_epoch(self) -> None:
-        """Runs the epoch hooks and settles all leases."""
+        """Ends a 100 ms accounting period: runs subsystem hooks and records process spending."""
         ...
 
     def close_lease(self, entry: ProcessEntry, ending: str, t_ns: int) -> int:
@@ -106,15 +109,15 @@ class EngineContext(Protocol):
         ...
 
     def end(self, entry: ProcessEntry, status: ExitStatus, t_ns: int) -> None:
-        """Records the exit of a process that has left its cell or never reached one."""
+        """Records the exit of a process that is no longer, or was never, running on a worker."""
         ...
 
     def fund(self, entry: ProcessEntry, credits: int) -> None:
-        """Adds credits that are already in a process's lease to its purse."""
+        """Adds credits that the ledger already assigns to a process to its spendable balance."""
         ...
 
     def send(self, entry: ProcessEntry, message: Message) -> None:
-        """Sends a message to a process's cell."""
+        """Sends a control message to the worker (cell) that schedules a process."""
         ...
 
     def broadcast(self, message: Message) -> None:
@@ -157,7 +160,7 @@ class Subsystem:
         """Runs at the end of each epoch, before leases are settled."""
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
-        """Runs after settlement, with the meter slots of all live processes by pid."""
+        """Runs after spending is recorded. `slots` maps live pids to their usage counters."""
 
     def before_exit(self, entry: ProcessEntry) -> None:
         """Settles an exiting process's pending operations before its lease is closed."""

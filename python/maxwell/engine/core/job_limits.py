@@ -23,7 +23,7 @@ GRACE_NS: Final = 5_000_000_000
 
 
 def received_credits(ledger: Ledger, entry: ProcessEntry) -> int:
-    """Returns the credits that this attempt has received for its purse, spent or not."""
+    """Returns the net credits given to a process since its last start, spent or not."""
     statement = ledger.statement(entry.pid)
     received = (
         statement.leased
@@ -39,9 +39,10 @@ def received_credits(ledger: Ledger, entry: ProcessEntry) -> int:
 
 
 def headroom(ledger: Ledger, entry: ProcessEntry) -> int | None:
-    """Returns the part of `energy_max` that is not spent, reserved or in the purse.
+    """Returns the part of `energy_max` that is not spent, reserved or in the process's balance.
 
-    None without a limit. Negative while the lease holds credits that `admit_credits` must park.
+    Returns None without a limit. The result is negative while the process has been assigned excess
+    credits that `admit_credits` has yet to withhold.
     """
     limit_uj = entry.config.energy_max_uj
     if limit_uj is None:
@@ -51,7 +52,7 @@ def headroom(ledger: Ledger, entry: ProcessEntry) -> int | None:
 
 
 def refill_max(ledger: Ledger, entry: ProcessEntry) -> int | None:
-    """Returns the most that a top-up may add to the purse; None without a limit."""
+    """Returns the most credits that a top-up may add to a process's balance; None if unlimited."""
     room = headroom(ledger, entry)
     budget_uj = entry.config.default_budget_uj
     if room is None and budget_uj is not None:
@@ -60,9 +61,10 @@ def refill_max(ledger: Ledger, entry: ProcessEntry) -> int | None:
 
 
 def admit_credits(ledger: Ledger, entry: ProcessEntry, credits: int) -> int:
-    """Returns how many credits may enter the purse after `credits` were added to the lease.
+    """Returns how much to add to a process's balance after the ledger assigned it `credits`.
 
-    Any excess over `energy_max` is parked in the lease and returns to the account at exit.
+    Any excess over `energy_max` is withheld in `entry.parked_credits` and returns to the account at
+    exit.
     """
     room = headroom(ledger, entry)
     if room is None:
@@ -102,9 +104,10 @@ def stop_reason(entry: ProcessEntry, now_ns: int) -> str:
 
 
 def apply_limits(ledger: Ledger, entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
-    """Returns the final exit status of a process, and sets `entry.limit_reached`.
+    """Returns the exit status, changed to `bankrupt` if a spending limit caused the exit.
 
-    Call it after the gateway is closed and before the lease is.
+    Also sets `entry.limit_reached`. Call this after closing the process's model gateway and before
+    closing its ledger lease.
     """
     calls, limit_uj = entry.calls, entry.config.energy_max_uj
     overrun = "" if calls is None else calls.overrun_reason

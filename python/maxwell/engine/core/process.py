@@ -125,11 +125,11 @@ class ProcessEntry:
         self.prior: JobUsage = NO_USAGE
         """The usage of the job's earlier attempts."""
         self.replicates_usage = False
-        """Whether a cluster must store its usage, because another node may restart it."""
+        """Whether the cluster must store this job's usage, as another node may restart the job."""
         self.parked_credits = 0
-        """Credits in its lease that `energy_max` keeps out of its purse."""
+        """Credits assigned to the process but withheld, because they would exceed `energy_max`."""
         self.limit_reached = False
-        """Whether it exhausted a lifetime limit, so that it must not be restarted."""
+        """Whether the job has used up a lifetime spending limit and must not be restarted."""
         self.warnings: list[str] = []
         self._trend: deque[tuple[int, int, int]] = deque()
 
@@ -171,7 +171,7 @@ class ProcessEntry:
 
     @property
     def paid_credits(self) -> int:
-        """Credits spent so far, admission included once it is placed."""
+        """Credits spent so far, including the admission fee once the process has been placed."""
         slot = self.slot
         admission = self.admitted.admission_credits if self.placed else 0
         if slot is None:
@@ -198,12 +198,12 @@ class ProcessEntry:
 
     @property
     def worst_case(self) -> tuple[ModelBill, ...]:
-        """This attempt's model calls, with those in flight at the cost of their reservations."""
+        """The model bill since the last start, counting unfinished calls at their reserved cost."""
         return self.models if self.calls is None else self.calls.worst_case()
 
     @property
     def funds_credits(self) -> int:
-        """Its opening purse: its funds, or what is left of `energy_max` if that is less."""
+        """The initial balance: the configured funds, capped at what is left of `energy_max`."""
         funds_uj, limit_uj = self.config.funds_uj, self.config.energy_max_uj
         return (
             funds_uj if limit_uj is None else max(0, min(funds_uj, limit_uj - self.prior.used_uj))

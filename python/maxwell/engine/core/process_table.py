@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class ProcessTable:
-    """Indexes a node's processes and allocates their meter slots.
+    """Indexes a node's processes and allocates each a slot for its usage counters.
 
     Args:
         slots: the scheduler's meter slots.
@@ -57,7 +57,7 @@ class ProcessTable:
 
     @property
     def has_room(self) -> bool:
-        """Whether a meter slot is free."""
+        """Whether a usage counter slot is free for another process."""
         return bool(self._free) or self._next_slot < self._slots.capacity
 
     def new_pid(self) -> int:
@@ -90,7 +90,7 @@ class ProcessTable:
         self.set_lease_epoch(entry, entry.epoch)
 
     def set_lease_epoch(self, entry: ProcessEntry, epoch: int) -> None:
-        """Binds a process to an epoch of the node's cluster lease."""
+        """Records the generation (epoch) of the node's cluster lease that a process runs under."""
         entry.epoch = epoch
         if epoch or entry.slot_index in self._leased:  # only cluster jobs have an epoch
             self._slots.set_epoch(entry.slot_index, epoch)
@@ -135,12 +135,12 @@ class ProcessTable:
         self._free.append(entry.slot_index)
 
     def slot(self, entry: ProcessEntry) -> Slot:
-        """Reads a process's meter."""
+        """Returns a process's usage counters and balances, or zeros if none are written yet."""
         slot = self._slots.read(entry.slot_index)
         return slot if slot.pid == entry.pid else self._empty
 
     def slots(self) -> dict[int, Slot]:
-        """Reads the meter slots of all live processes, keyed by pid."""
+        """Returns the usage counters and balances of all live processes, keyed by pid."""
         entries = list(self)
         found = self._slots.read_many([entry.slot_index for entry in entries])
         return {

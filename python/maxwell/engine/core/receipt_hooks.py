@@ -22,7 +22,7 @@ class Accounting:
         """Starts recording, after the run has passed validation."""
 
     def placed(self, entry: ProcessEntry) -> None:
-        """Records a newly opened lease."""
+        """Records that a process has been funded and assigned to a worker."""
 
     def turn(self) -> None:
         """Performs pending work between epochs."""
@@ -49,10 +49,13 @@ class Accounting:
         """Makes the last receipt of a process, after its lease was closed."""
 
     def finish(self, totals: Totals) -> None:
-        """Signs the last batch."""
+        """Signs the run's final batch of receipts."""
 
     def close(self) -> str | None:
         """Closes the file; returns a warning when it is incomplete."""
 
     def write_summary(self, report: bytes) -> str | None:
-        """Signs the summary over a report's text and the events; returns a warning if it cannot."""
+        """Writes the signed run summary, which includes hashes of the report and event log.
+
+        Returns a warning if the summary cannot be written.
+        """

@@ -10,7 +10,10 @@ if TYPE_CHECKING:
 
 
 class Scheduler(Protocol):
-    """Holds the purses of running processes. `CellPool` and `DirectScheduler` implement it."""
+    """Grants CPU time to running processes and charges it to their credit balances.
+
+    `CellPool` and `DirectScheduler` implement this interface.
+    """
 
     def watch(self, source: int) -> None:
         """Registers a file descriptor that wakes `wait` when it is readable."""

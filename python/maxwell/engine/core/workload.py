@@ -37,7 +37,7 @@ class Admitted(msgspec.Struct, frozen=True):
 
     @property
     def admission_credits(self) -> int:
-        """The price of admission: 1 credit per 64 bytes of module, rounded up."""
+        """The fee for validating and compiling the module: 1 credit per 64 bytes, rounded up."""
         return -(-self.info.module_bytes // BYTES_PER_CREDIT)
 
 

@@ -1,6 +1,6 @@
-"""Schedules a standalone command: Linux runs it on all cores, up to a CPU time ceiling.
+"""Schedules a standalone command: Linux runs it on all cores, up to the CPU time it can afford.
 
-The command is never placed on a cell, which would confine it to one core.
+The command is never placed on a per-core worker (cell), which would confine it to one core.
 """
 
 from __future__ import annotations
@@ -27,7 +27,9 @@ PID: Final = 1
 
 
 class DirectScheduler:
-    """Holds one command's purse and charges its usage. Implements `Scheduler` as cell 0.
+    """Holds one command's credit balance and charges its usage.
+
+    Implements `Scheduler`, and appears in reports as worker (cell) 0.
 
     Attributes:
         entry: the command, set when it is placed.
@@ -49,7 +51,7 @@ class DirectScheduler:
         self._forgiven = 0
 
     def place(self, entry: ProcessEntry) -> None:
-        """Leases the command's funds and puts them into its purse."""
+        """Moves the command's initial funds from its account to its spendable balance."""
         self.entry = entry
         self._ledger.lease(entry.pid, entry.config.account, entry.funds_credits)
         self.slot.fund(self._ledger.lease_balance(entry.pid))
@@ -91,15 +93,17 @@ class DirectScheduler:
 
     @property
     def is_spent(self) -> bool:
-        """Whether the purse is empty and no refund is expected.
+        """Whether the command's balance is zero and no refund is expected.
 
-        While calls are in flight, an empty purse only pauses the command until one settles.
-        Sub-budgets are not waited for, because they may never be settled.
+        While model calls are in flight, a zero balance only pauses the command until one is billed.
+        Refunds from sub-budgets are not awaited, because they may never come.
         """
         return not self.slot.purse and not (self.entry.calls and self.entry.calls.gateway.in_flight)
 
     def owes_rent(self) -> bool:
         """Returns whether a power-capped command's income cannot cover its rent.
+
+        Rent is the per-second charge for the process and its memory.
 
         A brief shortfall between samples is forgiven once the balance recovers.
         """
@@ -109,7 +113,10 @@ class DirectScheduler:
         return self.slot.rent_unpaid - self._forgiven > self._rent_per_second()
 
     def ceilings_ns(self) -> tuple[int, int]:
-        """Returns the affordable CPU time and the threshold for a shutdown warning."""
+        """Returns the cumulative CPU times at which funds run out and a shutdown warning is due.
+
+        The second value is 0 under a power cap.
+        """
         slot, model = self.slot, self._model
         if self.has_power_cap:
             # Reserve one second of rent, so that the command survives until its next income.
@@ -126,7 +133,7 @@ class DirectScheduler:
     # Usage.
 
     def charge(self, cpu_ns: int, memory_bytes: int, supervisor_ns: int) -> None:
-        """Charges for new usage, up to the purse's balance. CPU times are cumulative.
+        """Charges for new usage, up to the command's balance. CPU times are cumulative.
 
         Usage reports also end the epochs, so that an idle command causes no extra wake-ups.
         """
@@ -147,7 +154,7 @@ class DirectScheduler:
         )
 
     def cell_record(self) -> CellRecord:
-        """Returns the command's CPU time as the report's only cell."""
+        """Returns the command's CPU time as the only per-worker entry of the run report."""
         cpu_ns = self.slot.cpu_ns
         return CellRecord(
             cell=0,

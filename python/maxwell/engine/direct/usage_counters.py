@@ -25,7 +25,7 @@ _MIB: Final = 1 << 20
 
 
 class CommandSlot(msgspec.Struct, kw_only=True):
-    """A purse and its usage counters. See `maxwell._native.Slot` for the fields."""
+    """A command's credit balance and usage counters. See `maxwell._native.Slot` for the fields."""
 
     pid: int
     funded: int = 0
@@ -63,7 +63,7 @@ class CommandSlot(msgspec.Struct, kw_only=True):
     discarded_bytes: int = 0
 
     def fund(self, credits: int) -> None:
-        """Puts credits into the purse."""
+        """Adds credits to the command's spendable balance."""
         self.funded += credits
         self.purse += credits
 
@@ -103,7 +103,7 @@ class CommandSlot(msgspec.Struct, kw_only=True):
 
 
 class LocalSlots:
-    """In-process `MeterSlots`: the reserved empty slot, followed by one command's slot."""
+    """Usage counters in local memory. Index 0 is always empty, and index 1 is the command's."""
 
     capacity = 2
 

@@ -1,4 +1,4 @@
-"""Mints credits over time and distributes them to accounts and purses."""
+"""Issues credits over time and distributes them to accounts and process balances."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class IncomeSubsystem(Subsystem):
-    """Pays income and tops up purses after each settlement.
+    """Pays income to accounts and refills process balances each time spending is recorded.
 
     `accepts_jobs` indicates whether more processes can be submitted later.
 
@@ -42,7 +42,7 @@ class IncomeSubsystem(Subsystem):
         self._top_ups = TopUps(engine.economy.ledger, accepts_jobs=accepts_jobs)
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
-        """Mints new credits, pays the basic income and refills purses."""
+        """Issues new credits, pays income to accounts and refills process balances."""
         del slots
         engine, energy = self._engine, self._energy
         self.reading = energy.read()
@@ -64,7 +64,7 @@ class IncomeSubsystem(Subsystem):
 
 
 class DirectIncome(IncomeSubsystem):
-    """Pays a standalone command the whole power cap, without deducting idle power or overhead."""
+    """Credits a standalone command at its full power cap, without deducting idle or overhead."""
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         del slots

@@ -95,16 +95,16 @@ class InferenceBill:
         }[call.stage]
 
     def fee(self, event: InferenceRequested) -> int:
-        """Returns the fee for a delivery rejected without involving the prover.
+        """Returns the fee for a submitted inference result that is rejected before verification.
 
-        The work counts as system energy, so the fee goes to the commons.
+        The work counts as system energy, so the fee goes to the node's shared pool (the commons).
         """
         energy_uj = self._energy.cpu_energy_uj(REJECTION_NS)
         fee = -(-energy_uj * max(1_000_000, event.price_ppm) // 1_000_000)
         return min(fee, event.credits)
 
     def reject_unknown_order(self, entry: ProcessEntry, event: InferenceRequested) -> int:
-        """Records a delivery for an order not assigned to the process; returns the fee."""
+        """Records a result submitted for an order not assigned to the process; returns the fee."""
         fee = self.fee(event)
         entry.claims_refused += 1
         entry.inference_premium += fee

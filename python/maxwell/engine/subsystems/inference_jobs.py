@@ -78,7 +78,7 @@ class _SettledResponse(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class InferenceSubsystem(Subsystem):
-    """Handles the guests' order, infer and deliver calls.
+    """Handles Wasm calls that fetch an inference order, run a model or submit a result.
 
     Args:
         engine: the engine.

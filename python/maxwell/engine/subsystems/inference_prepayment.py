@@ -40,7 +40,7 @@ class InferenceTerms:
         self._energy = energy
 
     def for_process(self, entry: ProcessEntry) -> Message | None:
-        """Returns a process's inference terms for its cell, or None if it has no models.
+        """Returns a process's allowed models, limits and prepayments; None if it has no models.
 
         Raises:
             ConfigError: MX1731 if an order exceeds the per-call limits.

@@ -72,7 +72,7 @@ class PredictionSubsystem(Subsystem):
             self._paths[stream.name] = path
 
     def on_start(self) -> None:
-        """Logs each question with the parameters needed to recompute its scores."""
+        """Logs each prediction task with the parameters needed to recompute its scores."""
         for stream in self._questions.streams:
             options = stream.options
             self._journal.event(
@@ -103,7 +103,7 @@ class PredictionSubsystem(Subsystem):
             )
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
-        """Returns the quality, stake and question fields of a spawn message."""
+        """Returns a new process's bid multiplier, deposit per report and streams to predict."""
         return {
             "quality_ppm": self.quality_ppm(entry.config.account),
             "report_stake": self._questions.report_stake_credits(entry.pid),
@@ -131,7 +131,7 @@ class PredictionSubsystem(Subsystem):
         return self._quality_of(account).ppm
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
-        """Recomputes each account's quality and broadcasts changes to the cells."""
+        """Recomputes each account's bid multiplier (quality) and sends changes to the workers."""
         del slots
         if self._reference is None:
             return
@@ -150,7 +150,10 @@ class PredictionSubsystem(Subsystem):
                 self._engine.broadcast({"op": "quality", "account": number, "ppm": quality.ppm})
 
     def _reset_novel_accounts(self) -> None:
-        """Resets the quality of unsponsored accounts that have produced novel output."""
+        """Restarts the bid multiplier's scoring window for accounts that produced novel output.
+
+        Applies only to accounts whose live processes subscribe to no rewards.
+        """
         sponsored = {e.config.account for e in self._processes if e.config.rewards}
         for pid, detector in self._novelty.items():
             entry, is_new = self._processes.known[pid], detector.evaluate()
@@ -197,7 +200,7 @@ class PredictionSubsystem(Subsystem):
                 raise InternalError(f"information hears {event!r}")
 
     def _pay(self, entry: ProcessEntry, credits: int) -> None:
-        """Credits prediction earnings to a purse and closes questions that are out of funds."""
+        """Adds prediction earnings to a process's balance and closes rewards that have no funds."""
         if credits and entry.is_alive:
             self._engine.fund(entry, credits)
         exhausted = self._questions.empty()
@@ -225,7 +228,7 @@ class PredictionSubsystem(Subsystem):
         return score.paid_credits
 
     def _on_report(self, entry: ProcessEntry, event: ResultReported, now_ns: int) -> int:
-        """Settles the claims in a report and returns the credits due to the purse."""
+        """Scores the predictions in a reported line and returns the credits owed to the process."""
         results, credits = self._questions.on_report(
             entry.pid, event.line, staked=event.staked, now_ns=now_ns
         )

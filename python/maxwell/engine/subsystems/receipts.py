@@ -84,7 +84,7 @@ class RunReceipts(Accounting):
         self._totals: Totals | None = None
 
     def open(self, fleet: FleetConfig) -> None:
-        """Creates the receipt file and signs its opening record. Call when the run starts.
+        """Creates the receipt file and signs its header record. Call when the run starts.
 
         Raises:
             ConfigError: MX1000 if the file cannot be created.
@@ -280,7 +280,7 @@ def usage_section(slot: Slot, results: int) -> dict[int, int | str]:
 
 
 def credits_section(slot: Slot | None, statement: ProcessStatement) -> dict[int, int | str]:
-    """Returns the credits section of a receipt. Without a slot, holds and debts are zero."""
+    """Returns a receipt's credits section. If `slot` is None, held and unpaid amounts are zero."""
     return {
         1: statement.leased,
         2: statement.rewards,

@@ -1,15 +1,17 @@
-"""Thermal control for one node: sets the auction reserve price and the minting cap.
+"""Thermal control for one node: raises the minimum bid and slows credit issuance when hot.
 
-Every 100 ms epoch, the guard predicts the temperature three seconds ahead and limits the minted
-share of the power cap. Twice a second, the price law converts the predicted temperature to a
-reserve price. A single node has no peers, so only the absolute price term applies.
+Every 100 ms, `Guard` predicts the temperature three seconds ahead and limits the share of the power
+cap that is issued as credits. Twice a second, `PriceLaw` converts the predicted temperature to the
+auction's minimum bid (reserve price). With no peers to compare against, only this node's
+temperature affects the price.
 
 A sensor has failed (`blind`) after two seconds without a valid reading, or a minute of constant
-readings while power changed by 50%. The cap then falls to 30%, the price is at least that of h =
-0.8, and an event is logged. Recovery requires five seconds of valid readings.
+readings while power changed by 50%. The cap then falls to 30%, pricing assumes a temperature at
+least 80% of the way from `reference_c` to `trip_c`, and an event is logged. Recovery requires five
+seconds of valid readings.
 
-With `sensor = "simulated"`, the metered power drives a two-node RC model, and the output is
-labelled as simulated.
+With `sensor = "simulated"`, the metered power drives a two-node resistor-capacitor thermal model,
+and the output is labelled as simulated.
 """
 
 from __future__ import annotations
@@ -164,7 +166,7 @@ class NodeHeat:
         return HeatChange(reserve, self.cap_ppm, shown, warning, notable)
 
     def _price(self, now_ms: int, t_c: float, power_w: float) -> float:
-        """Advances the price law and returns the logarithm of the price."""
+        """Updates the temperature-based price and returns its natural logarithm."""
         settings = self._settings
         dt_s = EPOCHS_PER_READING / 10
         if self.blind:
@@ -216,7 +218,7 @@ class NodeHeat:
 
 
 class ThermalSubsystem(Subsystem):
-    """Adjusts the auction reserve price and the minting cap from a temperature sensor.
+    """Adjusts the auction's minimum bid and the credit issuance rate from a temperature sensor.
 
     The `power_mw` callback returns the node's current power draw.
 

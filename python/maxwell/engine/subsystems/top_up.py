@@ -1,4 +1,4 @@
-"""Refills purses from their accounts without starving the accounts' other processes."""
+"""Refills process balances from their accounts without starving the accounts' other processes."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ if TYPE_CHECKING:
     from maxwell.market.ledger import Ledger
 
 RUNWAY_EPOCHS: Final = 20
-"""A busy purse may hold this many epochs of spending, so that small funds do not throttle it."""
+"""Epochs of spending that a top-up may cover, so small initial funds do not throttle a process."""
 
 
 class TopUps:
-    """Refills the purses of processes with `top_up` or a default budget, once per epoch.
+    """Refills the balances of processes with `top_up` or a default budget, once per epoch.
 
-    A purse is normally refilled to its initial funds. If no other process can draw on an account,
-    now or later, its `top_up` processes share the entire balance instead.
+    A process is normally refilled to its initial funds. If no other process can draw on an account,
+    now or later, the account's `top_up` processes share all of its credits instead.
 
     Args:
         ledger: the node's ledger.
@@ -36,7 +36,7 @@ class TopUps:
     def refill(
         self, entries: Collection[ProcessEntry], income: Mapping[str, int], now_ns: int
     ) -> dict[int, int]:
-        """Moves credits from accounts to leases and returns the amounts by pid.
+        """Moves credits from accounts to their processes and returns the amounts by pid.
 
         Args:
             entries: the running and pending processes.
@@ -75,7 +75,7 @@ class TopUps:
         return refills
 
     def _refill_amount(self, entry: ProcessEntry, share: int, *, is_shared: bool) -> int:
-        """Returns the credits to add to a process's purse, at most `share`."""
+        """Returns the credits to add to a process's balance, at most `share`."""
         if is_shared:
             target = entry.config.funds_uj
             if entry.config.top_up:

@@ -45,7 +45,7 @@ class CallContext(PurseAccess, Protocol):
     journal: Journal
     mode: Mode
     has_budget: bool
-    """Whether credits are minted once; under a power cap the energy of calls is only counted."""
+    """Whether the budget is fixed. Under a power cap, call energy is recorded but not charged."""
 
     @property
     def now_ns(self) -> int:
@@ -63,7 +63,7 @@ class CallContext(PurseAccess, Protocol):
 
 
 class ModelCalls(PurseOwner):
-    """The model calls of one command.
+    """Owns one command's model API gateway, bills its calls and enforces its spending limits.
 
     Args:
         context: the ledger, the journal and the command's purse.
@@ -120,7 +120,7 @@ class ModelCalls(PurseOwner):
         return self._is_granted or self._entry.config.energy_max_uj is not None
 
     def held_elsewhere(self) -> Amount:
-        """Returns how much more a call could reserve if other processes' calls cost nothing."""
+        """Returns the extra funds available if other processes released their call reservations."""
         busy = [peer for peer in self._context.peers(self._entry) if peer.gateway.in_flight]
         return Amount(
             self.energy.gain(sum(peer.energy.account_held for peer in busy)),
@@ -128,7 +128,7 @@ class ModelCalls(PurseOwner):
         )
 
     def is_committed(self) -> bool:
-        """Returns whether the reserved credits have left the purse and are persisted."""
+        """Returns whether call reservations are debited from the balance and persisted."""
         return not self.energy.pending and self._context.usage_store.is_committed(self._entry)
 
     def explain(self, refused: CallStep) -> str:
@@ -143,22 +143,25 @@ class ModelCalls(PurseOwner):
 
     @property
     def overrun_reason(self) -> str:
-        """The exit reason after an overrun; empty without one."""
+        """The exit reason if a call's actual cost exceeded a limit, otherwise an empty string."""
         return overrun_text(self._purse.overrun)
 
     @property
     def is_exhausted(self) -> bool:
-        """Whether a call overran a limit, or was refused with less than a tenth of it left."""
+        """Whether a call exceeded a limit, or was refused with at most 10% of the limit left."""
         return self._stop_at_ns is not None
 
     def stop_reason(self, now_ns: int) -> str:
-        """Returns the exit reason if the command has outlived its limit for calls."""
+        """Returns why the command must stop, or an empty string if it may continue.
+
+        A command may run for `REFUSED_NS` after it exhausts its limit for model calls.
+        """
         if self._stop_at_ns is None or now_ns < self._stop_at_ns:
             return ""
         return self.overrun_reason or ("" if self.refusal is None else self.refusal.reason)
 
     def worst_case(self) -> tuple[ModelBill, ...]:
-        """Returns the bill as it would be if the calls in flight were never settled."""
+        """Returns the bill with each unfinished call charged its full reservation."""
         bill = Bill(self._entry.models)
         for step in self._in_flight.values():
             bill.add_interrupted(step.call, step.amount)

@@ -17,18 +17,18 @@ if TYPE_CHECKING:
 
 
 class PurseAccess(Protocol):
-    """Moves credits out of and into the purse that pays for a process's CPU time."""
+    """Debits and credits the balance (purse) that pays for a process's CPU time."""
 
     def settle(self, entry: ProcessEntry) -> object:
-        """Books what the process has spent so far."""
+        """Records the process's spending so far in the ledger."""
         ...
 
     def withdraw(self, entry: ProcessEntry, credits: int) -> None:
-        """Takes credits out of the purse; `CallEnergy.withdrawn` follows, now or later."""
+        """Requests a debit from the balance. `CallEnergy.withdrawn` confirms it, now or later."""
         ...
 
     def fund(self, entry: ProcessEntry, credits: int) -> None:
-        """Puts credits that its lease has received into the purse."""
+        """Adds credits that the ledger already assigns to a process to its spendable balance."""
         ...
 
 
@@ -39,18 +39,18 @@ class Room(NamedTuple):
     """
 
     limit: int | None
-    """Under the job's own `energy_max` or `spend_max`."""
+    """The amount available under the job's own `energy_max` or `spend_max`."""
     payer: int | None
-    """From the purse, account or grant that pays."""
+    """The amount available in the process balance, account or grant that pays."""
 
     @property
     def usable(self) -> int | None:
-        """The amount under both constraints."""
+        """The smaller of `limit` and `payer`, at least 0; None if neither applies."""
         return min((max(0, units) for units in self if units is not None), default=None)
 
 
 class _CallFunds(ABC):
-    """Derives the figures of `Funds` from `rooms` and `free`."""
+    """Base class that computes the balances of the `Funds` interface from `rooms` and `free`."""
 
     def __init__(self, ledger: Ledger, entry: ProcessEntry) -> None:
         self._ledger = ledger
@@ -70,28 +70,28 @@ class _CallFunds(ABC):
 
     @property
     def free(self) -> int | None:
-        """The amount available for a cost above its reservation."""
+        """The amount available to cover a call that costs more than it reserved."""
         return self.room
 
     @property
     def left(self) -> int | None:
-        """The free and the reserved amounts together."""
+        """The unspent amount, including reservations; None if unlimited."""
         free = self.free
         return None if free is None else free + self.reserved
 
     @property
     def ceiling(self) -> int | None:
-        """The amount that would be left without this process's calls."""
+        """The total allowance for this process's calls, spent or not; None if unlimited."""
         left = self.left
         return None if left is None else left + self.spent
 
     @property
     def source(self) -> Self:
-        """These funds themselves."""
+        """The object that backs these funds: always `self`, since they have no parent budget."""
         return self
 
     def gain(self, released: int) -> int:
-        """Returns how much `room` would grow if other processes released so much to the payer."""
+        """Returns how much more a call could reserve if the payer regained `released` units."""
         now = self.rooms()
         if now.payer is None:
             return 0
@@ -99,7 +99,7 @@ class _CallFunds(ABC):
 
 
 class CallDollars(_CallFunds):
-    """Dollars under the job's `spend_max` and under the limit of its grant, if it has either."""
+    """Tracks the dollar cost of model calls against the job's `spend_max` and grant, if any."""
 
     def __init__(self, ledger: Ledger, entry: ProcessEntry) -> None:
         super().__init__(ledger, entry)
@@ -112,7 +112,7 @@ class CallDollars(_CallFunds):
         return Room(own, self._ledger.grants.remaining_microusd(self._account))
 
     def hold(self, units: int) -> None:
-        """Reserves; a grant counts the reservation as spent until it is released."""
+        """Reserves `units` micro-dollars. A grant counts them as spent until they are released."""
         if units:
             self._ledger.grants.reserve_cost(self._account, units)
         self.reserved += units
@@ -123,7 +123,7 @@ class CallDollars(_CallFunds):
         self.reserved -= units
 
     def spend(self, units: int) -> None:
-        """Spends a reservation."""
+        """Moves `units` from the reserved amount to the spent amount."""
         self.reserved -= units
         self.spent += units
 
@@ -133,11 +133,12 @@ class CallDollars(_CallFunds):
 
 
 class CallEnergy(_CallFunds):
-    """Energy from the process's account first, then from its purse, within its `energy_max`.
+    """Pays for the energy of model calls from the account first, then from the process's balance.
 
-    A reservation leaves a tenth of the purse for CPU time, and a tenth of the account for the
-    account's other processes. Calls that are only counted still take credits out of the purse when
-    `energy_max` requires it, so that CPU time cannot use the same part of the limit.
+    Spending stays within `energy_max`. A reservation leaves a tenth of the process's balance
+    (purse) for CPU time, and a tenth of the account for the account's other processes. Calls that
+    are recorded but not charged still hold credits from the balance when `energy_max` requires it,
+    so that CPU time cannot use the same part of the limit.
 
     Args:
         ledger: holds the process's open lease.
@@ -180,7 +181,7 @@ class CallEnergy(_CallFunds):
 
     @property
     def outside_purse(self) -> int:
-        """The energy spent on calls or reserved for them that did not come from the purse."""
+        """The energy spent or reserved for calls that did not come from the process's balance."""
         return self.spent - self._unbooked - self._purse_paid + self._outside_held
 
     def rooms(self) -> Room:
@@ -189,7 +190,10 @@ class CallEnergy(_CallFunds):
 
     @property
     def free(self) -> int | None:
-        """The energy available for a cost above its reservation, reserves included."""
+        """The energy available to cover a call that costs more than it reserved.
+
+        Includes the 10% margins that reservations must leave unused.
+        """
         return self._rooms(keeps_reserves=False).usable
 
     def _rooms(self, *, keeps_reserves: bool) -> Room:
@@ -221,7 +225,10 @@ class CallEnergy(_CallFunds):
         return max(0, credits)
 
     def hold(self, units: int) -> None:
-        """Reserves; the part from the purse is pending until `withdrawn`."""
+        """Reserves `units` microjoules for a call.
+
+        Any part taken from the process's balance stays pending until `withdrawn` confirms it.
+        """
         from_account = None
         if self.is_paid:
             # Only a cost above its reservation reaches into the reserves, the account's first.
@@ -238,7 +245,7 @@ class CallEnergy(_CallFunds):
             self._purse.withdraw(self._entry, units - outside)
 
     def withdrawn(self, requested: int, credits: int) -> None:
-        """Books the credits that left the purse for one request."""
+        """Records that a withdrawal of `requested` took `credits` from the process's balance."""
         self._ledger.hold_request(self._entry.pid, credits)
         self.pending -= requested
         self._purse_held += credits
@@ -250,14 +257,14 @@ class CallEnergy(_CallFunds):
         self._reconcile()
 
     def spend(self, units: int) -> None:
-        """Spends a reservation."""
+        """Moves `units` from the reserved amount to the spent amount."""
         self.reserved -= units
         self.spent += units
         self._unbooked += units
         self._reconcile()
 
     def _reconcile(self) -> None:
-        """Books what was spent, and returns what the open reservations do not need."""
+        """Records spending in the ledger and refunds held credits that no reservation needs."""
         outside_price = min(self._unbooked, self._outside_held)
         purse_price = min(self._unbooked - outside_price, self._purse_held)
         self._unbooked -= outside_price + purse_price

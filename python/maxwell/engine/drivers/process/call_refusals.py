@@ -18,14 +18,14 @@ Mode: TypeAlias = Literal["command", "fleet", "node"]
 
 
 class RefusedCall(NamedTuple):
-    """A refusal in words."""
+    """The user-facing explanation of a model call that was refused for lack of funds."""
 
     shortfall: str
-    """The call's cost beside the available amount."""
+    """Text that compares the call's maximum cost with the available funds."""
     options: str
-    """The smallest limits that would have allowed it; empty if only its payer was short."""
+    """The smallest limits that would allow the call; empty if only the payer lacked funds."""
     is_final: bool
-    """Whether a lifetime limit refused it, so that a restart cannot help."""
+    """Whether the call exceeds a limit that spans restarts, so that restarting cannot help."""
 
     @property
     def reason(self) -> str:
@@ -44,7 +44,7 @@ class RefusedCall(NamedTuple):
 def refused_call(
     entry: ProcessEntry, step: CallStep, energy: Room, cost: Room, mode: Mode
 ) -> RefusedCall:
-    """Explains a refused step, given the energy and the dollars that were available."""
+    """Explains a refused model call, given the energy and dollars that were available."""
     config, needed = entry.config, step.amount
     texts = [f"{step.call.model} may need {shortfall_text(needed, step.left)}"]
     options: dict[str, str] = {}

@@ -42,7 +42,7 @@ def fleet_wide(warnings: Iterable[tuple[str, Sequence[str]]]) -> list[str]:
 
 
 def budget_notes(process: ProcessConfig | Process) -> list[str]:
-    """Returns a note that announces the budget of a command with only a dollar limit."""
+    """Returns a notice of the default energy budget if a command has only a dollar limit."""
     if process.default_budget_uj is None or process.energy_max_uj is not None:
         return []
     budget = format_energy(process.default_budget_uj, exact=True)
@@ -50,7 +50,7 @@ def budget_notes(process: ProcessConfig | Process) -> list[str]:
 
 
 def exit_warnings(config: ProcessConfig, models: Sequence[ModelBill]) -> list[str]:
-    """Returns the warnings that follow from the bill of a command that had a gateway.
+    """Returns warnings about models with unknown energy use, or calls that bypassed the gateway.
 
     Args:
         config: the command.

@@ -81,9 +81,11 @@ class DirectDriver(CommandDriver):
     def start(
         self, entry: ProcessEntry, core: int | None, ready: Callable[[Message], None]
     ) -> None:
-        """Waits until the command is forked; `send_ceiling` then lets it execute.
+        """Asks the supervisor to fork the command, and waits until the child process exists.
 
-        No other process shares the engine, so this blocks and raises startup errors.
+        The child does not execute the program until `send_ceiling` sends its first CPU time limit.
+        The engine has no other workload, so this method can block and raise startup errors
+        directly.
         """
         command = self._command
         launch = prepare_launch(
@@ -101,7 +103,7 @@ class DirectDriver(CommandDriver):
         ready({"main": pid})
 
     def send_ceiling(self) -> None:
-        """Sends the affordable CPU time to the supervisor."""
+        """Sends the supervisor a CPU time limit based on the command's remaining credits."""
         self._supervisor.allow(*self._scheduler.ceilings_ns())
 
     def stop(self, entry: ProcessEntry, reason: str) -> None:
@@ -117,7 +119,7 @@ class DirectDriver(CommandDriver):
         self._engine.end_epoch()
 
     def destroy(self, entry: ProcessEntry) -> None:
-        """Does nothing: the tree has exited, and the caller closes the supervisor it started."""
+        """Does nothing: the command's processes have exited, and the runner owns the supervisor."""
 
     def poll(self) -> None:
         """Handles the supervisor's reports, then checks the deadlines."""

@@ -108,7 +108,7 @@ class ProcessDriver(CommandDriver):
     def start(
         self, entry: ProcessEntry, core: int | None, ready: Callable[[Message], None]
     ) -> None:
-        """Starts a command and registers it with its cell once its tree can be frozen."""
+        """Starts a command, and hands it to its worker (cell) once its processes can be paused."""
         try:
             launch, supervisor = self._start_supervisor(entry)
         except (OSError, MaxwellError) as error:
@@ -271,7 +271,7 @@ class ProcessDriver(CommandDriver):
             self._apply(tree)
 
     def _low_purse(self, entry: ProcessEntry) -> str:
-        """Returns the exit reason if a purse is down to its shutdown reserve."""
+        """Returns a reason to stop a command with at most 10% of its funds left, or else `""`."""
         economy, config = self._engine.economy, entry.config
         if config.top_up:
             return ""
@@ -286,7 +286,7 @@ class ProcessDriver(CommandDriver):
         return f"a tenth of the {format_energy(given)} that it was given was left"
 
     def before_exit(self, entry: ProcessEntry) -> None:
-        """Destroys the tree while the lease is open, because its last output may earn rewards."""
+        """Kills the command and drains its output before final billing; output may earn rewards."""
         self.destroy(entry)
 
     def destroy(self, entry: ProcessEntry) -> None:

@@ -73,7 +73,7 @@ class CommandCalls(Subsystem):
         return changed
 
     def caller_of(self, environ: Mapping[str, str]) -> Mapping[str, str] | None:
-        """Returns the original environment of the command that now has this one.
+        """Returns a command's original environment, given the one rewritten for its gateway.
 
         A job submitted by that command must call the provider, not the command's gateway, which
         would bill each call a second time.
@@ -92,7 +92,7 @@ class CommandCalls(Subsystem):
                 self._waiting.pop(descriptor, None)
 
     def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
-        """Books the credits that a cell took out of a purse."""
+        """Records the credits that a worker debited from a process's balance for a model call."""
         if not isinstance(event, Withdrawn) or entry.calls is None:
             raise InternalError(f"unexpected event for model calls: {event!r}")
         entry.calls.energy.withdrawn(event.requested, event.credits)
@@ -135,13 +135,13 @@ class CommandCalls(Subsystem):
                 yield calls
 
     def settle(self, entry: ProcessEntry) -> None:
-        """Books what a process has spent so far."""
+        """Records a process's spending so far in the ledger."""
         self._engine.settle(entry)
 
     def withdraw(self, entry: ProcessEntry, credits: int) -> None:
-        """Asks a process's cell for credits from its purse."""
+        """Asks the scheduler to debit `credits` from a process's balance for a model call."""
         self._engine.send(entry, {"op": "withdraw", "pid": entry.pid, "credits": credits})
 
     def fund(self, entry: ProcessEntry, credits: int) -> None:
-        """Returns credits to a process's purse."""
+        """Refunds credits to a process's spendable balance."""
         self._engine.fund(entry, credits)

@@ -39,7 +39,7 @@ def command_environment(spec: ProcessConfig) -> dict[str, str]:
 
 
 def needs_gateway(spec: ProcessConfig, environ: Mapping[str, str]) -> bool:
-    """Returns whether a command has a provider's settings or a dollar limit."""
+    """Returns whether a command has a dollar limit, or a model provider set in its environment."""
     return spec.spend_max_microusd is not None or is_set_up(environ)
 
 

@@ -131,7 +131,7 @@ class CommandMonitor:
             self._stop_requested, self._cause = True, killed
 
     def abort(self, status: ExitStatus) -> None:
-        """Fixes the exit status without waiting for the tree, which the caller must destroy."""
+        """Sets the final exit status now. The caller must kill any remaining processes."""
         if not self.is_done:
             self._cause, self.is_done = status, True
 

@@ -107,7 +107,7 @@ class ModuleCompiler:
         self._temp_counter = count()
 
     def admit_all(self, modules: Iterable[tuple[str, Path]]) -> dict[Path, Admitted]:
-        """Admits (process name, module path) pairs, compiling cache misses in parallel.
+        """Validates and compiles (process name, module path) pairs; cache misses run in parallel.
 
         Raises:
             ConfigError: MX1017 if an explicitly configured cache is not writable.

@@ -124,7 +124,7 @@ def is_cached(measured: Calibration) -> bool:
 
 
 def remeasure_idle(model: EnergyModel) -> tuple[EnergyModel, bool]:
-    """Measures idle power again when the cached value leaves nothing to mint.
+    """Measures idle power again. Used when the cached value would consume the whole power cap.
 
     Returns:
         The model with the lower value, which is also cached, and whether the measurement was free

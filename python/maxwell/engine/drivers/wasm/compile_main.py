@@ -42,7 +42,7 @@ def die_with_parent(parent: int) -> bool:
 
 
 def main(arguments: list[str]) -> int:
-    """Admits one module and returns the exit code, which is 0 even if it is rejected."""
+    """Validates and compiles one module. Returns the exit code, 0 even for a rejected module."""
     if not die_with_parent(int(arguments[0])):
         return 1
     resource.setrlimit(resource.RLIMIT_AS, (ADDRESS_SPACE_BYTES_MAX, ADDRESS_SPACE_BYTES_MAX))
