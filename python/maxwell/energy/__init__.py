@@ -1,4 +1,4 @@
-"""Energy accounting: a calibrated slice model, a node meter and attribution.
+"""Estimates energy per time slice, meters each node and attributes its energy to processes.
 
 Every value carries its provenance (`wall`, `silicon`, `host`, `modelled` or `simulated`) and an
 uncertainty interval. Neither root nor a sensor is required: energy is measured if RAPL counters are

@@ -1,7 +1,7 @@
 """Splits a node's metered energy into process, idle, system and unattributed energy.
 
-The meter and the sum of the slices are measured independently. Their signed difference is reported
-as `unattributed` and is never spread over the processes.
+The node's total energy and the energy of the processes' time slices are measured independently.
+Their signed difference is reported as `unattributed` and is never spread over the processes.
 """
 
 from __future__ import annotations

@@ -63,7 +63,7 @@ _LOADS_SPEED: Final = (Fraction(1, 6),)
 
 
 class Measurement(msgspec.Struct, frozen=True, kw_only=True):
-    """Resource usage of one run of a calibration kernel."""
+    """Resource usage of one run of a calibration benchmark."""
 
     fuel: int
     wall_ns: int
@@ -80,7 +80,7 @@ class Measure(Protocol):
     """Callback that runs a calibration benchmark for at most `fuel_limit` fuel."""
 
     def __call__(self, kernel_name: str, fuel_limit: int, /) -> Measurement:
-        """Runs the kernel and returns its resource usage."""
+        """Runs the named benchmark and returns its resource usage."""
         ...
 
 
@@ -128,7 +128,7 @@ class _BenchmarkRun(msgspec.Struct, frozen=True):
 
     @property
     def busy_ns(self) -> int:
-        """CPU time between the readings."""
+        """CPU time used between the energy counter readings before and after the run."""
         return self.measurement.cpu_ns + self.measurement.around_ns
 
 
@@ -219,7 +219,10 @@ def _open_counters(host: HostPaths | None, clock_ns: Callable[[], int]) -> RaplS
 def _run_kernels(
     measure: Measure, rapl: RaplSource | None, clock_ns: Callable[[], int]
 ) -> tuple[list[_BenchmarkRun], list[Fraction]]:
-    """Runs all kernels; returns the runs, and picoseconds per fuel of the speed kernels."""
+    """Runs all calibration benchmarks.
+
+    Returns the runs, and the picoseconds per unit of Wasm fuel of those in `SPEED_KERNELS`.
+    """
     rows: list[_BenchmarkRun] = []
     speeds: list[Fraction] = []
     for kernel in KERNELS:
@@ -240,7 +243,7 @@ def _run_kernels(
 
 
 def _speed(short: Measurement, long: Measurement) -> Fraction:
-    """Returns picoseconds per fuel, excluding guest startup time.
+    """Returns the picoseconds per unit of Wasm fuel, excluding the module's startup time.
 
     Uses the slope between two runs. If they are too similar (an early exit or a noisy run), uses
     the mean of the longer run.
@@ -342,7 +345,10 @@ def _inputs(row: _BenchmarkRun) -> tuple[int, int, int, int]:
 def _leave_one_out_ppm(
     rows: Sequence[_BenchmarkRun], inputs: Sequence[Sequence[int]], active: Sequence[int]
 ) -> int:
-    """Returns the worst relative error of predicting a kernel from a fit to the others, in ppm."""
+    """Returns the energy model's worst relative cross-validation error, in ppm.
+
+    Each benchmark's energy is predicted by a model fitted to the other benchmarks.
+    """
     worst = 0
     for kernel in KERNELS:
         training = [i for i, row in enumerate(rows) if row.kernel != kernel]

@@ -1,4 +1,4 @@
-"""Tracks the hours in which a node's energy counters had gaps.
+"""Tracks the hours with gaps, when a node's energy counters gave no usable reading.
 
 One gap marks a whole standalone run as `modelled`. On a daemon, a gap marks only the hours that it
 overlaps.
@@ -42,7 +42,7 @@ class HourlyGapTracker:
 
     @property
     def is_measured(self) -> bool:
-        """Whether neither the current hour nor the previous one had a gap.
+        """Whether the energy counters were usable throughout this hour and the previous one.
 
         Including the previous hour covers everything settled in the last 60 minutes.
         """

@@ -1,4 +1,4 @@
-"""Measures the CPU time of a node's parent process, cells and helper processes.
+"""Measures the CPU time of a node's parent process, workers (cells) and helper processes.
 
 A cell's POSIX CPU clock has nanosecond resolution and needs no privileges. The clock ID is derived
 from the PID as in Linux's `include/linux/posix-timers.h`: ``(~pid << 3) | CPUCLOCK_SCHED``, where
@@ -121,17 +121,22 @@ class CpuMeter:
         self._running_helper_ns = living_ns
 
     def watch_trees(self, trees_ns: Callable[[], int]) -> None:
-        """Includes the CPU time of the cells' command process trees, even after they exit."""
+        """Adds the CPU time of command workloads and their descendants to the meter.
+
+        `trees_ns` returns their total in nanoseconds, including processes that have exited.
+        """
         self._trees_ns = trees_ns
 
     def add_cell(self, pid: int, clock: ProcessCpuClock | None = None) -> None:
-        """Registers a cell process, including the CPU time that it has already used."""
+        """Starts counting a worker process's CPU time, including the time already used."""
         if pid in self._cells:
             raise InternalError(f"cell {pid} is counted already")
         self._cells[pid] = ProcessCpuClock(pid, host=self._host) if clock is None else clock
 
     def remove_cell(self, pid: int) -> int:
-        """Returns an exited cell's final CPU time in ns, which remains part of `cells_ns`.
+        """Unregisters an exited worker (cell) and returns its final CPU time in ns.
+
+        That time remains part of `cells_ns`.
 
         Call this before reaping the cell.
         """

@@ -1,8 +1,8 @@
 """The linear energy model that converts resource usage to integer picojoules.
 
 A slice's energy is ``α·fuel + β·ns + γ·bytes + δ·calls`` plus one context switch. Coefficients are
-non-negative integers. The kernel carries sub-microjoule remainders in the purse, so rounding
-neither adds nor loses energy. Since 1 mW × 1 ns = 1 pJ, a 5 W core has β = 5,000 pJ/ns.
+non-negative integers. The kernel carries sub-microjoule remainders in the process's balance, so
+rounding neither adds nor loses energy. Since 1 mW × 1 ns = 1 pJ, a 5 W core has β = 5,000 pJ/ns.
 
 **Without a sensor**, the model assumes 5 W per busy core above idle and 1 W of idle power per cell,
 and reports `provenance = "modelled"`. These values are based on the per-vCPU power published by
@@ -50,7 +50,10 @@ POWER_MW_MAX: Final = 10_000_000
 
 
 class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
-    """A node's integer energy coefficients; the module docstring gives the formula."""
+    """A node's integer coefficients for converting resource usage to energy.
+
+    A time slice costs α·fuel + β·nanoseconds + γ·bytes + δ·host calls, plus one context switch.
+    """
 
     alpha_pj_per_fuel: int
     beta_pj_per_ns: int
@@ -116,9 +119,9 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
     ) -> EnergyModel:
         """Returns the machine-independent energy model for deterministic mode.
 
-        Only fuel is charged: β = γ = δ = 0, and bytes and calls already consume fuel. One unit of
-        fuel costs 20 ps of a busy core: 100 pJ at the default 5 W, or 80 µJ per 800,000-fuel
-        quantum.
+        Charges only for Wasm fuel and context switches. CPU time, bytes and host calls have no
+        separate cost; bytes and calls already consume fuel. One unit of fuel costs 20 ps of a busy
+        core: 100 pJ at the default 5 W, or 80 µJ per 800,000-fuel quantum.
 
         Args:
             core_power_mw: power of a busy core; defaults to 5,000.
@@ -202,8 +205,8 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
     def tariff(self) -> str:
         """The coefficients that determine charges, as a cache key for earlier measurements.
 
-        Equal tariffs charge the same for the same work. Idle power, the interval and the source are
-        excluded.
+        Equal tariffs charge the same for the same work. Idle power, the uncertainty interval and
+        the source description are excluded.
         """
         return (
             f"alpha={self.alpha_pj_per_fuel} beta={self.beta_pj_per_ns} "
@@ -223,7 +226,7 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def cpu_energy_uj(self, cpu_ns: int) -> int:
-        """Converts CPU time spent outside slices to µJ, rounded down."""
+        """Converts CPU time spent outside workloads' time slices to µJ, rounded down."""
         assert cpu_ns >= 0
         return self.core_power_mw * cpu_ns // 1_000_000
 
@@ -235,7 +238,9 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
 def fold_alpha_pj_per_fuel(
     *, alpha_pj_per_fuel: int, beta_pj_per_ns: int, picoseconds_per_fuel: int
 ) -> int:
-    """Returns the energy per fuel including the time term, assuming a fixed time per fuel.
+    """Returns the picojoules per unit of Wasm fuel, including the cost of its CPU time.
+
+    Assumes that each unit of fuel takes `picoseconds_per_fuel`.
 
     Rounds down, so the error is below 1 pJ per fuel, and zero at the defaults.
     """

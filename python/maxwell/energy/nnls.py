@@ -23,7 +23,8 @@ COLUMNS_MAX: Final = 5
 def nnls(rows: Sequence[Sequence[int]], targets: Sequence[int]) -> tuple[Fraction, ...]:
     """Returns the x ≥ 0 that minimises Σ (rows·x − targets)². Exact, deterministic.
 
-    Of equally good solutions the one with the smallest support, leftmost first, is returned.
+    Of equally good solutions the one with the fewest nonzero coefficients, leftmost first, is
+    returned.
 
     Args:
         rows: (m, n) integers, n ≤ 5.

@@ -52,7 +52,10 @@ class AdmissionControl:
         return sum(deal.left_w for deal in self.deals.values())
 
     def step(self, now_ms: int, headroom_w: float) -> None:
-        """Refills tokens and expires reservations. `headroom_w` includes reserved power."""
+        """Refills the migration rate limiter and removes expired reservations.
+
+        `headroom_w` is the extra power that the node can accept, including power already reserved.
+        """
         dt = max(0.0, (now_ms - self._at_ms) / 1_000)
         self._at_ms = now_ms
         self._tokens_w = refilled_w(self._settings, self._tokens_w, headroom_w, dt)
@@ -131,7 +134,10 @@ def power_headroom_w(
     settings: HeatSettings, *, inlet_c: Number, resistance_k_per_w: Number, power_w: Number,
     load_w: Number,
 ) -> Number:  # fmt: skip
-    """Returns a node's power headroom, ignoring reservations and the recovery ramp."""
+    """Returns the extra power that a node can draw within its temperature and power limits.
+
+    Ignores reservations and the gradual ramp-up after overheating.
+    """
     drawn_w = at_least(power_w, settings.idle_w + load_w)
     thermal_w = (target_c(settings) - inlet_c) / resistance_k_per_w - drawn_w
     return at_least(at_most(thermal_w, settings.dynamic_w_max - load_w), 0.0)

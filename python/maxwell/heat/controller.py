@@ -253,7 +253,7 @@ class ThermalController:
         return max(0, self._power_mw())
 
     def _expire_migrations(self, now_ms: int) -> None:
-        """Cancels timed-out migrations, and freezes outgoing jobs if a trip is imminent."""
+        """Cancels timed-out migrations, and freezes outgoing jobs near the temperature limit."""
         for job in [job for job, until in self._outgoing.items() if until <= now_ms]:
             del self._outgoing[job]
             self.core.stay(now_ms, job)

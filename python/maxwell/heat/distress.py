@@ -1,4 +1,7 @@
-"""Sans-I/O gossip of distress messages and zone alarms (together, rumours).
+"""Spreads overheating reports through the cluster by gossip, without doing I/O.
+
+A rumour is either a distress message (one node must shed load) or a zone alarm (a cooling or power
+zone is failing).
 
 Rumours are pushed to three peers every 200 ms. A distress message is relayed once per node and
 stops after four hops (about 120 nodes), so a mass failure cannot flood the cluster. Each duplicate
@@ -74,7 +77,7 @@ class Rumour:
 
 
 def alarm_copies(nodes: int) -> int:
-    """Returns the transmissions per node of a zone alarm: max(18, 4·log10(n + 1)).
+    """Returns how many times each node sends a zone alarm: max(18, 4·log10(nodes + 1)).
 
     With memberlist's formula alone, one run in five misses a node in a ten-node cluster at 30 %
     loss. Twelve copies still occasionally miss one node in a hundred. Eighteen take six rounds.
@@ -193,14 +196,17 @@ class DistressGossip:
         return new_rumours
 
     def _on_duplicate(self, key: tuple[int, int, int]) -> None:
-        """Cancels one retransmission of a duplicate distress message. Alarms are exempt."""
+        """Sends a queued distress message one time fewer after receiving a duplicate of it.
+
+        Zone alarms keep all their retransmissions.
+        """
         for rumour in self._queue:
             entry = rumour.entry
             if (entry.node, entry.boot, entry.seq) == key and not rumour.alarm:
                 rumour.copies -= 1
 
     def _read(self, now_ms: int, data: bytes, at: int) -> Rumour | None:
-        """Parses and verifies one rumour."""
+        """Parses and verifies the distress message or zone alarm at offset `at`."""
         counters = self._counters
         wire = data[at : at + SIGNED_BYTES]
         entry = Entry._make(BODY.unpack_from(wire))
@@ -238,7 +244,10 @@ class DistressGossip:
         )
 
     def _relay_copies(self) -> int:
-        """Returns the relay count: three, or nine if four hops cover the cluster anyway."""
+        """Returns how many copies of a distress message to forward.
+
+        The count is three, or nine in a cluster so small that four hops reach every node anyway.
+        """
         return OWN_FAN_OUT if self.nodes <= SMALL_CLUSTER else FAN_OUT
 
     def tick(self, now_ms: int, peers: Sequence[int]) -> list[tuple[int, bytes, int]]:

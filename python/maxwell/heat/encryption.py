@@ -45,7 +45,7 @@ class _SenderState:
         self.seen = 0
 
     def fresh(self, counter: int) -> bool:
-        """Whether a counter is new and not older than the window."""
+        """Whether a packet counter is unseen and not too old for the replay window."""
         if counter > self.highest:
             return True
         behind = self.highest - counter
@@ -96,7 +96,10 @@ class PacketCipher:
         return prefix + self._own.encrypt(nonce, data, prefix)
 
     def open(self, sealed: bytes) -> DecryptedPacket | None:
-        """Decrypts a packet. Counts and returns None for a forgery, replay or wrong key ID."""
+        """Decrypts a packet, or returns None if it is forged, replayed or has the wrong key ID.
+
+        Each rejection increments a counter.
+        """
         if len(sealed) < SEAL_BYTES:
             self.refused_forged += 1
             return None

@@ -1,5 +1,8 @@
 """Validates and filters sensor readings, and predicts the temperature.
 
+T is the die temperature, T_in the inlet temperature, P the power, R the thermal resistance and C
+the heat capacity.
+
 T_f is a 2 s exponential moving average, and the prediction is T̂ = T_f + lead · slope. The slope is
 a 3 s average for the heat sink (T − R_die·P): the die follows power within seconds, so its slope
 would make a load step look like a fan failure. R is learned as (T − T_in)/P while the slope is
@@ -185,7 +188,7 @@ class ThermalEstimate:
         """Returns the temperature change expected from power since the reading last changed.
 
         Under constant load, a working sensor with 1 K resolution can stay unchanged for minutes
-        while R is relearned, so model error alone does not mean it is stuck.
+        while the thermal resistance is relearned, so model error alone does not mean it is stuck.
         """
         return self.resistance_k_per_w * abs(self.power_w - self._power_then_w)
 
@@ -209,7 +212,10 @@ class ThermalEstimate:
         self._fault_s = self._fault_s + dt_s if failing else 0.0
 
     def momentary_resistance(self) -> float:
-        """Returns (T − T_in) / (P − C·slope), in K/W, within the settings' bound."""
+        """Returns the instantaneous thermal resistance in K/W, capped at the configured maximum.
+
+        This is (die − inlet temperature) / (power − heat capacity · temperature slope).
+        """
         rise_k = self.t_c - self.inlet_c
         return momentary_resistance(self._settings, rise_k, self.power_w, self.slope_k_per_s)
 
@@ -219,11 +225,14 @@ class ThermalEstimate:
         return self._fault_s >= self._settings.fault_confirm_s
 
     def learn_fault(self) -> None:
-        """Adopts the instantaneous resistance, because a failed fan will not recover."""
+        """Raises the learned thermal resistance to its instantaneous value after a fan failure.
+
+        Skips the usual smoothing, because a failed fan will not recover.
+        """
         self.resistance_k_per_w = max(self.resistance_k_per_w, self.momentary_resistance())
 
     def time_to_trip_s(self) -> float:
-        """Returns the predicted time to trip, or infinity if the temperature is not rising.
+        """Returns the predicted seconds until the temperature limit, or infinity if not heating.
 
         Extrapolates linearly. If the instantaneous resistance implies an equilibrium above trip,
         returns the larger of the linear and exponential estimates.
@@ -245,7 +254,10 @@ class ThermalEstimate:
 
 
 def measured_resistance(settings: HeatSettings, rise_k: Number, power_w: Number) -> Number:
-    """Returns the die-to-inlet resistance implied by a steady state, clamped."""
+    """Returns the steady-state thermal resistance in K/W, clamped to the configured range.
+
+    `rise_k` is the die temperature minus the inlet temperature.
+    """
     minimum, maximum = settings.resistance_min_k_per_w, settings.resistance_max_k_per_w
     return at_most(at_least(rise_k / power_w, minimum), maximum)
 
@@ -253,7 +265,11 @@ def measured_resistance(settings: HeatSettings, rise_k: Number, power_w: Number)
 def momentary_resistance(
     settings: HeatSettings, rise_k: Number, power_w: Number, slope_k_per_s: Number
 ) -> Number:
-    """Returns (T − T_in) / (P − C·slope), in K/W, within the settings' bound."""
+    """Returns the instantaneous thermal resistance in K/W, capped at the configured maximum.
+
+    Divides `rise_k` (die minus inlet temperature) by the power that is dissipated rather than
+    stored: power − heat capacity · temperature slope.
+    """
     rise_k = at_least(rise_k, RISE_K_MIN)
     net_w = power_w - settings.capacity_j_per_k * slope_k_per_s
     return rise_k / at_least(net_w, rise_k / settings.resistance_max_k_per_w)

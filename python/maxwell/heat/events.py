@@ -119,7 +119,7 @@ class Distress(NamedTuple):
 
 
 class Alarm(NamedTuple):
-    """Notification that this node raised or received a zone alarm."""
+    """Notification that a cooling or power zone is failing, from this node or a peer."""
 
     zone: int
     own: bool

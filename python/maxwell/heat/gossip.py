@@ -287,7 +287,10 @@ class GossipView:
             self.proofs.append(first + second)
 
     def receive_proof(self, data: bytes) -> None:
-        """Verifies an equivocation proof and bans the offender. Ignores invalid proofs."""
+        """Bans a node given proof that it signed two different entries with one sequence number.
+
+        Ignores invalid proofs.
+        """
         if len(data) != 2 * SIGNED_BYTES:
             self._counters.malformed += 1
             return

@@ -75,7 +75,7 @@ class Entry(NamedTuple):
 
     @property
     def ln_price(self) -> float:
-        """Natural logarithm of the price over cost; infinite when the node is closed."""
+        """The energy price as ln(price / cost); infinite if the node accepts no work."""
         raw = self.ln_price_milli
         return float("inf") if raw == LN_PRICE_CLOSED else raw / 1_000
 

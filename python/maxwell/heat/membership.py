@@ -183,7 +183,7 @@ class Swim:
         return [self._message(other, Kind.PING_REQUEST, target) for other in chosen]
 
     def _fail(self, now_ms: int, target: int) -> None:
-        """Handles a probe timeout: worsens local health and suspects the target."""
+        """Marks an unresponsive node as suspect and lengthens this node's probe timeouts."""
         self.health = min(self.health + 1, HEALTH_MAX)
         self._target = None
         member = self._members.get(target)
@@ -227,7 +227,10 @@ class Swim:
             del self._updates[next(iter(self._updates))]
 
     def _gossip(self, to: int) -> bytes:
-        """Encodes pending updates. A suspicion of the recipient goes first, for refutation."""
+        """Encodes pending membership updates for a packet to node `to`.
+
+        If `to` is suspected of having failed, that update goes first so that `to` can refute it.
+        """
         suspect = self._members.get(to)
         if suspect is not None and suspect.status == SUSPECT:
             self._updates = {to: self._updates.get(to, 1), **self._updates}
@@ -243,7 +246,7 @@ class Swim:
         return b"".join(parts)
 
     def _encode_status(self, node: int, copies: int) -> list[bytes]:
-        """Encodes a node's status, plus a witness marker if another node observed it."""
+        """Encodes a node's status, naming the peer that reported its failure, if there is one."""
         if node == self._node:
             return [UPDATE.pack(node, self.incarnation, ALIVE)]
         member = self._members.get(node)

@@ -95,7 +95,7 @@ class HeatNode(EvacuationLayer):
         return self.out
 
     def on_reading(self, now_ms: int, reading: Reading) -> None:
-        """Updates estimate, price and state."""
+        """Updates the thermal estimate, energy price and node state from a sensor reading."""
         dt, h = self.measure(now_ms, reading)
         self.plane.expire(now_ms)
         self._update_state(now_ms, dt, h, self.load_w())

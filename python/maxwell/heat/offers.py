@@ -94,7 +94,10 @@ def offered_w(settings: HeatSettings, free_w: float) -> int:
 def refill_evacuation_budget(
     budget: float, processes: int, dt_s: float, settings: HeatSettings
 ) -> float:
-    """Refills the migration budget, by default at 25 % of the initial processes a second."""
+    """Returns the number of processes allowed to migrate after `dt_s` more seconds.
+
+    By default, `budget` grows each second by 25 % of `processes`, the count when evacuation began.
+    """
     return budget + settings.leave_per_s * dt_s * processes
 
 

@@ -26,18 +26,22 @@ SMALL_PART: Final = 0.6
 
 
 def relative_heat(settings: HeatSettings, t_c: Number) -> Number:
-    """Returns h = (T − T_ref)/(T_trip − T_ref), at least 0 and at most 2."""
+    """Normalises a temperature so that `reference_c` is 0 and `trip_c` is 1; clamped to 0 to 2."""
     h = (t_c - settings.reference_c) / (settings.trip_c - settings.reference_c)
     return at_most(at_least(h, 0.0), 2.0)
 
 
 def target_ln_price(settings: HeatSettings, h: Number, h_reference: float) -> Number:
-    """Returns ln p* over cost; `h` and `h_reference` are relative heats."""
+    """Returns the energy price that a node should move towards, as ln(price / cost).
+
+    `h` is the node's normalised temperature (see `relative_heat`), and `h_reference` is the value
+    that it is compared with.
+    """
     return _barrier(settings, h) + settings.kappa * (h - h_reference)
 
 
 def price_impact_ln(settings: HeatSettings, h: Number, rise: Number) -> Number:
-    """Returns the log price increase when relative heat grows from `h` by `rise`."""
+    """Returns the log price increase when the normalised temperature `h` grows by `rise`."""
     after = _barrier(settings, h + rise)
     return after - _barrier(settings, h) + settings.believed_kappa * rise
 
@@ -55,7 +59,7 @@ def next_ln_price(settings: HeatSettings, ln_price: Number, target: Number, dt_s
 
 
 def mean_share(settings: HeatSettings, nodes: int) -> float:
-    """Returns the weight of the peers' mean heat in the price reference.
+    """Returns the weight of the peers' mean temperature in the baseline used for pricing.
 
     The weight is full at forty nodes and falls to 60 % at ten, because a small cluster has too few
     peers to average out a dishonest one.
@@ -65,7 +69,7 @@ def mean_share(settings: HeatSettings, nodes: int) -> float:
 
 
 class PriceLaw:
-    """The slew-limited price of one node."""
+    """Tracks a node's temperature-dependent energy price and limits its rate of change."""
 
     __slots__ = ("_settings", "ln_price")
 
@@ -74,7 +78,7 @@ class PriceLaw:
         self.ln_price = 0.0
 
     def step(self, dt_s: float, h: float, h_reference: float) -> float:
-        """Moves the price towards its target and returns ln p."""
+        """Moves the price towards the target for normalised temperature `h`; returns its log."""
         target = target_ln_price(self._settings, h, h_reference)
         self.ln_price = next_ln_price(self._settings, self.ln_price, target, dt_s)
         return self.ln_price
@@ -96,8 +100,9 @@ def reserve_ppm(base_ppm: int, ln_price: float) -> int:
 def redecide_s(settings: HeatSettings, movable_w: Number, delay_s: float) -> Number:
     """Returns T_re, the mean interval between a process's migration decisions.
 
-    The loop gain is K = 2·L·κ·(R/ΔT)/(T_re·s). T_re is chosen so that K·D equals `loop_gain` for
-    the measured load L and delay D (0.5 gives a phase margin of 61° and a gain margin of 3.1).
+    The loop gain is K = 2·L·κ·(R/ΔT)/(T_re·s); `maxwell.heat.stability.loop_gain_per_s` defines the
+    symbols. T_re is chosen so that K·D equals `loop_gain` for the measured load L and delay D (0.5
+    gives a phase margin of 61° and a gain margin of 3.1).
     """
     span = settings.trip_c - settings.reference_c
     gain = 2 * movable_w * settings.kappa * settings.resistance_k_per_w / span

@@ -1,5 +1,7 @@
 """Stability margins of the price loop, modelled as a delayed integrator K·e^(−sD)/s.
 
+K is the loop gain, D the delay, τ the heat sink's time constant and s the Laplace variable.
+
 Pricing on predicted temperature cancels the heat sink's lag. Pricing on current temperature gives
 K·e^(−sD)/(s(1+sτ)), whose phase margin is only a few degrees. Both cases are solved numerically;
 `maxwell lab heat --gain` checks them in simulation.
@@ -50,5 +52,10 @@ def loop_gain_per_s(
     *, movable_w: float, kappa: float, resistance_k_per_w: float, span_k: float, redecide_s: float,
     softness_ln: float,
 ) -> float:  # fmt: skip
-    """Returns K = 2·L·κ·(R/ΔT)/(T_re·s), 1/s."""
+    """Returns the gain of the feedback loop between price and migration, in 1/s.
+
+    K = 2·L·κ·(R/ΔT)/(T_re·s), where L is the movable load, κ the price gain, R the thermal
+    resistance, ΔT the span from reference to trip temperature, T_re the interval between migration
+    decisions and s the log price saving at which a process always tries to migrate.
+    """
     return 2 * movable_w * kappa * resistance_k_per_w / span_k / (redecide_s * softness_ln)

@@ -19,12 +19,12 @@ WAKE_BACKOFF_MAX: Final = 16
 
 
 def is_hot(settings: HeatSettings, t_c: Number) -> BoolLike:
-    """Returns whether the temperature alone is close enough to trip to trigger distress."""
+    """Returns whether `t_c` is close enough to the temperature limit to start an evacuation."""
     return t_c > settings.trip_c - settings.distress_below_trip_k
 
 
 def is_warming(settings: HeatSettings, t_c: Number, slope_k_per_s: Number) -> BoolLike:
-    """Returns whether the node is warm and heating fast enough to check its time to trip."""
+    """Returns whether the node is warm and heating fast enough to be at risk of overheating."""
     return (t_c > settings.distress_floor_c) & (slope_k_per_s > settings.distress_slope_k_per_s)
 
 
@@ -97,7 +97,10 @@ class DistressStateMachine:
         self._ramp_from_ms = now_ms
 
     def ramp(self, now_ms: int) -> float:
-        """Returns the available fraction of the headroom, which grows 10 % every 10 s."""
+        """Returns the fraction of its spare power that the node may fill after overheating.
+
+        By default, the fraction grows by 0.1 every 10 s until it reaches 1.
+        """
         if self._ramp_from_ms is None:
             return 1.0
         share = self._settings.ramp_per_10s * (1 + (now_ms - self._ramp_from_ms) // 10_000)

@@ -34,7 +34,7 @@ BAND: Final = (0.004, 0.0025, 0.0015)
 
 
 class PlantModel(msgspec.Struct, frozen=True, kw_only=True):
-    """Physical constants of a server type. The module docstring gives the equations."""
+    """Thermal, power, fan and sensor constants of a simulated server type."""
 
     trip_c: float = 90.0
     idle_w: float = 100.0
@@ -62,7 +62,9 @@ class PlantModel(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def cooling_cop(supply_c: float) -> float:
-    """Returns the coefficient of performance of a chilled-water plant (term 3).
+    """Returns the watts of heat that a chilled-water plant removes per watt of electricity.
+
+    This coefficient of performance (CoP) rises with the supply air temperature `supply_c`, in °C.
 
     >>> round(cooling_cop(22.0), 2)
     3.77
@@ -73,7 +75,7 @@ def cooling_cop(supply_c: float) -> float:
 def recirculation_matrix(
     interference: NDArray[np.float64], flow_m3_per_s: NDArray[np.float64]
 ) -> NDArray[np.float64]:
-    """Returns the heat recirculation matrix D, in K/W.
+    """Returns the matrix of each node's inlet temperature rise per watt of each node, in K/W.
 
     Args:
         interference: (n, n) matrix; A[i, j] is the fraction of i's exhaust that enters j.
@@ -84,7 +86,7 @@ def recirculation_matrix(
 
 
 def band_matrix_row(nodes: int) -> list[dict[int, float]]:
-    """Returns each node's neighbours and recirculation coefficients, nearest first."""
+    """Returns, per node, how much each neighbour's exhaust warms its inlet (K/W), nearest first."""
     rows: list[dict[int, float]] = []
     for i in range(nodes):
         row: dict[int, float] = {}

@@ -150,5 +150,5 @@ class PushSum:
         self.weight += weight
 
     def mean(self) -> float:
-        """The estimate of the mean."""
+        """Returns this node's current estimate of the cluster-wide mean."""
         return self.sum / self.weight if self.weight > 1e-12 else self._last

@@ -1,4 +1,4 @@
-"""Experiments that compare the market with conventional, value-blind schedulers.
+"""Experiments that compare Maxwell's auction with schedulers that ignore the value of work.
 
 `scientist_vs_leech` runs productive guests (scientists) and wasteful ones (leeches) under each
 scheduler and compares verified results per joule. `leech_sweep` repeats it over leech counts and

@@ -1,10 +1,10 @@
 """Simulates the auction's fairness and tests whether any strategy beats honest bidding.
 
-Uses the reference auction (`maxwell.reference`) and the node's bid rule: urgency times purse
-divided by horizon, raised to the floor price. A low-urgency bid that is raised keeps the weight of
-its original value. Every account wants every slice and values it at its current urgency, which
-varies over time. A slice costs one credit, total income pays for one slice per round, and 30 % of
-the premium is refunded equally.
+Uses the reference auction (`maxwell.reference`) and the node's bid rule: urgency times balance
+divided by the number of slices that the balance should last, raised to the floor price. A
+low-urgency bid that is raised keeps the weight of its original value. Every account wants every
+slice and values it at its current urgency, which varies over time. A slice costs one credit, total
+income pays for one slice per round, and 30 % of the premium is refunded equally.
 
 One account then deviates, and all accounts' value is compared with an honest run of the same seed.
 The control is stride scheduling with free, self-declared urgency as tickets.
@@ -190,7 +190,9 @@ def market(
     parts: int = 1,
     is_weighted: bool = True,
 ) -> Outcome:
-    """Simulates auctions with account 0 using `declares` and split into `parts` bidders.
+    """Simulates auctions in which account 0 may misreport its urgency or pose as many bidders.
+
+    Account 0 reports the urgencies in `declares` and splits its income among `parts` bidders.
 
     Bids below the floor are raised to it. With `is_weighted`, raised bids of calm accounts get a
     lower weight, as on a real node.
@@ -240,7 +242,7 @@ def stride(
     declares: Strategy = HONEST,
     parts: int = 1,
 ) -> Outcome:
-    """Simulates stride scheduling with declared urgencies as tickets."""
+    """Simulates stride scheduling, with CPU shares proportional to self-reported urgency."""
     del incomes  # Stride scheduling ignores income.
     urgencies = urgency_schedule(seed, turns)
     owners = list(range(ACCOUNTS)) + [0] * (parts - 1)

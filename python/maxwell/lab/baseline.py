@@ -1,8 +1,8 @@
 """Runs an experiment's guests as OS processes under a conventional scheduler.
 
 Accounting matches the market run: energy is guest CPU time times core power, counted once all
-guests are ready, and the same resolver verifies results. The parent's time for reading, verifying
-and scheduling is reported as `control_uj`.
+guests are ready, and the same verifier checks results. The parent's time for reading, verifying and
+scheduling is reported as `control_uj`.
 """
 
 from __future__ import annotations
@@ -217,7 +217,7 @@ class BaselineRunner:
                 self._check_alive(self._workers)
 
     def _flush(self) -> None:
-        """Collects final results and stops all guests. The flush counts as guest time."""
+        """Collects final results and stops all workloads, counting the CPU time as theirs."""
         for worker in self._workers:
             if worker.outcome == "survived":
                 worker.flush()
@@ -262,7 +262,7 @@ class BaselineRunner:
     # Shutdown.
 
     def _kill(self) -> None:
-        """Kills the zygote's process group and reaps the zygote."""
+        """Kills the fork server (zygote) and the workloads in its process group, then reaps it."""
         if self._zygote.poll() is None:
             with suppress(ProcessLookupError):
                 os.killpg(self._zygote.pid, signal.SIGKILL)

@@ -1,4 +1,4 @@
-"""The scientist-vs-leech experiment: runs the same guests under each scheduler in turn."""
+"""Compares schedulers on the same useful (scientist) and wasteful (leech) workloads."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def scientist_vs_leech(
 
 
 def _secondary_plan(plan: Plan) -> Plan:
-    """Returns the plan with the energy target of the secondary baselines."""
+    """Returns the plan with the energy target for schedulers other than `market` and `metered`."""
     given = plan.others_joules_per_core
     joules = plan.joules_per_core if given is None else given
     return msgspec.structs.replace(plan, joules_per_core=joules)
@@ -203,7 +203,9 @@ def _run_baseline(
 
 
 def solo_cost(plan: Plan, model: EnergyModel) -> int:
-    """Measures µJ per result for a single scientist on the metered baseline.
+    """Measures the µJ per prime found by one prime-search workload running alone.
+
+    Uses the `metered` baseline, in which Wasmtime counts fuel.
 
     Raises:
         LabError: MX1951 if the scientist produces no results.

@@ -54,7 +54,7 @@ PUBLISHED_DIR: Final = "/published"
 
 
 class GuestSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """One guest of the experiment."""
+    """The Wasm module, arguments and core of one workload in the experiment."""
 
     name: str
     kind: Literal["scientist", "miner", "spin", "imitator"]
@@ -66,7 +66,7 @@ class GuestSpec(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_parasite(self) -> bool:
-        """Whether the guest is a leech."""
+        """Whether the workload is a leech, which uses energy without doing useful work."""
         return self.kind != "scientist"
 
 
@@ -131,7 +131,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def others_target_uj(self) -> int:
-        """Total energy target of each secondary baseline run."""
+        """Total energy at which a run ends, for schedulers other than `market` and `metered`."""
         return round(self._others * 1_000_000) * self.cores
 
     @property
@@ -143,11 +143,11 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def last(self) -> int:
-        """The last number that the sponsor pays for."""
+        """The inclusive end of the range in which primes earn a reward."""
         return self.first + self.cores * SPAN - 1
 
     def guests(self) -> tuple[GuestSpec, ...]:
-        """Returns the scientists, followed by the leeches assigned round-robin to cores."""
+        """Returns the useful workloads (one per core), then the wasteful ones, spread evenly."""
         guests = [
             GuestSpec(
                 name=f"scientist-{lane + 1}",

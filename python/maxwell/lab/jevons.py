@@ -105,7 +105,10 @@ def jevons(
 
 
 def node(efficiency: int) -> Usage:
-    """Runs four scientists for three seconds under a binding power cap; counts primes."""
+    """Runs four prime searches for three seconds on a node limited by its power cap.
+
+    Returns the energy used and the number of primes found.
+    """
     from maxwell.config import parse_fleet
     from maxwell.runner.fleet import run_fleet
 

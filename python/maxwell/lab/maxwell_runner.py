@@ -136,7 +136,7 @@ def _process(side: str, plan: Plan, guest: GuestSpec, folder: Path) -> dict[str,
 
 
 def _own_cpu_ns() -> int:
-    """Returns the CPU time of this process and its exited children, including cells."""
+    """Returns the CPU time of this process and its exited children, including workers."""
     children = resource.getrusage(resource.RUSAGE_CHILDREN)
     return time.process_time_ns() + int((children.ru_utime + children.ru_stime) * 1e9)
 

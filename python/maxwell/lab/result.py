@@ -1,4 +1,4 @@
-"""Result types of the scientist-vs-leech experiment. Energy is in integer microjoules."""
+"""Results of comparing schedulers on useful and wasteful workloads. Energy is in integer µJ."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ class Side(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def parasite_share(self) -> float:
-        """Fraction of the energy consumed by leeches."""
+        """Fraction of the energy consumed by workloads that do no useful work (leeches)."""
         return self.parasites_uj / self.energy_uj if self.energy_uj else 0.0
 
     @property
@@ -103,7 +103,10 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def ceiling(self) -> float:
-        """The theoretical maximum efficiency ratio: leeches + 1."""
+        """The theoretical maximum of the market's results per joule relative to a baseline.
+
+        With N wasteful workloads (leeches) per useful one, the maximum is N + 1.
+        """
         return self.leeches + 1.0
 
     def ratio(self, baseline: str) -> float | None:
@@ -141,7 +144,7 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def side_to_builtins(side: Side) -> dict[str, object]:
-    """Converts a `Side` to a dictionary that includes its derived metrics."""
+    """Converts one scheduler's results to a dictionary that includes the derived metrics."""
     plain = cast("dict[str, object]", msgspec.to_builtins(side))
     plain["results_per_joule"] = side.results_per_joule
     plain["parasite_share"] = side.parasite_share

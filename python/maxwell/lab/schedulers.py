@@ -127,7 +127,7 @@ class Quota:
 
 
 class Stride:
-    """Stride scheduling with equal tickets and one queue per core."""
+    """Shares each core equally by running its least-served process (stride scheduling)."""
 
     description = f"stride scheduling, equal tickets, quantum {TICK_NS // 1_000_000} ms, by signals"
 
@@ -139,7 +139,7 @@ class Stride:
         self._queues = [StrideQueue(lane) for lane in lanes if lane]
 
     def tick(self, now_ns: int) -> bool:
-        """Switches each core to the process with the lowest pass value."""
+        """Switches each core to the process that has used the least CPU time."""
         del now_ns
         for queue in self._queues:
             queue.reschedule()
@@ -150,7 +150,7 @@ class Stride:
 
 
 class StrideQueue:
-    """One core's run queue. With equal tickets, a process's pass is its CPU time."""
+    """One core's run queue, which always runs the process that has used the least CPU time."""
 
     def __init__(self, workers: Sequence[Worker]) -> None:
         assert workers

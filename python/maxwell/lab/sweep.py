@@ -1,4 +1,7 @@
-"""Repeats the experiment over leech counts and seeds, with confidence intervals."""
+"""Repeats the scheduler comparison over seeds and numbers of wasteful workloads (leeches).
+
+Reports means with confidence intervals.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ KINDS_AT: Final = 1
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):
-    """Results for one leech count, leech kind and baseline, aggregated over seeds."""
+    """Results for one baseline and one number and kind of wasteful workloads, over all seeds."""
 
     leeches: int
     kind: Kind
@@ -86,7 +89,7 @@ def leech_sweep(
     on_run: Callable[[Plan, int, int], None] | None = None,
     on_side: Callable[[str], None] | None = None,
 ) -> Sweep:
-    """Runs the experiment for each leech count and seed.
+    """Runs the scheduler comparison for each seed and number of wasteful workloads (leeches).
 
     Args:
         plan: the base plan; its `leeches` and `seed` are overridden.

@@ -1,4 +1,4 @@
-"""Plots efficiency ratios and the leeches' energy share against the leech count.
+"""Plots efficiency and wasted energy against the number of wasteful workloads (leeches).
 
 The output is byte-for-byte reproducible for a given matplotlib version.
 """
@@ -43,7 +43,7 @@ def figure_svg(sweep: Sweep) -> bytes:
 
 
 def _main_rows(sweep: Sweep) -> list[Row]:
-    """Returns the rows of the leech kind that covers the most leech counts."""
+    """Returns the rows for the kind of wasteful workload tested at the most different counts."""
     rows = list(sweep.rows)
     counts: dict[str, set[int]] = {}
     for row in rows:
@@ -55,7 +55,10 @@ def _main_rows(sweep: Sweep) -> list[Row]:
 
 
 def _draw_ratios(axes: Axes, rows: list[Row]) -> None:
-    """Plots the market's efficiency relative to each baseline, and the N + 1 ceiling."""
+    """Plots the market's results per joule relative to each baseline.
+
+    Also draws the theoretical maximum, N + 1 for N wasteful workloads per useful one.
+    """
     numbers = sorted({row.leeches for row in rows}) or [0, 1]
     axes.plot(numbers, [n + 1 for n in numbers], color=INK, linewidth=1.0, label="ceiling, N + 1")
     axes.plot(
@@ -86,7 +89,7 @@ def _draw_ratios(axes: Axes, rows: list[Row]) -> None:
 
 
 def _draw_shares(axes: Axes, rows: list[Row]) -> None:
-    """Plots the leeches' energy share under the market and the metered baseline."""
+    """Plots the wasteful workloads' share of energy under the market and the metered baseline."""
     own = sorted((row for row in rows if row.baseline == "metered"), key=lambda r: r.leeches)
     numbers = [row.leeches for row in own] or [0, 1]
     for label, colour, values in (

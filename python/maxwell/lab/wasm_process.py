@@ -1,7 +1,7 @@
 """Runs a baseline guest in its own OS process on unmodified Wasmtime.
 
-Uses the `wasmtime` PyPI package with its defaults, without Maxwell's instruction prices, slices or
-purses. The `maxwell` imports are minimal: `report` forwards results
+Uses the `wasmtime` PyPI package with its defaults, without Maxwell's instruction prices, time
+slices or balances. The `maxwell` imports are minimal: `report` forwards results
 (`maxwell.lab.result_ring_buffer`), `sleep` sleeps, and the rest return constants.
 """
 

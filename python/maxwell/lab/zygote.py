@@ -23,7 +23,7 @@ REQUEST_BYTES_MAX: Final = 1 << 22
 
 
 class LaunchRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """A request to the zygote to launch guests."""
+    """A request to the fork server (zygote) to start one process per workload."""
 
     metered: bool
     guests: tuple[GuestLaunchSpec, ...]

@@ -19,7 +19,7 @@ FREE_BYTES_MIN = 1_000_000_000
 
 
 def prepare(cache: Path, *, force: bool = False, runner: Path | None = None) -> None:
-    """Runs every stale step.
+    """Downloads or builds the example fleet's inputs that are missing or out of date.
 
     Args:
         cache: Maxwell's cache directory.

@@ -1,4 +1,4 @@
-"""Synthesises the example fleet's netlist by running Yosys as a guest."""
+"""Synthesises the example fleet's FPGA netlist by running Yosys as a WebAssembly workload."""
 
 from __future__ import annotations
 
@@ -44,7 +44,11 @@ def example_sources() -> Path:
 def synthesis_command(
     runner: Path | None, scratch: Path, script: str, module: Path, mounts: dict[str, Path]
 ) -> list[str]:
-    """Returns the command that runs Yosys as a guest over `mounts` (guest path to host path)."""
+    """Returns the command line that runs `script` in the WebAssembly build of Yosys.
+
+    The command uses the `runner` script if given. Otherwise it uses Maxwell, with a fleet file that
+    this function writes to `scratch`. `mounts` maps sandbox paths to host directories.
+    """
     arguments = ["-q", "-p", script.replace("\n", "; ").strip("; ")]
     if runner is not None:
         pairs = [f"{guest}={host}" for guest, host in mounts.items()]

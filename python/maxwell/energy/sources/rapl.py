@@ -73,7 +73,10 @@ class _Counter:
         return step.reason
 
     def mirrors(self, other: _Counter, late_ns: int) -> bool:
-        """Whether both values could come from one counter read twice within `late_ns`."""
+        """Whether this zone and `other` appear to expose the same hardware counter.
+
+        Their last values must differ by no more than the zone could consume in `late_ns`.
+        """
         if self.last is None or other.last is None or self.zone.kind != other.zone.kind:
             return False
         difference = abs(self.last.counter_uj - other.last.counter_uj)
@@ -163,7 +166,7 @@ class RaplSource:
         self._reported_uj, self._window_ns = 0, now_ns
 
     def _is_duplicate(self, counter: _Counter, late_ns: int) -> bool:
-        """Whether the counter duplicates that of an earlier package."""
+        """Whether `counter` reports the same hardware counter as an earlier CPU package."""
         if counter.zone.kind == "dram":
             return False
         earlier = self._counters[: self._counters.index(counter)]
@@ -174,7 +177,10 @@ class RaplSource:
         )
 
     def _split_duplicates(self, late_ns: int) -> int:
-        """Separates diverged duplicates; returns their omitted µJ from earlier windows."""
+        """Resumes counting CPU packages that looked like duplicates but now report other values.
+
+        Returns their energy that was left out of earlier measurement windows, in µJ.
+        """
         backfill_uj = 0
         if any(counter.last is None for counter in self._counters):
             return backfill_uj

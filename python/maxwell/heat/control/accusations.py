@@ -1,4 +1,4 @@
-"""Detects and quarantines peers whose reported power contradicts their metered outlet."""
+"""Quarantines peers whose reported power differs from that measured at their power outlet."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class AccusationLayer(HostStateLayer):
         self._accusation_tokens = ACCUSATION_BURST
 
     def _check_outlets(self, now_ms: int, outlets: Callable[[int], float | None]) -> None:
-        """Accuses neighbours whose reported power contradicts their metered outlet."""
+        """Accuses neighbours whose reported power differs from their power outlet's meter."""
         for node in self.plane.near:
             known = self.plane.table.get(node)
             outlet_w = None if known is None else outlets(node)

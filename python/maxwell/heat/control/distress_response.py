@@ -71,7 +71,10 @@ class DistressResponseLayer(MigrationLayer):
         self._maybe_offer(now_ms, rumour)
 
     def _maybe_offer(self, now_ms: int, rumour: Rumour) -> None:
-        """Randomly schedules a capacity offer, so that about sixteen recipients respond."""
+        """Decides at random whether to schedule a capacity offer to an overheating peer.
+
+        The probability is chosen so that about sixteen recipients of its distress message respond.
+        """
         entry = rumour.entry
         if entry.wanted_w == 0 or entry.node in self._offers_due:
             return
@@ -95,7 +98,7 @@ class DistressResponseLayer(MigrationLayer):
     # --- alarms -----------------------------------------------------------------------------
 
     def _maybe_alarm(self, now_ms: int) -> None:
-        """Raises a zone alarm when this node and two others of its zone are in distress."""
+        """Raises a zone alarm if this node and two others in its zone are evacuating load."""
         if self.machine.state not in (State.DISTRESS, State.DRAINING):
             return
         for node in [n for n, at in self._distressed.items() if now_ms - at > ALARM_TTL_MS]:
@@ -147,5 +150,8 @@ class DistressResponseLayer(MigrationLayer):
         return self.law.ln_price - self.settings.offer_discount_ln
 
     def _offerable_w(self) -> float:
-        """Returns the power to offer next. Simulated dishonest nodes override this."""
+        """Returns the spare power to offer to an overheating peer.
+
+        Simulated dishonest nodes override this.
+        """
         return offered_w(self.settings, self._headroom_w - self.admission.reserved_w())

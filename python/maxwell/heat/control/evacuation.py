@@ -73,7 +73,7 @@ class EvacuationLayer(DistressResponseLayer):
         return self.machine.distress_reason(self.estimate)
 
     def _enter(self, now_ms: int, state: State, reason: str) -> None:
-        """Enters distress or draining, closes admission and notifies peers."""
+        """Enters the DISTRESS or DRAINING state, stops accepting processes and notifies peers."""
         if reason == "fan":
             self.estimate.learn_fault()
         self.machine.enter(now_ms, state, reason)
@@ -148,7 +148,10 @@ class EvacuationLayer(DistressResponseLayer):
 
     @property
     def is_near_trip(self) -> bool:
-        """Whether a thermal trip is so close that all processes must stop despite offers."""
+        """Whether the node is about to reach its temperature limit.
+
+        If so, all processes must stop, even those that peers have offered to take.
+        """
         settings, estimate = self.settings, self.estimate
         left_k = settings.trip_c - estimate.t_c
         soon = estimate.time_to_trip_s() < settings.freeze_time_to_trip_s
@@ -178,7 +181,10 @@ class EvacuationLayer(DistressResponseLayer):
                 )
 
     def _price_out(self, now_ms: int) -> None:
-        """Freezes the lowest-value process that has bid below the price for `unpaid_s`."""
+        """Freezes the lowest-value process that can no longer afford this node's energy price.
+
+        A process qualifies once its maximum bid has been below the price for `unpaid_s` seconds.
+        """
         if self.machine.state not in (State.OK, State.WARM):
             return
         ln_price = self.law.ln_price
@@ -207,7 +213,10 @@ class EvacuationLayer(DistressResponseLayer):
         self.book.add(Offer(sender, deal.deal, deal.watts, ln_price, now_ms + ttl_ms))
 
     def _offered_ln_price(self, now_ms: int, sender: int, deal: ReservationMessage) -> float:
-        """Returns an offer's log price, floored at the average if the sender is distrusted."""
+        """Returns the log energy price of a peer's capacity offer.
+
+        If the peer is suspected of false reports, the result is at least the peers' average price.
+        """
         ln_price = deal.ln_price_milli / 1_000
         if self.quarantine.is_distrusted(now_ms, sender):
             ln_price = max(ln_price, self._average_ln_price())

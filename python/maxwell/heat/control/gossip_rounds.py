@@ -38,7 +38,7 @@ class GossipLayer(AccusationLayer):
         self._membership_ticks = 0
 
     def add_seeds(self, nodes: list[int]) -> None:
-        """Adds nodes to contact while the view is empty, keeping the latest sixteen."""
+        """Adds bootstrap nodes to contact when few peers are known, keeping the latest sixteen."""
         for node in nodes:
             if node != self.node and node not in self._seeds:
                 self._seeds = (*self._seeds, node)[-SEEDS_MAX:]
@@ -69,7 +69,7 @@ class GossipLayer(AccusationLayer):
         self._spread_accusation()
 
     def _mean_heat(self, now_ms: int) -> None:
-        """Updates the peers' mean heat h̄ and the estimated control loop delay."""
+        """Updates the peers' mean normalised temperature and the estimated control loop delay."""
         settings = self.settings
         known = list(self.plane.table.values())
         if self.counters.quarantined:

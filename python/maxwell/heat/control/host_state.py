@@ -99,8 +99,8 @@ class HostStateLayer(MessagingLayer):
     def delivered(self, now_ms: int, process: int, ratio: float) -> None:
         """Records the fraction of paid-for work that a process received on this node.
 
-        Below 90 %, the process adds a penalty to this node's log price (by default 2, for one
-        minute).
+        Below 90 %, the process becomes more likely to migrate: its decisions add a penalty to this
+        node's log price (by default 2, for one minute).
         """
         hosted = self.hosted.get(process)
         if hosted is None or ratio >= 0.9:
@@ -115,7 +115,7 @@ class HostStateLayer(MessagingLayer):
         """Updates the thermal estimate, price and headroom from a sensor reading.
 
         Returns:
-            The seconds since the previous reading, and the relative heat h.
+            The seconds since the previous reading, and the normalised temperature (`own_heat`).
         """
         settings, estimate = self.settings, self.estimate
         dt = estimate.update(now_ms, reading.t_c, reading.power_w, reading.inlet_c)
@@ -137,11 +137,16 @@ class HostStateLayer(MessagingLayer):
         return dt, h
 
     def own_heat(self) -> float:
-        """Returns the relative heat predicted 20 seconds ahead, which drives the price."""
+        """Returns the normalised temperature predicted 20 seconds ahead, which sets the price.
+
+        The value is 0 at the reference temperature and 1 at the thermal trip point.
+        """
         return relative_heat(self.settings, self.estimate.t_hat_c)
 
     def reference_heat(self, h: float) -> float:
-        """Returns the heat at which the relative price term is zero, or `h` without peers.
+        """Returns the normalised temperature against which this node's own, `h`, is priced.
+
+        A node above the reference charges more, and one below it less. Without peers, returns `h`.
 
         The reference blends the peers' mean (weight 0.5, less in small clusters) with a constant.
         It cancels between nodes that see the same mean, so it causes no migrations, and the
@@ -155,7 +160,7 @@ class HostStateLayer(MessagingLayer):
     # Published state.
 
     def posted_ln_price(self, now_ms: int) -> float:
-        """Returns the advertised ln(price / cost), or infinity if admission is closed."""
+        """Returns the advertised energy price as ln(price / cost); infinity if refusing work."""
         del now_ms  # Used by simulator policies.
         if self.admission.closed or self.asleep:
             return inf

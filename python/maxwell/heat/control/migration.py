@@ -31,7 +31,10 @@ class MigrationLayer(GossipLayer):
     # Outgoing migrations.
 
     def _next_decision(self, now_ms: int) -> None:
-        """Schedules the next migration decision: Poisson, once per `redecide_s` per process."""
+        """Schedules the next migration decision after an exponentially distributed delay.
+
+        On average, there is one decision per unfrozen process every `redecide_s` seconds.
+        """
         count = max(1, sum(not p.frozen for p in self.hosted.values()))
         mean_s = redecide_s(self.settings, self.load_w(), self.delay_s) / count
         wait_ms = int(self._rng.expovariate(1 / mean_s) * 1_000) + 1
@@ -49,13 +52,16 @@ class MigrationLayer(GossipLayer):
         self._try_migration(now_ms, ready)
 
     def _try_migration(self, now_ms: int, ready: list[Hosted]) -> None:
-        """Requests the best migration, with probability proportional to its gain."""
+        """Requests the best migration, with a probability proportional to its price saving."""
         found = self._best_move(now_ms, ready)
         if found is not None and self._rng.random() < found[0] / self.settings.softness_ln:
             self._request_reservation(now_ms, found[1], found[2].entry.node)
 
     def _gain(self, now_ms: int, process: Hosted, target: PeerEntry) -> float:
-        """Returns the local log price minus the target's, including penalties."""
+        """Returns how much cheaper `target` is than this node, as a difference of log prices.
+
+        Includes the process's penalties for nodes that delivered less work than it paid for.
+        """
         gain = self.law.ln_price - self._price_at(now_ms, process, target)
         if process.avoid.get(self.node, 0) > now_ms:
             gain += self.settings.penalty_ln
@@ -108,7 +114,10 @@ class MigrationLayer(GossipLayer):
         return price_impact_ln(settings, h, resistance * watts / span_k)
 
     def _average_ln_price(self) -> float:
-        """Returns the log price at the peers' mean heat, the floor for distrusted peers."""
+        """Returns the log energy price of a node at the peers' mean temperature.
+
+        Lower prices from peers suspected of false reports are raised to this value.
+        """
         h_mean = self.h_mean or 0.0
         return target_ln_price(self.settings, h_mean, self.reference_heat(h_mean))
 
@@ -213,7 +222,10 @@ class MigrationLayer(GossipLayer):
         )
 
     def _grant(self, now_ms: int, sender: int, watts: float, free_w: float) -> int | None:
-        """Returns a reservation ID or None. Simulated dishonest nodes override this."""
+        """Reserves power for a peer's process; returns the reservation ID, or None if refused.
+
+        Simulated dishonest nodes override this.
+        """
         if self.asleep:
             return None
         return self.admission.request(now_ms, sender, watts, free_w)

@@ -55,7 +55,7 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def interval(values: Sequence[float]) -> Interval:
-    """Returns mean and 95 % half-width.
+    """Returns the mean of `values` and the half-width of its 95 % confidence interval.
 
     >>> interval([1.0, 2.0, 3.0]).mean
     2.0

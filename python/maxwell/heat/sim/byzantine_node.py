@@ -34,7 +34,7 @@ class ByzantineNode(PolicyNode):
         super()._spread_accusation()
 
     def figures(self, now_ms: int) -> dict[str, float]:
-        """Reports h = 0.1, low power, full headroom and a matching price."""
+        """Returns false metrics: low temperature and power, full headroom and a matching price."""
         settings = self.settings
         t_c = settings.reference_c + LIE_H * (settings.trip_c - settings.reference_c)
         claims = super().figures(now_ms)

@@ -172,7 +172,7 @@ class Simulation:
         self._locations[process.process] = (state, node)
 
     def check_conservation(self) -> None:
-        """Asserts that each process is in exactly one place, and that the sums agree."""
+        """Asserts that each process is on one node and that node loads match their processes."""
         loads = [0.0] * self.config.nodes
         for process in self.workload.processes:
             state, node = self._locations[process.process]
@@ -352,7 +352,7 @@ class Simulation:
         self.metrics.tick(start, TICK_MS / 1_000)
 
     def _guards(self, now_ms: int, die: np.ndarray) -> None:
-        """Steps the guard of each hot or throttled node and applies its power cap."""
+        """Updates the thermal throttle of each hot or throttled node and applies its power cap."""
         plant = self.plant
         if not self.config.policy.guard:
             return

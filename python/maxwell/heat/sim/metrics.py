@@ -233,7 +233,10 @@ class Metrics:
         return scenario.duration_s * 1_000 if quiet else self._fault_ms
 
     def _sample(self, now_ms: int) -> None:
-        """Samples entry ages, in-degrees and loop delay. Called every ten seconds."""
+        """Samples gossip entry ages, how many peers know each node, and the control loop delay.
+
+        Called every ten seconds.
+        """
         sim = self._sim
         degree = [0] * sim.config.nodes
         dead = sim.network.dead
@@ -267,7 +270,10 @@ class Metrics:
                 self._shift = max(self._shift, exp(node.settings.kappa * effect) - 1)
 
     def _lie_effect(self, node: HeatNode) -> float:
-        """Returns a view's reported mean heat minus its true mean heat."""
+        """Returns the error that false reports cause in `node`'s mean of peer temperatures.
+
+        The error is the reported mean minus the true mean, in normalised temperature.
+        """
         sim, settings = self._sim, node.settings
         span = settings.trip_c - settings.reference_c
         reported: list[float] = []
@@ -288,7 +294,7 @@ class Metrics:
     # Reporting.
 
     def finish(self) -> None:
-        """Captures the traffic total before the test alarm adds to it."""
+        """Records the total bytes sent, before `measure_alarm_spread` adds its own traffic."""
         self._total_bytes = self._sim.network.bytes_sent
 
     def measure_alarm_spread(self) -> None:
@@ -320,7 +326,11 @@ class Metrics:
         return float(loads.std(axis=0).mean())
 
     def _spectral_peak(self) -> float | None:
-        """Returns the peak ratio of the mean load power spectrum to its local median."""
+        """Measures load oscillation, or returns None if there are too few samples.
+
+        The result is the highest ratio of the nodes' mean load spectrum to its median at nearby
+        frequencies.
+        """
         if len(self._loads) < SPECTRUM_S_MIN:
             return None
         loads = np.array(self._loads)

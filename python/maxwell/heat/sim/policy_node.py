@@ -54,7 +54,7 @@ class PolicyNode(HeatNode):
     # Guard overrides: throttling, freezing and suspension.
 
     def cap_w(self) -> float:
-        """Returns the power cap, or full power if the policy disables the guard."""
+        """Returns the power cap, or full power if the policy disables thermal throttling."""
         return super().cap_w() if self.policy.guard else self.settings.dynamic_w_max
 
     def _freeze_some(self, now_ms: int, dt_s: float, left: list[Hosted], *, placed: int) -> None:
@@ -124,7 +124,10 @@ class PolicyNode(HeatNode):
     # Pricing overrides: temperature source, mean and discount.
 
     def own_heat(self) -> float:
-        """Returns current or predicted heat per the policy, and updates push-sum if used."""
+        """Returns the normalised temperature, current or predicted as the policy selects.
+
+        Also updates the cluster mean if the policy uses push-sum gossip averaging.
+        """
         h = super().own_heat()
         if not self.policy.predicted:
             h = relative_heat(self.settings, self.estimate.t_c)

@@ -1,4 +1,4 @@
-"""Configures and runs a simulation, with an optional guard-only control run."""
+"""Configures and runs a simulation, and optionally a baseline with local protection only."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def sim_config(
 
 
 def run_config(config: SimConfig) -> tuple[HeatReport, Simulation]:
-    """Runs a simulation, plus a guard-only control run if the scenario requests one."""
+    """Runs a simulation and, if the scenario asks, a baseline with local protection only."""
     simulation = Simulation(config).run()
     report = simulation.metrics.report()
     if config.scenario.twin and config.policy.distress:

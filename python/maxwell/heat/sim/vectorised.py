@@ -206,7 +206,10 @@ class VectorModel:
             self._collect_offers(int(i))
 
     def _collect_offers(self, i: int) -> None:
-        """Collects offers from about 16 of the 120 notified peers, cheapest first."""
+        """Collects capacity offers for overheating node `i`, cheapest first.
+
+        About 16 of the 120 notified peers make an offer.
+        """
         s, policy = self.config.settings, self.config.policy
         if self.config.scenario.gossip_off or not policy.distress:
             self.offers[i] = []
@@ -244,7 +247,10 @@ class VectorModel:
         self.target[p] = j
 
     def _pairs(self, movers: NDArray[np.int64]) -> NDArray[np.int64]:
-        """Picks the cheaper of two random nodes per process by stale data; -1 if none fits."""
+        """Returns a migration target for each process: the cheaper of two random nodes.
+
+        Uses outdated prices to model gossip delay. The target is -1 if neither node has capacity.
+        """
         n, rng = self.config.nodes, self.rng
         pick = rng.integers(0, n, (2, len(movers)))
         age = rng.integers(0, HISTORY, (2, len(movers)))
@@ -270,7 +276,10 @@ class VectorModel:
         return redecide_s(self.config.settings, self.plant.load_w, DELAY_S)
 
     def _market(self) -> None:
-        """Migrates the best candidate of each deciding node to one of two random peers."""
+        """Runs one round of price-driven migration.
+
+        Each node that is due to decide may move its best candidate to one of two random peers.
+        """
         s, n = self.config.settings, self.config.nodes
         ready = self.running & (self.since <= self.now_s - s.residence_s)
         ready &= self.state[self.home] == OK

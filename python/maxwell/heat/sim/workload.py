@@ -59,6 +59,6 @@ class Workload:
             total_w += watts
 
     def value_rate(self, number: int) -> float:
-        """Value of a process's work, credits per microjoule times watts."""
+        """Returns the rate at which a process produces value: its bid (credits/µJ) times watts."""
         process = self.processes[number - 1]
         return exp(process.ln_value) * process.watts

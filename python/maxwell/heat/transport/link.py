@@ -127,7 +127,10 @@ class DatagramLink:
         return RECORD.pack(self._public_key, packed, port)
 
     def _handle_records(self, sender: int, data: bytes, wants_answer: int) -> None:
-        """Stores peer records and, on request, replies with this node's and a random sample."""
+        """Stores received peer keys and addresses.
+
+        If the sender asks, replies with this node's record and those of randomly chosen peers.
+        """
         nodes = self.directory.add_records(data[HEADER_BYTES:])
         if nodes is None:
             self.node.counters.malformed += 1

@@ -54,7 +54,7 @@ class MemoryNetwork:
         heappush(self._events, (at_ms, self._order, node, what))
 
     def run_until(self, limit_ms: int) -> None:
-        """Processes everything that is due before a time."""
+        """Delivers packets and fires timers until virtual time reaches `limit_ms`."""
         while self._events and self._events[0][0] < limit_ms:
             self.now_ms, _, number, what = heappop(self._events)
             node = self.nodes[number]
