@@ -93,7 +93,7 @@ class GuestTrapped(GuestError):
 
 
 class GuestBankrupt(GuestError):
-    """The guest's purse could not pay its rent."""
+    """The workload ran out of credits to pay its rent, the charge for staying in memory."""
 
     default_code = "MX1202"
     exit_code = 120

@@ -55,16 +55,19 @@ LEVELS_PER_OCTAVE = 64
 BID_IN_RESERVES_MAX = 256
 
 Draw = Callable[[int, int], float]
-"""``draw(account, wins)`` is the unit exponential clock of an account after so many wins."""
+"""``draw(account, wins)`` returns a unit exponential sample for an account's random timer."""
 
 
 def grid_level(ppm: int) -> int:
-    """The largest ``j`` with ``2 ** (j / 64) <= ppm``, exactly; ``ppm`` is at least 1."""
+    """Returns a bid's level on the logarithmic bid grid, which has 64 levels per doubling.
+
+    The level is exactly the largest ``j`` with ``2 ** (j / 64) <= ppm``; ``ppm`` is at least 1.
+    """
     return (ppm**LEVELS_PER_OCTAVE).bit_length() - 1
 
 
 def grid_ppm(level: int) -> int:
-    """The least whole bid of a level: ``ceil(2 ** (level / 64))``, exactly."""
+    """Returns the lowest integer bid on a grid level: exactly ``ceil(2 ** (level / 64))``."""
     ppm = int(2.0 ** (level / LEVELS_PER_OCTAVE))
     while ppm**LEVELS_PER_OCTAVE < 1 << level:
         ppm += 1
@@ -74,7 +77,10 @@ def grid_ppm(level: int) -> int:
 
 
 def seeded_draw(seed: int) -> Draw:
-    """Makes a draw that depends on seed, account and wins only; the kernel's is a keyed PRF."""
+    """Returns an exponential sampler that depends only on the seed, account and win count.
+
+    The Rust auction uses a keyed pseudo-random function instead.
+    """
 
     def draw(account: int, wins: int) -> float:
         return random.Random(f"{seed}/{account}/{wins}").expovariate(1.0)  # noqa: S311
@@ -84,7 +90,7 @@ def seeded_draw(seed: int) -> Draw:
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """Who won a slice, and for what: ``floor_ppm <= price_ppm <= bid_ppm``.
+    """The winner and price of one time slice, with ``floor_ppm <= price_ppm <= bid_ppm``.
 
     Attributes:
         winner: The account that won.
@@ -103,7 +109,7 @@ class Decision:
 
 @dataclass(slots=True)
 class Bidder:
-    """An account in the auction; ``e`` is what is left of its clock."""
+    """An account in the auction. ``e`` is the remainder of its random timer at a rate of 1."""
 
     account: int
     e: float
@@ -118,7 +124,7 @@ class Bidder:
 
     @property
     def wait(self) -> float:
-        """Virtual time until the clock rings."""
+        """Virtual time until this bidder's random timer expires. The shortest wait wins."""
         return self.e / self.rate
 
 
@@ -149,23 +155,34 @@ class Auction:
     # The rules.
 
     def rate(self, bidder: Bidder) -> float:
-        """Rule 2: ``(bid * quality) ** (1 / T)``, both on the grid of 64 levels an octave."""
+        """Returns the bidder's timer rate, to which its chance of winning is proportional.
+
+        The rate is ``(bid * quality) ** (1 / temperature)``, where quality is the bid multiplier.
+        Bid and quality are rounded down to a grid of 64 levels per doubling.
+        """
         quality = grid_level(bidder.quality_ppm) - grid_level(PPM)
         score = grid_level(bidder.bid_ppm) + quality - grid_level(self.reserve_ppm)
         # Any common unit will do; the reserve's keeps the numbers small.
         return 2.0 ** (score / LEVELS_PER_OCTAVE / self.temperature)
 
     def floor(self, bidder: Bidder) -> int:
-        """Rule 6: ``max(reserve, rho / quality)``, rounded up to whole ppm."""
+        """Returns the bidder's minimum bid, rounded up to whole ppm.
+
+        This is ``max(reserve, rho / quality)``, where rho is the clearing price and quality is the
+        bidder's bid multiplier.
+        """
         return max(self.reserve_ppm, -(-self.rho_ppm * PPM // bidder.quality_ppm))
 
     def redraw(self, bidder: Bidder) -> None:
-        """Rules 3 and 9: only a winner draws again, and its number of wins picks the draw."""
+        """Counts a win and draws the winner's next random timer, determined by its win count.
+
+        Losers keep their timers.
+        """
         bidder.wins += 1
         bidder.e = self.draw(bidder.account, bidder.wins)
 
     def price(self, winner: Bidder, losing_wait: float) -> float:
-        """Rule 5: the least bid with which ``winner`` would still have won.
+        """Returns the lowest bid with which ``winner`` would still have won.
 
         Args:
             winner: The winner, with the clock that rings.
@@ -180,52 +197,52 @@ class Auction:
     # What happens to bidders.
 
     def enter(self, account: int, residual: tuple[float, int] | None = None) -> None:
-        """Adds an account: asleep, without a bid. ``residual`` is what :meth:`leave` returned."""
+        """Adds an inactive account with no bid. ``residual`` restores state from :meth:`leave`."""
         if account in self.bidders:
             raise ValueError(f"account already has a clock on this cell: {account}")
         e, wins = (self.draw(account, 0), 0) if residual is None else residual
         self.bidders[account] = Bidder(account, e, wins)
 
     def leave(self, account: int) -> tuple[float, int]:
-        """Rule 8: removes an account; returns its residual and wins, to come back with."""
+        """Removes an account; returns its remaining timer and win count for :meth:`enter`."""
         bidder = self.bidders[account]
         self.sleep(account)
         del self.bidders[account]
         return bidder.e, bidder.wins
 
     def bid(self, account: int, bid_ppm: int) -> int:
-        """Bids from now on; returns the bid as entered, 0 when it is below the floor."""
+        """Sets an account's bid; returns it clamped and rounded, or 0 if below the minimum bid."""
         self.bidders[account].submitted_ppm = bid_ppm
         self.settle(account)
         return self.bidders[account].bid_ppm
 
     def sleep(self, account: int) -> None:
-        """Rule 8: stops racing, with bid and residual kept."""
+        """Suspends an account's bidding, keeping its bid and remaining timer."""
         self.bidders[account].awake = False
         self.settle(account)
 
     def wake(self, account: int) -> None:
-        """Races again, if the bid reaches the floor."""
+        """Lets an account compete for time slices, provided that it bids at least its minimum."""
         self.bidders[account].awake = True
         self.settle(account)
 
     def set_quality(self, account: int, quality_ppm: int) -> None:
-        """Sets a quality, 125,000 to 8,000,000 ppm."""
+        """Sets an account's bid multiplier, from 125,000 to 8,000,000 ppm."""
         self.bidders[account].quality_ppm = quality_ppm
         self.settle(account)
 
     def set_prices(self, *, reserve_ppm: int | None = None, rho_ppm: int | None = None) -> None:
-        """Sets the reserve and the clearing price rho; floors and clamps follow."""
+        """Sets the reserve price and clearing price (rho), and recomputes all effective bids."""
         self.reserve_ppm = self.reserve_ppm if reserve_ppm is None else reserve_ppm
         self.rho_ppm = self.rho_ppm if rho_ppm is None else rho_ppm
         for account in self.bidders:
             self.settle(account)
 
     def settle(self, account: int) -> None:
-        """Rule 4: applies whatever has changed to the rate, and leaves the clock alone.
+        """Recomputes an account's minimum bid, effective bid and rate, keeping its timer.
 
-        The bid is clamped to 256 reserves (or to the floor, if that is higher), rounded down to
-        the grid, but not below the floor: so the price, at most the grid's bid, is at most the bid.
+        The bid is capped at 256 times the reserve price and rounded down to the grid, but is never
+        lowered below the minimum bid. The price therefore never exceeds the submitted bid.
         """
         bidder = self.bidders[account]
         bidder.floor_ppm = self.floor(bidder)
@@ -241,7 +258,9 @@ class Auction:
     # The decision.
 
     def decide(self, slots: int = 1) -> list[Decision]:
-        """Sells ``slots`` slices at once: the first keys win, against the first key that does not.
+        """Auctions ``slots`` time slices to the bidders whose random timers expire first.
+
+        Each winner's price is set by the first losing bidder.
 
         Returns:
             The decisions, best first; empty when nobody races (the core sleeps).

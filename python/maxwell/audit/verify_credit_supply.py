@@ -29,7 +29,7 @@ class MintLimits(msgspec.Struct, frozen=True):
     """The minting limits that a daemon logs at startup."""
 
     credits: int
-    """Cumulative opening funds and budgets."""
+    """Total initial funds and budgets that the operator has authorized so far."""
     power_mw: int
     """The power cap; 0 if there is none."""
     t_ns: int

@@ -22,7 +22,10 @@ if TYPE_CHECKING:
     from maxwell.records.events import Event
 
 _PAID: Final = "paid_credits"
-"""Not compared with the receipt, because it includes charges under earlier process IDs."""
+"""The exit event field that is not compared with the final receipt.
+
+Its value includes charges made under the process's earlier IDs.
+"""
 
 
 class SegmentEvents:

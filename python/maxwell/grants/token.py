@@ -41,7 +41,10 @@ MODULES_MAX: Final = 16
 PREFIX: Final = "grant:"
 """Prefix of the ledger account names used for grants."""
 _SHORT_BYTES_MAX: Final = 2 << 10
-"""Longer tokens are decoded before they are printed: shared strings can expand to megabytes."""
+"""Token length above which size limits are checked before rendering blocks as Datalog source.
+
+Repeated references to a shared string can expand to megabytes.
+"""
 _AMOUNTS: Final = ("energy_uj", "spend_microusd")
 _TIME_MAX: Final = timedelta(hours=1)
 _INFO: Final = b"maxwell grants 1"
@@ -274,7 +277,7 @@ class Token:
         ]
 
     def check_time(self, now_s: float) -> None:
-        """Checks the conditions that apply to every request, whatever the module.
+        """Checks the grant's expiry and other conditions that do not depend on the workload.
 
         Raises:
             GrantError: MX1620 when the grant has expired or such a condition does not hold.
@@ -384,7 +387,7 @@ def _load(text: str, mint: str | None) -> biscuit_auth.Biscuit:
 
 
 def _issuer_of(text: str) -> str:
-    """Returns the mint that an unverified token names, without the cost of printing a block."""
+    """Returns the issuer's public key from an unverified token, without rendering its Datalog."""
     from biscuit_auth import UnverifiedBiscuit
 
     try:

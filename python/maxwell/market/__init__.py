@@ -1,4 +1,4 @@
-"""Credit accounting: the ledger, the mint, the commons and rewards for verified results.
+"""Credit accounting: the ledger, credit creation, fees and rewards for verified results.
 
 Exported names are imported lazily.
 """

@@ -64,7 +64,7 @@ class AccountLedger:
         self._book.close(("account", name))
 
     def open_sponsor(self, name: str) -> None:
-        """Opens a sponsor with an escrow of zero.
+        """Creates an empty escrow for a sponsor: the balance from which it pays rewards.
 
         Raises:
             LedgerError: MX1300 when it is open already.
@@ -208,7 +208,9 @@ class AccountLedger:
     # Escrow reservations.
 
     def promise(self, sponsor: str, credits: int) -> None:
-        """Reserves escrow credits for `reward(…, promised=True)` without moving them.
+        """Reserves part of a sponsor's balance for a future reward, without moving credits.
+
+        `reward(…, promised=True)` pays out the reservation.
 
         Raises:
             LedgerError: MX1300 if the sponsor does not exist or has too few unreserved credits.

@@ -32,7 +32,7 @@ _STEP_UJ: Final = WINDOW_UJ // 64
 """Minimum spacing between samples, which limits the history to 66 samples per account."""
 _UJ_PER_J: Final = 1_000_000
 _NEW_DIVISOR: Final = 4
-"""1 / q² for a new account's quality q."""
+"""Divides the reference rate for new accounts, giving a bid multiplier of sqrt(1/4) = 1/2."""
 
 
 class Quality:
@@ -50,12 +50,12 @@ class Quality:
         self.ppm = QUALITY_NEW_PPM
 
     def reset_window(self) -> None:
-        """Resets the window. Called when an account without a sponsor prints novel output."""
+        """Discards the usage history. Called when an unsponsored account prints novel output."""
         self._samples.clear()
         self._samples.append(self._last)
 
     def settle(self, *, bits_q32: int, energy_uj: int) -> bool:
-        """Updates the quality from settled totals; returns whether it changed.
+        """Updates the bid multiplier from the account's totals; returns whether it changed.
 
         Args:
             bits_q32: the account's cumulative bits, in units of 2^-32.

@@ -28,7 +28,10 @@ BURNED: Final[Key] = ("fire", "")
 REQUESTS: Final[Key] = ("request", "")
 """Credits reserved for outbound requests in flight."""
 COMMONS: Final[Key] = ("commons", "")
-"""Collects premium, rent, erasure tax and admission fees, and funds basic income."""
+"""The shared fee pool, which funds the basic income paid to accounts.
+
+It collects premiums (payments above cost price), rent, memory erasure tax and admission fees.
+"""
 
 EXPIRED: Final[Key] = ("expired", "")
 """Income that expired unspent."""
@@ -44,7 +47,7 @@ A power failure may lose the last second of these entries.
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True):
-    """A transfer of `credits` from `source` to `target`. A `source` of None is the mint."""
+    """A transfer of `credits` from `source` to `target`. `source` is None for new credits."""
 
     kind: str
     source: Key | None

@@ -131,7 +131,7 @@ class Allowances:
             name = self._by_name[name].parent
 
     def root_account(self, account: str) -> str:
-        """Returns the account that holds the balance: a sub-grant's root, else `account`."""
+        """Returns the root grant that funds a sub-grant, or `account` if it is not a sub-grant."""
         name = account
         for name in self.ancestry(account):  # noqa: B007 - only the last value is used
             pass

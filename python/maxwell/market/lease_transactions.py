@@ -16,7 +16,7 @@ from maxwell.records.credits import Lease, ProcessStatement
 
 
 class LeaseLedger(AccountLedger):
-    """The lease operations of `Ledger`."""
+    """The `Ledger` operations on leases, which hold the credits lent to running processes."""
 
     def open_lease(self, process: ProcessId) -> Lease | None:
         """Returns the process's lease if it is open, otherwise None."""
@@ -39,7 +39,7 @@ class LeaseLedger(AccountLedger):
     def lease_balance(self, process: ProcessId) -> int:
         """Returns a process's unspent credits according to the ledger.
 
-        Before the first settlement, this is the amount to fund its purse with.
+        Before the first settlement, this is the starting balance to give the process.
 
         Raises:
             LedgerError: MX1300 if the process has no lease.
@@ -125,7 +125,7 @@ class LeaseLedger(AccountLedger):
         return paid
 
     def admission(self, process: ProcessId, credits: int) -> None:
-        """Charges the admission fee to a lease. Call before funding the purse.
+        """Charges the module admission fee. Call before funding the process's spendable balance.
 
         Raises:
             InsufficientEnergy: MX1301 if the lease has too few credits.
@@ -161,9 +161,9 @@ class LeaseLedger(AccountLedger):
         receiver.received += credits
 
     def take_stake(self, process: ProcessId, credits: int) -> None:
-        """Records a stake placed by a process. `slot.staked` must already include it.
+        """Records a process's collateral for a prediction. `slot.staked` must already include it.
 
-        The credits stay in the lease. The caller must credit the purse with the portion that
+        The credits stay in the lease. The caller must refund to the process the portion that
         `forfeit` does not take.
 
         Raises:
@@ -177,7 +177,7 @@ class LeaseLedger(AccountLedger):
         lease.granted += credits
 
     def forfeit(self, process: ProcessId, sponsor: str, credits: int) -> None:
-        """Moves the lost portion of a stake to the sponsor's escrow. Call after `take_stake`.
+        """Pays a process's lost prediction collateral to the sponsor. Call after `take_stake`.
 
         Raises:
             InsufficientEnergy: MX1301 if the lease has too few credits.
@@ -194,7 +194,7 @@ class LeaseLedger(AccountLedger):
             )
 
     def settle(self, process: ProcessId, slot: SlotLike) -> None:
-        """Posts the energy, premium, rent and tax that a slot accrued since the last call.
+        """Posts a process's new energy, premium, rent and tax charges from its `slot` counters.
 
         Idempotent: an unchanged slot posts nothing. Credits in `sent` are posted by `transfer`.
 
@@ -233,15 +233,15 @@ class LeaseLedger(AccountLedger):
             )
 
     def close(self, process: ProcessId, slot: SlotLike | None) -> int:
-        """Settles a lease for the last time and refunds its balance to the account.
+        """Posts a process's final charges and refunds its unspent credits to its account.
 
-        The refund includes credits left in the purse, escrow or bond when a cell was killed, and
-        credits that were granted but never reached the purse. It also includes `sent` and `staked`
+        The refund includes any balance, reservation or deposit left when a worker was killed, and
+        credits granted but never delivered to the process. It also includes `sent` and `staked`
         amounts that were never posted by `transfer` or `take_stake`.
 
         Args:
             process: the owner of the lease.
-            slot: the process's slot, or None if it never had one.
+            slot: the process's shared-memory counters, or None if it never had any.
 
         Returns:
             The credits refunded.

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 BASIC_INCOME_NUMERATOR: Final = 3
 BASIC_INCOME_DENOMINATOR: Final = 10
-"""Basic income pays out 3/10 of the commons' inflow in each epoch."""
+"""Each epoch, 3/10 of the newly collected fees are paid out to accounts as basic income."""
 
 
 class Ledger(ReservationLedger):
@@ -87,19 +87,19 @@ class Ledger(ReservationLedger):
     # The commons.
 
     def commons(self) -> int:
-        """Returns the balance of the commons."""
+        """Returns the balance of the commons, the shared pool that collects fees."""
         return self._book.balance(COMMONS)
 
     def commons_inflow(self) -> int:
-        """Returns the total paid into the commons: premium, rent, tax, admission and requests."""
+        """Returns the total fees collected: premiums, rent, tax, admission and request charges."""
         return self._sums.commons_inflow
 
     def income_paid(self) -> int:
-        """Returns the total basic income paid from the commons."""
+        """Returns the total paid to accounts as basic income from the shared fee pool."""
         return self._sums.income_paid
 
     def basic_income(self, accounts: Sequence[str]) -> int:
-        """Splits 3/10 of the commons' inflow since the last call equally among accounts.
+        """Splits 3/10 of the fee pool's (commons) inflow since the last call equally by account.
 
         Call once per epoch. Both divisions round down, and the remainder stays in the commons. If
         `accounts` is empty, the epoch's inflow stays in the commons permanently.
@@ -136,7 +136,7 @@ class Ledger(ReservationLedger):
     # Conservation.
 
     def totals(self, slots: Slots) -> Credits:
-        """Returns the node's credit totals, reading open leases from their slots.
+        """Returns the node's credit totals, using the live per-process counters in `slots`.
 
         Credits spent since the last `settle` still count as leased, as does the entire lease of a
         process that is missing from `slots`. Slots of closed leases are ignored.
@@ -190,7 +190,7 @@ class Ledger(ReservationLedger):
         )
 
     def check(self, slots: Slots) -> None:
-        """Verifies that credits are conserved across the ledger and the slots. O(balances).
+        """Verifies credit conservation across the ledger and per-process counters. O(balances).
 
         `totals` reads leases from the slots, so this compares two independent counts.
 

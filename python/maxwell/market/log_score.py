@@ -46,7 +46,10 @@ def log2_q32(number: int) -> int:
 
 
 def bits_q32(own: int, public: int) -> int:
-    """Returns the log score of an outcome, log2(own / public), in units of 2^-32 bit."""
+    """Returns a prediction's score, log2(own / public), in units of 2^-32 bit.
+
+    `own` is the probability that the process gave the actual outcome; `public` is the baseline's.
+    """
     return log2_q32(own) - log2_q32(public)
 
 
@@ -69,7 +72,7 @@ def loss_credits(kappa: int, bits: int) -> int:
 
 
 def stake_credits(kappa: int) -> int:
-    """Returns the stake required for one outcome, which is the maximum possible loss."""
+    """Returns the collateral for one prediction: its maximum loss at `kappa` credits per bit."""
     return SYMBOL_BITS_MAX * kappa
 
 

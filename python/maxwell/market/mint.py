@@ -80,7 +80,10 @@ class PowerMint:
         self._shares_ppm = {name: share for name, share in shares_ppm.items() if share > 0}
         self._minted = dict.fromkeys(self._shares_ppm, 0)
         self._base_pj = 0
-        """Distributable energy when the shares were last set; they apply to energy beyond it."""
+        """Cumulative mintable energy when income shares last changed, in picojoules.
+
+        The current shares apply only to energy above this amount.
+        """
         self._minted_before = 0
         self._elapsed_ns = 0
         self._system_uj = 0
@@ -108,7 +111,7 @@ class PowerMint:
         self._cap_ppm = ppm
 
     def set_idle(self, idle_power_mw: int) -> None:
-        """Sets idle power from the end of the last epoch. A value above the cap stops minting."""
+        """Sets idle power as of the last epoch's end. A value above the power cap stops minting."""
         self._net_mw = max(0, self._power_mw - idle_power_mw)
 
     def epoch(self, ledger: Ledger, *, elapsed_ns: int, system_uj: int) -> dict[str, int]:

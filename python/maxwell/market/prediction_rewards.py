@@ -49,16 +49,16 @@ if TYPE_CHECKING:
     from maxwell.market.ledger import Ledger
 
 TEXT_BYTES_MAX: Final = 64 << 20
-"""Maximum size of a stream's text. The parent process and each cell hold a copy."""
+"""Maximum size of a text to predict. The engine and each worker process hold a copy."""
 RESOLVED_MAX: Final = 1 << 20
-"""Maximum count of resolved numbers that a predicate stores to prevent duplicate payments."""
+"""Maximum count of checked numbers that a primality reward stores to avoid paying twice."""
 
 _CLAIM: Final = re.compile(r"([0-9]{1,25})(?:[ \t]+(\S{1,64}))?")
 _EXPONENT_MAX: Final = 400
 
 
 class Stream(msgspec.Struct, frozen=True, kw_only=True):
-    """A question that pays for predicting the next symbol of a text."""
+    """A reward that pays for predicting the next symbol of a text."""
 
     name: str
     sponsor: str
@@ -71,7 +71,7 @@ class Stream(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Predicate(msgspec.Struct, frozen=True, kw_only=True):
-    """A question that pays for predicting whether a number is prime."""
+    """A reward that pays for predicting whether a number is prime."""
 
     name: str
     sponsor: str
@@ -80,21 +80,21 @@ class Predicate(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Score(msgspec.Struct, frozen=True, kw_only=True):
-    """The score and payment for one stream block or claim."""
+    """The score and payment for one block of predicted text or one primality prediction."""
 
     question: str
     bits: int
     """The score, in units of 2^-32 bit."""
     due_credits: int
-    """The value of the bits, minus earlier payments for them."""
+    """Credits that the score is worth, minus earlier payments for the same outcomes."""
     paid_credits: int
     """`due_credits`, capped by the available escrow."""
     lost_credits: int
-    """Stake forfeited to the sponsor."""
+    """Collateral forfeited to the sponsor because of a negative score."""
 
 
 class Claim(msgspec.Struct, frozen=True, kw_only=True):
-    """A resolved claim about a number."""
+    """A process's prediction of whether a number is prime, with the answer and the score."""
 
     number: int
     own: int
@@ -106,7 +106,7 @@ class Claim(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RefusedClaim(msgspec.Struct, frozen=True, kw_only=True):
-    """A rejected claim, such as a malformed or late one. Its stake is refunded."""
+    """A rejected prediction, such as a malformed or late one. Its collateral is refunded."""
 
     question: str
     line: str
@@ -170,17 +170,17 @@ class QuestionBook:
 
     @property
     def names(self) -> frozenset[str]:
-        """Names of the rewards that are questions."""
+        """Names of the prediction rewards."""
         return frozenset(self._questions)
 
     @property
     def streams(self) -> tuple[Stream, ...]:
-        """The streams, in the fleet's order."""
+        """The text prediction rewards, in configuration order."""
         return tuple(q for q in self._questions.values() if isinstance(q, Stream))
 
     @property
     def predicates(self) -> tuple[Predicate, ...]:
-        """The predicates, in the fleet's order."""
+        """The primality prediction rewards, in configuration order."""
         return tuple(q for q in self._questions.values() if isinstance(q, Predicate))
 
     def ask(self, process: int, reward_names: Sequence[str]) -> None:
@@ -197,16 +197,16 @@ class QuestionBook:
             self._closed.discard((process, number))
 
     def asked(self, process: int) -> list[tuple[int, Stream]]:
-        """Returns the streams that a process subscribes to, with their question numbers."""
+        """Returns a process's text prediction rewards, each with its index in the reward list."""
         items = self._subscriptions.get(process, {}).items()
         return [(number, q) for number, q in items if isinstance(q, Stream)]
 
     def report_stake_credits(self, process: int) -> int:
-        """Returns the stake that a process must attach to each report."""
+        """Returns the collateral, in credits, that a process needs for each reported prediction."""
         return sum(stake_credits(predicate.kappa) for predicate in self._predicates_of(process))
 
     def hears_reports(self, process: int) -> bool:
-        """Returns whether a predicate of the process can still pay for a report."""
+        """Returns whether the process subscribes to a primality reward that still has funds."""
         return any(self._can_pay(predicate) for predicate in self._predicates_of(process))
 
     def can_pay(self, question: Stream | Predicate) -> bool:
@@ -214,11 +214,11 @@ class QuestionBook:
         return self._can_pay(question)
 
     def empty(self) -> frozenset[str]:
-        """Returns the questions whose escrow is empty. O(questions)."""
+        """Returns the names of the prediction rewards whose sponsor cannot pay. O(rewards)."""
         return frozenset(name for name, q in self._questions.items() if not self._can_pay(q))
 
     def close_empty(self, process: int) -> list[int]:
-        """Closes the process's streams whose escrow is empty; returns the newly closed numbers."""
+        """Closes a process's unfunded text prediction rewards; returns the newly closed indices."""
         closing = [
             number
             for number, stream in self.asked(process)
@@ -228,12 +228,12 @@ class QuestionBook:
         return closing
 
     def name_of(self, process: int, number: int | None) -> str:
-        """Returns the name for a process's question number, or an empty string if unknown."""
+        """Returns the name of a process's prediction reward at index `number`; empty if unknown."""
         question = None if number is None else self._subscriptions.get(process, {}).get(number)
         return "" if question is None else question.name
 
     def on_block(self, process: int, number: int, *, start: int, bits: int, lost: int) -> Score:
-        """Settles a stream block that the kernel has scored.
+        """Pays or charges a process for a block of text predictions that its worker has scored.
 
         Args:
             process: the process that made the predictions.
@@ -262,7 +262,7 @@ class QuestionBook:
     def on_report(
         self, process: int, line: bytes, *, staked: int, now_ns: int
     ) -> tuple[list[Claim | RefusedClaim], int]:
-        """Scores a reported claim against each predicate that the process subscribes to.
+        """Scores a reported prediction for each primality reward that the process subscribes to.
 
         A claim is a number followed by the probability that it satisfies the predicate, such as
         `1000003 0.9`. The probability defaults to 1.

@@ -26,7 +26,7 @@ class SlotLike(Protocol):
 
     @property
     def funded(self) -> int:
-        """Total credits paid into the purse."""
+        """Total credits paid into the process's spendable balance."""
         ...
 
     @property
@@ -36,17 +36,17 @@ class SlotLike(Protocol):
 
     @property
     def purse(self) -> int:
-        """Credits now in the purse."""
+        """The process's spendable balance, in credits."""
         ...
 
     @property
     def escrow(self) -> int:
-        """Credits now in the slice escrow."""
+        """Credits currently reserved to pay for a CPU time slice."""
         ...
 
     @property
     def bond(self) -> int:
-        """Credits held in the burial bond, which covers the erasure tax due on exit."""
+        """Credits held as a deposit for the memory erasure tax that is due on exit."""
         ...
 
     @property
@@ -76,12 +76,12 @@ class SlotLike(Protocol):
 
     @property
     def stake(self) -> int:
-        """Credits currently staked on unresolved questions."""
+        """Credits held as collateral for predictions that have not been scored yet."""
         ...
 
     @property
     def staked(self) -> int:
-        """Total credits transferred to the ledger as stakes."""
+        """Total credits transferred to the ledger as collateral for predictions."""
         ...
 
     @property
@@ -96,7 +96,7 @@ class SlotLike(Protocol):
 
 
 Slots: TypeAlias = "Mapping[int, SlotLike] | Mapping[str, SlotLike] | Iterable[SlotLike]"
-"""A node's slots, as a mapping by process ID or an iterable of slots identified by `pid`."""
+"""Per-process counters, as a mapping by process ID or as an iterable of objects with a `pid`."""
 
 
 def by_process(slots: Slots) -> Iterable[tuple[ProcessId, SlotLike]]:
@@ -107,7 +107,7 @@ def by_process(slots: Slots) -> Iterable[tuple[ProcessId, SlotLike]]:
 
 
 def check_slot(process: ProcessId, slot: SlotLike) -> None:
-    """Checks that a slot accounts for every credit and joule.
+    """Checks that a process's counters account for all its funding and metered energy.
 
     Raises:
         InternalError: MX1303.
@@ -129,7 +129,9 @@ def check_slot(process: ProcessId, slot: SlotLike) -> None:
 
 
 def check_monotone(process: ProcessId, lease: Lease, slot: SlotLike) -> None:
-    """Checks that no slot counter decreased and that the slot holds only granted credits.
+    """Checks a process's shared-memory counters against the ledger's record in `lease`.
+
+    No cumulative counter may decrease, and funding may not exceed what the ledger granted.
 
     Raises:
         InternalError: MX1304 if either check fails.

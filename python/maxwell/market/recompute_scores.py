@@ -39,7 +39,7 @@ class Recomputed(msgspec.Struct, kw_only=True):
     beliefs: int = 0
     """Number of symbols and claims for which the process made a prediction."""
     due_credits: int = 0
-    """The value of the bits, minus the sponsor's earlier payments for them."""
+    """Credits that the scores are worth, minus earlier payments for the same outcomes."""
     paid_credits: int = 0
     """Logged payments. Less than `due_credits` if an escrow ran out."""
     lost_credits: int = 0
@@ -48,7 +48,7 @@ class Recomputed(msgspec.Struct, kw_only=True):
 
 
 def recompute_bits(events: Iterable[Event]) -> dict[str, Recomputed]:
-    """Recomputes every process's bits from the events of a run.
+    """Recomputes every process's information score and payments from the events of a run.
 
     Args:
         events: the output of `maxwell.records.events.read_events`, in order.
@@ -117,7 +117,7 @@ def check_public(event: Event, text: bytes, alphabet: bytes = b"") -> bool:
 
 
 def _result_bits(event: Event) -> int:
-    """Recomputes a result's bits. Values returned by a sponsor's function are trusted."""
+    """Recomputes a result's score in 2^-32 bit. Scores from a sponsor's function are trusted."""
     own, public = _probabilities(event)
     logged_bits = event.integer("bits_q32")
     bits = sum(map(bits_q32, own, public)) if own else logged_bits

@@ -94,7 +94,7 @@ class RegexResolver(ResolverState):
     def _observe(
         self, process: int | str, value: Fraction, *, is_result: bool
     ) -> ResultScore | None:
-        """Records a value; returns its score if it is a result and a new overall best."""
+        """Records a value; returns its score if `is_result` and it beats every process's best."""
         self._seen += 1
         best, public = self._overall_best, ONE // self._seen
         if best is None:

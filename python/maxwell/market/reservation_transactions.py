@@ -30,7 +30,7 @@ class ReservationLedger(LeaseLedger):
         lease.requests_open += credits
 
     def settle_request(self, process: ProcessId, held: int, price: int) -> bool:
-        """Pays the commons for an outbound request and refunds the unused reservation.
+        """Pays an outbound request's cost into the fee pool and refunds the unused reservation.
 
         Args:
             process: the process that made the request.
@@ -38,7 +38,7 @@ class ReservationLedger(LeaseLedger):
             price: the actual cost; at most `held`.
 
         Returns:
-            True if the refund went to the lease, so the caller must credit the purse. False if the
+            True if the refund went to the lease, so the caller must pass it on. False if the
                 process has exited and the refund went to its account.
 
         Raises:
@@ -95,7 +95,10 @@ class ReservationLedger(LeaseLedger):
         self.grants.refund(account, held - price)
 
     def settle_purse_call(self, process: ProcessId, held: int, price: int) -> None:
-        """Pays for a model call from a `hold_request` reservation; see `settle_request`."""
+        """Pays for a model call from credits reserved out of the process's own balance.
+
+        `held` is the amount reserved by `hold_request`. The part above `price` is refunded.
+        """
         self.settle_request(process, held, price)
         self._exclude_from_income(price)
 

@@ -1,4 +1,4 @@
-"""The interface of resolvers, which decide whether a line of guest output earns a reward.
+"""The interface of result verifiers (resolvers), which decide if an output line earns a reward.
 
 The host verifies results and never trusts a guest's own valuation. Each resolver guarantees:
 
@@ -34,7 +34,7 @@ A reward stops paying when it reaches this limit.
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """A resolver's decision about one line.
+    """A result verifier's decision about one line of process output.
 
     An `accepted` line is paid; otherwise `why` gives the reason. `silent` marks ordinary output
     that was not meant as a result, so no rejection is logged.
@@ -57,7 +57,7 @@ class Resolver(Protocol):
 
     @property
     def streams(self) -> frozenset[Stream]:
-        """The streams that this resolver reads."""
+        """The process output streams that this verifier reads."""
         ...
 
     def judge(self, process: int | str, line: str) -> Verdict:

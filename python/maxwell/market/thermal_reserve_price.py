@@ -15,7 +15,7 @@ STEP_PPM: Final = 10_000
 
 
 class ThermalReserve:
-    """Turns thermal prices into reserves.
+    """Computes the auction's reserve price (minimum bid) from the temperature-based price.
 
     Args:
         base_ppm: the configured reserve, at least 1,000,000.

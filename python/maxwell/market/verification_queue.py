@@ -101,7 +101,10 @@ class VerificationQueue:
             self._serve(process, queue, PROCESS_BUDGET_NS)
 
     def finish(self, process: ProcessId) -> int:
-        """Drains an exited process's queue for up to `EXIT_BUDGET_NS`; returns the remainder."""
+        """Verifies an exited process's queued lines for up to `EXIT_BUDGET_NS`.
+
+        Returns the number of chunks that still had unverified lines.
+        """
         queue = self._queues.pop(process, None)
         if queue is None:
             return 0

@@ -68,7 +68,7 @@ def decode_first(data: bytes | memoryview, start: int, *, what: str) -> tuple[Va
     """Decodes the item at offset `start`; returns it and its end offset.
 
     Raises:
-        TornError: the item is truncated.
+        TruncatedError: the item is truncated.
         BadReceipt: MX1602 if the item is invalid or not deterministically encoded.
     """
     reader = _Reader(data, start, what)

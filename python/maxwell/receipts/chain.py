@@ -1,4 +1,4 @@
-"""The hash chain of one process's receipts, as both receipt writers extend it."""
+"""The hash chain of one process's receipts, used by the run and daemon receipt writers."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class ReceiptChain(msgspec.Struct):
-    """The end of a chain, including receipts that are not signed yet."""
+    """The latest state of one process's receipt hash chain, including unsigned receipts."""
 
     identity: bytes
     """The output of `Identity.encoded`."""

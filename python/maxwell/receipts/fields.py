@@ -110,7 +110,7 @@ ERASURE: Final = Component(
         Field(2, "discarded_bits", "bits"),
     ),
 )
-"""Bits erased by tier: on exit, by an instrumented allocator, and by `discard`."""
+"""Memory bits erased, by cause: process exit, instrumented allocator frees and `discard` calls."""
 
 INFORMATION: Final = Component(
     21,

@@ -137,7 +137,7 @@ class NodeReceiptWriter:
     # Segments.
 
     def open(self, t_ns: int, *, epoch_ns: int, gap: str = "") -> tuple[bytes, list[bytes]]:
-        """Starts a new segment.
+        """Starts a new segment of the audit log.
 
         Returns:
             The signed opening statement and the latest receipt of each live process.
@@ -177,7 +177,7 @@ class NodeReceiptWriter:
         return statement, carried
 
     def seal(self, t_ns: int, *, interrupted: bool) -> bytes:
-        """Closes the current segment and returns its signed seal."""
+        """Closes the current audit log segment and returns its signed closing record."""
         position = self.position
         assert self.is_idle or interrupted, "BUG: receipts are left over; please report"
         seal = Seal(

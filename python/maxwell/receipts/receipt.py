@@ -80,7 +80,10 @@ class Receipt(msgspec.Struct, frozen=True, kw_only=True):
     to_ns: int
     """End of the receipt's interval on the run's clock; virtual time in deterministic mode."""
     ending: str | None
-    """The outcome, set only in the final receipt; `moved` if it left its cell before starting."""
+    """The process's outcome; set only in its final receipt.
+
+    `moved` means that the process was reassigned to another worker before it started.
+    """
     figures: ReceiptValues
 
     def value(self, component: int, field: int) -> int:

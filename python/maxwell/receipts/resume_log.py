@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def last_statement_hash(folder: Path, segment: int) -> bytes:
-    """Returns the SHA-256 of a segment's last complete statement, or zeros if there is none."""
+    """Returns the SHA-256 of a log segment's last complete signed record, or zeros if none."""
     segment_dir = folder / segment_name(segment)
     try:
         return sha256((segment_dir / SEAL_FILE).read_bytes()).digest()

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from maxwell.receipts.store import ReceiptFile
 
 EPOCH_NS: Final = 1_000_000_000
-"""Minimum length of a settlement epoch."""
+"""Minimum interval between periodic batches of receipts (a settlement epoch)."""
 RECEIPTS_PER_S: Final = 32
 """Maximum average receipt rate. With 1,000 processes, a settlement epoch lasts 32 s."""
 
@@ -64,7 +64,7 @@ class RunReceiptWriter:
         file.append(statement, ())
 
     def is_due(self, t_ns: int, processes: int) -> bool:
-        """Returns whether the settlement epoch has ended, and if so starts the next one.
+        """Returns whether the next batch of receipts is due, and if so restarts the interval.
 
         Args:
             t_ns: the time on the run's clock.

@@ -47,7 +47,7 @@ class SegmentHeader(msgspec.Struct, frozen=True, kw_only=True):
     previous: bytes
     """SHA-256 of the previous segment's last statement; zeros for the first segment."""
     carried: int
-    """Number of live processes whose latest receipts are carried over into the opening item."""
+    """Number of live processes whose latest receipts are copied to the start of this segment."""
     root: bytes
     """Merkle root of the carried-over receipts."""
     ended: int
@@ -90,7 +90,7 @@ class BatchState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Seal(msgspec.Struct, frozen=True, kw_only=True):
-    """The final signed statement of a segment."""
+    """The signed record that closes an audit log segment and fixes its counts and hashes."""
 
     run_id: bytes
     """SHA-256 of the segment's opening statement."""
@@ -160,7 +160,7 @@ def read_batch_state(value: Value, *, what: str) -> BatchState:
 
 
 def read_seal(payload: bytes, *, what: str) -> Seal:
-    """Reads the payload of a seal.
+    """Parses the CBOR payload of the signed record that closes an audit log segment.
 
     Raises:
         BadReceipt: MX1602 or MX1603.

@@ -63,7 +63,7 @@ class Opening(msgspec.Struct, frozen=True, kw_only=True):
     """Version of Maxwell."""
     deterministic: bool
     epoch_ns: int
-    """Minimum length of a settlement epoch."""
+    """Minimum interval between periodic batches of receipts."""
     nonce: bytes
     """Random bytes that make the run ID unique; zeros in deterministic mode."""
     segment: SegmentHeader | None = None
@@ -188,7 +188,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read_opening(payload: bytes, *, what: str) -> Opening:
-    """Reads the payload of an opening.
+    """Parses the CBOR payload of a receipt file's signed header, which holds the run parameters.
 
     Raises:
         BadReceipt: MX1602 or MX1603.

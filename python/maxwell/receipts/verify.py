@@ -77,7 +77,7 @@ class Verifier:
         self._heads = heads or {}
         self._what = what
         self.state: VerifiedState | None = None
-        """The state verified so far; None until the opening has been read."""
+        """The state verified so far; None until the file's signed header has been read."""
 
     def read(self, data: bytes | memoryview) -> VerifiedState:
         """Verifies an entire file. After an error, `state` holds the verified portion.
@@ -227,7 +227,10 @@ class Verifier:
         return f"one of its receipts was changed or moved: {', '.join(unknown[:5])}"
 
     def _expected_hashes(self, item: Item, data: bytes | memoryview) -> dict[int, bytes]:
-        """Returns each process's expected hash at `item`, from its next receipt or the summary."""
+        """Returns the expected hash of each process's latest receipt as of the batch `item`.
+
+        The hash comes from the process's next receipt, or else from the run's summary.
+        """
         following: dict[int, bytes] = {}
         try:
             for later in read_items(data, what=self._what):
@@ -273,7 +276,7 @@ def describe_receipt(receipt: Receipt) -> str:
 
 
 def verify_opening(statement: bytes, *, key: bytes | None, what: str) -> tuple[Opening, bytes]:
-    """Verifies a run's opening statement; returns it and the run ID.
+    """Verifies the signed header of a receipt file; returns the parsed header and the run ID.
 
     Raises:
         BadReceipt: MX1605 if its key differs from `key`, MX1604 if the signature is invalid, MX1602

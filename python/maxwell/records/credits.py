@@ -12,13 +12,13 @@ class Credits(msgspec.Struct, frozen=True, kw_only=True):
     held: int
     """Credits in accounts and the treasury."""
     leased: int
-    """Credits in purses, or in transit to or from a purse."""
+    """Credits in the spendable balances of processes, or in transit to or from them."""
     escrowed: int
-    """Credits in slice escrows, burial bonds, stakes and sponsor escrows."""
+    """Credits reserved for time slices, exit taxes, prediction collateral, requests and rewards."""
     burned: int
     """Credits spent on process energy."""
     commons: int
-    """Premium, rent, erasure tax and admission, less the basic income paid."""
+    """The shared fee pool, which holds the fees collected minus the basic income paid out."""
     expired: int
     """Income that expired unspent. Only a daemon expires income."""
 
@@ -52,9 +52,9 @@ class ProcessStatement(msgspec.Struct, frozen=True, kw_only=True):
     requests: int
     """Credits paid for outbound requests."""
     stakes_lost: int
-    """Stakes forfeited to sponsors."""
+    """Prediction collateral forfeited to sponsors."""
     balance: int
-    """Unspent credits, including slice escrow, bond, stakes, reserved and in-transit credits."""
+    """Unspent credits, including reservations, deposits, collateral and credits in transit."""
 
 
 class LedgerCounters(msgspec.Struct):
@@ -63,7 +63,7 @@ class LedgerCounters(msgspec.Struct):
     minted: int = 0
     minted_by_line: dict[str, int] = {}
     commons_inflow: int = 0
-    """Total credits paid into the commons."""
+    """Total credits paid into the shared fee pool."""
     income_paid_up_to: int = 0
     """Inflow that is already counted toward basic income, or exempt from it (model calls)."""
     income_paid: int = 0
@@ -79,7 +79,7 @@ class Lease(msgspec.Struct, array_like=True):
 
     account: str
     granted: int = 0
-    """Credits given to the process, net of admission; at least the slot's `funded`."""
+    """Credits given to the process minus its admission fee; never below its `funded` counter."""
     burned: int = 0
     premium: int = 0
     rent: int = 0
@@ -102,7 +102,7 @@ class Lease(msgspec.Struct, array_like=True):
     host_premium: int = 0
     stakes_lost: int = 0
     staked: int = 0
-    """Stakes posted to the ledger. The portion not forfeited is added back to `granted`."""
+    """Prediction collateral posted to the ledger. The unforfeited part returns to `granted`."""
     returned: int = 0
     funded_seen: int = 0
     sent_seen: int = 0

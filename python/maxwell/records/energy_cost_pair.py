@@ -8,7 +8,7 @@ import msgspec
 
 
 class Amount(msgspec.Struct, frozen=True):
-    """Energy and money, both counted in whole millionths."""
+    """An energy in microjoules and a cost in microdollars."""
 
     energy_uj: int = 0
     cost_microusd: int = 0

@@ -18,7 +18,7 @@ OTHERS: Final = "(others)"
 
 
 class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One call as its gateway settles it."""
+    """The usage and outcome of one model API call, as reported by the gateway."""
 
     provider: str
     model: str
@@ -46,13 +46,13 @@ Step: TypeAlias = Literal["reserved", "settled", "refused"]
 
 
 class CallStep(NamedTuple):
-    """A reservation, settlement or refusal recorded by the purse owner."""
+    """A billing step of a model API call: its reservation, settlement or rejection."""
 
     step: Step
     number: int
     """Call ID, or 0 if the call was rejected before requesting funds."""
     purse: int
-    """Purse ID: 0 for the run, otherwise a sub-budget."""
+    """ID of the budget that pays for the call; 0 for the run's budget, otherwise a sub-budget."""
     call: CallRecord
     amount: Amount
     """The reservation, the true cost, or the smallest reservation of a refused call."""
@@ -63,22 +63,22 @@ class CallStep(NamedTuple):
 
 
 class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
-    """All calls of one model.
+    """The total usage and cost of all API calls to one model.
 
     Attributes:
-        provider: whose interface was spoken: `openai` or `anthropic`.
-        model: the name that was asked for.
-        calls: how many left; those that failed are among them.
-        failed: how many the provider answered with an error or not at all.
-        refused: how many never left, for want of funds or because their cost has no bound.
-        reserve_charged: how many were charged all that was reserved, since no usage was reported.
-        input_tokens: as the provider counts them, cached ones included.
-        cached_tokens: those of the input that the provider had read before.
-        output_tokens: as the provider counts them, reasoning included.
-        energy_uj: what they drew, by `energy_source`.
-        cost_microusd: what they did cost, by `cost_source`.
-        energy_source: where the joules come from; empty when nobody has a figure.
-        cost_source: where the dollars come from; empty when nobody has a figure.
+        provider: the provider API that was used: `openai` or `anthropic`.
+        model: the requested model name.
+        calls: number of calls forwarded to the provider, including failed ones.
+        failed: number of calls that got an error or no response from the provider.
+        refused: number of calls rejected for lack of funds or because their cost is unbounded.
+        reserve_charged: number of calls charged their full reservation for lack of reported usage.
+        input_tokens: input tokens reported by the provider, including cached tokens.
+        cached_tokens: input tokens served from the provider's prompt cache.
+        output_tokens: output tokens reported by the provider, including reasoning tokens.
+        energy_uj: the energy of the calls, according to `energy_source`.
+        cost_microusd: the cost of the calls, according to `cost_source`.
+        energy_source: the source of the energy estimate; empty if there is none.
+        cost_source: the source of the price; empty if there is none.
         truncated: answers that stopped at an output maximum set by the gateway.
         unconfirmed_uj: the part of `energy_uj` assumed for calls with unknown usage.
         unconfirmed_microusd: the part of `cost_microusd` assumed for calls with unknown usage.
@@ -108,7 +108,10 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
     refusal: str = ""
 
     def merged(self, later: ModelBill) -> ModelBill:
-        """Returns the sum of both bills under this bill's name; the later texts win."""
+        """Returns the sum of both bills, keeping this bill's provider and model name.
+
+        The source and refusal strings come from `later`, unless they are empty there.
+        """
         sums = {name: getattr(self, name) + getattr(later, name) for name in _SUMMED}
         texts = {name: getattr(later, name) or getattr(self, name) for name in _TEXTS}
         return msgspec.structs.replace(self, **sums, **texts)

@@ -39,7 +39,7 @@ class OutputFiles:
         self._open: dict[tuple[str, str], int] = {}
 
     def write(self, process: str, stream: str, data: bytes, lost_bytes: int = 0) -> None:
-        """Appends output. `lost_bytes` counts the bytes that the cell dropped before it."""
+        """Appends output. `lost_bytes` counts the bytes that the worker dropped before `data`."""
         assert stream in {"stdout", "stderr"}, f"BUG: no stream {stream!r}; please report"
         assert lost_bytes >= 0
         key = (process, stream)

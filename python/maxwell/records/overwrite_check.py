@@ -173,7 +173,7 @@ def _check_run_file(path: Path) -> set[str] | None:
     """Validates a run file and returns the process names in it, or None if it lists none.
 
     Raises:
-        _NotOurs: the file was not written by a run.
+        _UnrecognizedFile: the file was not written by a run.
     """
     check = _RUN_FILE_CHECKS.get(path.name)
     if check is None and not _TEMP_FILE.fullmatch(path.name):

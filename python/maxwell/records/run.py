@@ -34,11 +34,11 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     energy_uj: int
     """Metered energy, equal to the burned credits plus `uncollected_uj`."""
     uncollected_uj: int
-    """Energy that the purse could not pay for; at most one slice plus inference overruns."""
+    """Energy that the process could not pay for; at most one time slice plus inference overruns."""
     paid_credits: int
     """Total spent on energy, premium, rent, erasure tax, admission and outbound requests."""
     earned_credits: int
-    """Rewards received, for results and for bits."""
+    """Credits earned from rewards, for verified results and for predictions."""
     rent_credits: int
     tax_credits: int
     premium_credits: int
@@ -46,13 +46,13 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     returned_credits: int
     """Unspent credits returned to the account on exit."""
     rent_unpaid: int
-    """Rent due on exit that the purse could not pay, in credits."""
+    """Rent due on exit that the process could not pay, in credits."""
     tax_unpaid: int = 0
-    """Erasure tax of frees and discards that the purse could not pay, in credits."""
+    """Tax on freed and discarded memory that the process could not pay, in credits."""
     erased_bits: int
     """Total bits erased by frees and discards, plus those of non-empty pages on exit."""
     freed_bits: int = 0
-    """Bits freed by the guest's allocator (tier T1); 0 if it could not be instrumented."""
+    """Memory bits freed by the Wasm module's allocator; 0 if the allocator is not instrumented."""
     discarded_bits: int = 0
     """Bits released with `discard`, included in `erased_bits`."""
     memory_byte_ns: int
@@ -70,7 +70,7 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     information_credits: int = 0
     """The portion of `earned_credits` that was paid for information."""
     stake_lost_credits: int = 0
-    """Stakes forfeited to sponsors for negative scores; not included in `paid_credits`."""
+    """Collateral lost to sponsors for poor predictions; not included in `paid_credits`."""
     slices: int
     fuel: int
     cpu_ns: int
@@ -125,7 +125,7 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def total_energy_uj(self) -> int:
-        """Metered energy plus the estimated energy of its model calls."""
+        """Metered energy plus the estimated energy of the process's model API calls."""
         return self.energy_uj + sum(model.energy_uj for model in self.models)
 
 
@@ -183,7 +183,7 @@ def exit_event_fields(process: ProcessRecord) -> dict[str, object]:
 
 
 class CellRecord(msgspec.Struct, frozen=True, kw_only=True):
-    """Time accounting for one cell."""
+    """CPU and idle time of one cell, the worker process that schedules a core."""
 
     cell: int
     cpu_ns: int

@@ -7,9 +7,9 @@ from typing import Final, Literal
 ProcessState = Literal["pending", "born", "ready", "running", "blocked", "broke", "dead", "unknown"]
 """The lifecycle state of a process.
 
-A `pending` process awaits `start_after` or admission. A `broke` process cannot afford a slice but
+A `pending` process awaits `start_after` or admission. A `broke` process cannot afford CPU time but
 is not yet bankrupt. An `unknown` process was on a cluster node that is now unreachable. The other
-values correspond to slot states 1 to 5.
+values correspond to state codes 1 to 5 in the process's shared-memory counters.
 """
 
 Outcome = Literal["finished", "bankrupt", "trapped", "out_of_memory", "deadline", "killed", "lost"]

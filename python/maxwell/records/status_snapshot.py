@@ -33,11 +33,11 @@ class ProcessView(msgspec.Struct, frozen=True, kw_only=True):
     paid_credits: int
     """Credits spent so far: burned, premium, rent, erasure tax and admission."""
     balance_credits: int
-    """Credits in the purse, slice escrow and stakes included."""
+    """The process's balance, including credits reserved for CPU time and prediction collateral."""
     returned_credits: int = 0
     """Credits returned to the account, if the process has exited."""
     bankrupt_in_s: float | None
-    """Seconds until the purse is empty at the present rate; None when it is not falling."""
+    """Seconds until the balance runs out at the current rate; None if it is not falling."""
     inference_uj: int = 0
     """The portion of `energy_uj` that the host used for inference."""
     proof_uj: int = 0
@@ -48,11 +48,11 @@ class ProcessView(msgspec.Struct, frozen=True, kw_only=True):
     """How the process ended; None until it exits."""
     reason: str | None = None
     model_uj: int = 0
-    """Estimated energy of its model calls; not a part of `energy_uj`."""
+    """Estimated energy of the process's model API calls; not included in `energy_uj`."""
 
     @property
     def total_energy_uj(self) -> int:
-        """Metered energy plus the estimated energy of its model calls."""
+        """Metered energy plus the estimated energy of the process's model API calls."""
         return self.energy_uj + self.model_uj
 
 
@@ -66,7 +66,7 @@ class HeatView(msgspec.Struct, frozen=True, kw_only=True):
     reserve_ppm: int
     """The auction's reserve price."""
     cap_ppm: int
-    """Share of the power cap that is minted."""
+    """Fraction of the power cap that is currently issued as credits, in parts per million."""
     simulated: bool
     """Whether the temperature is modelled from metered power instead of read from a sensor."""
     sensor: str | None = None

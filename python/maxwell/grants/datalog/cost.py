@@ -27,7 +27,7 @@ _DIGEST_SIZE: Final = 5
 _MATCH_STEPS: Final = 16
 _REGEX_STEPS: Final = 4_000
 _UNICODE_CLASS_LENGTH: Final = 2_000
-"""A class such as a word character compiles as slowly as this many literal characters."""
+"""The compile cost of a Unicode regex class, as an equivalent number of literal characters."""
 
 
 def fact_limit(programs: Sequence[Program]) -> int:
@@ -74,7 +74,10 @@ def _count_facts(given: Counter[str], rules: Sequence[Rule]) -> tuple[Counter[st
 
 
 def _rule_steps(rule: Rule, counts: Counter[str], total: int, size: int) -> int:
-    """Bounds a nested-loop join over `total` facts whose terms have at most `size`."""
+    """Returns an upper bound on the steps needed to evaluate a rule as a nested-loop join.
+
+    `total` is the number of facts, and `size` is the largest `term_size` among their terms.
+    """
     bindings = _MATCH_STEPS + size * sum(len(p.terms) for p in (rule.head, *rule.body))
     steps, rows = 0, 1
     for predicate in rule.body:
@@ -127,7 +130,10 @@ def _closure_size(closure: Closure) -> int:
 
 
 def _regex_steps(operand: Term | Closure | None, text_size: int) -> int:
-    """Bounds compiling and running a pattern; the library compiles it on every evaluation."""
+    """Returns an upper bound on the steps needed to compile and run a regular expression.
+
+    The Biscuit library recompiles the pattern on every evaluation.
+    """
     if not isinstance(operand, Term) or operand.kind is not Kind.STRING:
         raise TooComplexError
     pattern = operand.text

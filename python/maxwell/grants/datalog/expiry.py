@@ -1,4 +1,4 @@
-"""Finds the times at which a block's checks fail, however they are written.
+"""Derives when each block of a grant token expires from its arbitrary Datalog checks.
 
 Most requests name no module, and running processes need a deadline in advance, so the library's
 verdict for one time and one module is not enough. Checks are evaluated here in three-valued logic
@@ -54,11 +54,11 @@ class Period(NamedTuple):
 
     until_s: int
     failed: list[int | None]
-    """For each block, the index of a check that fails whatever the module."""
+    """For each token block, the index of a check that fails for every Wasm module, or None."""
 
 
 def periods(programs: Sequence[Program]) -> list[Period]:
-    """Splits all time into periods with constant results, earliest first.
+    """Splits time into periods in which a token's check results are constant, earliest first.
 
     Raises:
         TooComplexError: this takes more than `STEPS_MAX` steps.
@@ -69,7 +69,7 @@ def periods(programs: Sequence[Program]) -> list[Period]:
 
 
 def expiry_s(timeline: Sequence[Period], block: int) -> int | None:
-    """Returns the last second at which a block can be valid; None if it has no such second."""
+    """Returns a token block's last valid Unix time; None if it never expires or is never valid."""
     last = max((p.until_s for p in timeline if p.failed[block] is None), default=END_S)
     return last if last < END_S else None
 
