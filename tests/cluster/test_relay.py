@@ -23,13 +23,17 @@ def test_slow_response_keeps_its_status(tmp_path: Path, monkeypatch: pytest.Monk
 
     async def fetch(url: str) -> tuple[int, bytes]:
         one, two = await connect(url, "one"), await connect(url, "two")
-        await relay.Relay(two).serve("two", app)
-        await two.flush()
-        head, chunks = await relay.Relay(one).stream("two", "/v1/node")
-        content = b"".join([chunk async for chunk in chunks])
-        for client in (one, two):
-            await client.close()
-        return head.status, content
+        try:
+            await relay.Relay(two).serve("two", app)
+            # nats-py sends PING ahead of buffered commands, so only a second round trip proves
+            # that the server has the subscription.
+            await two.flush()
+            await two.flush()
+            head, chunks = await relay.Relay(one).stream("two", "/v1/node")
+            return head.status, b"".join([chunk async for chunk in chunks])
+        finally:
+            for client in (one, two):
+                await client.close()
 
     with LocalServer(tmp_path / "nats") as server:
         assert asyncio.run(fetch(server.url)) == (200, b'"late"')
