@@ -216,7 +216,7 @@ class Member:
         self._notify()
 
     def _on_rollback(self) -> None:
-        log("the cluster's engine is older than it was: what this node knows is written again")
+        log("JetStream state was rolled back; restoring this node's cached rows")
         self.reconciler.on_rollback(self.now_ms())
 
     def wake(self) -> None:

@@ -2,8 +2,8 @@
 
 ONNX uses three to eight nodes for a convolution, ReLU and quantisation; a proof model uses one
 operation and one lookup table. A `Flow` is the real-valued form in between: a list of steps, each a
-linear operation followed by elementwise functions. `operators` converts nodes to steps, `calibrate`
-assigns missing quantisation grids and `lower` converts steps to proof operations.
+linear operation followed by elementwise functions. `onnx_operators` converts nodes to steps,
+`calibrate` assigns missing quantisation grids and `lower` converts steps to proof operations.
 """
 
 from __future__ import annotations

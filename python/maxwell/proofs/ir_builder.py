@@ -1,6 +1,6 @@
 """Converts an ONNX graph to the `Flow` intermediate representation.
 
-The operator handlers are in `operators` and `quantised`. This module has their shared logic:
+This module has the logic shared by the handlers in `onnx_operators` and `onnx_quantised_operators`:
 resolving inputs, adding linear steps and fusing elementwise functions into the preceding step.
 """
 
