@@ -98,6 +98,31 @@ def test_name_of_exited_pinned_process_is_reusable_on_a_peer(members: Members) -
         a.ask(drain("a", on=False))
 
 
+def test_generated_names_are_unique_across_nodes(members: Members) -> None:
+    """Each node has retained an exited `env`, so each has to generate a suffix."""
+    clients = [member.client for member in members[1:]]
+
+    def run_once(client) -> bool:
+        try:
+            client.submit(["true"], name="env").wait()
+        except MaxwellError as error:
+            if error.code != "MX2005":  # The previous node has not released the name yet.
+                raise
+            return False
+        return True
+
+    for client in clients:
+        await_true("the name is free", lambda client=client: run_once(client))
+    jobs = [client.submit(["env", "sleep", "1000"]) for client in clients[::-1] * 2]
+    names = {job.name for job in jobs}
+    for job in jobs:
+        job.kill()
+    assert len(names) == len(jobs)
+    assert "env" not in names
+    for job in jobs:
+        job.wait()
+
+
 def test_job_can_be_funded_from_any_node(members: Members) -> None:
     a, b, c = (member.client for member in members)
     a.ask(drain("a", on=True))  # Force remote placement.

@@ -45,6 +45,8 @@ NODE_KEYS: Final = (
 SLICE_NS_MIN: Final = 50_000
 SLICE_NS_MAX: Final = 100_000_000
 
+PROCESS_NAME_LENGTH_MAX: Final = 64
+
 
 def parse_node(
     data: Mapping[str, object],
@@ -179,7 +181,7 @@ def process_name(module: str) -> str:
     """
     stem = Path(module.rpartition(":")[2]).stem
     name = "".join(c if c.isascii() and (c.isalnum() or c in "._-") else "-" for c in stem)
-    return name.strip("._-")[:64] or "guest"
+    return name.strip("._-")[:PROCESS_NAME_LENGTH_MAX] or "guest"
 
 
 def parse_energy_max(text: str) -> int:

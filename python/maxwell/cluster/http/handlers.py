@@ -66,7 +66,7 @@ class ClusterHandlers(LocalHandlers):
         super().__init__(engine, history, logs, uploads)
         self._member = member
         self._locator = JobLocator(member, engine)
-        self._router = SubmissionRouter(member, uploads, self._locator.peers, super().take)
+        self._router = SubmissionRouter(member, uploads, self._locator, super().take)
         self.killer: Final = JobKiller(member, self._process_response)
         self.funding: Final = JobFunding(member, engine)
         self.name = member.name

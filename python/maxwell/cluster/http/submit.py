@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from maxwell.cluster.core.job_status import decode_error, name_taken_error
 from maxwell.cluster.core.rows import JobRow
-from maxwell.cluster.http.job_registration import JobRegistration, candidate_names
+from maxwell.cluster.http.job_registration import JobRegistration
 from maxwell.cluster.jobs.spec import (
     carried_directory,
     is_portable,
@@ -21,13 +21,14 @@ from maxwell.cluster.jobs.spec import (
     to_submit_request,
     upload_files,
 )
+from maxwell.config.node import PROCESS_NAME_LENGTH_MAX
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Iterator
 
     from maxwell.api import models as api
-    from maxwell.cluster.http.pinned_process_lookup import PeerProcesses
+    from maxwell.cluster.http.locator import JobLocator
     from maxwell.cluster.member import Member
     from maxwell.daemon.storage.uploads import UploadStore
 
@@ -35,6 +36,8 @@ PLACEMENT_TIMEOUT_S: Final = 10.0
 """Maximum time that a submission waits for its job to start before returning."""
 SPEC_BYTES_MAX: Final = 256 << 10
 """Maximum job spec size. Every node caches the spec, and its row must also fit the result."""
+STEMS_MAX: Final = 1_024
+"""Maximum number of base names whose last generated suffix is cached."""
 
 
 class SubmissionRouter:
@@ -43,7 +46,7 @@ class SubmissionRouter:
     Args:
         member: the local cluster member.
         uploads: the upload store.
-        peers: looks up pinned processes on peers.
+        locator: looks up processes on this node and its peers.
         submit_local: submits to the local engine and returns the process names.
     """
 
@@ -51,12 +54,14 @@ class SubmissionRouter:
         self,
         member: Member,
         uploads: UploadStore,
-        peers: PeerProcesses,
+        locator: JobLocator,
         submit_local: Callable[[api.Submission], Awaitable[list[str]]],
     ) -> None:
         self._member = member
         self._uploads = uploads
-        self._peers = peers
+        self._locator = locator
+        self._peers = locator.peers
+        self._last_suffix: dict[str, int] = {}
         self._submit_local = submit_local
         self._registration = JobRegistration(member, self._is_live)
 
@@ -128,18 +133,30 @@ class SubmissionRouter:
         if process is None:
             return await self._submit_local(submission)
         stem = (await to_submit_request(submission, self._uploads)).processes[0].name
-        for name in (stem,) if "name" in process else candidate_names(stem):
+        for name in (stem,) if "name" in process else self._generate_names(stem):
+            if "name" not in process and await self._locator.local_process(name) is not None:
+                continue  # Reusing an exited process's name would hide its status and logs.
             is_resubmission = "name" in process and pinned.is_live(name)
             if not is_resubmission and (await self._is_taken(name) or pinned.is_live(name)):
                 continue
             try:
                 if await pinned.claim(name):
-                    if name != stem:
-                        submission = replace(submission, process=process | {"name": name})
-                    return await self._submit_local(submission)
+                    # Without an explicit name, the engine could choose one that is not claimed.
+                    named = replace(submission, process=process | {"name": name})
+                    return await self._submit_local(named)
             finally:
                 pinned.release(name)
         raise name_taken_error(stem)
+
+    def _generate_names(self, stem: str) -> Iterator[str]:
+        """Yields `stem`, then numbered names that continue from the last one generated."""
+        yield stem
+        while True:
+            suffix = self._last_suffix[stem] = self._last_suffix.pop(stem, 1) + 1
+            if len(self._last_suffix) > STEMS_MAX:
+                del self._last_suffix[next(iter(self._last_suffix))]
+            tail = f"-{suffix}"
+            yield stem[: PROCESS_NAME_LENGTH_MAX - len(tail)] + tail
 
     async def _is_taken(self, name: str) -> bool:
         """Returns whether an unfinished job or a process on a peer has this name."""
