@@ -130,7 +130,7 @@ class Placement(Subsystem):
         return (load, placed) if load else (0, placed)
 
     def send(self, entry: ProcessEntry, credits: int, cell: Cell) -> None:
-        """Spawns a process on `cell` with an opening balance of `credits`."""
+        """Spawns a process on the per-core worker `cell` with an initial balance of `credits`."""
         config, node = entry.config, self._config
         self._uncount(entry)
         entry.cell = self._cell_of[entry.pid] = cell.number

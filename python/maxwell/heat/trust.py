@@ -98,7 +98,9 @@ class PowerReportChecker:
         self._recent: dict[int, list[float]] = {}
 
     def check(self, node: int, seq: int, claimed_w: float, outlet_w: float) -> bool:
-        """Checks one power report and returns True if the node should be accused.
+        """Compares a node's reported power with its outlet meter's readings.
+
+        Returns True after `OUTLET_CONFIRM` consecutive mismatches.
 
         Args:
             seq: the entry's sequence number; each entry counts only once.

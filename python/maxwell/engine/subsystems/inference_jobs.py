@@ -184,7 +184,7 @@ class InferenceSubsystem(Subsystem):
             )
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
-        """Returns the process's permitted models and prepayments for its spawn message."""
+        """Returns the allowed models, the call limits and the energy to reserve per call."""
         return {"inference_terms": self._terms.for_process(entry)}
 
     # Guest calls.

@@ -89,7 +89,7 @@ class GuestStreams:
         return self._wakeup_reader.fileno()
 
     def pending_messages(self) -> list[Message]:
-        """Returns pending flow-control and closed-stream messages for the cells."""
+        """Returns pending flow-control and closed-stream messages for the worker processes."""
         with suppress(BlockingIOError):
             self._wakeup_reader.recv(4096)
         with self._lock:
