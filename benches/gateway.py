@@ -23,8 +23,8 @@ from typing import TYPE_CHECKING
 import httpx2
 
 from harness import emit, parse_options, percentile
+from maxwell.gateway.budget import Purse
 from maxwell.gateway.handle import Gateway
-from maxwell.gateway.purse import Purse
 
 if TYPE_CHECKING:
     from multiprocessing.connection import Connection

@@ -18,7 +18,7 @@ from harness import emit, emit_machine, note
 from maxwell.heat.sim.metric_bounds import TARGETS, rounds_limit
 from maxwell.heat.sim.run import CORES_NODES_MAX, run_config, sim_config
 from maxwell.heat.sim.scenarios import SCENARIOS
-from maxwell.util.machine import cores
+from maxwell.util.machine_label import cores
 
 if TYPE_CHECKING:
     from maxwell.heat.sim.metrics import HeatReport

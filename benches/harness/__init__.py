@@ -20,7 +20,7 @@ from maxwell._native import ENGINE_VERSION
 from maxwell.config import parse_fleet
 from maxwell.config.table_reader import Source
 from maxwell.runner.fleet import run_fleet
-from maxwell.util.machine import cores, processor, today
+from maxwell.util.machine_label import cores, processor, today
 from maxwell.version import __version__
 
 if TYPE_CHECKING:

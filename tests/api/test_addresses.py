@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
-from maxwell.api.address import Address, find_node
+from maxwell.api.node_address import Address, find_node
 from maxwell.daemon.http.bind_address import BindAddress, parse_bind_address
 from maxwell.errors import ConfigError
 from maxwell.util.ip_address import is_loopback

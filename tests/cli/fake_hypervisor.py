@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config import FleetConfig
-    from maxwell.engine.core.workload import Compiling
+    from maxwell.engine.core.prepared_workload import Compiling
 
 OUTCOMES = get_args(Outcome)
 

@@ -11,7 +11,7 @@ import pytest
 from cli.conftest import REPOSITORY, Maxwell
 from cli.fake_hypervisor import FakeHypervisor
 from maxwell.cli.commands.demo import demo_text
-from maxwell.engine.core.workload import Compiling
+from maxwell.engine.core.prepared_workload import Compiling
 
 FLEET = """
 [node]

@@ -27,7 +27,7 @@ from maxwell.api.metrics_snapshot import AccountMetrics, CommitMetrics, MetricsS
 from maxwell.daemon.http.listeners import Listeners
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.channel import RpcChannel
-from maxwell.records.credits import Credits
+from maxwell.records.ledger_types import Credits
 
 TOKEN = "a-token-of-tests"
 SUPPLY = api.Supply(

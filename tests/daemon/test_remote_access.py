@@ -27,8 +27,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 import maxwell
 from daemon.fake_engine import TOKEN, ApiFixture, Client, serving
-from maxwell.api.address import Address, find_node
 from maxwell.api.auth_token import ReloadingToken, load_or_create_token
+from maxwell.api.node_address import Address, find_node
 from maxwell.client import aio
 from maxwell.client import sync as client
 from maxwell.daemon.http.auth import TokenAuthMiddleware

@@ -14,9 +14,9 @@ from maxwell.config import ProcessConfig
 from maxwell.engine.core.job_limits import admit_credits
 from maxwell.engine.core.process import ProcessEntry
 from maxwell.engine.direct.usage_counters import CommandSlot
-from maxwell.engine.drivers.process.call_funds import CallEnergy
+from maxwell.engine.drivers.process.model_call_funds import CallEnergy
 from maxwell.engine.subsystems.top_up import TopUps
-from maxwell.gateway.purse import Purse
+from maxwell.gateway.budget import Purse
 from maxwell.market.ledger import Ledger
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 

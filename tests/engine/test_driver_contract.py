@@ -9,7 +9,7 @@ from itertools import count
 import pytest
 
 from maxwell.config.schema import AccountConfig, FleetConfig, NodeConfig, ProcessConfig
-from maxwell.engine.cell_engine import CellEngine
+from maxwell.engine.auction_engine import AuctionEngine
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.driver import CAPABILITIES
 from maxwell.engine.core.event_sink import Journal
@@ -41,7 +41,7 @@ class Harness:
         fleet = FleetConfig(node=node, accounts=(account,), processes=(), base_dir=base)
         self.base, self.stdout, self._numbers = base, {}, count()
         journal = Journal(None, None, self._on_output)
-        self.engine = CellEngine(
+        self.engine = AuctionEngine(
             stack, fleet, journal, clock=RunClock(is_virtual=False), processes_max=32
         )
         self.engine.announce()
@@ -71,7 +71,7 @@ class Harness:
         await_true("the engine reaches the expected state", step)
 
     def wait(self, entry):
-        self.run_until(lambda: entry.death)
+        self.run_until(lambda: entry.exit_status)
         record = entry.record()
         assert record.paid_credits + record.returned_credits == entry.config.funds_uj
         return record

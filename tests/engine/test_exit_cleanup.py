@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from maxwell.config.schema import AccountConfig, FleetConfig, NodeConfig, ProcessConfig
-from maxwell.engine.cell_engine import CellEngine
+from maxwell.engine.auction_engine import AuctionEngine
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.event_sink import Journal
 from maxwell.engine.core.process import ProcessEntry
 from maxwell.engine.core.temp_dirs import child_environment
-from maxwell.engine.drivers.wasm.admission import ModuleCompiler
+from maxwell.engine.drivers.wasm.module_validation import ModuleCompiler
 from maxwell.errors import LedgerError
 from maxwell.module_resolver import resolve_module
 from maxwell.util.cache_dir import cache_dir
@@ -35,7 +35,7 @@ class EngineHarness:
         account = AccountConfig(name="a", funds_uj=10**9)
         fleet = FleetConfig(node=node, accounts=(account,), processes=(), base_dir=directory)
         clock = RunClock(is_virtual=False)
-        self.engine = CellEngine(
+        self.engine = AuctionEngine(
             stack, fleet, Journal(None, None, None), clock=clock, processes_max=4
         )
         self.engine.announce()

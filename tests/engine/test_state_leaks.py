@@ -18,11 +18,11 @@ import pytest
 from inference.fleet_helpers import MLP, guest, inputs
 from maxwell.config.parse import parse_fleet
 from maxwell.config.schema import AccountConfig, FleetConfig, ProcessConfig
-from maxwell.engine.cell_engine import CellEngine
+from maxwell.engine.auction_engine import AuctionEngine
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.event_sink import Journal
 from maxwell.engine.core.temp_dirs import child_environment
-from maxwell.engine.drivers.wasm.admission import ModuleCompiler
+from maxwell.engine.drivers.wasm.module_validation import ModuleCompiler
 from maxwell.util.cache_dir import cache_dir
 from outbound.conftest import Server, server
 from support.guests import write
@@ -57,7 +57,7 @@ class EngineHarness:
     def __init__(self, stack: ExitStack, directory: Path, fleet: FleetConfig, module: str) -> None:
         clock = RunClock(is_virtual=False)
         journal = Journal(None, None, None)
-        self.engine = CellEngine(stack, fleet, journal, clock=clock, processes_max=CONCURRENCY)
+        self.engine = AuctionEngine(stack, fleet, journal, clock=clock, processes_max=CONCURRENCY)
         self.engine.announce()
         environ = child_environment()
         admissions = ModuleCompiler(
@@ -97,8 +97,10 @@ class EngineHarness:
         engine.poll_subsystems()
         engine.end_epoch()
         for entry in engine.processes.drain_exited():
-            assert entry.death is not None
-            assert (entry.death.outcome, entry.death.exit_code) == ("finished", 0), entry.death
+            assert entry.exit_status is not None
+            assert (entry.exit_status.outcome, entry.exit_status.exit_code) == ("finished", 0), (
+                entry.exit_status
+            )
             engine.forget(entry)
         engine.processes.drain_started()
         return self._started == last and not engine.processes.known

@@ -21,7 +21,7 @@ import openai
 import pytest
 
 from maxwell.gateway import handle
-from maxwell.gateway.purse import Purse
+from maxwell.gateway.budget import Purse
 from maxwell.gateway.server import run
 from maxwell.records.model_bill import ModelBill
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import contextmanager
 
-from maxwell.gateway.purse import Purse
+from maxwell.gateway.budget import Purse
 from maxwell.records.energy_cost_pair import NOTHING
 from support.provider import Behavior, serving
 

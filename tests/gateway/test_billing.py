@@ -9,7 +9,7 @@ import openai
 import pytest
 
 from maxwell.gateway import paid_call_lifecycle
-from maxwell.gateway.purse import Purse
+from maxwell.gateway.budget import Purse
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 
 from .conftest import KILOJOULE, StartRun, wait_until

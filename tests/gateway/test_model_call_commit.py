@@ -8,9 +8,9 @@ from http.client import HTTPConnection
 import pytest
 
 from gateway.provider import serving
+from maxwell.gateway.budget import Purse
 from maxwell.gateway.budget_hooks import PurseOwner
 from maxwell.gateway.handle import Gateway
-from maxwell.gateway.purse import Purse
 from maxwell.records.energy_cost_pair import NOTHING
 
 CALL = {"model": "gpt-4o-mini", "max_tokens": 500, "messages": [{"role": "user", "content": "hi"}]}

@@ -18,7 +18,7 @@ from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.model_request import HIDDEN_TOKENS, UNBOUNDED_TOKENS, parse_request
 from maxwell.gateway.protocols import gemini, ollama, openai
 from maxwell.gateway.routes import CHAT, EMBEDDINGS, MESSAGES, RESPONSES, find_route
-from maxwell.gateway.streams import (
+from maxwell.gateway.stream_parser import (
     EVENT_BYTES_MAX,
     EventSplitter,
     TooLong,

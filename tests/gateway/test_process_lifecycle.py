@@ -13,9 +13,9 @@ import httpx2
 import pytest
 
 from maxwell.errors import ConfigError
+from maxwell.gateway.budget import Purse
 from maxwell.gateway.environment import without_keys
 from maxwell.gateway.handle import Gateway
-from maxwell.gateway.purse import Purse
 
 from .conftest import GatewayHarness
 from .provider import OPENAI_KEY, Provider
@@ -94,7 +94,7 @@ def test_gateway_exits_when_parent_is_killed() -> None:
     program = """if True:
         import sys, time
         from maxwell.gateway.handle import Gateway
-        from maxwell.gateway.purse import Purse
+        from maxwell.gateway.budget import Purse
         gateway = Gateway(Purse(None, 1))
         gateway.start({"OPENAI_API_KEY": "k"})
         gateway.launch()

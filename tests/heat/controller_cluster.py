@@ -33,7 +33,7 @@ def temperature(pilot: ThermalController) -> float:
     return pilot.sensor.simulated_cpu.t_c
 
 
-def lose_fan(pilot: ThermalController) -> None:
+def simulate_fan_failure(pilot: ThermalController) -> None:
     assert pilot.sensor.simulated_cpu is not None
     pilot.sensor.simulated_cpu.fail_fan()
 

@@ -1,6 +1,6 @@
 """A test subprocess that runs a `ThermalController` in real time, with OS processes as jobs.
 
-Reads JSON Lines commands: `{"meet": port}`, `{"host": [job, mW]}`, `{"lose_fan": true}`. Prints
+Reads JSON Lines commands: `{"meet": port}`, `{"host": [job, mW]}`, `{"simulate_fan_failure": true}`. Prints
 `{"node": …, "port": …}` at startup, `{"move": [job, node]}` for each migration, and its status
 twice per second. Exits on EOF.
 """
@@ -17,7 +17,7 @@ import sys
 import time
 from typing import Any
 
-from heat.controller_cluster import PPM, TURN_MS, lose_fan, make_controller, temperature
+from heat.controller_cluster import PPM, TURN_MS, make_controller, simulate_fan_failure, temperature
 from maxwell.heat.controller import Decision, Freeze, Move, ThermalController
 
 STATUS_TURNS = 5
@@ -43,7 +43,7 @@ class Node:
             self.jobs[job] = subprocess.Popen(["sleep", "3600"])
             self.pilot.host(job, power_mw=power_mw, value_ppm=PPM)
         else:
-            lose_fan(self.pilot)
+            simulate_fan_failure(self.pilot)
 
     def apply(self, decision: Decision) -> None:
         process = self.jobs[decision.job]

@@ -17,8 +17,8 @@ from heat.controller_cluster import (
     PPM,
     TURN_MS,
     Cluster,
-    lose_fan,
     make_controller,
+    simulate_fan_failure,
     temperature,
 )
 from maxwell.config import HeatConfig
@@ -40,7 +40,7 @@ def test_standalone_node_freezes_jobs_when_overheating() -> None:
     assert decisions == []
     assert node.state in {"ok", "warm"}
     assert 0 < node.headroom_mw <= FULL_MW - IDLE_MW - 8_000
-    lose_fan(node)
+    simulate_fan_failure(node)
     hottest = 0.0
     for now in range(60_000, 240_000, TURN_MS):
         decisions += node.turn(now)
@@ -56,7 +56,7 @@ def test_overheating_node_has_no_headroom_and_maximum_price() -> None:
     for now in range(0, 60_000, TURN_MS):
         node.turn(now)
     cool = node.price_ppm
-    lose_fan(node)
+    simulate_fan_failure(node)
     now = 60_000
     while node.state in {"ok", "warm"}:
         now += TURN_MS
@@ -80,7 +80,7 @@ def test_fan_failure_migrates_load_to_peers(jobs: int, load_mw: int) -> None:
             assert not cluster.moves, "cool nodes move nothing"
             assert not cluster.frozen
             heated = cluster.pilots[0]
-            lose_fan(heated)
+            simulate_fan_failure(heated)
             await cluster.run(45)
             assert cluster.load_mw(heated) <= load_mw // 10
             await cluster.run(60)
@@ -104,7 +104,7 @@ def test_oversubscribed_nodes_accept_evacuated_jobs() -> None:
             await cluster.run(120)
             assert not cluster.moves
             assert not cluster.frozen
-            lose_fan(cluster.pilots[0])
+            simulate_fan_failure(cluster.pilots[0])
             await cluster.run(45)
             assert cluster.load_mw(cluster.pilots[0]) == 0
             await cluster.run(60)
@@ -184,7 +184,7 @@ def test_stalled_migrations_freeze_before_overheating() -> None:
             hottest = 0.0
             for turn in range(2_000):
                 if turn == 300:
-                    lose_fan(pilots[0])
+                    simulate_fan_failure(pilots[0])
                 for pilot in pilots:
                     decided += pilot.turn(turn * TURN_MS)
                 hottest = max(hottest, temperature(pilots[0]))
@@ -198,7 +198,7 @@ def test_job_on_suspended_node_starts_frozen() -> None:
     node = make_controller()
     node.host(1, power_mw=9_000, value_ppm=PPM)
     node.turn(0)
-    lose_fan(node)
+    simulate_fan_failure(node)
     now = 0
     while node.state != "asleep":
         now += TURN_MS
@@ -264,7 +264,7 @@ def apply_random_event(cluster: Cluster, pilot: ThermalController, rng: Random) 
     elif what < 0.85:
         pilot.resume()
     elif what < 0.87:
-        lose_fan(pilot)
+        simulate_fan_failure(pilot)
 
 
 def test_address_in_use_is_an_error() -> None:

@@ -85,7 +85,7 @@ def test_real_jobs_migrate_after_fan_failure() -> None:
             await until(lambda: all(n.last["view"] == NODES - 1 for n in nodes))
             await until(lambda: all(len(n.last["jobs"]) == JOBS for n in nodes))
             heated, began = nodes[0], time.monotonic()
-            heated.send(lose_fan=True)
+            heated.send(simulate_fan_failure=True)
             await until(lambda: len(heated.last["jobs"]) <= JOBS // 10)
             sys.stdout.write(f"nine tenths have left after {time.monotonic() - began:.1f} s\n")
             await until(lambda: heated.last["state"] == "asleep")

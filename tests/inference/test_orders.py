@@ -41,12 +41,12 @@ from maxwell.inference.prover_protocol import Job
 from maxwell.inference.worker import Worker
 from maxwell.market.ledger import Ledger
 from maxwell.proofs.claims import SignedClaim, commit_tensor
+from maxwell.proofs.freivalds_check import SecretVectors, sums_of
 from maxwell.proofs.model import ProofModel
 from maxwell.proofs.native_backend import to_bytes
 from maxwell.proofs.prover import Model
-from maxwell.proofs.secret_vectors import SecretVectors, sums_of
 from maxwell.proofs.store import ModelStore
-from maxwell.proofs.tiers import Tier
+from maxwell.proofs.verification_tiers import Tier
 
 pytestmark = pytest.mark.native
 

@@ -30,8 +30,8 @@ from maxwell.inference.costs import ModelDimensions
 from maxwell.inference.prover_client import Prover
 from maxwell.inference.prover_protocol import Job
 from maxwell.observe.interrupted_run import unfinished_process
-from maxwell.proofs.secret_vectors import sums_of
-from maxwell.proofs.tiers import Tier
+from maxwell.proofs.freivalds_check import sums_of
+from maxwell.proofs.verification_tiers import Tier
 from maxwell.records.status_snapshot import NodeView
 from support.guests import write
 from support.program import (

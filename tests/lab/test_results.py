@@ -17,7 +17,7 @@ from maxwell.lab import Experiment, GuestResult, Side, Sweep
 from maxwell.lab.result import SideName, interval
 from maxwell.lab.sweep import markdown
 from maxwell.lab.sweep_plot import figure_svg
-from maxwell.util.machine import current_machine_label
+from maxwell.util.machine_label import current_machine_label
 
 SCHEMA_FILE = Path(__file__).resolve().parents[2] / "docs/reference/scientist-vs-leech.schema.json"
 

@@ -13,7 +13,7 @@ from maxwell.cli.commands.lab_thinker import markdown
 from maxwell.errors import ConfigError
 from maxwell.lab.thinker_vs_miner import KINDS, ThinkerVsMiner, thinker_vs_miner
 from maxwell.lab.thinker_vs_miner_plot import figure_svg
-from maxwell.util.machine import current_machine_label
+from maxwell.util.machine_label import current_machine_label
 from support.guests import REPOSITORY
 
 pytestmark = pytest.mark.native

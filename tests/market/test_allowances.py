@@ -14,7 +14,7 @@ import pytest
 from maxwell.errors import InsufficientEnergy, LedgerError
 from maxwell.market.grant_limits import Allowance
 from maxwell.market.ledger import Ledger
-from maxwell.records.credits import Lease
+from maxwell.records.ledger_types import Lease
 
 GRANT_UJ = 1_000_000
 

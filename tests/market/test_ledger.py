@@ -10,7 +10,7 @@ from market.slots import FakeSlot
 from maxwell.errors import InsufficientEnergy, InternalError, LedgerError
 from maxwell.market.double_entry import BURNED, COMMONS, TREASURY, BalanceBook, Entry
 from maxwell.market.ledger import Ledger
-from maxwell.records.credits import Credits
+from maxwell.records.ledger_types import Credits
 
 
 @pytest.fixture

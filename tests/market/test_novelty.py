@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from maxwell.market.novelty import BLOCK_BYTES, BLOCK_BYTES_MAX, NoveltyDetector
+from maxwell.market.repeated_output import BLOCK_BYTES, BLOCK_BYTES_MAX, NoveltyDetector
 
 
 def evaluate_blocks(*blocks: bytes) -> list[bool | None]:

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from maxwell.errors import ConfigError
-from maxwell.market.log_score import PROBABILITY_MIN, log2_q32
+from maxwell.market.fixed_point_log import PROBABILITY_MIN, log2_q32
 from maxwell.market.python_result_verifier import CallableResolver
 from maxwell.market.resolvers import Resolver
 from maxwell.market.result_scoring import (

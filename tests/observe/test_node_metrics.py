@@ -20,7 +20,7 @@ from maxwell.api.metrics_snapshot import AccountMetrics, CommitMetrics, MetricsS
 from maxwell.api.models import Node
 from maxwell.observe.grafana_dashboard import WIDTH, dashboard_json
 from maxwell.observe.node_metrics import metrics_text
-from maxwell.records.credits import Credits
+from maxwell.records.ledger_types import Credits
 
 SPECIAL_CHARS = 'a"b\\c\nd}{=,é'
 UNITS = ("joules", "credits", "seconds", "watts", "bytes", "ratio", "dollars")

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from maxwell.energy import EnergySplit
 from maxwell.errors import ConfigError
 from maxwell.observe.report import Report
-from maxwell.records.credits import Credits
+from maxwell.records.ledger_types import Credits
 from maxwell.records.report_json import report_from_json, report_text, report_to_json
 from maxwell.records.run import CellRecord, ProcessRecord, RunRecord
 from observe.synthetic_run import SyntheticRun

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from maxwell.config import RequestConfig
-from maxwell.engine.cells.handle import batches_of
-from maxwell.engine.core.cell_protocol import Message, encode_frame
+from maxwell.engine.core.worker_protocol import Message, encode_frame
+from maxwell.engine.workers.handle import batches_of
 from maxwell.errors import ConfigError
 from maxwell.outbound.broker import Broker, RequestResult
 from outbound.conftest import Server

@@ -29,7 +29,7 @@ from maxwell.proofs.claims import (
     process_id,
     sign_meter,
 )
-from maxwell.proofs.tiers import Tier
+from maxwell.proofs.verification_tiers import Tier
 
 PROCESS = Ed25519PrivateKey.from_private_bytes(b"p" * 32)
 OTHER = Ed25519PrivateKey.from_private_bytes(b"o" * 32)

@@ -14,9 +14,9 @@ import pytest
 
 from maxwell.errors import ProofError
 from maxwell.proofs import semantics
+from maxwell.proofs.freivalds_check import SecretVectors, sums_of
 from maxwell.proofs.model import ProofModel
 from maxwell.proofs.native_backend import secret_vector, to_bytes
-from maxwell.proofs.secret_vectors import SecretVectors, sums_of
 from proofs.random_models import random_input, random_model
 from proofs.secret_vectors_oracle import PRIMES, Oracle
 

@@ -166,7 +166,7 @@ class SimulatedNode:
         entry.update_meter(0, cast("Slot", slot))
         entry.returned_credits = self.ledger.close(pid, slot)
         self.records.end(0, entry, cast("Slot", slot), self.ledger, self.reading, outcome)
-        entry.death = ExitStatus(outcome=outcome, reason="so it was")  # type: ignore[arg-type]
+        entry.exit_status = ExitStatus(outcome=outcome, reason="so it was")  # type: ignore[arg-type]
         self.records.event("died", exit_event_fields(entry.record()))
         self.ledger.forget(pid)
 

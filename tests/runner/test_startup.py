@@ -11,7 +11,7 @@ import sys
 import pytest
 
 from maxwell.engine.core.temp_dirs import child_environment
-from maxwell.engine.drivers.wasm.admission import ModuleCompiler
+from maxwell.engine.drivers.wasm.module_validation import ModuleCompiler
 from maxwell.module_resolver import resolve_module
 
 TRACING_SCRIPT = """
@@ -63,7 +63,7 @@ def test_warm_start_spawns_only_a_cell(traced_cli):
     second, result = traced_cli("run", "samples:hello.wasm", "--", "Ada")
     assert (second["code"], result.stdout.splitlines()[0]) == (0, "hello, Ada")
     assert len(second["started"]) == 1, "one process"
-    assert spawned_entry_points(second) == ["maxwell.engine.cells.main"]
+    assert spawned_entry_points(second) == ["maxwell.engine.workers.main"]
     assert HEAVY & set(second["modules"]) == set()
     # The fast path still prints the complete receipt.
     lines = result.stderr.splitlines()

@@ -6,7 +6,7 @@ import msgspec
 
 from maxwell.api.daily_usage import Used
 from maxwell.api.models import Node, Process
-from maxwell.records.credits import Credits
+from maxwell.records.ledger_types import Credits
 
 
 class CommitMetrics(msgspec.Struct, frozen=True, kw_only=True):

@@ -28,7 +28,7 @@ def main() -> None:
     token = ReloadingToken(os.environ[TOKEN_VARIABLE], Path(setup.token) if setup.token else None)
     join_cluster = None
     if (cluster_config := os.environ.pop(CLUSTER_VARIABLE, None)) is not None:
-        from maxwell.cluster.join import join
+        from maxwell.cluster.member_setup import join
 
         join_cluster = partial(join, cluster_config)
     asyncio.run(serve(setup, token, join_cluster))

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.util.machine import machine_label
+from maxwell.util.machine_label import machine_label
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

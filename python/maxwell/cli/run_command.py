@@ -109,7 +109,7 @@ def _run(
     as_json = bool(options["json"])
 
     def begin(entry: ProcessEntry) -> None:
-        from maxwell.engine.drivers.process.call_warnings import budget_notes
+        from maxwell.engine.drivers.process.model_call_warnings import budget_notes
 
         if not settings.quiet:
             how = f"confined: sees this folder, {confined}" if confined else "not confined"

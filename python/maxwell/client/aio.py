@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import aiohttp
 from yarl import URL
 
-from maxwell.api.address import Address, find_node, unreachable_error
 from maxwell.api.log_files import FrameDecoder
 from maxwell.api.models import (
     Account,
@@ -24,6 +23,7 @@ from maxwell.api.models import (
     Submission,
     Supply,
 )
+from maxwell.api.node_address import Address, find_node, unreachable_error
 from maxwell.client import requests
 from maxwell.client.handle import Handle
 from maxwell.client.log_decoder import LineDecoder, OutputCollector

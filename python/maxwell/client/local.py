@@ -15,7 +15,7 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from maxwell.api.address import Address
+from maxwell.api.node_address import Address
 from maxwell.api.state_dir import SOCKET_FILE, read_connection_info
 from maxwell.client.aio import AsyncNode
 from maxwell.client.sync import SyncNode

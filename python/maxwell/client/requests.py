@@ -35,7 +35,7 @@ from maxwell.records.states import exit_code
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
-    from maxwell.api.address import Address
+    from maxwell.api.node_address import Address
 
 T = TypeVar("T")
 ERROR_STATUS_MIN: Final = 400

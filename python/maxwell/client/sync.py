@@ -11,7 +11,6 @@ from contextlib import contextmanager, suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from maxwell.api.address import Address, find_node, unreachable_error
 from maxwell.api.models import (
     Account,
     Change,
@@ -25,6 +24,7 @@ from maxwell.api.models import (
     Submission,
     Supply,
 )
+from maxwell.api.node_address import Address, find_node, unreachable_error
 from maxwell.client import requests
 from maxwell.client.handle import Handle
 from maxwell.errors import NodeError

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, cast
 from maxwell.errors import NodeError
 
 if TYPE_CHECKING:
-    from maxwell.api.address import Address
+    from maxwell.api.node_address import Address
 
 _ADDRESS_HINT: Final = (
     "`maxwell up` prints the node's address, which ends with the fingerprint of its certificate: "

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from maxwell.config.daemon_config import check_node_file
 from maxwell.config.default_funds import (
     fit_budget,
     fund_default_budgets,
@@ -32,7 +33,6 @@ from maxwell.config.default_funds import (
 from maxwell.config.error_collector import ErrorCollector
 from maxwell.config.heat import HEAT_KEYS, read_heat
 from maxwell.config.node import NODE_KEYS, read_node
-from maxwell.config.node_file import check_node_file
 from maxwell.config.onnx_models import read_model
 from maxwell.config.outbound_rules import read_request
 from maxwell.config.prediction_reward_options import is_question, parse_question

@@ -30,7 +30,7 @@ from maxwell.daemon.services.resource_validation import ResourceCatalog
 from maxwell.daemon.services.sponsors import with_node_prefix
 from maxwell.daemon.startup import open_and_recover
 from maxwell.daemon.storage.usage import RETENTION_DAYS
-from maxwell.engine.cell_engine import CellEngine, RecoveredState
+from maxwell.engine.auction_engine import AuctionEngine, RecoveredState
 from maxwell.engine.core.clock import EPOCH_NS, RunClock
 from maxwell.engine.core.temp_dirs import MARK_VARIABLE
 from maxwell.engine.drivers.wasm.calibration import energy_model
@@ -165,7 +165,7 @@ class Daemon:
                 startup.meters.path(boot_record.boot),
                 boot_record.last_pid,
             )
-            engine = CellEngine(
+            engine = AuctionEngine(
                 stack, fleet, journal, clock=clock, processes_max=PROCESSES_MAX, recovered=recovered
             )
             persistent.track(engine.processes, engine.economy)
@@ -224,18 +224,18 @@ class Daemon:
 
     def _serve(
         self,
-        engine: CellEngine,
+        engine: AuctionEngine,
         dispatcher: RequestDispatcher,
         api_process: ApiProcess,
         persistent: PersistentState,
     ) -> None:
         clock, cells = engine.clock, engine.cell_pool
         next_epoch = clock.start_ns + EPOCH_NS
-        drained_ns = 0
-        while not self._is_drained(engine, drained_ns):
-            if self._stopping and not drained_ns:
+        drain_deadline_ns = 0
+        while not self._is_drained(engine, drain_deadline_ns):
+            if self._stopping and not drain_deadline_ns:
                 cells.unwatch(self._wakeup_read)
-                drained_ns = time.monotonic_ns() + DRAIN_TIMEOUT_NS
+                drain_deadline_ns = time.monotonic_ns() + DRAIN_TIMEOUT_NS
                 dispatcher.drain()
             now = time.monotonic_ns()
             is_idle = dispatcher.is_idle
@@ -261,10 +261,10 @@ class Daemon:
                 dispatcher.on_api_restart()
                 cells.watch(api_process.channel.fileno())
 
-    def _is_drained(self, engine: CellEngine, drained_ns: int) -> bool:
+    def _is_drained(self, engine: AuctionEngine, drain_deadline_ns: int) -> bool:
         """Returns whether shutdown has drained all commands or timed out."""
-        if not drained_ns or time.monotonic_ns() > drained_ns:
-            return drained_ns > 0
+        if not drain_deadline_ns or time.monotonic_ns() > drain_deadline_ns:
+            return drain_deadline_ns > 0
         return not any(
             e.capabilities.graceful_stop and e.placed for e in engine.processes.current.values()
         )

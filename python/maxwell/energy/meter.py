@@ -2,7 +2,7 @@
 
 Uses RAPL counters if they are readable. Otherwise energy is modelled: CPU time of the cells, the
 parent and its helpers times core power, plus idle power times wall time. The model also fills
-counter gaps (see `maxwell.energy.sources.delta`). Each gap is counted and downgrades the provenance
+counter gaps (see `maxwell.energy.sources.counter_delta`). Each gap is counted and downgrades the provenance
 to `modelled`, for a whole run or for a daemon's affected hour (see `maxwell.energy.counter_gaps`).
 
 Background load may have inflated the calibrated idle power. If the counters show a lower value over

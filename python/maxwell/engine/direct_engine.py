@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 
     from maxwell.config import FleetConfig
     from maxwell.energy import NodeReading
-    from maxwell.engine.core.cell_protocol import Message
     from maxwell.engine.core.event_sink import Journal
+    from maxwell.engine.core.worker_protocol import Message
     from maxwell.engine.drivers.process.direct_driver import DirectCommand
 
 

@@ -1,7 +1,7 @@
 """The engine: the process lifecycle that every mode shares.
 
 An event loop calls `poll`, and an epoch ends ten times a second. Drivers run the workloads, a
-scheduler grants and charges CPU time, and other features are subsystems. `CellEngine` assembles
+scheduler grants and charges CPU time, and other features are subsystems. `AuctionEngine` assembles
 these for fleets and the daemon, and `DirectEngine` for a standalone command. Keep this module's
 imports small: they count toward the start-up time of `maxwell run -- COMMAND`.
 """
@@ -25,16 +25,16 @@ if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.config import FleetConfig, ProcessConfig
     from maxwell.energy import EnergyModel, NodeReading
-    from maxwell.engine.core.cell_protocol import CellEvent, Message
     from maxwell.engine.core.clock import RunClock
     from maxwell.engine.core.driver import Driver
     from maxwell.engine.core.economy import Economy
     from maxwell.engine.core.energy_attribution import NodeEnergy
     from maxwell.engine.core.event_sink import Journal
     from maxwell.engine.core.hooks import Subsystem
+    from maxwell.engine.core.prepared_workload import Admitted
     from maxwell.engine.core.process_table import ProcessTable
     from maxwell.engine.core.scheduler import Scheduler
-    from maxwell.engine.core.workload import Admitted
+    from maxwell.engine.core.worker_protocol import CellEvent, Message
     from maxwell.engine.subsystems.stats import StatsSampler
 
 LARGE_FLEET_SIZE: Final = 64
@@ -271,10 +271,10 @@ class Engine(ABC):
 
     def end(self, entry: ProcessEntry, status: ExitStatus, t_ns: int) -> None:
         """Records the exit of a process that is no longer, or was never, running on a worker."""
-        if entry.death is not None:
+        if entry.exit_status is not None:
             return
         if not entry.placed:
-            entry.death = status
+            entry.exit_status = status
             self.processes.end(entry)
             fields = {"process": entry.name, "outcome": status.outcome, "reason": status.reason}
             self.journal.event("died", t_ns, **fields)
@@ -285,7 +285,7 @@ class Engine(ABC):
         status = apply_limits(self.economy.ledger, entry, status)
         entry.returned_credits = self.close_lease(entry, status.outcome, t_ns)
         self.driver_of(entry.config).destroy(entry)
-        entry.death = status
+        entry.exit_status = status
         entry.ended_ns = t_ns
         self.processes.end(entry)
         self.journal.end_output(t_ns, entry.name)

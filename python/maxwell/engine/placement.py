@@ -5,21 +5,21 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.config.schema import HORIZON_DIVISOR
-from maxwell.engine.core.cell_protocol import Revoked, Started
 from maxwell.engine.core.hooks import Subsystem
 from maxwell.engine.core.job_limits import energy_exhausted
 from maxwell.engine.core.process import MOVED, ExitStatus
+from maxwell.engine.core.worker_protocol import Revoked, Started
 from maxwell.errors import InsufficientEnergy, InternalError
 
 if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.config import NodeConfig
-    from maxwell.engine.cells.handle import Cell
-    from maxwell.engine.cells.pool import CellPool
-    from maxwell.engine.core.cell_protocol import CellEvent, Message
     from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
+    from maxwell.engine.core.worker_protocol import CellEvent, Message
+    from maxwell.engine.workers.handle import Cell
+    from maxwell.engine.workers.pool import CellPool
 
 
 class Placement(Subsystem):
@@ -69,7 +69,7 @@ class Placement(Subsystem):
         deferred: list[tuple[str, str]] = []
         for name, reason in self._kills:
             entry = self._processes.by_name.get(name)
-            if entry is None or entry.death is not None:
+            if entry is None or entry.exit_status is not None:
                 continue
             if not entry.placed:
                 status = ExitStatus(outcome="killed", reason=reason)

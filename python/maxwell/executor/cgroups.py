@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.executor.kernel_files import read_kernel_file, write_kernel_file
 from maxwell.executor.process_tree import is_alive, kill_each
-from maxwell.executor.scope import join_scope
+from maxwell.executor.systemd_scope import join_scope
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

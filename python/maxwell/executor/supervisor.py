@@ -24,10 +24,10 @@ from typing import TYPE_CHECKING, Final, NoReturn, cast
 from maxwell.executor.cgroups import create_cgroup
 from maxwell.executor.exec import exec_command, prctl
 from maxwell.executor.kill import kill_all
-from maxwell.executor.memory import is_host_overloaded, proportional_bytes, resident_bytes
-from maxwell.executor.priority import lower_oom_score, raise_priority
+from maxwell.executor.memory_usage import is_host_overloaded, proportional_bytes, resident_bytes
 from maxwell.executor.process_tree import ProcessTree, descendants, is_alive
 from maxwell.executor.protocol import CONFINED, MessageReader, send
+from maxwell.executor.supervisor_priority import lower_oom_score, raise_priority
 from maxwell.executor.watchdog import (
     COMMAND_SIGNALS,
     GroupSignalProbe,

@@ -16,9 +16,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from maxwell.executor.kill import kill_all
-from maxwell.executor.priority import lower_oom_score
 from maxwell.executor.process_tree import ProcessTree, own_cpu_ns, stat_fields
 from maxwell.executor.protocol import send
+from maxwell.executor.supervisor_priority import lower_oom_score
 
 if TYPE_CHECKING:
     import resource

@@ -48,7 +48,7 @@ from maxwell.records.model_bill import Bill, CallRecord, CallStep
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from maxwell.gateway.purse import Purse, Reservation
+    from maxwell.gateway.budget import Purse, Reservation
     from maxwell.records.model_bill import ModelBill
 
 SUB_BUDGETS_MAX: Final = 1_000

@@ -16,7 +16,7 @@ from maxwell.gateway.parameter_fallback import OutgoingBody
 from maxwell.gateway.protocols.base import StreamState
 from maxwell.gateway.proxy_http import client_headers, read_response
 from maxwell.gateway.reservation import Reserved, Reserver
-from maxwell.gateway.streams import EventSplitter, TooLong, UsageTracker
+from maxwell.gateway.stream_parser import EventSplitter, TooLong, UsageTracker
 from maxwell.gateway.usage_pricing import cache_response_metadata, price_usage
 from maxwell.records.model_bill import CallRecord
 

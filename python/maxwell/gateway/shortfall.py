@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 def shortfall_text(required: Amount, left: tuple[int | None, int | None]) -> str:
     """Compares the cost of a call with the amount left, for each limit that it exceeds.
 
-    >>> from maxwell.gateway.purse import Amount
+    >>> from maxwell.gateway.budget import Amount
     >>> shortfall_text(Amount(264_000_000, 900), (9_000_000, None))
     'up to 264 J, and 9 J are left'
     """

@@ -21,8 +21,8 @@ from maxwell.errors import HeatError
 from maxwell.heat import events
 from maxwell.heat.encryption import SEAL_BYTES, PacketCipher
 from maxwell.heat.gossip_entry import State
-from maxwell.heat.handover import HandoverProtocol
 from maxwell.heat.host_sensors import sensor_reader
+from maxwell.heat.migration_handshake import HandoverProtocol
 from maxwell.heat.node import HeatNode
 from maxwell.heat.peer_directory import PeerDirectory
 from maxwell.heat.price import LN_PRICE_MAX

@@ -20,7 +20,7 @@ from maxwell.errors import ConfigError, HeatError
 from maxwell.heat.encryption import PacketCipher
 from maxwell.heat.events import Distress, Freeze, Hosted, Move, Reading, Suspend, Thaw, Wake
 from maxwell.heat.gossip_entry import State
-from maxwell.heat.handover import HandoverProtocol
+from maxwell.heat.migration_handshake import HandoverProtocol
 from maxwell.heat.peer_directory import Address, PeerDirectory
 from maxwell.heat.settings import GUARD_PERIOD_MS, READING_PERIOD_MS
 from maxwell.heat.signing import Ed25519Signer, KeyRing

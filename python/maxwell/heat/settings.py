@@ -76,7 +76,7 @@ class HeatSettings(msgspec.Struct, frozen=True, kw_only=True):
     loop_gain: float = 0.7
     """Target gain-delay product K·D. The price loop oscillates at π/2.
 
-    See `maxwell.heat.stability`.
+    See `maxwell.heat.price_loop_stability`.
     """
     distress_below_trip_k: float = 3.0
     distress_horizon_s: float = 30.0

@@ -25,7 +25,7 @@ from maxwell.proofs.claims import (
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from maxwell.proofs.tiers import Tier
+    from maxwell.proofs.verification_tiers import Tier
 
 NO_BUYER: Final = bytes(32)
 """Buyer nonce used for claims that do not belong to an order."""

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.proofs.tiers import Tier
+from maxwell.proofs.verification_tiers import Tier
 
 if TYPE_CHECKING:
     from maxwell.proofs.model import ProofModel

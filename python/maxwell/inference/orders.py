@@ -29,7 +29,7 @@ from maxwell.market.resolvers import ResolverState
 from maxwell.proofs.claims import Claim, Order, Payments, commit_tensor
 from maxwell.proofs.native_backend import to_bytes
 from maxwell.proofs.npy_reader import load_array, load_npz_array
-from maxwell.proofs.tiers import Tier
+from maxwell.proofs.verification_tiers import Tier
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

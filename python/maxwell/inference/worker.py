@@ -26,10 +26,10 @@ from maxwell.inference.claim_signer import ClaimSigner
 from maxwell.inference.prover_protocol import Job, JobResult, receive, send
 from maxwell.proofs import native_backend, semantics
 from maxwell.proofs.claims import SignedClaim, check_order, commit_tensor
+from maxwell.proofs.freivalds_check import SecretVectors, sums_of
 from maxwell.proofs.prover import Model
-from maxwell.proofs.secret_vectors import SecretVectors, sums_of
 from maxwell.proofs.store import ModelStore
-from maxwell.proofs.tiers import Tier
+from maxwell.proofs.verification_tiers import Tier
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

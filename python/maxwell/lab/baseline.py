@@ -21,10 +21,10 @@ import msgspec
 
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.errors import LabError
+from maxwell.lab.baseline_schedulers import TICK_NS
 from maxwell.lab.experiment_workload import MODULES, PUBLISHED_DIR
 from maxwell.lab.process_control import Worker
 from maxwell.lab.result import GuestResult, Side
-from maxwell.lab.schedulers import TICK_NS
 from maxwell.lab.wasm_process import GuestLaunchSpec
 from maxwell.lab.zygote import LaunchRequest, LaunchResponse
 from maxwell.market.line_splitter import LineSplitter
@@ -34,10 +34,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.energy import EnergyModel
+    from maxwell.lab.baseline_schedulers import Scheduler
     from maxwell.lab.experiment_workload import GuestSpec, Plan
     from maxwell.lab.result import SideName
     from maxwell.lab.result_verifier import Sponsor
-    from maxwell.lab.schedulers import Scheduler
 
 READY_S_MAX: Final = 60.0
 """Startup timeout. Loading Wasmtime and compiling the modules takes about 1 s under load."""

@@ -176,8 +176,8 @@ def _run_baseline(
     show: Callable[[int], None],
 ) -> Side:
     from maxwell.lab.baseline import BaselineRunner
+    from maxwell.lab.baseline_schedulers import Allowance, FairShare, Scheduler, Stride, quota
     from maxwell.lab.result_verifier import Sponsor
-    from maxwell.lab.schedulers import Allowance, FairShare, Scheduler, Stride, quota
 
     assert isinstance(sponsor, Sponsor)
     scheduler: Scheduler

@@ -13,7 +13,7 @@ from maxwell.lab.experiment import SIDES, scientist_vs_leech
 from maxwell.lab.experiment_workload import KINDS, Kind
 from maxwell.lab.result import BASELINE, OURS, Experiment, Interval, SideName, interval
 from maxwell.records.json_integers import JsonValue, to_json
-from maxwell.util.machine import current_machine_label
+from maxwell.util.machine_label import current_machine_label
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence

@@ -23,11 +23,11 @@ if TYPE_CHECKING:
     from maxwell.market.resolvers import Resolver, Verdict
     from maxwell.market.result_verifier_factory import build_resolver
     from maxwell.market.rewards import Payout, Refusal, RewardBook
-    from maxwell.records.credits import Credits
+    from maxwell.records.ledger_types import Credits
 
 _HOMES: Final = {
     "maxwell.market.double_entry": ("Entry",),
-    "maxwell.records.credits": ("Credits",),
+    "maxwell.records.ledger_types": ("Credits",),
     "maxwell.market.ledger": ("Ledger",),
     "maxwell.market.process_counter_checks": ("ProcessId", "SlotLike"),
     "maxwell.market.mint": (

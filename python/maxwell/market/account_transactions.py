@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 from maxwell.errors import InsufficientEnergy, LedgerError
 from maxwell.market.double_entry import EXPIRED, TREASURY, BalanceBook, Key
 from maxwell.market.grant_limits import Allowance, Allowances
-from maxwell.records.credits import Lease, LedgerCounters
+from maxwell.records.ledger_types import Lease, LedgerCounters
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -10,7 +10,7 @@ identity ranks below an average one. docs/decisions/0012-information.md explains
 quality.
 
 An account that works for no sponsor has no verified bits. Its window restarts whenever it prints
-novel output (`maxwell.market.novelty`), so it keeps the initial quality until it repeats itself.
+novel output (`maxwell.market.repeated_output`), so it keeps the initial quality until it repeats itself.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from maxwell.errors import InsufficientEnergy, InternalError, LedgerError
 from maxwell.market.account_transactions import AccountLedger
 from maxwell.market.double_entry import BURNED, COMMONS, Key
 from maxwell.market.process_counter_checks import ProcessId, SlotLike, check_monotone, check_slot
-from maxwell.records.credits import Lease, ProcessStatement
+from maxwell.records.ledger_types import Lease, ProcessStatement
 
 
 class LeaseLedger(AccountLedger):

@@ -22,7 +22,7 @@ from maxwell.market.process_counter_checks import (
     check_slot,
 )
 from maxwell.market.reservation_transactions import ReservationLedger
-from maxwell.records.credits import Credits, Lease, LedgerCounters
+from maxwell.records.ledger_types import Credits, Lease, LedgerCounters
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -28,8 +28,7 @@ from maxwell.config.prediction_reward_options import (
     parse_question,
 )
 from maxwell.errors import ConfigError, ModuleError
-from maxwell.market.line_splitter import decode_line
-from maxwell.market.log_score import (
+from maxwell.market.fixed_point_log import (
     bits_q32,
     clip,
     gain_credits,
@@ -37,6 +36,7 @@ from maxwell.market.log_score import (
     prime_prior,
     stake_credits,
 )
+from maxwell.market.line_splitter import decode_line
 from maxwell.market.resolvers import ResolverState
 from maxwell.module_resolver import resolve_file
 from maxwell.util.fixed_point import ONE

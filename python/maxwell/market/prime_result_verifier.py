@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.result_verifier_options import parse_prime_options
-from maxwell.market.log_score import prime_prior
+from maxwell.market.fixed_point_log import prime_prior
 from maxwell.market.resolvers import DISTINCT_MAX, ResolverState, Verdict
 from maxwell.market.result_scoring import SuccessRates
 from maxwell.util.primes import is_prime

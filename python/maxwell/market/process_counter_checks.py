@@ -10,7 +10,7 @@ from maxwell.errors import InternalError
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from maxwell.records.credits import Lease
+    from maxwell.records.ledger_types import Lease
 
 ProcessId: TypeAlias = int | str
 """A process identifier: `Slot.pid`, or a string in tools that have no slots."""

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, cast
 import msgspec
 
 from maxwell.errors import ConfigError
-from maxwell.market.log_score import (
+from maxwell.market.fixed_point_log import (
     PROBABILITY_MIN,
     BaselineModel,
     bits_q32,

@@ -1,7 +1,7 @@
 """Scores verified results in bits, relative to a public base rate.
 
 Submitting a result is treated as a prediction that it will pass. `public` is the base rate, and
-`own` is estimated from the process's history. As in `maxwell.market.log_score`, an attempt scores
+`own` is estimated from the process's history. As in `maxwell.market.fixed_point_log`, an attempt scores
 log2(own / public) if it passes and log2((1 - own) / (1 - public)), which is negative, if it fails.
 A process that does no better than guessing gains nothing on average, however often it tries. One
 that always passes gains nearly log2(1 / base rate) per result.
@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.market.log_score import bits_q32, clip
+from maxwell.market.fixed_point_log import bits_q32, clip
 from maxwell.util.fixed_point import ONE
 
 if TYPE_CHECKING:

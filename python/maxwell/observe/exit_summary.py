@@ -6,7 +6,7 @@ from shlex import quote
 from typing import TYPE_CHECKING
 
 from maxwell.observe.explain_command import counterfactuals
-from maxwell.observe.model_calls import call_lines
+from maxwell.observe.model_call_format import call_lines
 from maxwell.observe.number_format import joules, outcome_text, price, share
 from maxwell.units import NS_PER_S, PPM, format_bytes, format_duration, format_energy
 

@@ -147,7 +147,7 @@ def explain_unfinished(events: Path, name: str) -> Explanation:
         f"{_earnings_text(process)}, "
         f"and had {joules(process.returned_credits)} in its purse."
     )
-    facts = (fact, *explain_command.call_facts(process))
+    facts = (fact, *explain_command.describe_model_calls(process))
     return msgspec.structs.replace(
         explained, rule=UNFINISHED_RULE, what_happened=facts, counterfactuals=()
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.observe.model_calls import call_lines
+from maxwell.observe.model_call_format import call_lines
 from maxwell.observe.number_format import format_elapsed, joules
 from maxwell.units import NS_PER_S, format_bytes
 
@@ -44,10 +44,10 @@ def what_happened(process: ProcessRecord) -> list[str]:
     ]
     if process.uncollected_uj:
         facts.append(f"{joules(process.uncollected_uj)} were used beyond what was left.")
-    return facts + call_facts(process)
+    return facts + describe_model_calls(process)
 
 
-def call_facts(process: ProcessRecord) -> list[str]:
+def describe_model_calls(process: ProcessRecord) -> list[str]:
     """Formats a command's model call charges and warnings as sentences."""
     lines = [*call_lines(process), *(f"warning: {text}" for text in process.warnings)]
     return [f"{line[:1].upper()}{line[1:]}." for line in lines]

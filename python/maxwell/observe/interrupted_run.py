@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, cast
 
 from maxwell.errors import ConfigError, choices_hint
-from maxwell.observe.model_calls import ModelCallReplay
+from maxwell.observe.model_call_format import ModelCallReplay
 from maxwell.records.events import as_integer, read_events
 from maxwell.records.run import EXIT_EVENT_FIELDS, ProcessRecord
 

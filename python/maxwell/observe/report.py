@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 
     from maxwell.energy import EnergySplit
     from maxwell.observe.event_log_replay import History
-    from maxwell.records.credits import Credits
     from maxwell.records.json_integers import JsonValue
+    from maxwell.records.ledger_types import Credits
     from maxwell.records.run import ProcessRecord, RunRecord
 
 REPORT_BYTES_MAX: Final = 1024 * 1024 * 1024

@@ -6,7 +6,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.column_fitting import Column, build_table, short_name
-from maxwell.observe.model_calls import call_lines
+from maxwell.observe.model_call_format import call_lines
 from maxwell.observe.number_format import (
     bits,
     joules,

@@ -17,14 +17,14 @@ from maxwell.util.lazy import lazy_names
 if TYPE_CHECKING:
     from maxwell.proofs.calibrate import Options
     from maxwell.proofs.claims import Claim, MeterStatement, Order, Payments, SignedClaim
+    from maxwell.proofs.freivalds_check import SecretVectors
     from maxwell.proofs.importer import Network, load_onnx
     from maxwell.proofs.input_opening import InputOpening
     from maxwell.proofs.model import ProofModel
     from maxwell.proofs.proof import Proof
     from maxwell.proofs.prover import Model, prove
-    from maxwell.proofs.secret_vectors import SecretVectors
     from maxwell.proofs.store import ModelStore
-    from maxwell.proofs.tiers import Tier
+    from maxwell.proofs.verification_tiers import Tier
 
 _LAZY_EXPORTS: Final = {
     "maxwell.proofs.calibrate": ("Options",),
@@ -34,9 +34,9 @@ _LAZY_EXPORTS: Final = {
     "maxwell.proofs.model": ("ProofModel",),
     "maxwell.proofs.proof": ("Proof",),
     "maxwell.proofs.prover": ("Model", "prove"),
-    "maxwell.proofs.secret_vectors": ("SecretVectors",),
+    "maxwell.proofs.freivalds_check": ("SecretVectors",),
     "maxwell.proofs.store": ("ModelStore",),
-    "maxwell.proofs.tiers": ("Tier",),
+    "maxwell.proofs.verification_tiers": ("Tier",),
 }
 __getattr__, __dir__ = lazy_names(__name__, _LAZY_EXPORTS)
 

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, TypeVar, cast
 from maxwell.errors import ProofError
 from maxwell.proofs.model import BATCH_MAX
 from maxwell.proofs.optional_imports import import_optional
-from maxwell.proofs.tiers import Tier
+from maxwell.proofs.verification_tiers import Tier
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

@@ -22,7 +22,7 @@ from maxwell.proofs.html_table import html_table
 from maxwell.proofs.model import VALUE_MAX, VALUE_MIN
 from maxwell.proofs.profiles import hides, profile_of
 from maxwell.proofs.store import ModelStore
-from maxwell.proofs.tiers import Tier
+from maxwell.proofs.verification_tiers import Tier
 from maxwell.util.files import write_file
 
 if TYPE_CHECKING:

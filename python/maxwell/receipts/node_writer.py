@@ -17,7 +17,13 @@ import msgspec
 from maxwell.receipts.chain import ReceiptChain
 from maxwell.receipts.merkle import leaf_hash, merkle_root
 from maxwell.receipts.receipt import decode_receipt
-from maxwell.receipts.segment import BatchState, Seal, SegmentHeader, add_credits, zero_totals
+from maxwell.receipts.segment_headers import (
+    BatchState,
+    Seal,
+    SegmentHeader,
+    add_credits,
+    zero_totals,
+)
 from maxwell.receipts.statements import NONCE_BYTES, Batch, Opening
 
 if TYPE_CHECKING:

@@ -21,7 +21,7 @@ from maxwell.receipts.receipt import (
     text,
     unsigned,
 )
-from maxwell.receipts.segment import (
+from maxwell.receipts.segment_headers import (
     LEDGER_TOTAL_KEYS,
     BatchState,
     SegmentHeader,

@@ -11,8 +11,8 @@ from typing import Final
 import msgspec
 
 from maxwell.energy import NO_ENERGY, EnergyModel, EnergySplit
-from maxwell.records.credits import Credits
 from maxwell.records.job_usage import JobUsage
+from maxwell.records.ledger_types import Credits
 from maxwell.records.model_bill import ModelBill
 from maxwell.records.states import Outcome
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import msgspec
 
 from maxwell.energy import NO_ENERGY, EnergySplit
-from maxwell.records.credits import Credits
+from maxwell.records.ledger_types import Credits
 from maxwell.records.states import Outcome, ProcessState
 
 

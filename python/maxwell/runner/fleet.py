@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from types import FrameType
 
     from maxwell.config import FleetConfig
-    from maxwell.engine.core.workload import Compiling
+    from maxwell.engine.core.prepared_workload import Compiling
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
     from maxwell.market.resolvers import Resolver
     from maxwell.records.run import RunRecord
@@ -119,7 +119,7 @@ def execute_fleet(
         node = FleetRunner(config, journal, resolvers=resolvers, streams=streams)
         if started is not None:
             started(node)
-        with _stop_on_signals(node), handle_suspend(node.pause, node.go_on):
+        with _stop_on_signals(node), handle_suspend(node.pause, node.resume):
             record = node.run()
     finally:
         journal.close()

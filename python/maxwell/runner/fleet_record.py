@@ -7,17 +7,17 @@ from typing import TYPE_CHECKING
 from maxwell.engine.drivers.wasm.calibration import lower_cached_idle
 from maxwell.engine.drivers.wasm.metering_overhead import Program, metering_overhead
 from maxwell.records.run import CellRecord, RunRecord
-from maxwell.runner.record import finish_run
+from maxwell.runner.run_record import finish_run
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from maxwell.engine.cell_engine import CellEngine
-    from maxwell.engine.cells.handle import Cell
+    from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.workers.handle import Cell
 
 
-def finish_fleet(engine: CellEngine, *, started_at: str | None, interrupted: bool) -> RunRecord:
+def finish_fleet(engine: AuctionEngine, *, started_at: str | None, interrupted: bool) -> RunRecord:
     """Closes a fleet run's files and returns its record; see `finish_run`."""
     entries = engine.processes.by_name.values()
     names = {pid: entry.name for pid, entry in engine.processes.known.items()}
@@ -40,7 +40,7 @@ def _process_warnings(entries: Iterable[ProcessEntry]) -> list[str]:
     warned = [(entry.name, entry.warnings) for entry in entries if entry.warnings]
     if not warned:
         return []
-    from maxwell.engine.drivers.process.call_warnings import fleet_wide
+    from maxwell.engine.drivers.process.model_call_warnings import fleet_wide
 
     return fleet_wide(warned)
 

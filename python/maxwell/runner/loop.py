@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from maxwell.config import check_fleet
-from maxwell.engine.cell_engine import CellEngine
+from maxwell.engine.auction_engine import AuctionEngine
 from maxwell.engine.core.clock import EPOCH_NS, RunClock
 from maxwell.runner.fleet_record import finish_fleet
 from maxwell.units import NS_PER_S
@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from maxwell.config import FleetConfig
-    from maxwell.engine.core.cell_protocol import EpochReport
     from maxwell.engine.core.event_sink import Journal
+    from maxwell.engine.core.worker_protocol import EpochReport
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
     from maxwell.market.resolvers import Resolver
     from maxwell.records.run import RunRecord
@@ -57,7 +57,7 @@ class FleetRunner:
         self._resolvers = resolvers
         self._streams = streams
         self._clock = RunClock(is_virtual=fleet.node.deterministic)
-        self._engine: CellEngine | None = None
+        self._engine: AuctionEngine | None = None
         self._stop: tuple[Outcome, str] | None = None
         self._interrupted = False
 
@@ -86,7 +86,7 @@ class FleetRunner:
         self._clock.pause()
         self._signal(signal.SIGSTOP)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Resumes after `pause`. Paused time counts toward no limit and mints no credits."""
         self._clock.resume()
         self._signal(signal.SIGCONT)
@@ -104,7 +104,7 @@ class FleetRunner:
             MaxwellError: the fleet could not be started, or an invariant failed.
         """
         with ExitStack() as stack:
-            engine = self._engine = CellEngine(
+            engine = self._engine = AuctionEngine(
                 stack,
                 self._fleet,
                 self._journal,
@@ -128,7 +128,7 @@ class FleetRunner:
                 interrupted=self._interrupted,
             )
 
-    def _run_wall(self, engine: CellEngine) -> None:
+    def _run_wall(self, engine: AuctionEngine) -> None:
         clock, cells = self._clock, engine.cell_pool
         next_epoch = clock.start_ns + EPOCH_NS
         engine.placement.on_epoch()
@@ -140,7 +140,7 @@ class FleetRunner:
                 engine.end_epoch()
             cells.flush()
 
-    def _run_virtual(self, engine: CellEngine) -> None:
+    def _run_virtual(self, engine: AuctionEngine) -> None:
         engine.placement.on_epoch()
         self._barrier(engine)
         while not self._is_over(engine):
@@ -154,13 +154,13 @@ class FleetRunner:
                 break
             self._barrier(engine)
 
-    def _barrier(self, engine: CellEngine) -> None:
+    def _barrier(self, engine: AuctionEngine) -> None:
         if self._streams is not None:
             self._streams.wait_for_drain(is_cancelled=lambda: self._interrupted)
         engine.broadcast({"op": "barrier"})
         engine.cell_pool.flush()
 
-    def _await_reports(self, engine: CellEngine) -> list[EpochReport]:
+    def _await_reports(self, engine: AuctionEngine) -> list[EpochReport]:
         """Waits for every cell's epoch reports and returns them in cell order."""
         cells = engine.cell_pool
         reports: dict[int, list[EpochReport]] = {cell.number: [] for cell in cells}
@@ -179,7 +179,7 @@ class FleetRunner:
                     engine.handle_cell_crash(cell)
         return [report for number in sorted(reports) for report in reports[number]]
 
-    def _is_over(self, engine: CellEngine) -> bool:
+    def _is_over(self, engine: AuctionEngine) -> bool:
         if self._stop is not None:
             return True
         duration = self._fleet.node.duration_ns
@@ -191,7 +191,7 @@ class FleetRunner:
             self._stop = ("lost", "no cell is left")
         return self._stop is not None
 
-    def _warn_of_input(self, engine: CellEngine) -> None:
+    def _warn_of_input(self, engine: AuctionEngine) -> None:
         failure = None if self._streams is None else self._streams.read_failure
         if failure is not None:
             text = f"its standard input could not be read to its end: {failure.strerror}"

@@ -19,7 +19,7 @@ def state_directory(node: str | None) -> Path:
     Raises:
         ConfigError: MX1000 if the node is remote.
     """
-    from maxwell.api.address import find_node
+    from maxwell.api.node_address import find_node
 
     address = find_node(node)
     if not address.socket:

@@ -132,7 +132,7 @@ def narrow(
 @common_options
 def show(*, token: str | None, json: bool, node: str | None) -> int:
     """Show what a grant allows, and what is left of it if its node answers."""
-    from maxwell.api.address import find_node
+    from maxwell.api.node_address import find_node
     from maxwell.client.sync import SyncNode
     from maxwell.grants.token import read_grant
 

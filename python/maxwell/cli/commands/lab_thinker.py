@@ -13,7 +13,7 @@ from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_data, print_note
 from maxwell.cli.ui.logging_setup import start_logging
 from maxwell.errors import ConfigError
-from maxwell.util.machine import current_machine_label
+from maxwell.util.machine_label import current_machine_label
 
 if TYPE_CHECKING:
     from rich.table import Table

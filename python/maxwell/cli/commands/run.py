@@ -13,7 +13,7 @@ from maxwell.cli.options.job import (
     read_variables,
 )
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.options.target import TargetCommand, is_command_target, is_fleet
+from maxwell.cli.options.workload_argument import TargetCommand, is_command_target, is_fleet
 from maxwell.cli.run_command import run_command_target, run_script
 from maxwell.cli.run_fleet import (
     EXIT_INTERNAL,
@@ -219,12 +219,12 @@ def _announce_commands(config: FleetConfig) -> None:
     commands = [process for process in config.processes if process.command]
     if not commands:
         return
-    from maxwell.engine.drivers.process.call_warnings import (
+    from maxwell.engine.drivers.process.launch_setup import command_environment
+    from maxwell.engine.drivers.process.model_call_warnings import (
         budget_notes,
         fleet_wide,
         start_warnings,
     )
-    from maxwell.engine.drivers.process.launch_setup import command_environment
 
     for note in fleet_wide((process.name, budget_notes(process)) for process in commands):
         print_note(note)

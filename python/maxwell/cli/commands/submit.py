@@ -16,7 +16,7 @@ from maxwell.cli.options.job import (
     read_variables,
 )
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.options.target import TargetCommand, is_command_target, is_fleet
+from maxwell.cli.options.workload_argument import TargetCommand, is_command_target, is_fleet
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.cli.ui.notices import announce
 from maxwell.errors import ConfigError
@@ -208,7 +208,7 @@ def command(
         terms["env"] = named if terms["confine"] or is_away or carry else environ
         # A remote node may have different programs installed.
         if client.address.socket:
-            from maxwell.executor.program import check_program
+            from maxwell.executor.program_check import check_program
 
             check_program(words[0], environ, folder)
             if terms["confine"]:

@@ -20,7 +20,7 @@ def announce(node: SyncNode, work: Submission, names: Sequence[str], settings: S
     """Prints the default budgets and the warnings of processes that were just submitted."""
     if work.process is not None and "command" not in work.process:
         return
-    from maxwell.engine.drivers.process.call_warnings import budget_notes, fleet_wide
+    from maxwell.engine.drivers.process.model_call_warnings import budget_notes, fleet_wide
 
     try:
         if len(names) == 1:

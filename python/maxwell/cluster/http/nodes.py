@@ -31,7 +31,7 @@ class NodeHandlers:
         return [
             Route(NODES, self.nodes, methods=["GET"]),
             Route(f"{NODES}/{{name}}/drain", self.drain, methods=["POST"]),
-            Route(f"{NODES}/{{name}}/fan", self.lose_fan, methods=["POST"]),
+            Route(f"{NODES}/{{name}}/fan", self.simulate_fan_failure, methods=["POST"]),
         ]
 
     async def nodes(self, request: Request) -> Response:
@@ -52,7 +52,7 @@ class NodeHandlers:
         response = await self._member.relay.request(name, "POST", path, encode(requested))
         return Response(response.body, media_type=JSON_TYPE)
 
-    async def lose_fan(self, request: Request) -> Response:
+    async def simulate_fan_failure(self, request: Request) -> Response:
         """Simulates a fan failure on a node."""
         name = self._target_node(request)
         if name == self._member.name:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from nats.errors import Error as NatsError
 
-from maxwell.api.address import Address
+from maxwell.api.node_address import Address
 from maxwell.client import requests
 from maxwell.errors import NodeError
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from typing import TYPE_CHECKING, Final
 
-from maxwell.api.address import Address
+from maxwell.api.node_address import Address
 from maxwell.daemon.http.bind_address import BACKLOG, hostname, listen
 from maxwell.daemon.http.certificate import load_certificate, self_signed_certificate
 from maxwell.errors import ConfigError

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import AccountConfig, ProcessConfig
     from maxwell.daemon.storage.state import PersistentState
-    from maxwell.engine.cell_engine import CellEngine
+    from maxwell.engine.auction_engine import AuctionEngine
 
 INCOME_CAP_S: Final = 3_600
 """An account may accumulate this many seconds of income; the excess expires."""
@@ -30,7 +30,7 @@ CHECK_INTERVAL_S: Final = 60.0
 class AccountManager:
     """Opens and closes accounts and tracks each account's share of the node's income."""
 
-    def __init__(self, engine: CellEngine, books: PersistentState) -> None:
+    def __init__(self, engine: AuctionEngine, books: PersistentState) -> None:
         self._engine = engine
         self._rows = books.accounts
         economy = engine.economy
@@ -251,7 +251,7 @@ class AccountManager:
                 economy.ledger.expire(name, surplus)
 
 
-def credit_supply(engine: CellEngine) -> Supply:
+def credit_supply(engine: AuctionEngine) -> Supply:
     """Returns the credit totals as of the last settlement."""
     economy = engine.economy
     ledger, totals = economy.ledger, economy.totals({})
@@ -272,7 +272,7 @@ def credit_supply(engine: CellEngine) -> Supply:
     )
 
 
-def log_mint_limits(engine: CellEngine) -> None:
+def log_mint_limits(engine: AuctionEngine) -> None:
     """Records the node's initial credits, energy budget and power cap in the audit log."""
     ledger = engine.economy.ledger
     engine.journal.event(

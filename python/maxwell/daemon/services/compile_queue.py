@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config import ProcessConfig
-    from maxwell.engine.core.workload import Admitted
+    from maxwell.engine.core.prepared_workload import Admitted
 
 CACHE_SIZE: Final = 1_024
 """Maximum number of modules cached by path. A cache hit does not read the file."""

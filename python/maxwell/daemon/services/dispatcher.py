@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.resource_validation import ResourceCatalog
     from maxwell.daemon.storage.process_status import ExitedProcess
     from maxwell.daemon.storage.state import PersistentState, ProcessRow
-    from maxwell.engine.cell_engine import CellEngine
+    from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.process import ProcessEntry
 
 EXITED_HISTORY_MAX: Final = 1_000
@@ -83,7 +83,7 @@ class RequestDispatcher:
 
     def __init__(
         self,
-        engine: CellEngine,
+        engine: AuctionEngine,
         journal: DaemonJournal,
         compile_queue: CompileQueue,
         channel: RpcChannel[messages.RpcRequest],
@@ -315,7 +315,7 @@ class RequestDispatcher:
 
     def _require_active(self, name: str) -> ProcessEntry:
         entry = self._engine.processes.by_name.get(name)
-        if entry is None or entry.death is not None:
+        if entry is None or entry.exit_status is not None:
             names = [entry.name for entry in self._engine.processes.current.values()]
             known = name in self._exited_by_name
             raise NodeError(
@@ -445,10 +445,10 @@ class RequestDispatcher:
 
     def _persist_for_next_boot(self, entry: ProcessEntry) -> None:
         """Persists a process that exited during shutdown, if the next boot should run it."""
-        assert entry.death is not None
+        assert entry.exit_status is not None
         # A process that exited for another reason follows its normal restart policy.
         should_resume = self._restarts.backoff_ns(entry) is not None
-        if entry.death.reason == messages.SHUTDOWN_REASON:
+        if entry.exit_status.reason == messages.SHUTDOWN_REASON:
             should_resume = entry.config.restart in RESUMABLE_POLICIES or not entry.placed
         if entry.is_attached or entry.limit_reached or not should_resume:
             self._persistent.delete_process(entry)

@@ -41,9 +41,9 @@ if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
     from maxwell.daemon.services.accounts import AccountManager
     from maxwell.daemon.storage.state import PersistentState
-    from maxwell.engine.cell_engine import CellEngine
+    from maxwell.engine.auction_engine import AuctionEngine
+    from maxwell.engine.core.prepared_workload import Admitted
     from maxwell.engine.core.process import ProcessEntry
-    from maxwell.engine.core.workload import Admitted
 
 GRANTS_MAX: Final = 10_000
 SUB_GRANTS_MAX: Final = 10_000
@@ -72,7 +72,7 @@ class GrantManager:
 
     def __init__(
         self,
-        engine: CellEngine,
+        engine: AuctionEngine,
         persistent: PersistentState,
         accounts: AccountManager,
         *,
@@ -412,7 +412,7 @@ class GrantManager:
         active = [e for e in self._engine.processes.current.values() if e.config.account in grants]
         for entry in active:
             why = grants.invalid_reason(entry.config.account, now_s)
-            if why and entry.death is None and entry.number not in self._terminating:
+            if why and entry.exit_status is None and entry.number not in self._terminating:
                 self._terminating.add(entry.number)
                 self._kill(entry, f"its grant {why}")
         self._terminating.intersection_update(entry.number for entry in active)

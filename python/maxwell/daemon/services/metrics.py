@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.database import Store
     from maxwell.daemon.storage.usage import UsageTracker
     from maxwell.energy import NodeReading
-    from maxwell.engine.cell_engine import CellEngine
+    from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.errors import MaxwellError
     from maxwell.records.run import ProcessRecord
@@ -49,7 +49,7 @@ class _WarningCounter(logging.Handler):
 class MetricsCollector:
     """Counts exits and warnings and assembles metrics snapshots."""
 
-    def __init__(self, engine: CellEngine, usage: UsageTracker, store: Store) -> None:
+    def __init__(self, engine: AuctionEngine, usage: UsageTracker, store: Store) -> None:
         self._engine = engine
         self._usage = usage
         self._store = store
@@ -135,7 +135,7 @@ def _energy_rank(entry: ProcessEntry) -> tuple[int, int]:
     return energies[-1] - energies[0] if energies else 0, entry.energy_uj
 
 
-def status_line(engine: CellEngine, storage_error: MaxwellError | None = None) -> str:
+def status_line(engine: AuctionEngine, storage_error: MaxwellError | None = None) -> str:
     """Returns a one-line status for systemd. `storage_error` is the error that blocks new work."""
     if storage_error is not None:
         return f"takes no work: {storage_error.message}"

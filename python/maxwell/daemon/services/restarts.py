@@ -42,8 +42,8 @@ class RestartTracker:
         is_suppressed = entry.limit_reached or entry.number in self._suppressed
         self._suppressed.discard(entry.number)
         outcomes = _RESTART_OUTCOMES[entry.config.restart]
-        assert entry.death is not None
-        if is_suppressed or (outcomes is not None and entry.death.outcome not in outcomes):
+        assert entry.exit_status is not None
+        if is_suppressed or (outcomes is not None and entry.exit_status.outcome not in outcomes):
             return None
         began_ns = max(entry.registered_ns, entry.config.start_after_ns)
         if entry.ended_ns - began_ns >= BACKOFF_RESET_NS:

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.resource_validation import ResourceCatalog
     from maxwell.daemon.services.sponsors import SponsorManager
     from maxwell.daemon.storage.state import PersistentState, ProcessRow
-    from maxwell.engine.cell_engine import CellEngine
+    from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.process import ProcessEntry
 
 IDS_MAX: Final = 10_000
@@ -73,7 +73,7 @@ class SubmissionManager:
 
     def __init__(
         self,
-        engine: CellEngine,
+        engine: AuctionEngine,
         compile_queue: CompileQueue,
         persistent: PersistentState,
         payers: Payers,
@@ -220,7 +220,7 @@ class SubmissionManager:
             if pending.request.attach:
                 self._open_input(entry)
             self._publish("submitted", entry)
-            if entry.config.start_after_ns == 0 and entry.death is None:
+            if entry.config.start_after_ns == 0 and entry.exit_status is None:
                 self._engine.placement.place(entry)
         if self._compile_queue.has_stale_artifacts and not self._pending:
             active = self._engine.processes.current.values()
@@ -288,8 +288,8 @@ class SubmissionManager:
             self._engine.inputs.open(entry)
         except OSError as error:
             reason = f"its input could not be opened: {error.strerror}"
-            death = ExitStatus(outcome="trapped", reason=reason)
-            self._engine.end(entry, death, self._engine.clock.elapsed_ns)
+            status = ExitStatus(outcome="trapped", reason=reason)
+            self._engine.end(entry, status, self._engine.clock.elapsed_ns)
 
     def _reply(self, pending: _PendingSubmission, result: messages.Result) -> None:
         for request_id in pending.request_ids:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.daemon.storage.state import PersistentState
-    from maxwell.engine.cell_engine import CellEngine
+    from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.process import ProcessEntry
 
 INTERVAL_NS: Final = 4_000_000_000
@@ -50,7 +50,7 @@ class Checkpoints(UsageStore):
     """
 
     def __init__(
-        self, engine: CellEngine, persistent: PersistentState, send: Callable[[Checkpoint], None]
+        self, engine: AuctionEngine, persistent: PersistentState, send: Callable[[Checkpoint], None]
     ) -> None:
         self._engine = engine
         self._persistent = persistent
@@ -79,7 +79,7 @@ class Checkpoints(UsageStore):
 
     def start(self, entry: ProcessEntry) -> None:
         """Sends the first checkpoint of a process that has started."""
-        if entry.replicates_usage and entry.death is None:
+        if entry.replicates_usage and entry.exit_status is None:
             self._replicate(entry)
 
     def confirm(self, number: int, version: int) -> None:

@@ -21,7 +21,7 @@ from maxwell.receipts.key import run_signer
 from maxwell.receipts.node_writer import ChainRow, LogPosition, NodeReceiptWriter
 from maxwell.receipts.receipt import decode_receipt
 from maxwell.receipts.resume_log import last_statement_hash
-from maxwell.receipts.segment import BatchState
+from maxwell.receipts.segment_headers import BatchState
 from maxwell.records.events import event_line
 from maxwell.records.outbox import Outbox
 from maxwell.records.segments import (
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.market.ledger import Ledger
     from maxwell.receipts.cose import Signer
-    from maxwell.records.credits import ProcessStatement
+    from maxwell.records.ledger_types import ProcessStatement
 
 EPOCH_NS: Final = 60 * NS_PER_S
 """Minimum interval between receipts for a running process."""

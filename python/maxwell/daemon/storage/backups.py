@@ -18,7 +18,7 @@ import msgspec
 
 from maxwell.api.state_dir import DATABASE_FILE, FENCE_FILE, StateDirectory
 from maxwell.daemon.storage.database import Store
-from maxwell.daemon.storage.signing_key_restore import check_key
+from maxwell.daemon.storage.restore_key_lookup import check_key
 from maxwell.daemon.storage.state import BootRecord
 from maxwell.errors import ConfigError, NodeError
 from maxwell.receipts.node_writer import LogPosition

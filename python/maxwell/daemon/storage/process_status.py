@@ -44,7 +44,7 @@ def process_status(entry: ProcessEntry) -> Process:
         what=" ".join(argv),
         submitted_at=datetime.fromtimestamp(entry.registered_s, UTC).isoformat(timespec="seconds"),
         age_ms=max(0, now_ns - entry.registered_ns) // 1_000_000,
-        balance_credits=view.balance_credits if entry.death is None else 0,
+        balance_credits=view.balance_credits if entry.exit_status is None else 0,
         paid_credits=view.paid_credits,
         earned_credits=view.earned_credits,
         energy_uj=view.energy_uj,
@@ -57,7 +57,7 @@ def process_status(entry: ProcessEntry) -> Process:
         bankrupt_in_ms=None if seconds is None else int(seconds * 1_000),
         outcome=view.outcome,
         reason=view.reason,
-        exit_code=None if entry.death is None else entry.death.exit_code,
+        exit_code=None if entry.exit_status is None else entry.exit_status.exit_code,
         restarts=entry.restarts,
         used_uj=usage.used_uj,
         models=usage.models,
@@ -115,7 +115,7 @@ def _previous_attempt_text(before: ExitedProcess, entry: ProcessEntry) -> str:
 
 
 def _active_text(entry: ProcessEntry) -> str:
-    from maxwell.observe.explain_command import call_facts
+    from maxwell.observe.explain_command import describe_model_calls
     from maxwell.observe.number_format import joules, price, seconds
 
     process = process_status(entry)
@@ -139,7 +139,7 @@ def _active_text(entry: ProcessEntry) -> str:
         )
     elif process.bankrupt_in_ms is not None:
         lines.append(f"At this rate its purse is empty in {process.bankrupt_in_ms / 1e3:,.0f} s.")
-    lines += call_facts(entry.record())
+    lines += describe_model_calls(entry.record())
     return "\n".join(lines) + "\n"
 
 

@@ -24,8 +24,8 @@ from maxwell.engine.subsystems.receipts import credits_section, erasure_section,
 from maxwell.errors import InternalError, NodeError
 from maxwell.market.ledger import Ledger
 from maxwell.receipts.fields import COMPONENTS, CREDITS, ENERGY, ERASURE, METERS, PRICES
-from maxwell.records.credits import LedgerCounters
 from maxwell.records.job_usage import JobUsage
+from maxwell.records.ledger_types import LedgerCounters
 from maxwell.records.states import RESUMABLE_POLICIES
 
 if TYPE_CHECKING:
@@ -35,10 +35,10 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.process_status import ExitedProcess
     from maxwell.daemon.storage.shared_memory_meters import MeterFiles
     from maxwell.daemon.storage.state import LeaseRow, PersistentState, ProcessRow
-    from maxwell.engine.core.workload import Admitted
+    from maxwell.engine.core.prepared_workload import Admitted
     from maxwell.receipts.fields import Field
     from maxwell.receipts.receipt import Receipt
-    from maxwell.records.credits import ProcessStatement
+    from maxwell.records.ledger_types import ProcessStatement
 
     Figures = Mapping[int, int | str]
 CRASH_REASON: Final = "its node ended without settling"
@@ -197,7 +197,7 @@ def _exit_record(
     entry.registered_ns = meter.born_ns
     entry.ended_ns = meter.born_ns + max(0, int((ended_s - row.taken_in_s) * 1e9))
     entry.update_meter(entry.ended_ns, meter)
-    entry.death = ExitStatus(outcome="lost", reason=CRASH_REASON)
+    entry.exit_status = ExitStatus(outcome="lost", reason=CRASH_REASON)
     return exited_process(entry)
 
 

@@ -17,8 +17,8 @@ import msgspec
 from maxwell.config.schema import ProcessConfig, RewardConfig
 from maxwell.daemon.storage.process_status import ExitedProcess
 from maxwell.market.grant_limits import Allowance
-from maxwell.records.credits import Lease, LedgerCounters
 from maxwell.records.job_usage import NO_USAGE, JobUsage
+from maxwell.records.ledger_types import Lease, LedgerCounters
 from maxwell.records.model_bill import ModelBill
 
 if TYPE_CHECKING:
@@ -173,8 +173,8 @@ class PersistentState:
             taken_in_s=entry.registered_s,
             due_s=time.time() + wait_ns / 1e9 if wait_ns > 0 else 0.0,
             is_attached=entry.is_attached,
-            prior=entry.prior if entry.death is None else entry.usage,
-            models=entry.worst_case if entry.death is None else (),
+            prior=entry.prior if entry.exit_status is None else entry.usage,
+            models=entry.worst_case if entry.exit_status is None else (),
             replicates_usage=entry.replicates_usage,
         )
 

@@ -22,8 +22,8 @@ from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 import msgspec
 
 from maxwell.energy.counter_gaps import HOUR_NS
-from maxwell.energy.sources.delta import Sample, delta
-from maxwell.energy.sources.zones import Zone, find_zones
+from maxwell.energy.sources.counter_delta import Sample, delta
+from maxwell.energy.sources.rapl_zones import Zone, find_zones
 from maxwell.errors import EnergyError
 
 if TYPE_CHECKING:

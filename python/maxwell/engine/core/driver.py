@@ -16,9 +16,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config import ProcessConfig
-    from maxwell.engine.core.cell_protocol import Message
+    from maxwell.engine.core.prepared_workload import Admitted
     from maxwell.engine.core.process import ProcessEntry
-    from maxwell.engine.core.workload import Admitted
+    from maxwell.engine.core.worker_protocol import Message
 
 
 class Capabilities(NamedTuple):

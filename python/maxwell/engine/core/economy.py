@@ -18,11 +18,11 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.config import FleetConfig, RewardConfig, SponsorConfig
-    from maxwell.engine.core.cell_protocol import Message
     from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.worker_protocol import Message
     from maxwell.market.resolvers import Resolver, ResolverState
     from maxwell.market.rewards import Payout, Refusal
-    from maxwell.records.credits import Credits
+    from maxwell.records.ledger_types import Credits
 
 _OWN_BIDDER: Final = 1 << 61
 WARNING_NAMES_MAX: Final = 3

@@ -17,9 +17,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.energy import EnergySplit, NodeReading
+    from maxwell.engine.core.prepared_workload import Compiling
     from maxwell.engine.core.receipt_hooks import Accounting
-    from maxwell.engine.core.workload import Compiling
-    from maxwell.records.credits import Credits
+    from maxwell.records.ledger_types import Credits
     from maxwell.records.status_snapshot import NodeView
 
 

@@ -14,12 +14,12 @@ if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.config import ProcessConfig
     from maxwell.energy import NodeReading
-    from maxwell.engine.core.cell_protocol import CellEvent, Message
     from maxwell.engine.core.clock import RunClock
     from maxwell.engine.core.driver import Driver
     from maxwell.engine.core.economy import Economy
     from maxwell.engine.core.event_sink import Journal
     from maxwell.engine.core.process import ExitStatus, ProcessEntry
+    from maxwell.engine.core.worker_protocol import CellEvent, Message
 
 
 class UsageStore:

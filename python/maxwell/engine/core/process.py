@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.config import ProcessConfig
     from maxwell.engine.core.model_call_interface import CallAccount
-    from maxwell.engine.core.workload import Admitted
+    from maxwell.engine.core.prepared_workload import Admitted
     from maxwell.records.model_bill import ModelBill
 
 STATES: Final[dict[int, ProcessState]] = {
@@ -81,7 +81,7 @@ class ProcessEntry:
         self.withheld_credits = 0
         """Credits whose delivery to the purse is deferred during startup or migration."""
         self.restarts = 0
-        self.death: ExitStatus | None = None
+        self.exit_status: ExitStatus | None = None
         self.ended_ns = 0
         """When the engine saw the exit. The slot has the exact time unless the cell crashed."""
         self.slot: Slot | None = None
@@ -153,7 +153,7 @@ class ProcessEntry:
     @property
     def is_alive(self) -> bool:
         """Whether the process has been placed and has not exited."""
-        return self.placed and self.death is None
+        return self.placed and self.exit_status is None
 
     @property
     def host_uj(self) -> int:
@@ -221,8 +221,8 @@ class ProcessEntry:
         """Returns the process's row for the live table."""
         slot = self.slot
         power_mw, bankrupt_in_s = self._trends()
-        state: ProcessState = "dead" if self.death else "pending"
-        if slot is not None and self.death is None:
+        state: ProcessState = "dead" if self.exit_status else "pending"
+        if slot is not None and self.exit_status is None:
             state = STATES.get(slot.state, "ready")
         return ProcessView(
             name=self.name,
@@ -243,12 +243,12 @@ class ProcessEntry:
             balance_credits=slot.purse + slot.escrow + slot.stake if slot else 0,
             returned_credits=self.returned_credits,
             bankrupt_in_s=bankrupt_in_s,
-            outcome=self.death.outcome if self.death else None,
-            reason=self.death.reason if self.death else None,
+            outcome=self.exit_status.outcome if self.exit_status else None,
+            reason=self.exit_status.reason if self.exit_status else None,
         )
 
     def _trends(self) -> tuple[int, float | None]:
-        if self.death is not None or len(self._trend) < 2:
+        if self.exit_status is not None or len(self._trend) < 2:
             return 0, None
         (t0, energy0, balance0), (t1, energy1, balance1) = self._trend[0], self._trend[-1]
         if t1 <= t0:
@@ -262,7 +262,7 @@ class ProcessEntry:
     def record(self) -> ProcessRecord:
         """Returns the process's outcome and usage record."""
         slot = self.slot
-        death = self.death or ExitStatus(outcome="killed", reason="it never started")
+        status = self.exit_status or ExitStatus(outcome="killed", reason="it never started")
 
         def counter(name: str) -> int:
             return 0 if slot is None else cast("int", getattr(slot, name))
@@ -271,9 +271,9 @@ class ProcessEntry:
         record = ProcessRecord(
             name=self.name,
             account=self.config.account,
-            outcome=death.outcome,
-            reason=death.reason,
-            exit_code=death.exit_code,
+            outcome=status.outcome,
+            reason=status.reason,
+            exit_code=status.exit_code,
             module_digest=self.admitted.digest,
             energy_uj=self.energy_uj,
             uncollected_uj=counter("uncollected_uj") + self.inference_uncollected_uj,
@@ -304,7 +304,7 @@ class ProcessEntry:
             host_bytes=counter("bytes"),
             stdout_bytes=self.stdout_bytes,
             stdout_lost_bytes=0,
-            unsupported_calls=death.unsupported,
+            unsupported_calls=status.unsupported,
             requests=self.requests,
             request_credits=self.request_credits,
             inferences=self.inferences,

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
     from maxwell._native import Slot
-    from maxwell.engine.core.cell_protocol import Message
+    from maxwell.engine.core.worker_protocol import Message
 
 
 class Scheduler(Protocol):

@@ -19,9 +19,9 @@ from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS
 
 if TYPE_CHECKING:
     from maxwell.energy import EnergyModel
-    from maxwell.engine.core.cell_protocol import Message
     from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.worker_protocol import Message
 
 PID: Final = 1
 

@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from maxwell.engine.core.cell_protocol import InferenceRequested
 from maxwell.engine.core.process import ProcessEntry
+from maxwell.engine.core.worker_protocol import InferenceRequested
 from maxwell.inference.costs import REJECTION_NS
 from maxwell.inference.model_loader import RunModel
 from maxwell.inference.orders import IssuedOrder
 from maxwell.proofs.claims import Claim, SignedClaim
-from maxwell.proofs.tiers import Tier
+from maxwell.proofs.verification_tiers import Tier
 
 if TYPE_CHECKING:
     from maxwell.energy import EnergyModel

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.engine.core.cell_protocol import InferenceRequested
 from maxwell.engine.core.hooks import Subsystem
 from maxwell.engine.core.process import ProcessEntry
+from maxwell.engine.core.worker_protocol import InferenceRequested
 from maxwell.engine.subsystems.inference_bill import InferenceBill, InferenceCall
 from maxwell.engine.subsystems.inference_prepayment import CALL_NS_MAX, InferenceTerms, batch_max
 from maxwell.errors import ConfigError, InternalError, ProofError
@@ -30,7 +30,7 @@ from maxwell.inference.orders import NoOrder, OrderBook, payee_id
 from maxwell.inference.prover_client import Prover
 from maxwell.inference.prover_protocol import Job, JobResult
 from maxwell.proofs.claims import SignedClaim
-from maxwell.proofs.tiers import Tier
+from maxwell.proofs.verification_tiers import Tier
 from maxwell.receipts.key import node_key
 
 if TYPE_CHECKING:
@@ -39,8 +39,8 @@ if TYPE_CHECKING:
 
     from maxwell.config import FleetConfig
     from maxwell.energy import EnergyModel
-    from maxwell.engine.core.cell_protocol import CellEvent, Message
     from maxwell.engine.core.hooks import EngineContext
+    from maxwell.engine.core.worker_protocol import CellEvent, Message
     from maxwell.inference.prover_client import JobKey
 
 PENDING_MAX: Final = 64

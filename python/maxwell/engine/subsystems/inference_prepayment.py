@@ -13,14 +13,14 @@ from maxwell.inference.guest_abi import (
     delivery_bytes_max,
 )
 from maxwell.inference.memory_estimates import job_bytes
-from maxwell.proofs.tiers import Tier
+from maxwell.proofs.verification_tiers import Tier
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from maxwell.energy import EnergyModel
-    from maxwell.engine.core.cell_protocol import Message
     from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.worker_protocol import Message
     from maxwell.inference.model_loader import RunModel
     from maxwell.inference.orders import OrderBook
 

@@ -5,17 +5,17 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
-from maxwell.engine.core.cell_protocol import OutboundRequested
 from maxwell.engine.core.hooks import Subsystem
+from maxwell.engine.core.worker_protocol import OutboundRequested
 from maxwell.errors import ConfigError, InternalError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from maxwell.config import FleetConfig, RequestConfig
-    from maxwell.engine.core.cell_protocol import CellEvent, Message
     from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.worker_protocol import CellEvent, Message
     from maxwell.outbound.broker import Broker, PendingRequest, RequestResult
 
 

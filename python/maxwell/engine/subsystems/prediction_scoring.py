@@ -5,27 +5,27 @@ from __future__ import annotations
 import base64
 from typing import TYPE_CHECKING
 
-from maxwell.engine.core.cell_protocol import (
+from maxwell.engine.core.hooks import Subsystem
+from maxwell.engine.core.worker_protocol import (
     Output,
     PredictionsRejected,
     PredictionsScored,
     ResultReported,
 )
-from maxwell.engine.core.hooks import Subsystem
 from maxwell.errors import InternalError
 from maxwell.market.bid_multiplier import QUALITY_ONE_PPM, Quality
-from maxwell.market.novelty import NoveltyDetector
 from maxwell.market.prediction_rewards import Claim
+from maxwell.market.repeated_output import NoveltyDetector
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
     from maxwell._native import Slot
-    from maxwell.engine.core.cell_protocol import CellEvent, Message
     from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
+    from maxwell.engine.core.worker_protocol import CellEvent, Message
     from maxwell.engine.subsystems.output_and_payouts import ResultSubsystem
     from maxwell.market.prediction_rewards import Score, Stream
 

@@ -41,13 +41,13 @@ if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.config import FleetConfig
     from maxwell.energy import NodeReading
-    from maxwell.engine.core.cell_protocol import Message
     from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
+    from maxwell.engine.core.worker_protocol import Message
     from maxwell.market.ledger import Ledger
     from maxwell.receipts.run_writer import Totals
-    from maxwell.records.credits import ProcessStatement
+    from maxwell.records.ledger_types import ProcessStatement
     from maxwell.records.run_directory import RunDirectory
 
 OPTIONAL_PROCESS_KEYS: Final = (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.control.accusations import AccusationLayer
+from maxwell.heat.control.power_report_audit import AccusationLayer
 from maxwell.heat.events import Timer, TimerKind
 from maxwell.heat.gossip import trimmed_mean
 from maxwell.heat.membership import Membership, Swim

@@ -5,10 +5,10 @@ from __future__ import annotations
 from math import inf, isfinite
 from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.admission import AdmissionControl
 from maxwell.heat.control.messaging import MessagingLayer
 from maxwell.heat.estimator import ThermalEstimate
 from maxwell.heat.gossip_entry import State, entry_hash, make_entry
+from maxwell.heat.migration_admission import AdmissionControl
 from maxwell.heat.price import PriceLaw, mean_share, relative_heat
 from maxwell.heat.state_machine import DistressStateMachine
 from maxwell.heat.throttle import Guard

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from maxwell.heat.capacity_offers import by_value
 from maxwell.heat.control.gossip_rounds import GossipLayer
 from maxwell.heat.control.host_state import LOCKOUT_MS
 from maxwell.heat.events import Hosted, Move, Thaw, Timer, TimerKind
 from maxwell.heat.gossip_entry import LN_PRICE_CLOSED, Entry, State
-from maxwell.heat.offers import by_value
 from maxwell.heat.price import price_impact_ln, redecide_s, relative_heat, target_ln_price
 from maxwell.heat.wire import Kind, ReservationMessage
 

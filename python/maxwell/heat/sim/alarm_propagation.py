@@ -11,8 +11,8 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from maxwell.heat.counters import HeatCounters
-from maxwell.heat.distress import DistressGossip
 from maxwell.heat.gossip_entry import State, make_entry
+from maxwell.heat.overheat_alerts import DistressGossip
 from maxwell.heat.settings import DISTRESS_TICK_MS, VIEW_RANDOM_MAX
 from maxwell.heat.signing import StandInKeys
 from maxwell.heat.wire import HEADER_BYTES

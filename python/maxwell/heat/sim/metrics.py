@@ -346,7 +346,7 @@ class Metrics:
         return worst
 
     def report(self) -> HeatReport:
-        from maxwell.heat.stability import loop_gain_per_s, margins
+        from maxwell.heat.price_loop_stability import loop_gain_per_s, margins
 
         sim, settings = self._sim, self._sim.config.settings
         scenario, plant = sim.config.scenario, sim.plant
@@ -435,7 +435,7 @@ class Metrics:
 
     def _gain(self, load_w: float, delay_s: float, gain: object) -> float:
         from maxwell.heat.price import redecide_s
-        from maxwell.heat.stability import loop_gain_per_s
+        from maxwell.heat.price_loop_stability import loop_gain_per_s
 
         del gain
         sim, settings = self._sim, self._sim.config.settings

@@ -18,10 +18,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from random import Random
 
-    from maxwell.heat.distress import Rumour
+    from maxwell.heat.capacity_offers import Offer
     from maxwell.heat.events import Hosted
     from maxwell.heat.gossip import PeerEntry
-    from maxwell.heat.offers import Offer
+    from maxwell.heat.overheat_alerts import Rumour
     from maxwell.heat.settings import HeatSettings
     from maxwell.heat.signing import Signer, Verifier
     from maxwell.heat.sim.policy import Policy

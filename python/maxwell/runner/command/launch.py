@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from maxwell.executor.handle import Streams, SupervisorHandle
-from maxwell.executor.program import check_program, exec_error
+from maxwell.executor.program_check import check_program, exec_error
 from maxwell.runner.receipts import enable_receipts
 
 if TYPE_CHECKING:
@@ -151,7 +151,7 @@ def run_command(
 
 def _run_to_exit(engine: DirectEngine, cancelled: threading.Event | None) -> RunRecord:
     """Starts the command, polls the engine until it exits, and returns the run record."""
-    from maxwell.runner.record import finish_run
+    from maxwell.runner.run_record import finish_run
 
     driver, entry = engine.driver, engine.entry
     started_at = datetime.now(UTC).isoformat(timespec="seconds")

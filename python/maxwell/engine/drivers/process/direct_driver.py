@@ -18,9 +18,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from maxwell.config import FleetConfig, ProcessConfig
-    from maxwell.engine.core.cell_protocol import Message
     from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.worker_protocol import Message
     from maxwell.engine.direct.scheduler import DirectScheduler
     from maxwell.engine.drivers.process.gateway_manager import CommandCalls
     from maxwell.executor.confine.policy import Confinement

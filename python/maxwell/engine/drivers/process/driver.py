@@ -14,10 +14,10 @@ import subprocess
 from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Final
 
-from maxwell.engine.core.cell_protocol import Output
 from maxwell.engine.core.job_limits import SHUTDOWN_DIVISOR, received_credits, stop_reason
 from maxwell.engine.core.process import ExitStatus
 from maxwell.engine.core.temp_dirs import MARK_VARIABLE
+from maxwell.engine.core.worker_protocol import Output
 from maxwell.engine.drivers.process.launch_setup import (
     CommandDriver,
     LaunchSpec,
@@ -35,9 +35,9 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.energy import EnergyModel
-    from maxwell.engine.core.cell_protocol import Message
     from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.worker_protocol import Message
     from maxwell.engine.drivers.process.gateway_manager import CommandCalls
     from maxwell.engine.drivers.process.result_socket import Reports
     from maxwell.engine.subsystems.stdin import StdinSubsystem
@@ -318,7 +318,7 @@ class ProcessDriver(CommandDriver):
         """Waits for a supervisor and records its warnings; returns whether it has exited."""
         has_exited = tree.supervisor.close(timeout_s, tree.monitor.on_report)
         for text in tree.monitor.take_warnings():
-            if tree.entry.death is None:
+            if tree.entry.exit_status is None:
                 tree.entry.warnings.append(text)
             else:  # The process's record is already published.
                 self._engine.warn(f"{tree.entry.name}: {text}")

@@ -6,19 +6,19 @@ import select
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
 
-from maxwell.engine.core.cell_protocol import Withdrawn
 from maxwell.engine.core.hooks import Subsystem
+from maxwell.engine.core.worker_protocol import Withdrawn
 from maxwell.errors import InternalError
 from maxwell.gateway.environment import GATEWAY_VARIABLE
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from maxwell.engine.core.cell_protocol import CellEvent
     from maxwell.engine.core.hooks import EngineContext, UsageStore
     from maxwell.engine.core.model_call_interface import CallAccount
     from maxwell.engine.core.process import ProcessEntry
-    from maxwell.engine.drivers.process.call_refusals import Mode
+    from maxwell.engine.core.worker_protocol import CellEvent
+    from maxwell.engine.drivers.process.model_call_refusals import Mode
 
 CALLERS_MAX: Final = 1_000
 """Number of commands whose original environment is remembered."""
@@ -60,7 +60,7 @@ class CommandCalls(Subsystem):
         Raises:
             ConfigError: the command has a limit that could not be enforced.
         """
-        from maxwell.engine.drivers.process.call_billing import open_calls
+        from maxwell.engine.drivers.process.model_call_billing import open_calls
 
         changed = open_calls(self, entry, environ)
         if entry.calls is not None:

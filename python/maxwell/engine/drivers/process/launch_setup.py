@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from maxwell.config.schema import COMMAND_MEMORY_MAX_BYTES
 from maxwell.engine.core.driver import Driver
-from maxwell.engine.drivers.process.call_warnings import start_warnings
+from maxwell.engine.drivers.process.model_call_warnings import start_warnings
 from maxwell.engine.drivers.process.single_command_fleet import admitted_program
 from maxwell.executor.handle import chosen_meter
 from maxwell.gateway.environment import is_set_up
@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config import ProcessConfig
+    from maxwell.engine.core.prepared_workload import Admitted
     from maxwell.engine.core.process import ProcessEntry
-    from maxwell.engine.core.workload import Admitted
     from maxwell.engine.drivers.process.gateway_manager import CommandCalls
     from maxwell.executor.confine.policy import Confinement
 

@@ -11,8 +11,8 @@ import socket
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.result_verifier_options import LINE_BYTES_MAX
-from maxwell.engine.core.cell_protocol import ResultReported
 from maxwell.engine.core.hooks import Subsystem
+from maxwell.engine.core.worker_protocol import ResultReported
 
 if TYPE_CHECKING:
     from pathlib import Path

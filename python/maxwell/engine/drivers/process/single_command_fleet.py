@@ -27,7 +27,7 @@ from maxwell.config.schema import (
 from maxwell.config.table_reader import Source
 from maxwell.energy import EnergyModel, HostPaths
 from maxwell.energy.sources.rapl import RaplSource
-from maxwell.engine.core.workload import Admitted, ModuleInfo
+from maxwell.engine.core.prepared_workload import Admitted, ModuleInfo
 from maxwell.errors import EnergyError
 from maxwell.measurement_cache import load_measurement, store_measurement
 from maxwell.units import parse_bytes, parse_cost_microusd

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.engine.core.job_limits import GRACE_NS
 from maxwell.engine.core.process import ExitStatus
 from maxwell.errors import GuestError, InternalError, MaxwellError, ModuleError
-from maxwell.executor.status import classify_exit
+from maxwell.executor.exit_status import classify_exit
 from maxwell.units import format_bytes
 
 if TYPE_CHECKING:

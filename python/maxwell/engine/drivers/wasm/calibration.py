@@ -22,7 +22,7 @@ import msgspec
 from maxwell.energy import EnergyModel, HostPaths, Measurement
 from maxwell.energy.calibrate import Calibration, measure_idle_mw, measure_machine
 from maxwell.energy.model import INTERVAL_PPM_MIN
-from maxwell.energy.sources.zones import find_zones
+from maxwell.energy.sources.rapl_zones import find_zones
 from maxwell.measurement_cache import clear_measurements, load_measurement, store_measurement
 from maxwell.units import format_power
 

@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from maxwell.engine.core.workload import ModuleInfo
+from maxwell.engine.core.prepared_workload import ModuleInfo
 from maxwell.measurement_cache import machine_id, write_atomic
 
 CACHE_SUBDIR: Final = "ready"

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.engine.cells.pool import derived_key
 from maxwell.engine.core.driver import Driver
 from maxwell.engine.core.temp_dirs import child_environment
-from maxwell.engine.drivers.wasm.admission import ModuleCompiler
+from maxwell.engine.drivers.wasm.module_validation import ModuleCompiler
 from maxwell.engine.drivers.wasm.stdio import standard_input
+from maxwell.engine.workers.pool import derived_key
 from maxwell.module_resolver import resolve_module
 from maxwell.util.cache_dir import cache_dir
 
@@ -17,11 +17,11 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config import FleetConfig, ProcessConfig
-    from maxwell.engine.core.cell_protocol import Message
     from maxwell.engine.core.hooks import EngineContext
+    from maxwell.engine.core.prepared_workload import Admitted
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.core.temp_dirs import WorkDir
-    from maxwell.engine.core.workload import Admitted
+    from maxwell.engine.core.worker_protocol import Message
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
     from maxwell.engine.subsystems.stdin import StdinSubsystem
 

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.config import ProcessConfig
-    from maxwell.engine.core.cell_protocol import Message
     from maxwell.engine.core.temp_dirs import WorkDir
+    from maxwell.engine.core.worker_protocol import Message
 
 RELAY_BYTES: Final = 64 << 10
 """Input chunk size; matches `RELAY_BYTES_MAX` in the kernel's `wasi/input.rs`."""

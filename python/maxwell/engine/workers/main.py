@@ -1,4 +1,4 @@
-"""Entry point of a cell process: `python main.py maxwell.engine.cells.main FD NATIVE`.
+"""Entry point of a cell process: `python main.py maxwell.engine.workers.main FD NATIVE`.
 
 The cell ignores SIGINT, because the parent decides when a run ends. It passes the control
 descriptor FD to the Rust kernel, which returns when the parent stops it or exits. The native

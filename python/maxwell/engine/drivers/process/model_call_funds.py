@@ -1,6 +1,6 @@
 """The energy and the dollars that pay for a command's model calls.
 
-Both classes implement `maxwell.gateway.purse.Funds`.
+Both classes implement `maxwell.gateway.budget.Funds`.
 """
 
 from __future__ import annotations

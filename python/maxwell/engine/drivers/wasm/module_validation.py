@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.engine.core.workload import Admitted, Compiling, ModuleInfo
+from maxwell.engine.core.prepared_workload import Admitted, Compiling, ModuleInfo
 from maxwell.engine.drivers.wasm.code_cache import CodeCache
 from maxwell.errors import ConfigError, GuestError, ModuleError
 from maxwell.util.cache_dir import CACHE_VARIABLE, make_cache

@@ -16,14 +16,14 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell import _native
-from maxwell.engine.core.cell_protocol import (
+from maxwell.engine.core.energy_attribution import CellTotals
+from maxwell.engine.core.worker_protocol import (
     MESSAGES_PER_FRAME_MAX,
     EpochReport,
     FrameReader,
     Message,
     encode_frame,
 )
-from maxwell.engine.core.energy_attribution import CellTotals
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -78,7 +78,7 @@ class Cell:
         with child_socket:
             self._process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
                 [
-                    *(sys.executable, "-S", "-P", str(_MAIN), "maxwell.engine.cells.main"),
+                    *(sys.executable, "-S", "-P", str(_MAIN), "maxwell.engine.workers.main"),
                     *(str(child_socket.fileno()), str(_native.__file__)),
                 ],
                 pass_fds=(child_socket.fileno(),),

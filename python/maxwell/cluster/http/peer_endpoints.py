@@ -58,7 +58,7 @@ class PeerHandlers:
             Route(f"{FILES_PATH}{{digest}}", self.file, methods=["GET"]),
             Route(FILES_PATH.rstrip("/"), self.get, methods=["POST"]),
             Route(f"{NODES}/{{name}}/drain", self.drain, methods=["POST"]),
-            Route(f"{NODES}/{{name}}/fan", self.lose_fan, methods=["POST"]),
+            Route(f"{NODES}/{{name}}/fan", self.simulate_fan_failure, methods=["POST"]),
         ]
 
     async def pay(self, request: Request) -> Response:
@@ -118,7 +118,7 @@ class PeerHandlers:
         """Starts or cancels draining this node."""
         return self._nodes.drain_local(is_on=(await read_json_body(request, Drain)).on)
 
-    async def lose_fan(self, request: Request) -> Response:
+    async def simulate_fan_failure(self, request: Request) -> Response:
         """Simulates a fan failure on this node."""
         del request
         self._member.thermal.fail_fan()

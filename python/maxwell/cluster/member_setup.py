@@ -9,7 +9,7 @@ import msgspec
 from maxwell.cluster.core.config import ClusterConfig
 from maxwell.cluster.http.handlers import ClusterHandlers, LocalHandlers
 from maxwell.cluster.http.nodes import NodeHandlers
-from maxwell.cluster.http.peer import PeerHandlers
+from maxwell.cluster.http.peer_endpoints import PeerHandlers
 from maxwell.cluster.member import Member
 from maxwell.daemon.http.app import App, ClusterService
 

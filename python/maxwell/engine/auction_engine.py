@@ -9,9 +9,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from maxwell.config import fleet_warnings
-from maxwell.engine.cells.pool import GUESTS_PER_CELL_MAX, CellPool, cell_configs, derived_key
-from maxwell.engine.cells.shared_memory import create_slots
-from maxwell.engine.core.cell_protocol import Output, ProcessExited, UnknownProcess
 from maxwell.engine.core.clock import EPOCH_NS
 from maxwell.engine.core.driver import driver_name
 from maxwell.engine.core.economy import Economy
@@ -19,6 +16,7 @@ from maxwell.engine.core.energy_attribution import NodeEnergy
 from maxwell.engine.core.process import ExitStatus
 from maxwell.engine.core.process_table import ProcessTable
 from maxwell.engine.core.temp_dirs import WorkDir, child_environment
+from maxwell.engine.core.worker_protocol import Output, ProcessExited, UnknownProcess
 from maxwell.engine.drivers.wasm.calibration import select_energy_model
 from maxwell.engine.drivers.wasm.driver import WasmDriver
 from maxwell.engine.engine import Engine
@@ -28,6 +26,8 @@ from maxwell.engine.subsystems.outbound import OutboundSubsystem
 from maxwell.engine.subsystems.output_and_payouts import ResultSubsystem
 from maxwell.engine.subsystems.prediction_scoring import PredictionSubsystem
 from maxwell.engine.subsystems.stats import StatsSampler
+from maxwell.engine.workers.pool import GUESTS_PER_CELL_MAX, CellPool, cell_configs, derived_key
+from maxwell.engine.workers.shared_memory import create_slots
 from maxwell.errors import InternalError
 from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS
 
@@ -38,10 +38,9 @@ if TYPE_CHECKING:
 
     from maxwell.config import FleetConfig
     from maxwell.energy import NodeReading
-    from maxwell.engine.cells.handle import Cell
-    from maxwell.engine.core.cell_protocol import CellEvent, EpochReport
     from maxwell.engine.core.clock import RunClock
     from maxwell.engine.core.event_sink import Journal
+    from maxwell.engine.core.worker_protocol import CellEvent, EpochReport
     from maxwell.engine.drivers.process.driver import ProcessDriver
     from maxwell.engine.drivers.process.gateway_manager import CommandCalls
     from maxwell.engine.drivers.process.result_socket import Reports
@@ -49,6 +48,7 @@ if TYPE_CHECKING:
     from maxwell.engine.subsystems.inference_jobs import InferenceSubsystem
     from maxwell.engine.subsystems.stdin import StdinSubsystem
     from maxwell.engine.subsystems.thermal import ThermalSubsystem
+    from maxwell.engine.workers.handle import Cell
     from maxwell.market.ledger import Ledger
     from maxwell.market.resolvers import Resolver
     from maxwell.records.states import Outcome
@@ -63,7 +63,7 @@ class RecoveredState(NamedTuple):
     last_pid: int
 
 
-class CellEngine(Engine):
+class AuctionEngine(Engine):
     """An engine that schedules workloads on a pool of per-core worker processes (cells).
 
     Args:
@@ -324,7 +324,7 @@ class CellEngine(Engine):
             if self._is_run:
                 raise InternalError(f"a cell speaks of process {event.pid}")
             return  # the process has since been removed
-        if entry.death is not None and not isinstance(event, Output):
+        if entry.exit_status is not None and not isinstance(event, Output):
             # The cell crashed before this event was read. The process's lease is already closed and
             # refunded.
             return
@@ -388,7 +388,9 @@ class CellEngine(Engine):
                 why = "its cell did not report its end"
                 self.end(entry, ExitStatus(outcome="lost", reason=why), self.clock.elapsed_ns)
             else:
-                entry.death = ExitStatus(outcome=outcome, reason=f"it had not started: {reason}")
+                entry.exit_status = ExitStatus(
+                    outcome=outcome, reason=f"it had not started: {reason}"
+                )
         self.income.on_settlement({})
         self._results.on_settlement({})
         self.economy.check({})

@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Final, Protocol
 import msgspec
 
 from maxwell.engine.core.job_limits import SHUTDOWN_DIVISOR
-from maxwell.engine.drivers.process.call_funds import CallDollars, CallEnergy, PurseAccess
-from maxwell.engine.drivers.process.call_refusals import refused_call
-from maxwell.engine.drivers.process.call_warnings import exit_warnings
+from maxwell.engine.drivers.process.model_call_funds import CallDollars, CallEnergy, PurseAccess
+from maxwell.engine.drivers.process.model_call_refusals import refused_call
+from maxwell.engine.drivers.process.model_call_warnings import exit_warnings
 from maxwell.errors import ConfigError
+from maxwell.gateway.budget import Purse
 from maxwell.gateway.budget_hooks import PurseOwner
 from maxwell.gateway.environment import without_keys
 from maxwell.gateway.handle import Gateway
-from maxwell.gateway.purse import Purse
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import Bill, total
 from maxwell.records.overruns import overrun_text
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.hooks import UsageStore
     from maxwell.engine.core.model_call_interface import CallAccount
     from maxwell.engine.core.process import ProcessEntry
-    from maxwell.engine.drivers.process.call_refusals import Mode, RefusedCall
+    from maxwell.engine.drivers.process.model_call_refusals import Mode, RefusedCall
     from maxwell.executor.confine.policy import GatewayAddress
     from maxwell.market.ledger import Ledger
     from maxwell.records.model_bill import CallStep, ModelBill

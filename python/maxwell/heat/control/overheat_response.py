@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from maxwell.heat.capacity_offers import offered_w
 from maxwell.heat.control.migration import MigrationLayer
-from maxwell.heat.distress import DistressGossip, Rumour
 from maxwell.heat.events import Alarm, Timer, TimerKind
 from maxwell.heat.gossip_entry import Entry, State
-from maxwell.heat.offers import offered_w
+from maxwell.heat.overheat_alerts import DistressGossip, Rumour
 from maxwell.heat.settings import DISTRESS_TICK_MS
 from maxwell.heat.wire import Kind
 

@@ -10,7 +10,7 @@ from maxwell.units import format_cost, format_energy
 
 if TYPE_CHECKING:
     from maxwell.engine.core.process import ProcessEntry
-    from maxwell.engine.drivers.process.call_funds import Room
+    from maxwell.engine.drivers.process.model_call_funds import Room
     from maxwell.records.model_bill import CallStep
 
 Mode: TypeAlias = Literal["command", "fleet", "node"]

@@ -8,7 +8,7 @@ import os
 import selectors
 from typing import TYPE_CHECKING, Final
 
-from maxwell.engine.cells.handle import Cell
+from maxwell.engine.workers.handle import Cell
 from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 
     from maxwell.config import NodeConfig
     from maxwell.energy import EnergyModel
-    from maxwell.engine.core.cell_protocol import EpochReport, Message
     from maxwell.engine.core.clock import RunClock
     from maxwell.engine.core.energy_attribution import NodeEnergy
+    from maxwell.engine.core.worker_protocol import EpochReport, Message
 
 GUESTS_PER_CELL_MAX: Final = 5_000
 """Maximum number of live Wasm instances per worker process (cell).
