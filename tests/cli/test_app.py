@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import click
 import pytest
 
 from cli.conftest import REPOSITORY, Maxwell, subprocess_maxwell
-from maxwell.cli.app import SUBCOMMANDS, LazyGroup, program
+from maxwell.cli.app import SUBCOMMAND_GROUPS, SUBCOMMANDS, LazyGroup, program
 from maxwell.error_catalog import EXPLANATIONS
 from maxwell.version import __version__
 
@@ -40,15 +42,52 @@ def test_help_imports_no_subcommand(tmp_path: Path) -> None:
     assert "rich" not in {line.split("|")[-1].strip() for line in result.stderr.splitlines()}
 
 
+def test_help_groups_subcommands_by_task(maxwell: Maxwell) -> None:
+    assert [name for group in SUBCOMMAND_GROUPS.values() for name in group] == list(SUBCOMMANDS)
+    sections = [" ".join(text.split()) for text in maxwell("--help").out.split("\n\n")]
+    for heading, group in SUBCOMMAND_GROUPS.items():
+        rows = " ".join(f"{name} {subcommand.help}" for name, subcommand in group.items())
+        assert f"{heading}: {rows}" in sections
+
+
+def walk_commands(path: str, command: click.Command) -> Iterator[tuple[str, click.Command]]:
+    yield path, command
+    if isinstance(command, click.Group):
+        context = click.Context(command)
+        for name in command.list_commands(context):
+            yield from walk_commands(f"{path} {name}", command.get_command(context, name))
+
+
+def test_every_option_has_help() -> None:
+    undocumented = [
+        f"{path} {option.opts[0]}"
+        for path, command in walk_commands("maxwell", program)
+        for option in command.params
+        if isinstance(option, click.Option) and not (option.help or "").partition("[default")[0]
+    ]
+    assert undocumented == []
+
+
+@pytest.mark.parametrize("name", ["run", "submit", "up", "grant", "prove", "verify"])
+def test_help_has_examples_that_parse(maxwell: Maxwell, name: str) -> None:
+    examples = maxwell(name, "--help").out.partition("Examples:\n")[2].partition("\n\n")[0]
+    assert f"maxwell {name} " in examples
+    for line in examples.splitlines():
+        command, words = program, shlex.split(line.partition("maxwell ")[2])
+        while isinstance(command, click.Group):
+            command = command.get_command(click.Context(command), words.pop(0))
+        command.make_context(name, words)
+
+
 def test_no_arguments_show_the_help(maxwell: Maxwell) -> None:
     result = maxwell()
     assert result.code == 0
     assert "Usage: maxwell" in result.out
 
 
-@pytest.mark.parametrize("verb", SUBCOMMANDS)
-def test_every_subcommand_has_help_and_common_options(maxwell: Maxwell, verb: str) -> None:
-    result = maxwell(verb, "--help")
+@pytest.mark.parametrize("name", SUBCOMMANDS)
+def test_every_subcommand_has_help_and_common_options(maxwell: Maxwell, name: str) -> None:
+    result = maxwell(name, "--help")
     assert result.code == 0
     assert result.err == ""
     for option in ("--debug", "--no-progress", "--quiet", "--verbose"):
@@ -57,10 +96,10 @@ def test_every_subcommand_has_help_and_common_options(maxwell: Maxwell, verb: st
     assert "\\" not in result.out
 
 
-@pytest.mark.parametrize("verb", SUBCOMMANDS)
-def test_every_listed_subcommand_loads(verb: str) -> None:
+@pytest.mark.parametrize("name", SUBCOMMANDS)
+def test_every_listed_subcommand_loads(name: str) -> None:
     assert isinstance(program, LazyGroup)
-    command = program.get_command(click.Context(program), verb)
+    command = program.get_command(click.Context(program), name)
     assert command is not None
     assert command.help is not None
 
@@ -68,25 +107,29 @@ def test_every_listed_subcommand_loads(verb: str) -> None:
 @pytest.mark.parametrize(
     ("arguments", "error", "hint"),
     [
-        (("rnu",), "no such verb: 'rnu'", "did you mean `maxwell run`?"),
-        (("fleet.toml",), "no such verb: 'fleet.toml'", "maxwell run fleet.toml"),
-        (("zzz",), "no such verb: 'zzz'", "verbs: " + ", ".join(SUBCOMMANDS)),
-        (("stop",), "no such verb: 'stop'", "`maxwell kill NAME`"),
-        (("exec",), "no such verb: 'exec'", "maxwell submit --wait"),
-        (("ls",), "no such verb: 'ls'", "ls runs"),
-        (("run",), "missing argument 'FLEET.toml|MODULE.wasm|", "`maxwell run --help` lists the"),
-        (("--nope",), "no such option '--nope'", "`maxwell --help` lists the options"),
+        (("rnu",), "unknown subcommand 'rnu'", "did you mean `maxwell run`?"),
+        (("fleet.toml",), "unknown subcommand 'fleet.toml'", "maxwell run fleet.toml"),
+        (("zzz",), "unknown subcommand 'zzz'", "available subcommands: " + ", ".join(SUBCOMMANDS)),
+        (("stop",), "unknown subcommand 'stop'", "`maxwell kill NAME`"),
+        (("exec",), "unknown subcommand 'exec'", "maxwell submit --wait"),
+        (("ls",), "unknown subcommand 'ls'", "ls runs"),
+        (("run",), "missing argument 'FLEET.toml|MODULE.wasm|", "`maxwell run --help` for usage"),
+        (("--nope",), "no such option '--nope'", "`maxwell --help` for usage"),
         (("run", "x.wasm", "--budget", "1J", "--power", "1W"), "--budget and --power", "--help"),
         (("run", "x.wasm", "--cells", "0"), "invalid value for '--cells'", "--help"),
         (("completion", "tcsh"), "invalid value", "--help"),
-        (("run", "sh", "x"), "sh is a program", "maxwell run [OPTIONS] -- sh x"),
+        (("run", "sh", "x"), "missing `--` before the command sh", "maxwell run [OPTIONS] -- sh x"),
         (
             ("submit", "--wait", "sh", "-c", "a b"),
-            "sh is a program",
+            "missing `--` before the command sh",
             "submit [OPTIONS] -- sh -c",
         ),
-        (("run", "--cells", "1", "/bin/sh"), "/bin/sh is a program", "run [OPTIONS] -- /bin/sh"),
-        (("run", "x.wasm", "--nope"), "no such option '--nope'", "`maxwell run --help` lists"),
+        (
+            ("run", "--cells", "1", "/bin/sh"),
+            "missing `--` before the command /bin/sh",
+            "run [OPTIONS] -- /bin/sh",
+        ),
+        (("run", "x.wasm", "--nope"), "no such option '--nope'", "`maxwell run --help` for usage"),
     ],
 )
 def test_usage_error_exits_2(
@@ -129,9 +172,10 @@ def test_help_subcommand_matches_help_flag(maxwell: Maxwell) -> None:
 
 def test_the_defaults_are_in_the_help(maxwell: Maxwell) -> None:
     text = " ".join(maxwell("run", "--help").out.split())
-    assert "else 10J; what a fleet file says]" in text
+    assert "[default: the fleet file's setting, else" in text
+    assert "else 10J]" in text
     assert "[default: runs/NAME-N; none for a module]" in text
-    assert "an earlier run in it is replaced" in text
+    assert "Replaces an earlier run" in text
 
 
 def test_unexpected_exception_reports_bug_and_exits_125(

@@ -84,7 +84,7 @@ def test_input_path_is_relative_to_current_directory(
     assert command.folder == here / "there"
     assert command.env_only
     refused = maxwell("submit", "--folder", "there", "a.wasm")
-    assert "--folder is for a command" in refused.err
+    assert "--folder applies only to commands" in refused.err
 
 
 def test_a_narrow_terminal_drops_columns(
@@ -191,7 +191,7 @@ def test_submit_forwards_options(node: ApiFixture, maxwell: Maxwell, tmp_path: P
     )
     assert (config.funds_uj, config.urgency_millis, config.top_up) == (5_000_000, 700, True)
     assert submit.folder == str(tmp_path)
-    assert "it gets no slice" in maxwell("submit", "b.wasm", "--bid", "0.5").err
+    assert "will get no CPU time" in maxwell("submit", "b.wasm", "--bid", "0.5").err
     (tmp_path / "f.toml").write_text('[[process]]\nname = "p"\nmodule = "p.wasm"\ncount = 2\n')
     assert maxwell("submit", "f.toml", "--json").out.split() == [
         "{", '"processes":', "[", '"p-1",', '"p-2"', "]", "}",
@@ -201,12 +201,12 @@ def test_submit_forwards_options(node: ApiFixture, maxwell: Maxwell, tmp_path: P
 @pytest.mark.parametrize(
     ("arguments", "error"),
     [
-        (("f.toml", "--funds", "5J"), "a fleet file says them for each"),
-        (("a.wasm", "--bid", "1", "--urgency", "0"), "exclude each other"),
+        (("f.toml", "--funds", "5J"), "--funds/--budget cannot be used with a fleet file"),
+        (("a.wasm", "--bid", "1", "--urgency", "0"), "mutually exclusive"),
         (("a.py",), "no such file: a.py"),
-        (("a.wasm", "--confine"), "modules always are in a sandbox"),
-        (("--dir", "a:/a", "--", "true"), "a command has a working folder"),
-        (("a.wasm", "--wait", "--json"), "exclude each other"),
+        (("a.wasm", "--confine"), "modules are always sandboxed"),
+        (("--dir", "a:/a", "--", "true"), "--dir applies only to modules"),
+        (("a.wasm", "--wait", "--json"), "mutually exclusive"),
         (("--", "no/such", "x"), "not found: no/such"),
         (("--", "shh"), "command not found: shh"),
     ],

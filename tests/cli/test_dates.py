@@ -52,7 +52,7 @@ def test_valid_date_is_parsed(text: str, first: str, last: str) -> None:
 )
 def test_invalid_date_is_rejected(text: str) -> None:
     """Ambiguous dates such as 02/03 are rejected."""
-    with pytest.raises(ConfigError, match="--since: not a day") as refused:
+    with pytest.raises(ConfigError, match="--since: invalid date") as refused:
         parse_days(text, what="--since", today=TODAY)
     assert "yesterday" in str(refused.value.hint)
 

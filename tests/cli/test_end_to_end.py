@@ -250,17 +250,17 @@ def test_samples_are_bundled() -> None:
     assert {path.stem for path in SAMPLES.glob("*.wasm")} >= {"hello", "scientist", "leech", "hog"}
 
 
-@pytest.mark.parametrize("kind", ["a file", "a folder of the kernel"])
+@pytest.mark.parametrize("kind", ["a file", "a procfs directory"])
 def test_unwritable_cache_is_a_configuration_error(tmp_path: Path, kind: str) -> None:
     (tmp_path / "file").write_text("")
     cache = tmp_path / "file" if kind == "a file" else Path("/proc/nope")
     environment = {"MAXWELL_CACHE_DIR": str(cache)}
     result = subprocess_maxwell("run", "samples:hello.wasm", cwd=tmp_path, env=environment)
     assert result.returncode == 2
-    assert result.stderr.startswith(f"error: cannot write the cache folder: {cache}")
+    assert result.stderr.startswith(f"error: failed to write to cache directory {cache}")
     assert "[MX1017]\n\nhint: set MAXWELL_CACHE_DIR" in result.stderr
     doctor = subprocess_maxwell("doctor", cwd=tmp_path, env=environment)
-    assert "cannot write the cache folder" in doctor.stdout
+    assert "failed to write to cache directory" in doctor.stdout
     measured = subprocess_maxwell("calibrate", cwd=tmp_path, env=environment)
     for text in (measured.stdout, doctor.stdout):
         assert "and not kept" in " ".join(text.split())

@@ -62,11 +62,11 @@ def test_a_grant_is_narrowed_without_a_node(
     shown = maxwell("grant", "show")
     assert shown.code == 0
     assert "energy   at most 50 J" in shown.out
-    assert "left     unknown: no node runs at" in shown.out
+    assert "balance  unknown: no node runs at" in shown.out
     monkeypatch.delenv("MAXWELL_GRANT")
     refused = maxwell("grant", "narrow", "--energy", "5J")
     assert refused.code == 2
-    assert "no grant was given" in refused.err
+    assert "missing grant token" in refused.err
 
 
 def test_the_supply_is_shown(node: ApiFixture, maxwell: Maxwell) -> None:

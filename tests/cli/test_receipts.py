@@ -25,7 +25,7 @@ def folder(here: Path) -> Path:
 
 def test_verify_a_file(maxwell: Maxwell, folder: Path) -> None:
     result = maxwell("receipt", "verify", str(folder))
-    assert (result.code, result.out) == (0, "10 receipts of 3 processes verify, until 4 s\n"), (
+    assert (result.code, result.out) == (0, "verified 10 receipts of 3 processes, up to 4 s\n"), (
         result.err
     )
     assert result.err == f"key: {KEY} (found in the file; pin it with --key)\n"
@@ -69,10 +69,10 @@ def test_show_export_and_verify_one(maxwell: Maxwell, folder: Path) -> None:
 @pytest.mark.parametrize(
     ("arguments", "code", "expected_text"),
     [
-        (("receipt", "show", "run", "--out", "x"), 2, "need a process"),
+        (("receipt", "show", "run", "--out", "x"), 2, "require a process"),
         (("receipt", "show", "run", "nobody"), 2, "MX1001"),
         (("receipt", "show", "run", "p1", "--number", "77"), 2, "MX1001"),
-        (("receipt", "show", "run", "p1", "--out", "absent/x"), 2, "cannot write"),
+        (("receipt", "show", "run", "p1", "--out", "absent/x"), 2, "failed to write"),
         (("receipt", "verify", "absent"), 2, "MX1002"),
         (("receipt", "verify", "run", "--key", "nonsense"), 2, "MX1601"),
         (("receipt", "verify", "text"), 1, "begins with"),
@@ -108,7 +108,7 @@ def test_failed_audit_lists_passed_checks(maxwell: Maxwell, folder: Path) -> Non
         ["key", "ok"], ["receipts", "ok"], ["summary", "ok"],
     ]  # fmt: skip
     assert result.err.startswith(
-        f"error: {folder} does not verify: report.json is missing [MX1613]"
+        f"error: audit of {folder} failed: report.json is missing [MX1613]"
     )
     assert "hint: `maxwell explain MX1613`" in result.err
     found = json.loads(maxwell("audit", str(folder), "--json").out)

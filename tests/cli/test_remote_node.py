@@ -109,8 +109,8 @@ def test_input_files_are_mounted_at_requested_paths(
     for line, words in (
         (("--input", "x:/in/"), "absolute path with a name at its end"),
         (("--input", "x:/in/.."), "absolute path with a name at its end"),
-        (("--input", "x:/a", "--input", "y:/a"), "given twice"),
-        (("--input", "x", "--input", "y"), "one standard input"),
+        (("--input", "x:/a", "--input", "y:/a"), "duplicate guest path /a"),
+        (("--input", "x", "--input", "y"), "only one file can be standard input"),
         (("--input", "none:/a"), "no such file"),
     ):
         assert words in maxwell("submit", "a.wasm", *line).err
@@ -159,7 +159,7 @@ def test_local_directories_and_missing_files_are_rejected(
         (("a.wasm", "--dir", "data:/data"), "--dir: 'data:/data' is a folder of this machine"),
         (("--", "make", "test"), "a command works in a folder"),
         (("--folder", "here", "--", "make"), "a command works in a folder"),
-        (("a.py",), "a.py runs in its folder"),
+        (("a.py",), "cannot run local script a.py"),
         (("none.wasm",), "no such module"),
         (("a.wasm", "--input", "none.txt"), "no such file"),
     ):
@@ -231,7 +231,7 @@ def test_daemon_keeps_credentials_and_uploads_across_restart(tmp_path: Path) -> 
                 up.wait(HANG_S)
             else:
                 await_true(
-                    "it lives again", partial(agent_is_running, tmp_path, env), while_runs=up
+                    "the agent to restart", partial(agent_is_running, tmp_path, env), while_runs=up
                 )
                 up.send_signal(signal.SIGTERM)
                 assert up.wait(HANG_S) == 0

@@ -69,7 +69,7 @@ def test_date_range_without_usage(maxwell: Maxwell) -> None:
     ("options", "word"),
     [
         (("--since", "today", "--until", "2019"), "after --until"),
-        (("--since", "1/2/2020"), "not a day"),
+        (("--since", "1/2/2020"), "invalid date"),
         (("--csv", "--json"), "exclude"),
         ((), "no node runs"),
     ],

@@ -99,11 +99,11 @@ def test_options_override_the_file(
     assert node.deterministic
 
 
-def test_options_of_a_module_are_refused_for_a_fleet(maxwell: Maxwell, fleet: str) -> None:
+def test_module_options_are_rejected_for_a_fleet(maxwell: Maxwell, fleet: str) -> None:
     for arguments in (("--env", "A=b"), ("--memory-max", "1MiB"), ("--", "x")):
         result = maxwell("run", fleet, *arguments)
         assert result.code == 2
-        assert "are for a module" in result.err
+        assert "cannot be used with a fleet file" in result.err
 
 
 @pytest.mark.parametrize(
@@ -125,7 +125,7 @@ def test_exit_codes_of_a_fleet(
         assert "FAILED: do not trust any figure of this run" in result.out
 
 
-def test_a_failed_conservation_wins_over_an_interrupt(
+def test_conservation_failure_takes_precedence_over_interrupt(
     maxwell: Maxwell, hypervisor: FakeHypervisor, fleet: str
 ) -> None:
     hypervisor.conservation_ok = False
@@ -146,7 +146,7 @@ def test_interrupted_run_is_reported_without_hints_for_killed_processes(
     assert "why killed-1" not in result.err
 
 
-def test_a_run_that_replaces_another_says_so(
+def test_replacing_a_run_prints_a_note(
     maxwell: Maxwell, hypervisor: FakeHypervisor, fleet: str
 ) -> None:
     del hypervisor
@@ -290,14 +290,14 @@ def test_exit_codes_of_a_module(
     ("arguments", "code", "error"),
     [
         (("nope.wasm",), 127, "no such module"),
-        (("nope",), 127, "cannot read: nope"),
-        (("samples:helo.wasm",), 127, "no sample 'helo.wasm'"),
+        (("nope",), 127, "failed to read nope"),
+        (("samples:helo.wasm",), 127, "unknown sample 'helo.wasm'"),
         (("pypi:no-such-package/x.wasm",), 127, "no-such-package"),
-        (("nope.toml",), 2, "cannot read fleet file"),
+        (("nope.toml",), 2, "failed to read fleet file"),
         (("samples:hello.wasm", "--budget", "5"), 2, "'5' has no unit"),
-        (("samples:hello.wasm", "--env", "X"), 2, "--env: no such variable: 'X'"),
+        (("samples:hello.wasm", "--env", "X"), 2, "--env: environment variable 'X' is not set"),
         (("samples:hello.wasm", "--dir", "absent:/x"), 2, "absent"),
-        (("samples:hello.wasm", "--dir", "/nosuch:/x"), 2, "the path is absolute: check it"),
+        (("samples:hello.wasm", "--dir", "/nosuch:/x"), 2, "check the absolute path"),
         (("../x/../nope.wasm",), 127, "/nope.wasm"),
     ],
 )

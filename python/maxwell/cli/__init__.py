@@ -25,12 +25,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     `arguments` defaults to `sys.argv[1:]`.
     """
-    given = list(sys.argv[1:] if arguments is None else arguments)
+    argv = list(sys.argv[1:] if arguments is None else arguments)
     if arguments is None:
         from maxwell.cli.ui.stdio import open_streams
 
         open_streams()
-    if given in (["--version"], ["-V"]):
+    if argv in (["--version"], ["-V"]):
         # On a write error, fall through to the normal error reporting.
         with suppress(Exception):
             sys.stdout.write(f"maxwell {__version__}\n")
@@ -42,4 +42,4 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
     reset_inherited_signals()
-    return run_command_line(given)
+    return run_command_line(argv)

@@ -38,92 +38,118 @@ class Subcommand(NamedTuple):
     help: str
 
 
-SUBCOMMANDS: Final = {
-    "run": Subcommand(
-        "maxwell.cli.commands.run", "Run a Linux command, a WebAssembly module or a fleet file."
-    ),
-    "up": Subcommand("maxwell.cli.commands.up", "Start a node that stays up and takes work."),
-    "submit": Subcommand(
-        "maxwell.cli.commands.submit", "Hand work to the node that `maxwell up` runs."
-    ),
-    "ps": Subcommand("maxwell.cli.commands.ps", "List the processes of a node."),
-    "top": Subcommand(
-        "maxwell.cli.commands.top", "Watch the processes of a node, and act on them."
-    ),
-    "logs": Subcommand(
-        "maxwell.cli.commands.logs", "Print what a process wrote, of a node or a run."
-    ),
-    "why": Subcommand("maxwell.cli.commands.why", "Explain how a process ended, or how it lives."),
-    "wait": Subcommand("maxwell.cli.commands.wait", "Wait until processes of a node have ended."),
-    "kill": Subcommand("maxwell.cli.commands.kill", "End processes of a node."),
-    "fund": Subcommand("maxwell.cli.commands.fund", "Give a process of a node more energy."),
-    "bid": Subcommand("maxwell.cli.commands.bid", "Change what a process of a node bids."),
-    "node": Subcommand("maxwell.cli.commands.node", "List and empty the nodes of a cluster."),
-    "account": Subcommand(
-        "maxwell.cli.commands.account", "Open, list, fund and close the accounts of a node."
-    ),
-    "grant": Subcommand(
-        "maxwell.cli.commands.grant", "Hand energy over, narrow it, and take it back."
-    ),
-    "mint": Subcommand(
-        "maxwell.cli.commands.mint", "Show what a node gave out against its power cap."
-    ),
-    "backup": Subcommand("maxwell.cli.commands.backup", "Copy the books of a node, while it runs."),
-    "restore": Subcommand(
-        "maxwell.cli.commands.restore", "Put a copy in the place of a node's books."
-    ),
-    "report": Subcommand(
-        "maxwell.cli.commands.report", "Show what accounts of a node used, day by day."
-    ),
-    "events": Subcommand("maxwell.cli.commands.events", "Tell what happens on a node."),
-    "guest": Subcommand(
-        "maxwell.cli.commands.guest", "Hand results in from a command that a node runs."
-    ),
-    "audit": Subcommand(
-        "maxwell.cli.commands.audit", "Check that a run's folder is what its node signed."
-    ),
-    "receipt": Subcommand("maxwell.cli.commands.receipt", "Verify, show and export receipts."),
-    "key": Subcommand(
-        "maxwell.cli.commands.key", "Print the public key that this node signs with."
-    ),
-    "demo": Subcommand(
-        "maxwell.cli.commands.demo", "Run the samples against each other for six seconds."
-    ),
-    "lab": Subcommand(
-        "maxwell.cli.commands.lab", "Run an experiment: what the market is worth, measured."
-    ),
-    "model": Subcommand(
-        "maxwell.cli.commands.model", "Import, inspect and register models for proofs."
-    ),
-    "prove": Subcommand(
-        "maxwell.cli.commands.prove", "Run a model on an input and write the proof."
-    ),
-    "verify": Subcommand("maxwell.cli.commands.verify", "Check a proof without running the model."),
-    "doctor": Subcommand(
-        "maxwell.cli.commands.doctor", "Show what this machine offers: cores, sensors, limits."
-    ),
-    "heat": Subcommand("maxwell.cli.commands.heat", "Show what a heat node sees, or be one."),
-    "calibrate": Subcommand("maxwell.cli.commands.calibrate", "Measure constants of this machine."),
-    "docs": Subcommand("maxwell.cli.commands.docs", "Show the manual, or a page of it."),
-    "examples": Subcommand(
-        "maxwell.cli.commands.examples", "Write the example fleets into a folder."
-    ),
-    "sdk": Subcommand("maxwell.cli.commands.sdk", "Print the folder of the C headers for guests."),
-    "explain": Subcommand("maxwell.cli.commands.explain", "Explain an error code."),
-    "completion": Subcommand(
-        "maxwell.cli.commands.completion", "Print a shell's completion script."
-    ),
+SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
+    "Running workloads": {
+        "run": Subcommand(
+            "maxwell.cli.commands.run", "Run a Linux command, a WebAssembly module or a fleet file."
+        ),
+        "submit": Subcommand(
+            "maxwell.cli.commands.submit", "Submit a command, a module or a fleet file to a node."
+        ),
+        "demo": Subcommand(
+            "maxwell.cli.commands.demo", "Run a six-second demo with the bundled samples."
+        ),
+    },
+    "Managing processes": {
+        "ps": Subcommand("maxwell.cli.commands.ps", "List the processes on a node."),
+        "top": Subcommand(
+            "maxwell.cli.commands.top", "Monitor and control processes interactively."
+        ),
+        "logs": Subcommand("maxwell.cli.commands.logs", "Print the output of a process."),
+        "why": Subcommand(
+            "maxwell.cli.commands.why", "Explain a process's state, or why it stopped."
+        ),
+        "wait": Subcommand("maxwell.cli.commands.wait", "Wait for processes to exit."),
+        "kill": Subcommand("maxwell.cli.commands.kill", "Stop processes."),
+        "fund": Subcommand("maxwell.cli.commands.fund", "Add energy to a process's balance."),
+        "bid": Subcommand("maxwell.cli.commands.bid", "Change a process's bid for CPU time."),
+    },
+    "Operating nodes": {
+        "up": Subcommand("maxwell.cli.commands.up", "Start the node daemon."),
+        "node": Subcommand("maxwell.cli.commands.node", "List and drain the nodes of a cluster."),
+        "events": Subcommand("maxwell.cli.commands.events", "Show a node's events."),
+        "backup": Subcommand("maxwell.cli.commands.backup", "Back up a node's state database."),
+        "restore": Subcommand(
+            "maxwell.cli.commands.restore", "Restore a node's state database from a backup."
+        ),
+    },
+    "Budgets and usage": {
+        "account": Subcommand(
+            "maxwell.cli.commands.account", "Manage the accounts that pay for processes."
+        ),
+        "grant": Subcommand(
+            "maxwell.cli.commands.grant", "Manage tokens that delegate an energy budget."
+        ),
+        "report": Subcommand("maxwell.cli.commands.report", "Show daily usage per account."),
+        "mint": Subcommand(
+            "maxwell.cli.commands.mint", "Compare the credits a node issued with its power cap."
+        ),
+    },
+    "Auditing": {
+        "audit": Subcommand(
+            "maxwell.cli.commands.audit", "Verify the signed records of a run or a node."
+        ),
+        "receipt": Subcommand("maxwell.cli.commands.receipt", "Verify, show and export receipts."),
+        "key": Subcommand("maxwell.cli.commands.key", "Print the node's public signing key."),
+    },
+    "Inference proofs": {
+        "model": Subcommand(
+            "maxwell.cli.commands.model", "Register and inspect models for inference proofs."
+        ),
+        "prove": Subcommand(
+            "maxwell.cli.commands.prove", "Run a model on an input and write a proof of the result."
+        ),
+        "verify": Subcommand(
+            "maxwell.cli.commands.verify", "Verify a proof without running the model."
+        ),
+    },
+    "Writing workloads": {
+        "examples": Subcommand(
+            "maxwell.cli.commands.examples", "List the example fleets, or copy them to a directory."
+        ),
+        "sdk": Subcommand(
+            "maxwell.cli.commands.sdk", "Print the directory of the C headers for Wasm guests."
+        ),
+        "guest": Subcommand(
+            "maxwell.cli.commands.guest", "Report results from inside a running command."
+        ),
+    },
+    "Diagnostics and experiments": {
+        "doctor": Subcommand(
+            "maxwell.cli.commands.doctor", "Check this machine's cores, sensors and limits."
+        ),
+        "calibrate": Subcommand(
+            "maxwell.cli.commands.calibrate", "Measure this machine's energy or thermal constants."
+        ),
+        "heat": Subcommand(
+            "maxwell.cli.commands.heat", "Run a simulated heat node, or show its status."
+        ),
+        "lab": Subcommand(
+            "maxwell.cli.commands.lab", "Run scheduling, market and thermal experiments."
+        ),
+    },
+    "Help": {
+        "docs": Subcommand("maxwell.cli.commands.docs", "Read the manual."),
+        "explain": Subcommand("maxwell.cli.commands.explain", "Explain an error code."),
+        "completion": Subcommand(
+            "maxwell.cli.commands.completion", "Print a shell completion script."
+        ),
+    },
 }
-"""Each module defines `command`."""
+"""Subcommands by their heading in `maxwell --help`. Each module defines `command`."""
+
+SUBCOMMANDS: Final = {
+    name: subcommand for group in SUBCOMMAND_GROUPS.values() for name, subcommand in group.items()
+}
 
 SUBCOMMAND_HINTS: Final = {
-    "ls": "`maxwell ps` lists the processes of a node; runs are folders: `ls runs`",
-    "stop": "`maxwell kill NAME` ends a process of a node; Ctrl-C or SIGTERM ends a run",
-    "rm": "`maxwell kill NAME` ends a process of a node; runs are folders: `rm -r runs/DIR`",
-    "start": "`maxwell up` starts a node, `maxwell submit` a process on it",
-    "exec": "`maxwell submit --wait -- COMMAND` runs a command on a node",
-    "attach": "`maxwell logs -f NAME` follows what a process prints",
-    "inspect": "`maxwell why NAME` explains a process; `maxwell ps --json` has all figures",
+    "ls": "use `maxwell ps` to list a node's processes, or `ls runs` to list run directories",
+    "stop": "use `maxwell kill NAME` to stop a process, or Ctrl-C or SIGTERM to stop a run",
+    "rm": "use `maxwell kill NAME` to stop a process, or `rm -r runs/DIR` to delete a run",
+    "start": "use `maxwell up` to start a node, or `maxwell submit` to start a process",
+    "exec": "use `maxwell submit --wait -- COMMAND` to run a command on a node",
+    "attach": "use `maxwell logs -f NAME` to follow a process's output",
+    "inspect": "use `maxwell why NAME` for a summary, or `maxwell ps --json` for all metrics",
 }
 """Hints for subcommands that users know from other tools."""
 
@@ -132,7 +158,7 @@ class LazyGroup(click.Group):
     """A click group that imports subcommands lazily and suggests fixes for typos."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """Returns the subcommand names, most important first."""
+        """Returns the subcommand names in the order of the help output."""
         del ctx
         return list(SUBCOMMANDS)
 
@@ -158,13 +184,15 @@ class LazyGroup(click.Group):
         if word in SUBCOMMANDS or word.startswith("-"):
             return super().resolve_command(ctx, args)
         if word.endswith((".toml", ".wasm")):
-            hint = f"maxwell run {word}"
+            hint = f"did you mean `maxwell run {word}`?"
         elif word in SUBCOMMAND_HINTS:
             hint = SUBCOMMAND_HINTS[word]
         else:
             close = near_miss(word, SUBCOMMANDS)
             hint = (
-                f"did you mean `maxwell {close}`?" if close else f"verbs: {', '.join(SUBCOMMANDS)}"
+                f"did you mean `maxwell {close}`?"
+                if close
+                else f"available subcommands: {', '.join(SUBCOMMANDS)}"
             )
         raise UnknownSubcommand(word, hint)
 
@@ -180,19 +208,21 @@ class LazyGroup(click.Group):
         return subcommands + click.Command.shell_complete(self, ctx, incomplete)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Lists subcommands in the help without importing their modules."""
+        """Lists subcommands by task in the help, without importing their modules."""
         del ctx
-        with formatter.section("Verbs"):
-            formatter.write_dl(
-                [(name, subcommand.help) for name, subcommand in SUBCOMMANDS.items()]
-            )
+        width = max(map(len, SUBCOMMANDS))  # Aligns the summaries across groups.
+        for heading, group in SUBCOMMAND_GROUPS.items():
+            with formatter.section(heading):
+                formatter.write_dl(
+                    [(name.ljust(width), subcommand.help) for name, subcommand in group.items()]
+                )
 
 
 class UnknownSubcommand(click.UsageError):
     """Usage error for an unknown subcommand."""
 
     def __init__(self, word: str, hint: str) -> None:
-        super().__init__(f"no such verb: {word!r}")
+        super().__init__(f"unknown subcommand {word!r}")
         self.hint = hint
 
 
@@ -200,16 +230,17 @@ class UnknownSubcommand(click.UsageError):
     cls=LazyGroup,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     invoke_without_command=True,
-    subcommand_metavar="VERB ...",
+    subcommand_metavar="SUBCOMMAND ...",
+    epilog="Run `maxwell SUBCOMMAND --help` for more information on a subcommand.",
 )
 @click.version_option(__version__, "-V", "--version", message="maxwell %(version)s")
 @common_options
 @click.pass_context
 def program(context: click.Context) -> None:
-    """Maxwell, a thermodynamic hypervisor.
+    """Run Linux commands and WebAssembly modules on an energy budget.
 
-    WebAssembly guests pay for the joules they burn, slices of time are auctioned, and whoever
-    cannot pay dies with a receipt that says why.
+    Workloads pay for the CPU time, memory and model calls that they use. Maxwell stops a workload
+    that exhausts its budget, and records its usage in signed receipts.
     """
     if context.invoked_subcommand is None:
         click.echo(context.get_help())
@@ -255,7 +286,7 @@ def _report_usage_error(error: click.ClickException, arguments: Sequence[str]) -
     hint = getattr(error, "hint", None)
     if hint is None:
         subcommand = next((word for word in arguments if word in SUBCOMMANDS), "")
-        hint = f"`{' '.join(filter(None, ('maxwell', subcommand, '--help')))}` lists the options"
+        hint = f"run `{' '.join(filter(None, ('maxwell', subcommand, '--help')))}` for usage"
     print_error(message[:1].lower() + message[1:], str(hint), code="MX1019")
     return EXIT_USAGE
 
@@ -279,19 +310,20 @@ def _report_resource_error(error: Exception, settings: Settings) -> int | None:
     message = str(error)
     if isinstance(error, FileNotFoundError) and not _cwd_exists():
         code, exit_code = "MX1000", EXIT_USAGE
-        text, hint = "the current folder does not exist any more", "go to one that does, with `cd`"
+        text = "the current directory no longer exists"
+        hint = "change to an existing directory with `cd`"
     elif isinstance(error, FileNotFoundError) and "temporary directory" in message:
         code, exit_code = "MX1901", EXIT_INTERNAL
-        text = "no folder for temporary files can be written to"
-        hint = "free some space, or name another one in TMPDIR"
+        text = "failed to find a writable temporary directory"
+        hint = "free some disk space, or set TMPDIR to a writable directory"
     elif (
         isinstance(error, MemoryError)
         or (isinstance(error, OSError) and error.errno in EXHAUSTED)
         or (isinstance(error, RuntimeError) and "new thread" in message)
     ):
         code, exit_code = "MX1901", EXIT_INTERNAL
-        text = f"the system gives no more: {message or 'out of memory'}"
-        hint = "end other programs, or raise the limit that `ulimit -a` shows"
+        text = f"system resources exhausted: {message or 'out of memory'}"
+        hint = "stop other programs, or raise the limits shown by `ulimit -a`"
     else:
         return None
     if settings.debug:
@@ -317,7 +349,7 @@ def _report_bug(error: Exception, settings: Settings) -> int:
         _print_traceback()
     print_error(
         f"BUG: {type(error).__name__}: {error}",
-        "please report this; `--debug` shows where it happened",
+        "please report this bug; rerun with `--debug` to get a traceback",
         code="MX1900",
     )
     return EXIT_INTERNAL

@@ -20,7 +20,8 @@ if TYPE_CHECKING:
 node_option = click.option(
     "--node",
     metavar="NODE",
-    help="The node's folder, socket or address.  [default: MAXWELL_NODE, else yours]",
+    help="State directory, socket or URL of the node.  [default: MAXWELL_NODE, else your local "
+    "node]",
 )
 """Option that selects the node to connect to."""
 json_option = click.option("--json", is_flag=True, help="Print as JSON.")

@@ -24,9 +24,9 @@ def prepare_directory(directory: Path, names: Iterable[str]) -> None:
         directory.mkdir(parents=True, exist_ok=True)
     except OSError as error:
         raise ConfigError(
-            f"cannot make folder: {directory}: {error.strerror}",
+            f"failed to create directory {directory}: {error.strerror}",
             code="MX1002",
-            hint="give a folder that you may write to",
+            hint="choose a writable directory",
         ) from error
     check_files(directory, names, what="cannot write the results")
 
@@ -45,7 +45,7 @@ def save_files(directory: Path, files: Mapping[str, bytes]) -> None:
             write_file(directory / name, data)
     except OSError as error:
         raise ConfigError(
-            f"cannot write to {directory}: {error.strerror}",
+            f"failed to write to {directory}: {error.strerror}",
             code="MX1002",
-            hint="give a folder that you may write to",
+            hint="choose a writable directory",
         ) from error

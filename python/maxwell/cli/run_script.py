@@ -29,9 +29,10 @@ def find_script(name: str) -> str:
     real = Path(os.path.realpath(_existing(name)))
     if Path(os.path.realpath(Path.cwd())) not in real.parents:
         raise ConfigError(
-            f"a confined command does not see {name}: it is not in the working folder",
+            f"cannot run {name} in the sandbox: the script is outside the working directory",
             code="MX1060",
-            hint=f"cd {shlex.quote(str(real.parent))} && maxwell run {shlex.quote(real.name)}",
+            hint=f"run `cd {shlex.quote(str(real.parent))} && maxwell run "
+            f"{shlex.quote(real.name)}`",
         )
     return _argument(name)
 
@@ -50,7 +51,11 @@ def find_python(environ: Mapping[str, str]) -> Path:
         found = find_program(name, environ, Path.cwd())
         if found is not None:
             return found.path
-    raise ModuleError("there is no Python on PATH", code="MX1105", hint="`apt install python3`")
+    raise ModuleError(
+        "no Python interpreter found on PATH",
+        code="MX1105",
+        hint="install Python, for example with `apt install python3`",
+    )
 
 
 class Sandboxed(NamedTuple):
@@ -79,9 +84,9 @@ def sandboxed(name: str, args: tuple[str, ...]) -> Sandboxed:
     check_working_directory(directory, os.environ)
     if not str(directory).isprintable():
         raise ConfigError(
-            f"--wasm: the name of the script's folder is not plain text: {str(directory)!r}",
+            f"--wasm: script directory {str(directory)!r} contains unprintable characters",
             code="MX1060",
-            hint="rename the folder",
+            hint="rename the directory",
         )
     cache = cache_dir(os.environ).absolute()
     if not all((cache / part).is_file() for part in (_MODULE, _LIBRARY)):
@@ -103,7 +108,7 @@ def _existing(name: str) -> Path:
     if path.is_file():
         return path
     close = near_miss(path.name, [entry.name for entry in path.parent.glob("*.py")])
-    hint = f"the working folder is {Path.cwd()}"
+    hint = f"check the path; the working directory is {Path.cwd()}"
     if close is not None:
         hint = f"did you mean {str(path.with_name(close))!r}?"
     problem = "not a file" if path.exists() else "no such file"

@@ -25,23 +25,23 @@ def service_options(command: Callable[P, int]) -> Callable[P, int]:
     @wraps(command)
     def run(*args: P.args, **kwargs: P.kwargs) -> int:
         context = click.get_current_context()
-        asked: set[str] = context.meta.get(_FLAGS_KEY, set())
-        if "board" in asked:
+        flags: set[str] = context.meta.get(_FLAGS_KEY, set())
+        if "board" in flags:
             from maxwell.observe.grafana_dashboard import dashboard_json
 
             sys.stdout.write(dashboard_json())
-        elif "unit" in asked:
-            _print_unit(context, system="system" in asked)
-        elif "system" in asked:
-            raise click.UsageError("--system says whose unit --unit prints")
+        elif "unit" in flags:
+            _print_unit(context, system="system" in flags)
+        elif "system" in flags:
+            raise click.UsageError("--system requires --unit")
         else:
             return command(*args, **kwargs)
         return 0
 
     for name, text in (
-        ("--board", "Print a board for Grafana instead, over the node's metrics."),
-        ("--system", "With --unit: one for the machine, and not for your login."),
-        ("--unit", "Print a systemd unit that starts a node with these options."),
+        ("--board", "Print a Grafana dashboard for the node's metrics and exit."),
+        ("--system", "With --unit, print a system unit instead of a user unit."),
+        ("--unit", "Print a systemd unit that starts a node with these options and exit."),
     ):
         option = click.option(
             name, is_flag=True, expose_value=False, callback=_record_flag, help=text
@@ -50,8 +50,8 @@ def service_options(command: Callable[P, int]) -> Callable[P, int]:
     return run
 
 
-def _record_flag(context: click.Context, parameter: click.Parameter, given: bool) -> None:
-    if given:
+def _record_flag(context: click.Context, parameter: click.Parameter, is_set: bool) -> None:
+    if is_set:
         flags: set[str] = context.meta.setdefault(_FLAGS_KEY, set())
         flags.add(str(parameter.name))
 
@@ -59,7 +59,7 @@ def _record_flag(context: click.Context, parameter: click.Parameter, given: bool
 def _print_unit(context: click.Context, *, system: bool) -> None:
     from maxwell.daemon.systemd_unit import unit_text
 
-    options = [*_settings(context.find_object(Settings)), *_given_arguments(context)]
+    options = [*_settings(context.find_object(Settings)), *_explicit_arguments(context)]
     text = unit_text(options, system=system, has_state="--state" in options)
     sys.stdout.write(text)
 
@@ -70,7 +70,7 @@ def _settings(settings: Settings | None) -> Iterator[str]:
         yield f"-{'v' * min(settings.verbose, 2)}"
 
 
-def _given_arguments(context: click.Context) -> Iterator[str]:
+def _explicit_arguments(context: click.Context) -> Iterator[str]:
     """Reconstructs the command-line arguments with absolute paths."""
     for option in context.command.params:
         name = option.name

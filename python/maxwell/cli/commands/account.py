@@ -18,16 +18,27 @@ if TYPE_CHECKING:
 @click.group(subcommand_metavar="new|ls|fund|close ...")
 @common_options
 def command() -> None:
-    """Open, list, fund and close the accounts of a node.
+    """Manage the accounts that pay for a node's processes.
 
-    The account `default` gets what no other has a share of, and pays for whom nobody else does.
+    The `default` account receives all income that is not assigned to another account, and pays for
+    processes that do not specify an account.
     """
 
 
 @command.command()
 @click.argument("name")
-@click.option("--share", default="0%", metavar="SHARE", help="Of the node's income, such as 20%.")
-@click.option("--funds", default="0J", metavar="ENERGY", help="From the account `default`.")
+@click.option(
+    "--share",
+    default="0%",
+    metavar="SHARE",
+    help="Share of the node's income that the account receives, such as 20%.",
+)
+@click.option(
+    "--funds",
+    default="0J",
+    metavar="ENERGY",
+    help="Initial balance, transferred from the `default` account.",
+)
 @json_option
 @node_option
 @common_options
@@ -60,7 +71,7 @@ def ls(*, json: bool, node: str | None) -> int:
 @node_option
 @common_options
 def fund(*, name: str, energy: str, json: bool, node: str | None) -> int:
-    """Move energy from the account `default` into another."""
+    """Transfer energy from the `default` account to another account."""
     with connect(node) as client:
         _show([client.fund_account(name, energy)], json=json)
     return 0
@@ -72,7 +83,10 @@ def fund(*, name: str, energy: str, json: bool, node: str | None) -> int:
 @node_option
 @common_options
 def close(*, names: tuple[str, ...], json: bool, node: str | None) -> int:
-    """Close accounts on which nothing runs; what they hold goes to the account `default`."""
+    """Close accounts that have no running processes.
+
+    Their balances return to the `default` account.
+    """
     with connect(node) as client:
         for name in names:
             _show([client.close_account(name)], json=json)

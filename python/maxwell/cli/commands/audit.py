@@ -22,43 +22,46 @@ SCHEMA: Final = "maxwell.audit/1"
 
 
 @click.command()
-@click.argument("folder", type=click.Path(path_type=Path), required=False, metavar="[DIR]")
-@click.option("--key", metavar="KEY", help="The node's public key, as `maxwell key` prints it.")
+@click.argument("directory", type=click.Path(path_type=Path), required=False, metavar="[DIR]")
+@click.option("--key", metavar="KEY", help="Expected public key, as printed by `maxwell key`.")
 @click.option(
     "--since",
     type=click.Path(path_type=Path),
     metavar="FILE",
-    help="Of a node: a checkpoint; nothing before it may have been rewritten.",
+    help="Verify that a node's records up to this checkpoint have not been rewritten.",
 )
 @click.option(
     "--checkpoint",
     type=click.Path(path_type=Path),
     metavar="FILE",
-    help="Of a node: write one, if all holds.",
+    help="Write a checkpoint of a node's records if the audit passes.",
 )
-@click.option("--json", is_flag=True, help="Print what was found as JSON.")
+@click.option("--json", is_flag=True, help="Print the audit result as JSON.")
 @common_options
 @click.pass_obj
 def command(
     settings: Settings,
     *,
-    folder: Path | None,
+    directory: Path | None,
     key: str | None,
     since: Path | None,
     checkpoint: Path | None,
     json: bool,
 ) -> int:
-    """Check that the folder of a run or a node is what was signed.
+    """Verify the signed records of a run or a node.
 
-    Signatures, chains, sums, conservation, the report and the events, from the folder's files
-    alone (the newest run in ./runs by default). Names the first violation and exits with 1.
-    Without --key it trusts the key that it finds in the folder. A node may run meanwhile.
+    Checks signatures, hash chains, totals, credit conservation, the report and the event log, using
+    only the files in DIR. DIR defaults to the newest run in ./runs. A node can be audited while it
+    is running.
+
+    If a check fails, prints the first violation and exits with code 1. Without --key, the audit
+    trusts the public key stored in DIR.
     """
     from maxwell.audit.run import audit_folder
     from maxwell.receipts.key import read_public_key
 
     public_key = None if key is None else read_public_key(key)
-    path = latest_run_directory(RUNS_FOLDER).path if folder is None else folder
+    path = latest_run_directory(RUNS_FOLDER).path if directory is None else directory
     audit = audit_folder(path, key=public_key, since=None if since is None else _read(since))
     if checkpoint is not None and audit.holds:
         _write(checkpoint, audit)
@@ -78,18 +81,22 @@ def _read(path: Path) -> Checkpoint:
     try:
         return read_checkpoint(path.read_text("utf-8", "replace"))
     except OSError as error:
-        raise ConfigError(f"cannot read {path}: {error.strerror}", code="MX1002") from error
+        raise ConfigError(f"failed to read {path}: {error.strerror}", code="MX1002") from error
 
 
 def _write(path: Path, audit: Audit) -> None:
     from maxwell.util.files import write_file
 
     if audit.checkpoint is None:
-        raise ConfigError(f"{audit.folder} is of a run: checkpoints are of a node", code="MX1002")
+        raise ConfigError(
+            f"--checkpoint requires a node's state directory, but {audit.folder} is a run "
+            "directory",
+            code="MX1002",
+        )
     try:
         write_file(path, f"{audit.checkpoint}\n".encode())
     except OSError as error:
-        raise ConfigError(f"cannot write {path}: {error.strerror}", code="MX1000") from error
+        raise ConfigError(f"failed to write {path}: {error.strerror}", code="MX1000") from error
 
 
 def _show(audit: Audit, settings: Settings) -> None:
@@ -108,7 +115,7 @@ def _show(audit: Audit, settings: Settings) -> None:
         print_data(table)
     if audit.violation is not None:
         print_error(
-            f"{audit.folder} does not verify: {audit.violation.message}",
-            f"`maxwell explain {audit.violation.code}` says what that can mean",
+            f"audit of {audit.folder} failed: {audit.violation.message}",
+            f"run `maxwell explain {audit.violation.code}` for possible causes",
             code=audit.violation.code,
         )

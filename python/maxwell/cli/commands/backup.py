@@ -24,8 +24,8 @@ def state_directory(node: str | None) -> Path:
     address = find_node(node)
     if not address.socket:
         raise ConfigError(
-            "the books of a node are copied on its own machine",
-            hint="name its folder there with --node",
+            "cannot back up or restore a remote node",
+            hint="run this command on the node's machine, and pass its state directory to --node",
         )
     return Path(address.socket).parent
 

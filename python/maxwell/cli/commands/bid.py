@@ -22,7 +22,7 @@ from maxwell.cli.options.output_flags import common_options
     "--urgency",
     type=click.FloatRange(0, 1),
     metavar="0..1",
-    help="Instead of a price: it bids urgency × purse / horizon.",
+    help="Bid automatically instead of at a fixed price: urgency × balance / horizon.",
 )
 @json_option
 @node_option
@@ -30,9 +30,12 @@ from maxwell.cli.options.output_flags import common_options
 def command(
     *, name: str, price: float | None, urgency: float | None, json: bool, node: str | None
 ) -> int:
-    """Change what a process bids for a slice, such as 1.5 credits a microjoule."""
+    """Change a process's bid for CPU time.
+
+    PRICE is in credits per microjoule, such as 1.5.
+    """
     if (price is None) == (urgency is None):
-        raise click.UsageError("say a PRICE such as 1.5, or an --urgency")
+        raise click.UsageError("expected either a PRICE, such as 1.5, or --urgency")
     with connect(node) as client:
         process = rebid(client.process(name), price, urgency)
     print_process(process, json=json)

@@ -32,7 +32,7 @@ CORE_W: Final = 5.0
     type=click.IntRange(30, 3_600),
     default=SECONDS,
     show_default=True,
-    help="How long readings are taken.",
+    help="Duration of the thermal measurement, in seconds.",
 )
 @click.option(
     "--inlet",
@@ -40,7 +40,7 @@ CORE_W: Final = 5.0
     type=float,
     default=INLET_C,
     show_default=True,
-    help="Inlet temperature, °C, where the host does not show it.",
+    help="Inlet air temperature assumed by --thermal, in °C.",
 )
 @click.option(
     "--core-power",
@@ -48,7 +48,7 @@ CORE_W: Final = 5.0
     type=WATTS,
     default=CORE_W,
     show_default=True,
-    help="Watts of one busy core.",
+    help="Power of one busy core assumed by --thermal, in watts.",
 )
 @click.option("--json", is_flag=True, help="Print as JSON.")
 @common_options
@@ -56,17 +56,18 @@ CORE_W: Final = 5.0
 def command(
     settings: Settings, *, thermal: bool, seconds: int, inlet_c: float, core_w: float, json: bool
 ) -> int:  # fmt: skip
-    """Measure constants of this machine.
+    """Measure this machine's energy or thermal constants.
 
-    Without an option: what a second of work and a switch between guests cost, and with energy
-    counters what idling does. Runs use what was measured last; this measures anew and keeps it.
+    By default, measures the energy cost of CPU time and of a context switch between guests. If the
+    machine has energy counters, also measures idle power. The result is cached for later runs.
 
-    `--thermal` loads one core by turns of 30 s, reads the processor's sensor each second, and fits
-    R and C. Power is modelled: cores in use times their power.
+    With --thermal, alternates one core between 30 s of load and 30 s of idle time, reads the CPU
+    temperature every second, and fits the thermal resistance R and capacity C. Power is modelled as
+    CPU utilisation times --core-power.
     """
     if not thermal:
         if (seconds, inlet_c, core_w) != (SECONDS, INLET_C, CORE_W):
-            raise click.UsageError("--seconds, --inlet and --core-power are for --thermal")
+            raise click.UsageError("--seconds, --inlet and --core-power require --thermal")
         from maxwell.engine.drivers.wasm.calibration import recalibrate
 
         _show_energy(recalibrate(), json=json)
@@ -80,9 +81,9 @@ def command(
     last_c = sensor()
     if not math.isfinite(last_c):
         raise EnergyError(
-            "this host shows no temperature",
+            "no CPU temperature sensor found",
             code="MX1402",
-            hint="sensors are hidden in most virtual machines; run on the host itself",
+            hint="run this command on a physical host; most virtual machines do not expose sensors",
         )
     if not settings.quiet:
         print_note(f"reading {sensor.name} for {seconds} s")
@@ -134,6 +135,6 @@ def _show_energy(result: Calibration, *, json: bool) -> None:
     print_data(model_text(result))
     if result.disturbed and is_cached(result):
         print_warning(
-            "others worked on this machine meanwhile: the figures hold for an hour, then a run "
-            "measures again"
+            "other programs were using the CPU during calibration; the result expires in one "
+            "hour, after which the next run recalibrates"
         )

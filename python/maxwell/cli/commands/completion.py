@@ -13,7 +13,7 @@ from maxwell.cli.options.output_flags import Settings, common_options
 @common_options
 @click.pass_obj
 def command(settings: Settings, *, shell: str) -> int:
-    """Print a shell's completion script.
+    """Print a shell completion script.
 
     \b
       bash   eval "$(maxwell completion bash)"     in ~/.bashrc

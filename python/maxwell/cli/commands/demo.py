@@ -20,20 +20,28 @@ from maxwell.errors import ConfigError
     "--nodes",
     type=click.IntRange(2, 9),
     metavar="N",
-    help="Instead: so many nodes as a cluster on this machine, of which one gets hot.",
+    help="Run the cluster demo instead: start N local nodes and simulate one overheating.",
 )
-@click.option("--seed", type=click.IntRange(0, 2**64 - 1), metavar="N", help="Seed of the auction.")
-@click.option("--cells", type=click.IntRange(1), metavar="N", help="Cores that guests run on.")
-@click.option("--deterministic", is_flag=True, help="Equal runs give equal results, bit by bit.")
+@click.option(
+    "--seed", type=click.IntRange(0, 2**64 - 1), metavar="N", help="Random seed for the auction."
+)
+@click.option(
+    "--cells", type=click.IntRange(1), metavar="N", help="Number of CPU cores to run workloads on."
+)
+@click.option(
+    "--deterministic",
+    is_flag=True,
+    help="Use virtual time, so that results are exactly reproducible.",
+)
 @click.option(
     "--out",
     type=click.Path(path_type=Path),
     metavar="DIR",
-    help="The run's folder; an earlier run in it is replaced, other files are refused.  "
-    "[default: runs/demo-N]",
+    help="Run directory. Replaces an earlier run, and must not contain other files.  [default: "
+    "runs/demo-N]",
 )
 @click.option("--json", is_flag=True, help="Print the report as JSON to standard output.")
-@click.option("--print-fleet", is_flag=True, help="Print the demo's fleet file and stop.")
+@click.option("--print-fleet", is_flag=True, help="Print the demo's fleet file and exit.")
 @common_options
 @click.pass_obj
 def command(
@@ -47,17 +55,19 @@ def command(
     json: bool,
     print_fleet: bool,
 ) -> int:
-    """Run the samples against each other for six seconds.
+    """Run a six-second demo with the bundled samples.
 
-    A scientist earns its way, a hash miner and an endless loop go bankrupt, a memory hog is
-    evicted by rent, a sleeper costs almost nothing. Needs no network and no other files.
+    Five workloads compete for energy. A prime search earns rewards that cover its costs. A hash
+    miner and an infinite loop exhaust their budgets, a memory hog is evicted when it cannot pay for
+    its memory, and a sleeping process costs almost nothing. The demo needs no network access or
+    input files.
     """
     from maxwell.config import parse_fleet
 
     start_logging(settings)
     if nodes is not None:
         if any((seed, cells, deterministic, out, json, print_fleet)):
-            raise click.UsageError("--nodes goes with no other option")
+            raise click.UsageError("--nodes cannot be combined with other options")
         return _show_cluster(nodes)
     text = demo_text()
     if print_fleet:
@@ -86,7 +96,8 @@ def _show_cluster(nodes: int) -> int:
 
     if find_spec("nats") is None:
         raise ConfigError(
-            "--nodes needs the extra `cluster`", hint=f"`{extra_command('cluster')}` adds it"
+            "--nodes requires the `cluster` extra",
+            hint=f"install it with `{extra_command('cluster')}`",
         )
     from maxwell.cluster.demo import run_demo
 

@@ -19,9 +19,10 @@ STYLES: Final = {"ok": "green", "note": "cyan", "warning": "yellow", "failed": "
 @common_options
 @click.pass_obj
 def command(settings: Settings, *, json: bool) -> int:
-    """Show what this machine offers: cores, sensors, clock, limits, energy model.
+    """Check this machine's cores, sensors, clock, limits and energy model.
 
-    Changes nothing. Exits with 125 when something is missing that a run needs.
+    Does not change any settings. Exits with code 125 if a requirement for running workloads is
+    missing.
     """
     from maxwell.cli.doctor_checks import run_checks
 

@@ -16,26 +16,30 @@ from maxwell.errors import ConfigError
 
 
 @click.command()
-@click.argument("folder", type=click.Path(path_type=Path), required=False)
+@click.argument("directory", type=click.Path(path_type=Path), required=False)
 @click.option(
     "--inputs",
     is_flag=True,
-    help="Also get what fleet.toml runs: 250 MB from the package index, some minutes, once.",
+    help="Download and build the inputs of fleet.toml. The first run downloads 250 MB from the "
+    "package index and takes a few minutes.",
 )
 @common_options
 @click.pass_obj
-def command(settings: Settings, *, folder: Path | None, inputs: bool) -> int:
-    """Write the example fleets into a new FOLDER; without one, list them.
+def command(settings: Settings, *, directory: Path | None, inputs: bool) -> int:
+    """List the example fleets, or copy them to a new or empty DIRECTORY.
 
-    All but fleet.toml run as they are. What that one needs besides (a chip placer, CPython for
-    WASI and a chip design) goes into the cache folder with `--inputs`.
+    Only fleet.toml needs additional inputs: an FPGA place-and-route tool, CPython for WASI and a
+    chip design. Use --inputs to install them in the cache directory.
     """
     source = Path(str(files("maxwell"))).joinpath("examples").resolve()
     fleets = sorted(source.glob("*.toml"))
-    if folder is not None:
-        write(source, folder)
+    if directory is not None:
+        write(source, directory)
         if not settings.quiet:
-            print_note(f"written: {folder}; run one with `maxwell run {folder / 'scientist.toml'}`")
+            print_note(
+                f"copied the examples to {directory}; "
+                f"try `maxwell run {directory / 'scientist.toml'}`"
+            )
     elif not inputs:
         for fleet in fleets:
             click.echo(f"{fleet.name:18} {headline(fleet)}")
@@ -57,20 +61,20 @@ def headline(fleet: Path) -> str:
     return re.split(r"[.:]( |$)", " ".join(comment), maxsplit=1)[0]
 
 
-def write(source: Path, folder: Path) -> None:
+def write(source: Path, directory: Path) -> None:
     """Copies the examples into a new or empty directory.
 
     Raises:
         ConfigError: MX1019 if the directory is not empty or not writable.
     """
     try:
-        if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
+        if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
             raise ConfigError(
-                f"not an empty folder: {folder}",
+                f"{directory} exists and is not an empty directory",
                 code="MX1019",
-                hint="name a new one; nothing was written",
+                hint="choose a new or empty directory; no files were written",
             )
         ignored = shutil.ignore_patterns("__pycache__", "runs")
-        shutil.copytree(source, folder, dirs_exist_ok=True, ignore=ignored)
+        shutil.copytree(source, directory, dirs_exist_ok=True, ignore=ignored)
     except (OSError, shutil.Error) as error:
-        raise ConfigError(f"cannot write {folder}: {error}", code="MX1019") from error
+        raise ConfigError(f"failed to write {directory}: {error}", code="MX1019") from error

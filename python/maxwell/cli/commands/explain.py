@@ -16,7 +16,7 @@ from maxwell.errors import explain
 @common_options
 @click.pass_obj
 def command(settings: Settings, *, code: str | None, json: bool) -> int:
-    """Explain an error code, such as MX1202; without a code, list all."""
+    """Explain an error code, such as MX1202, or list all codes."""
     del settings
     shown = EXPLANATIONS if code is None else {code.strip().upper(): explain(code)}
     if json:

@@ -21,7 +21,10 @@ from maxwell.cli.options.output_flags import common_options
 @node_option
 @common_options
 def command(*, name: str, energy: str, json: bool, node: str | None) -> int:
-    """Move energy such as 2J from a process's account into its purse."""
+    """Add energy to a process's balance.
+
+    Transfers ENERGY, such as 2J, from the account that pays for the process.
+    """
     with connect(node) as client:
         process = client.process(name).fund(energy)
     print_process(process, json=json)

@@ -16,42 +16,58 @@ from maxwell.cli.ui.console import terminal_width
 from maxwell.errors import ConfigError, MaxwellError
 
 if TYPE_CHECKING:
-    from maxwell.api.models import Grant as Standing
+    from maxwell.api.models import Grant as GrantStatus
     from maxwell.grants.token import Grant
 
 _spend_option = click.option(
-    "--spend-max", metavar="COST", help="What model calls may cost in all, such as 1USD."
+    "--spend-max", metavar="COST", help="Limit on the total cost of model calls, such as 1USD."
 )
 _module_option = click.option(
-    "--module", "modules", multiple=True, metavar="sha256:…", help="What it may run, and only that."
+    "--module",
+    "modules",
+    multiple=True,
+    metavar="sha256:…",
+    help="Allow only the module with this digest. Can be repeated.",
 )
 
 
 @click.group(subcommand_metavar="new|narrow|show|ls|revoke ...")
 @common_options
 def command() -> None:
-    """Hand energy over, narrow it, and take it back.
+    """Manage tokens that delegate an energy budget.
 
-    A grant is a token. Whoever has it in MAXWELL_GRANT submits work that it pays for, and needs
-    nothing else of the node; who hands it on can take something away first, and asks nobody.
+    A grant is a bearer token. A client that sets MAXWELL_GRANT to the token can submit jobs without
+    other credentials, and the grant pays for them. The holder can derive a more restricted token
+    offline and pass it on.
 
     \b
+    Examples:
       maxwell grant new 50J --for alice --expires 7d
-      MAXWELL_GRANT=… maxwell submit --wait agent.wasm
+      MAXWELL_GRANT=$TOKEN maxwell submit --wait agent.wasm
+      maxwell grant narrow $TOKEN --energy 5J --expires 1h
+      maxwell grant revoke $TOKEN
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
 
 
 @command.command()
 @click.argument("energy")
-@click.option("--for", "holder", default="anybody", metavar="NAME", help="Whom it is for.")
+@click.option(
+    "--for", "holder", default="anybody", metavar="NAME", help="Name of the grant's holder."
+)
 @click.option(
     "--expires",
     default="7d",
     show_default=True,
     metavar="TIME",
-    help="What is left then comes back.",
+    help="Time until the grant expires and its unspent energy is refunded.",
 )
-@click.option("--account", default="default", show_default=True, metavar="NAME", help="Who pays.")
+@click.option(
+    "--account",
+    default="default",
+    show_default=True,
+    metavar="NAME",
+    help="Account that funds the grant.",
+)
 @_spend_option
 @_module_option
 @json_option
@@ -68,7 +84,7 @@ def new(
     json: bool,
     node: str | None,
 ) -> int:
-    """Set energy apart, and print the token that it can be spent with."""
+    """Reserve energy for a new grant and print its token."""
     from maxwell.api.models import NewGrant
 
     terms = NewGrant(
@@ -90,8 +106,8 @@ def new(
 
 @command.command()
 @click.argument("token", required=False)
-@click.option("--energy", metavar="ENERGY", help="The most that it may spend, such as 5J.")
-@click.option("--expires", metavar="TIME", help="From now on, such as 1h.")
+@click.option("--energy", metavar="ENERGY", help="Energy limit of the new token, such as 5J.")
+@click.option("--expires", metavar="TIME", help="Time until the new token expires, such as 1h.")
 @_spend_option
 @_module_option
 @common_options
@@ -103,10 +119,10 @@ def narrow(
     spend_max: str | None,
     modules: tuple[str, ...],
 ) -> int:
-    """Print a token that allows less than another one; no node is asked.
+    """Derive a more restricted token, without contacting the node.
 
-    TOKEN is that of MAXWELL_GRANT when it is left out. What is spent with the new one is spent of
-    the old one, too: several together never spend more than that.
+    TOKEN defaults to MAXWELL_GRANT. Spending with the new token also counts against TOKEN, so all
+    derived tokens together cannot exceed its limits.
     """
     from maxwell.grants.token import Terms, read_modules
     from maxwell.grants.token import narrow as narrowed
@@ -131,7 +147,10 @@ def narrow(
 @node_option
 @common_options
 def show(*, token: str | None, json: bool, node: str | None) -> int:
-    """Show what a grant allows, and what is left of it if its node answers."""
+    """Show a grant's limits and remaining balance.
+
+    TOKEN defaults to MAXWELL_GRANT. The balance is shown only if the node is reachable.
+    """
     from maxwell.api.node_address import find_node
     from maxwell.client.sync import SyncNode
     from maxwell.grants.token import read_grant
@@ -156,7 +175,10 @@ def show(*, token: str | None, json: bool, node: str | None) -> int:
 @node_option
 @common_options
 def ls(*, json: bool, node: str | None) -> int:
-    """List the grants of a node; with MAXWELL_GRANT, that one."""
+    """List a node's grants.
+
+    If MAXWELL_GRANT is set, lists only that grant.
+    """
     with connect(node) as client:
         grants = client.grants()
     if json:
@@ -174,9 +196,10 @@ def ls(*, json: bool, node: str | None) -> int:
 @node_option
 @common_options
 def revoke(*, grant: str, json: bool, node: str | None) -> int:
-    """End a grant, and whatever runs on it; what is left goes back to who has paid.
+    """Revoke a grant and stop its processes.
 
-    The token of a narrowed one ends that part alone.
+    Unspent energy returns to the account that funded the grant. Revoking a narrowed token does not
+    revoke its parent.
     """
     with connect(node) as client:
         revoked = client.revoke_grant(grant)
@@ -193,12 +216,12 @@ def _resolve_token(token: str | None) -> str:
     text = token or os.environ.get(GRANT_VARIABLE, "")
     if not text.strip():
         raise ConfigError(
-            "no grant was given", code="MX1003", hint=f"name its token, or export {GRANT_VARIABLE}"
+            "missing grant token", code="MX1003", hint=f"pass a TOKEN, or set {GRANT_VARIABLE}"
         )
     return text.strip()
 
 
-def _lines(grant: Grant, status: Standing | None, refusal: str) -> list[str]:
+def _lines(grant: Grant, status: GrantStatus | None, refusal: str) -> list[str]:
     from maxwell.grants.token import common_modules
     from maxwell.units import format_cost, format_energy
 
@@ -210,10 +233,10 @@ def _lines(grant: Grant, status: Standing | None, refusal: str) -> list[str]:
         f"grant    {grant.id}, for {grant.holder}"
         + (f", narrowed {parts} time{'s' * (parts > 1)}" if parts else ""),
         f"energy   at most {format_energy(grant.energy_uj)}",
-        f"models   {'no limit of their own' if cost is None else f'at most {format_cost(cost)}'}",
-        f"until    {expiry}",
+        f"models   {'no cost limit' if cost is None else f'at most {format_cost(cost)}'}",
+        f"expires  {expiry}",
         f"runs     {'anything' if modules is None else ', '.join(modules) or 'nothing'}",
     ]
     if status is None:
-        return [*lines, f"left     unknown: {refusal}"]
-    return [*lines, f"left     {format_energy(status.left_uj)}"]
+        return [*lines, f"balance  unknown: {refusal}"]
+    return [*lines, f"balance  {format_energy(status.left_uj)}"]

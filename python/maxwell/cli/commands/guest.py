@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 @click.group()
 @common_options
 def command() -> None:
-    """Speak with the node from a command that it runs."""
+    """Report results to the node from inside a running command."""
 
 
 @command.command()
@@ -27,9 +27,12 @@ def command() -> None:
 @common_options
 @click.pass_obj
 def report(settings: Settings, *, lines: tuple[str, ...]) -> int:
-    """Hand results in, for which a reward pays; without a LINE those of standard input.
+    """Report results to earn a reward.
+
+    Each LINE is one result. Without arguments, reads results from standard input.
 
     \b
+    Examples:
       maxwell guest report 2000000000003
       python search.py | maxwell guest report
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
@@ -39,21 +42,22 @@ def report(settings: Settings, *, lines: tuple[str, ...]) -> int:
     path = os.environ.get("MAXWELL_GUEST")
     if path is None:
         raise NodeError(
-            "nobody here pays for results",
+            "cannot report results: MAXWELL_GUEST is not set",
             code="MX2006",
-            hint="a command of a fleet file with `rewards = [...]` can hand them in",
+            hint="report from a command that has `rewards = [...]` in its fleet file, or that "
+            "was submitted with --reward",
         )
-    given: Iterable[bytes] = [os.fsencode(line) for line in lines] if lines else sys.stdin.buffer
+    results: Iterable[bytes] = [os.fsencode(line) for line in lines] if lines else sys.stdin.buffer
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as node:
         try:
             node.connect(path)
-            for line in given:
+            for line in results:
                 node.send(line.rstrip(b"\r\n")[:_SENT_BYTES_MAX])
         except OSError as error:
             raise NodeError(
-                f"the node does not listen any more: {error.strerror}",
+                f"failed to send results to the node: {error.strerror}",
                 code="MX2006",
-                hint="results count while the command lives that was started with them in mind",
+                hint="report results before the submitted command exits",
             ) from error
     return 0
 

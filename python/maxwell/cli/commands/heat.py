@@ -23,19 +23,26 @@ STATUS_BYTES_MAX: Final = 1 << 20
 
 
 @click.group(invoke_without_command=True)
-@click.option("--status", type=STATUS, help="File that the node writes; see `heat node`.")
+@click.option("--status", type=STATUS, help="Status file written by `maxwell heat node`.")
 @click.option("--json", is_flag=True, help="Print as JSON.")
-@click.option("--prometheus", is_flag=True, help="Print figures and counters for Prometheus.")
+@click.option("--prometheus", is_flag=True, help="Print metrics in the Prometheus text format.")
 @common_options
 @click.pass_context
 def command(
     context: click.Context, *, status: Path | None, json: bool, prometheus: bool
 ) -> int | None:
-    """Show what a heat node sees: temperatures, prices, states, and how old each entry is."""
+    """Run a simulated heat node, or show its status.
+
+    The status lists the temperature, price and state of every known node, and the time since each
+    was last updated.
+    """
     if context.invoked_subcommand is not None:
         return None
     if status is None:
-        raise click.UsageError("no status file: give --status FILE, as to `maxwell heat node`")
+        raise click.UsageError(
+            "missing option '--status': expected the file written by `maxwell heat node --status "
+            "FILE`"
+        )
     snapshot = _read(status)
     if json:
         import msgspec
@@ -68,12 +75,12 @@ def _read(path: Path) -> dict[str, Any]:
         snapshot = msgspec.json.decode(read_file(path, STATUS_BYTES_MAX), type=dict[str, Any])
     except (OSError, msgspec.DecodeError) as error:
         raise HeatError(
-            f"no status of a heat node: {path}",
+            f"failed to read heat node status from {path}",
             code="MX1803",
-            hint="start one with `maxwell heat node --status FILE`",
+            hint="start a heat node with `maxwell heat node --status FILE`",
         ) from error
     if snapshot.get("schema") != "maxwell.heat.status/1":
-        raise HeatError(f"not the status of a heat node: {path}", code="MX1803")
+        raise HeatError(f"{path} is not a heat node status file", code="MX1803")
     return snapshot
 
 
@@ -84,10 +91,10 @@ def _show(snapshot: Mapping[str, Any]) -> None:
     print_data(
         f"node {snapshot['node']}  {snapshot['state']}  {metrics['temperature_celsius']:.1f} °C "
         f"(in 20 s {metrics['predicted_celsius']:.1f})  {metrics['load_watts']:.0f} W load  "
-        f"{metrics['headroom_watts']:.0f} W room  ln price {metrics['ln_price']:+.2f}"
+        f"{metrics['headroom_watts']:.0f} W headroom  ln price {metrics['ln_price']:+.2f}"
     )
     table = Table(box=None, padding=(0, 2, 0, 0))
-    for name in ("node", "state", "zone", "°C", "in 20 s", "W", "room W", "ln price", "age s"):
+    for name in ("node", "state", "zone", "°C", "in 20 s", "W", "spare W", "ln price", "age s"):
         table.add_column(name, justify="left" if name in ("node", "state") else "right")
     for row in sorted(snapshot["view"], key=lambda r: -float(r["t_hat_c"])):
         price = float(row["ln_price"])
@@ -113,34 +120,78 @@ def _address(text: str) -> tuple[str, int]:
         ip_address(host.strip("[]"))
     except ValueError as error:
         raise ConfigError(
-            f"not an address: {text!r}", code="MX1004", hint="such as 127.0.0.1:7411 or [::1]:7411"
+            f"invalid address {text!r}",
+            code="MX1004",
+            hint="use IP:PORT, such as 127.0.0.1:7411 or [::1]:7411",
         ) from error
     if not 0 <= number <= 65_535:
-        raise ConfigError(f"no such port: {number}", code="MX1006", hint="from 1 to 65535")
+        raise ConfigError(
+            f"invalid port {number}", code="MX1006", hint="use a port from 1 to 65535"
+        )
     return host.strip("[]"), number
 
 
 @command.command("node")
 @click.option("--bind", default="127.0.0.1:7411", show_default=True, help="Address to listen on.")
-@click.option("--join", multiple=True, metavar="HOST:PORT", help="Nodes to introduce itself to.")
-@click.option("--cluster-key", type=STATUS, required=True, help="File of 64 hexadecimal digits.")
-@click.option("--identity", type=STATUS, required=True, help="This node's secret, the same form.")
-@click.option("--boot", type=int, default=1, show_default=True, help="Counts this node's starts.")
-@click.option("--zone", type=int, default=0, show_default=True, help="Its cooling or feed zone.")
+@click.option(
+    "--join",
+    multiple=True,
+    metavar="HOST:PORT",
+    help="IP address and port of a seed node. Can be repeated.",
+)
+@click.option(
+    "--cluster-key",
+    type=STATUS,
+    required=True,
+    help="File with the shared cluster key, as 64 hexadecimal digits.",
+)
+@click.option(
+    "--identity",
+    type=STATUS,
+    required=True,
+    help="File with this node's secret key, as 64 hexadecimal digits.",
+)
+@click.option(
+    "--boot",
+    type=int,
+    default=1,
+    show_default=True,
+    help="Boot counter; increase it each time the node restarts.",
+)
+@click.option(
+    "--zone", type=int, default=0, show_default=True, help="Cooling or power zone of this node."
+)
 @click.option("--nodes", type=int, default=20, show_default=True, help="Size of the cluster.")
-@click.option("--policy", default="ours", show_default=True, help="As of `lab heat`.")
+@click.option(
+    "--policy",
+    default="ours",
+    show_default=True,
+    help="Thermal policy; see `maxwell lab heat --help`.",
+)
 @click.option(
     "--load",
     "load_w",
     type=WATTS,
     default=160.0,
     show_default=True,
-    help="Watts of its simulated processes.",
+    help="Power of the simulated workload, in watts.",
 )
-@click.option("--fan-dies-after", type=SECONDS, metavar="S", help="Let the simulated fan die.")
-@click.option("--loss", type=float, default=0.0, show_default=True, help="Packets to drop.")
-@click.option("--duration", type=SECONDS, metavar="S", help="Stop after so long; else run on.")
-@click.option("--status", type=STATUS, help="Write the view to this file each second.")
+@click.option(
+    "--fan-dies-after",
+    type=SECONDS,
+    metavar="S",
+    help="Simulate a fan failure after this many seconds.",
+)
+@click.option(
+    "--loss", type=float, default=0.0, show_default=True, help="Fraction of packets to drop."
+)
+@click.option(
+    "--duration",
+    type=SECONDS,
+    metavar="S",
+    help="Exit after this many seconds.  [default: no limit]",
+)
+@click.option("--status", type=STATUS, help="Write the node's status to this file every second.")
 @common_options
 @click.pass_obj
 def node(
@@ -148,7 +199,7 @@ def node(
     boot: int, zone: int, nodes: int, policy: str, load_w: float, fan_dies_after: float | None,
     loss: float, duration: float | None, status: Path | None,
 ) -> int:  # fmt: skip
-    """Be a heat node on UDP, with a simulated plant and workload."""
+    """Run a heat node over UDP, with simulated hardware and load."""
     import asyncio
 
     from maxwell.heat.demo_node import LiveConfig, LiveNode, read_secret

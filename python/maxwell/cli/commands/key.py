@@ -12,10 +12,10 @@ from maxwell.cli.options.output_flags import Settings, common_options
 @common_options
 @click.pass_obj
 def command(settings: Settings, *, json: bool) -> int:
-    """Print the public key that this node signs with.
+    """Print the node's public signing key.
 
-    Makes the key when there is none yet. Give it to whoever is to audit your runs, by a way that
-    they trust: `maxwell audit DIR --key KEY`.
+    Generates a key pair if none exists. Send the public key to auditors over a trusted channel, so
+    that they can run `maxwell audit DIR --key KEY`.
     """
     from maxwell.receipts.key import format_public_key, key_path, node_signer
 

@@ -45,11 +45,11 @@ run.
 @click.group(context_settings={"help_option_names": ["-h", "--help"]})
 @common_options
 def command() -> None:
-    """Run an experiment: what the market is worth, and what its rules do.
+    """Run scheduling, market and thermal experiments.
 
-    `scientist-vs-leech` and `thinker-vs-miner` run real guests on this machine and measure them;
-    the baselines need the package wasmtime, of the extra `lab`. The others are simulated or run in
-    virtual time, and print the same everywhere.
+    `scientist-vs-leech` and `thinker-vs-miner` measure real workloads on this machine. The
+    baselines require the wasmtime package from the `lab` extra. `economy`, `heat`, `information`
+    and `jevons` use simulation or virtual time, and give the same results on every machine.
     """
 
 
@@ -62,37 +62,47 @@ def command() -> None:
     metavar="N",
     help="Leeches per scientist; there is one scientist on each core.",
 )
-@click.option("--seed", type=SEED, default=0, show_default=True, metavar="S", help="Seed.")
+@click.option("--seed", type=SEED, default=0, show_default=True, metavar="S", help="Random seed.")
 @click.option(
     "--kind",
     type=click.Choice(KINDS),
     default="mixed",
     show_default=True,
-    help="What leeches are: hash miners, endless loops, imitators, or all in turn.",
+    help="Type of leech: hash miner, infinite loop, imitator, or a mix of all three.",
 )
 @click.option(
     "--joules-per-core",
     type=JOULES,
     metavar="J",
-    help="When a side ends: joules of all its processes, per core.  [default: 60]",
+    help="Energy per core after which each scheduler's run stops.  [default: 60]",
 )
-@click.option("--quick", is_flag=True, help=f"As --joules-per-core {JOULES_QUICK:g}: to look.")
-@click.option("--cores", type=click.IntRange(1, 8), metavar="N", help="Cores.  [default: up to 2]")
+@click.option(
+    "--quick",
+    is_flag=True,
+    help=f"Run a short experiment; same as --joules-per-core {JOULES_QUICK:g}.",
+)
+@click.option(
+    "--cores",
+    type=click.IntRange(1, 8),
+    metavar="N",
+    help="Number of CPU cores to use.  [default: up to 2]",
+)
 @click.option(
     "--side",
     "sides",
     type=click.Choice(SIDES),
     multiple=True,
-    help="Run only these sides (repeat it).  [default: all but equal-bids]",
+    help="Run only this scheduler. Can be repeated.  [default: all except equal-bids]",
 )
 @click.option(
     "--scientists-bid",
     type=click.Choice(("value", "proxy")),
     default="value",
     show_default=True,
-    help="What a microjoule earns them, or the node's default rule.",
+    help="Scientists' bidding strategy: their earnings per microjoule (value), or the node's "
+    "automatic bid (proxy).",
 )
-@click.option("--json", is_flag=True, help="Print the figures as JSON.")
+@click.option("--json", is_flag=True, help="Print the results as JSON.")
 @common_options
 @click.pass_obj
 def scientist_vs_leech_command(
@@ -108,20 +118,20 @@ def scientist_vs_leech_command(
     scientists_bid: str,
     json: bool,
 ) -> int:
-    """Compare verified results per joule with those of schedulers that know no value.
+    """Compare results per joule with conventional schedulers.
 
-    Scientists find primes that a sponsor pays for; leeches burn joules for nothing. The same
-    guests run under the market, as processes of Linux's fair scheduler with and without metering,
-    under an equal CPU quota, under stride scheduling, and with an equal CPU budget. The ratio's
-    ceiling is N + 1.
+    Scientists are workloads that find primes for a reward. Leeches use energy without producing
+    results. The same workloads run under Maxwell's market, Linux's fair scheduler with and without
+    metering, equal CPU quotas, stride scheduling and equal CPU budgets. With N leeches per
+    scientist, the highest possible ratio is N + 1.
     """
     from maxwell.lab import scientist_vs_leech
 
     start_logging(settings)
     if quick and joules_per_core is not None:
-        raise click.UsageError("--quick and --joules-per-core exclude each other")
-    given = JOULES_QUICK if quick else joules_per_core
-    plan = _plan(leeches=leeches, seed=seed, kind=kind, joules=given, cores=cores)
+        raise click.UsageError("--quick and --joules-per-core are mutually exclusive")
+    requested = JOULES_QUICK if quick else joules_per_core
+    plan = _plan(leeches=leeches, seed=seed, kind=kind, joules=requested, cores=cores)
     plan = _with_bids(plan, scientists_bid)
     with _interruptible(), _progress(settings) as (on_side, on_joules):
         result = scientist_vs_leech(plan, sides=_sides(sides), on_side=on_side, on_joules=on_joules)
@@ -136,27 +146,66 @@ def scientist_vs_leech_command(
 
 
 @command.command("leech-sweep")
-@click.option("--leeches", default="0,1,3,10", show_default=True, metavar="N,N,…")
-@click.option("--seeds", default="1,2,3", show_default=True, metavar="S,S,…")
-@click.option("--kind", type=click.Choice(KINDS), default="mixed", show_default=True)
-@click.option("--joules-per-core", type=JOULES, metavar="J", help="[default: 60]")
+@click.option(
+    "--leeches",
+    default="0,1,3,10",
+    show_default=True,
+    metavar="N,N,…",
+    help="Comma-separated numbers of leeches per scientist.",
+)
+@click.option(
+    "--seeds",
+    default="1,2,3",
+    show_default=True,
+    metavar="S,S,…",
+    help="Comma-separated random seeds.",
+)
+@click.option(
+    "--kind",
+    type=click.Choice(KINDS),
+    default="mixed",
+    show_default=True,
+    help="Type of leech: hash miner, infinite loop, imitator, or a mix of all three.",
+)
+@click.option(
+    "--joules-per-core",
+    type=JOULES,
+    metavar="J",
+    help="Energy per core after which each scheduler's run stops.  [default: 60]",
+)
 @click.option(
     "--others-joules-per-core",
     type=JOULES,
     metavar="J",
-    help="For sides beside the market and the metered baseline.  [default: as the others]",
+    help="Energy per core for schedulers other than market and metered.  [default: "
+    "--joules-per-core]",
 )
-@click.option("--cores", type=click.IntRange(1, 8), metavar="N", help="Cores.  [default: up to 2]")
-@click.option("--each-kind/--no-each-kind", default=True, help="Also each kind by itself, N = 1.")
-@click.option("--side", "sides", type=click.Choice(SIDES), multiple=True)
+@click.option(
+    "--cores",
+    type=click.IntRange(1, 8),
+    metavar="N",
+    help="Number of CPU cores to use.  [default: up to 2]",
+)
+@click.option(
+    "--each-kind/--no-each-kind",
+    default=True,
+    help="Also run each type of leech separately, with one leech per scientist.",
+)
+@click.option(
+    "--side",
+    "sides",
+    type=click.Choice(SIDES),
+    multiple=True,
+    help="Run only this scheduler. Can be repeated.  [default: all except equal-bids]",
+)
 @click.option(
     "--out",
     type=click.Path(path_type=Path, file_okay=False),
     metavar="DIR",
     required=True,
-    help="Where figures.json, ratio.svg and table.md are written.",
+    help="Output directory for figures.json, ratio.svg and table.md.",
 )
-@click.option("--json", is_flag=True, help="Print the figures as JSON too.")
+@click.option("--json", is_flag=True, help="Print the results as JSON.")
 @common_options
 @click.pass_obj
 def leech_sweep_command(
@@ -173,7 +222,10 @@ def leech_sweep_command(
     out: Path,
     json: bool,
 ) -> int:
-    """Run scientist-vs-leech over numbers of leeches and seeds; write table and figure."""
+    """Run scientist-vs-leech for several leech counts and seeds.
+
+    Writes the results as JSON, a table and a plot.
+    """
     import msgspec
 
     from maxwell.lab import leech_sweep
@@ -183,10 +235,11 @@ def leech_sweep_command(
     plan = msgspec.structs.replace(plan, others_joules_per_core=others_joules_per_core).check()
     prepare_directory(out, SWEEP_FILES)
 
-    def on_run(one: Plan, number: int, count: int) -> None:
+    def on_run(run_plan: Plan, number: int, count: int) -> None:
         if not settings.quiet:
             print_note(
-                f"run {number} of {count}: {one.leeches} leeches ({one.kind}), seed {one.seed}"
+                f"run {number} of {count}: {run_plan.leeches} leeches ({run_plan.kind}), "
+                f"seed {run_plan.seed}"
             )
 
     with _interruptible():
@@ -214,8 +267,8 @@ def experiment_table(result: Experiment) -> Table:
     from rich.table import Table
 
     table = Table(box=None, pad_edge=False)
-    for title in ("side", "results", "joules", "results/J", "parasites", "ours over it"):
-        table.add_column(title, justify="left" if title == "side" else "right", no_wrap=True)
+    for title in ("scheduler", "results", "joules", "results/J", "leeches", "market ratio"):
+        table.add_column(title, justify="left" if title == "scheduler" else "right", no_wrap=True)
     table.add_column("outcomes")
     for name, side in result.sides.items():
         ratio = result.ratios.get(name)
@@ -250,14 +303,13 @@ def summary(result: Experiment) -> list[str]:
             f"{result.leeches} leeches per scientist is {result.ceiling:g}"
         )
     if result.leeches == 0 and ratio is not None:
-        lines.append(f"without leeches the market itself costs {1 - ratio:.2%} of the results")
+        lines.append(f"without leeches, the market's overhead is {1 - ratio:.2%} of the results")
     lines.append(
-        f"joules are {result.provenance} (±{result.relative_interval_ppm / 1e6:.0%}, the same "
-        f"factor "
-        f"on all sides): {result.source}"
+        f"energy is {result.provenance} (±{result.relative_interval_ppm / 1e6:.0%}, with the same "
+        f"error for every scheduler): {result.source}"
     )
     if result.interrupted:
-        lines.append("interrupted: only finished sides are shown")
+        lines.append("interrupted: showing only the schedulers that finished")
     return lines
 
 
@@ -287,11 +339,11 @@ def _with_bids(plan: Plan, scientists_bid: str) -> Plan:
     return msgspec.structs.replace(plan, scientists_bid=bids)
 
 
-def _sides(given: tuple[str, ...]) -> tuple[SideName, ...]:
+def _sides(requested: tuple[str, ...]) -> tuple[SideName, ...]:
     from maxwell.lab.experiment import SIDES as DEFAULT
     from maxwell.lab.experiment import SIDES_ALL
 
-    return tuple(side for side in SIDES_ALL if side in given) if given else DEFAULT
+    return tuple(side for side in SIDES_ALL if side in requested) if requested else DEFAULT
 
 
 def _numbers(option: str, text: str) -> list[int]:
@@ -299,18 +351,20 @@ def _numbers(option: str, text: str) -> list[int]:
     words = [word.strip() for word in text.split(",") if word.strip()]
     if not words or not all(word.isascii() and word.isdigit() for word in words):
         raise ConfigError(
-            f"{option}: not a list of numbers: {text!r}", code="MX1006", hint="such as 0,1,3,10"
+            f"{option}: invalid list of integers {text!r}",
+            code="MX1006",
+            hint="separate the values with commas, such as 0,1,3,10",
         )
     return [int(word) for word in words]
 
 
-def _save_sweep(folder: Path, result: Sweep) -> None:
+def _save_sweep(directory: Path, result: Sweep) -> None:
     from maxwell.lab.sweep import markdown
     from maxwell.lab.sweep_plot import figure_svg
 
     json_text, table = _json_text(result.to_json()), markdown(result)
     contents = (json_text.encode(), table.encode(), figure_svg(result))
-    save_files(folder, dict(zip(SWEEP_FILES, contents, strict=True)))
+    save_files(directory, dict(zip(SWEEP_FILES, contents, strict=True)))
 
 
 def _json_text(data: object) -> str:

@@ -23,30 +23,49 @@ EXIT_MISSED: Final = 0
 
 
 @click.command()
-@click.option("--nodes", type=int, default=100, show_default=True, help="How many nodes.")
+@click.option(
+    "--nodes", type=int, default=100, show_default=True, help="Number of simulated nodes."
+)
 @click.option(
     "--scenario", default="fan-death", show_default=True, metavar="NAME",
-    help=f"What happens: {', '.join(SCENARIOS)}.",
+    help=f"Scenario to simulate: {', '.join(SCENARIOS)}.",
 )  # fmt: skip
-@click.option("--seed", type=int, default=1, show_default=True, help="Of everything random.")
+@click.option("--seed", type=int, default=1, show_default=True, help="Random seed.")
 @click.option(
     "--policy", default="ours", show_default=True, metavar="NAME",
-    help=f"What nodes do: {', '.join(POLICIES)}.",
+    help=f"Thermal policy of the nodes: {', '.join(POLICIES)}.",
 )  # fmt: skip
-@click.option("--utilisation", type=float, help="Mean load, 0.05 to 0.95; else the scenario's.")
-@click.option("--duration", "duration_s", type=int, help="Simulated seconds.")
-@click.option("--gain", type=float, default=1.0, show_default=True, help="Of the price loop.")
+@click.option(
+    "--utilisation",
+    type=float,
+    help="Mean load, from 0.05 to 0.95.  [default: set by the scenario]",
+)
+@click.option("--duration", "duration_s", type=int, help="Simulated duration, in seconds.")
+@click.option(
+    "--gain", type=float, default=1.0, show_default=True, help="Gain of the price control loop."
+)
 @click.option(
     "--model", type=click.Choice(["auto", "cores", "vector"]), default="auto", show_default=True,
-    help="The shipped cores, or a vectorised model of them; auto: cores up to 4,000 nodes.",
+    help="Simulate the production controllers (cores) or a vectorised approximation (vector). "
+    "auto selects cores for up to 4,000 nodes.",
 )  # fmt: skip
-@click.option("--trace", type=click.Path(dir_okay=False, path_type=Path), help="Write the trace.")
+@click.option(
+    "--trace",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="Write the event trace to this file.",
+)
 @click.option(
     "--picture", "--figure", "picture", type=click.Path(dir_okay=False, path_type=Path),
-    help="Draw temperatures, prices and moves (.svg, .png, .pdf; .gif is animated).",
+    help="Plot temperatures, prices and migrations to an .svg, .png, .pdf or animated .gif file.",
 )  # fmt: skip
-@click.option("--ablation", is_flag=True, help="Compare policies over 20 seeds and four loads.")
-@click.option("--seeds", type=int, default=20, show_default=True, help="Of the ablation.")
+@click.option("--ablation", is_flag=True, help="Compare the policies at four load levels.")
+@click.option(
+    "--seeds",
+    type=int,
+    default=20,
+    show_default=True,
+    help="Number of random seeds for --ablation.",
+)
 @click.option("--json", is_flag=True, help="Print as JSON.")
 @common_options
 @click.pass_obj
@@ -55,9 +74,10 @@ def command(
     utilisation: float | None, duration_s: int | None, gain: float, model: str,
     trace: Path | None, picture: Path | None, ablation: bool, seeds: int, json: bool,
 ) -> int:  # fmt: skip
-    """Simulate how heat spreads the word, and where the load goes.
+    """Simulate thermal load balancing in a cluster.
 
-    Deterministic: the same nodes, scenario, seed and policy give the same trace, byte for byte.
+    The simulation is deterministic: the same node count, scenario, seed and policy produce an
+    identical trace.
     """
     from maxwell.heat.sim.run import CORES_NODES_MAX, run_config, sim_config
 
@@ -73,7 +93,7 @@ def command(
         from maxwell.heat.sim.vectorised import run_vector
 
         if trace is not None or picture is not None:
-            raise click.UsageError("the vectorised model has neither trace nor picture")
+            raise click.UsageError("the vectorised model does not support --trace or --picture")
         report = run_vector(config)
     else:
         report, simulation = run_config(config)
@@ -110,11 +130,14 @@ def _write(simulation: Simulation, trace: Path | None, picture: Path | None) -> 
             (animate if picture.suffix == ".gif" else draw)(simulation, picture)
     except OSError as error:
         raise ConfigError(
-            f"cannot write {path}: {error.strerror or error}", hint="name another file"
+            f"failed to write {path}: {error.strerror or error}", hint="choose a writable path"
         ) from error
     except ValueError as error:
         # Unsupported image file extension.
-        raise ConfigError(f"cannot draw {path}: {error}", hint="such as heat.svg") from error
+        raise ConfigError(
+            f"failed to plot {path}: {error}",
+            hint="use a supported file extension, such as heat.svg",
+        ) from error
 
 
 def _print(report: HeatReport) -> None:
@@ -142,7 +165,7 @@ def _ablation(settings: Settings, nodes: int, seeds: int, scenario: str, *, as_j
 
     progress = print_note if settings.progress and not settings.quiet else None
     table = Table(box=None)
-    for name in ("load", "policy", "value kept", "against forced", "shed 90 %", "peak", "refusals"):
+    for name in ("load", "policy", "value kept", "gain vs forced", "shed 90 %", "peak", "refusals"):
         table.add_column(name)
     for row in run_ablation(nodes=nodes, seeds=seeds, scenario=scenario, progress=progress):
         if as_json:

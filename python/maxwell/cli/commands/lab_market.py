@@ -30,14 +30,20 @@ def _options(seeds: str) -> Callable[[Callable[..., int]], Callable[..., int]]:
 
     def add(function: Callable[..., int]) -> Callable[..., int]:
         for option in (
-            click.option("--json", is_flag=True, help="Print the figures as JSON."),
+            click.option("--json", is_flag=True, help="Print the results as JSON."),
             click.option(
                 "--out",
                 type=click.Path(path_type=Path, file_okay=False),
                 metavar="DIR",
-                help="Where figures.json, figure.svg and table.md are written.",
+                help="Output directory for figures.json, figure.svg and table.md.",
             ),
-            click.option("--seeds", default=seeds, show_default=True, metavar="S,S,…"),
+            click.option(
+                "--seeds",
+                default=seeds,
+                show_default=True,
+                metavar="S,S,…",
+                help="Comma-separated random seeds.",
+            ),
         ):
             function = option(function)
         return function
@@ -52,7 +58,8 @@ def _options(seeds: str) -> Callable[[Callable[..., int]], Callable[..., int]]:
     type=click.Choice(("results", "elsewhere")),
     default="results",
     show_default=True,
-    help="Whether results are paid, or nearly nothing for them.",
+    help="Source of the agents' credits: rewards for results, or other funding with near-zero "
+    "rewards.",
 )
 @click.option(
     "--temperature-log2",
@@ -60,18 +67,18 @@ def _options(seeds: str) -> Callable[[Callable[..., int]], Callable[..., int]]:
     default=2,
     show_default=True,
     metavar="N",
-    help="The auction's temperature is 2 to minus this.",
+    help="Set the auction temperature to 2^-N.",
 )
 @common_options
 @click.pass_obj
 def information(
     settings: Settings, *, seeds: str, out: Path | None, json: bool, **keys: object
 ) -> int:
-    """Verified bits per joule with bids weighed by them, and without.
+    """Measure how weighting bids affects verified bits per joule.
 
-    Five agents of different skill write small programs that must pass hidden tests, on real cells
-    in virtual time: under equal shares, a lottery, the market, and the market with weights. About
-    a minute.
+    Five agents of different skill write small programs that must pass hidden tests. They run in
+    virtual time under equal shares, a lottery, the market, and the market with bids weighted by
+    verified bits per joule. Takes about a minute.
     """
     from maxwell.lab.agent_policy_comparison import information as experiment
 
@@ -80,13 +87,20 @@ def information(
 
 @click.command("jevons")
 @_options("1")
-@click.option("--epochs", type=click.IntRange(20, 10_000), default=100, show_default=True)
+@click.option(
+    "--epochs",
+    type=click.IntRange(20, 10_000),
+    default=100,
+    show_default=True,
+    help="Number of epochs to simulate.",
+)
 @common_options
 @click.pass_obj
 def jevons(settings: Settings, *, seeds: str, out: Path | None, json: bool, **keys: object) -> int:
-    """Double all efficiencies: joules with a cap on them, and without.
+    """Measure how doubling efficiency affects energy use.
 
-    The node under a power cap, and a simulated plant whose demand is more or less elastic. Seconds.
+    Compares energy use with and without a power cap, on a node and in a simulation with varying
+    demand elasticity. Takes a few seconds.
     """
     from maxwell.lab.jevons import jevons as experiment
 
@@ -100,14 +114,15 @@ def jevons(settings: Settings, *, seeds: str, out: Path | None, json: bool, **ke
     type=click.IntRange(1_000, 1_000_000),
     default=20_000,
     show_default=True,
-    help="Slices that each plant sells.",
+    help="Number of time slices to auction in each simulation.",
 )
 @common_options
 @click.pass_obj
 def economy(settings: Settings, *, seeds: str, out: Path | None, json: bool, **keys: object) -> int:
-    """Equal and unequal incomes; and whether a strategy earns more than honesty.
+    """Measure auction fairness and the payoff of strategic bidding.
 
-    A simulated plant with the node's auction, and stride scheduling as the control. Seconds.
+    Simulates the node's auction with equal and unequal incomes, using stride scheduling as the
+    baseline. Takes a few seconds.
     """
     from maxwell.lab.auction_fairness import economy as experiment
 
@@ -128,7 +143,9 @@ def _run(
     is_valid = all(word.isascii() and word.isdigit() and len(word) <= 9 for word in words)
     if not is_valid or not 1 <= len(words) <= SEEDS_MAX:
         raise ConfigError(
-            f"--seeds: not a list of numbers: {seeds[:80]!r}", code="MX1006", hint="such as 1,2,3"
+            f"--seeds: invalid list of integers {seeds[:80]!r}",
+            code="MX1006",
+            hint="separate the values with commas, such as 1,2,3",
         )
     if out is not None:
         prepare_directory(out, FILES)

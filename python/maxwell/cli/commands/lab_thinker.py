@@ -25,29 +25,42 @@ FILES: Final = ("figures.json", "table.md", "purses.svg")
 
 
 @click.command("thinker-vs-miner")
-@click.option("--seeds", default="1", show_default=True, metavar="S,S,…", help="One run for each.")
+@click.option(
+    "--seeds",
+    default="1",
+    show_default=True,
+    metavar="S,S,…",
+    help="Comma-separated random seeds, one per run.",
+)
 @click.option(
     "--tier",
     type=click.Choice(TIERS),
     default="T3",
     show_default=True,
-    help="How the sponsor believes: the host's own run, or a proof.",
+    help="Verification tier: trust the host's execution (T0), or require a proof (T3).",
 )
 @click.option(
     "--seconds",
     type=click.IntRange(1, 600),
     default=60,
     show_default=True,
-    help="How long a run lasts at most.",
+    help="Maximum duration of each run, in seconds.",
 )
-@click.option("--cells", type=click.IntRange(1, 8), default=1, show_default=True, metavar="N")
+@click.option(
+    "--cells",
+    type=click.IntRange(1, 8),
+    default=1,
+    show_default=True,
+    metavar="N",
+    help="Number of CPU cores to run workloads on.",
+)
 @click.option(
     "--out",
     type=click.Path(path_type=Path, file_okay=False),
     metavar="DIR",
-    help="Where figures.json, purses.svg and table.md are written.",
+    help="Output directory for figures.json, purses.svg and table.md.",
 )
-@click.option("--json", is_flag=True, help="Print the figures as JSON.")
+@click.option("--json", is_flag=True, help="Print the results as JSON.")
 @common_options
 @click.pass_obj
 def command(
@@ -60,10 +73,11 @@ def command(
     out: Path | None,
     json: bool,
 ) -> int:
-    """Five guests with the same endowment, and a sponsor that pays for inferences that verify.
+    """Compare honest, cheating and wasteful inference workloads.
 
-    One thinks honestly, one hands its first answer in again and again, one runs a smaller network
-    than is ordered, one loops, one mines. Real cells, real proofs, real verification.
+    Five workloads start with equal balances, and a sponsor pays for verified inferences. One
+    workload is honest, one replays its first result, one runs a smaller model than requested, one
+    loops forever and one mines hashes. Execution, proofs and verification are not simulated.
     """
     from maxwell.lab.thinker_vs_miner import thinker_vs_miner
 
@@ -71,7 +85,9 @@ def command(
     words = [word.strip() for word in seeds.split(",") if word.strip()]
     if not words or not all(word.isascii() and word.isdigit() for word in words):
         raise ConfigError(
-            f"--seeds: not a list of numbers: {seeds!r}", code="MX1006", hint="such as 1,2,3"
+            f"--seeds: invalid list of integers {seeds!r}",
+            code="MX1006",
+            hint="separate the values with commas, such as 1,2,3",
         )
 
     if out is not None:
@@ -92,8 +108,8 @@ def command(
         print_data(table(result))
         print_data("")
         print_data(
-            f"joules are {result.provenance} (±{result.relative_interval_ppm / 1e6:.0%}); claims "
-            f"are of tier {result.tier}"
+            f"energy is {result.provenance} (±{result.relative_interval_ppm / 1e6:.0%}); "
+            f"verification tier: {result.tier}"
         )
     return 0 if all(run.conservation_ok for run in result.runs) else 125
 
@@ -122,7 +138,7 @@ def rows(result: ThinkerVsMiner) -> list[tuple[str, ...]]:
 
 
 TITLES: Final = (
-    "seed", "guest", "outcome", "lived", "energy", "inferences", "proofs", "earned", "paid",
+    "seed", "guest", "outcome", "runtime", "energy", "inferences", "proofs", "earned", "paid",
     "refused", "left",
 )  # fmt: skip
 
@@ -146,11 +162,11 @@ def markdown(result: ThinkerVsMiner) -> str:
     return f"{table}\nMeasured {current_machine_label()}.\n"
 
 
-def _save(folder: Path, result: ThinkerVsMiner) -> None:
+def _save(directory: Path, result: ThinkerVsMiner) -> None:
     from maxwell.lab.thinker_vs_miner_plot import figure_svg
 
     contents = (_json_text(result).encode(), markdown(result).encode(), figure_svg(result))
-    save_files(folder, dict(zip(FILES, contents, strict=True)))
+    save_files(directory, dict(zip(FILES, contents, strict=True)))
 
 
 def _json_text(result: ThinkerVsMiner) -> str:

@@ -25,7 +25,9 @@ CHUNK_BYTES: Final = 1 << 20
 
 @click.command()
 @click.argument("process", shell_complete=complete_process)
-@click.option("-f", "--follow", is_flag=True, help="Of a node: go on until the process ends.")
+@click.option(
+    "-f", "--follow", is_flag=True, help="Stream output until the process exits. Requires a node."
+)
 @run_option
 @node_option
 @common_options
@@ -33,11 +35,11 @@ CHUNK_BYTES: Final = 1 << 20
 def command(
     settings: Settings, *, process: str, follow: bool, run: Path | None, node: str | None
 ) -> int:
-    """Print what a process wrote.
+    """Print the output of a process.
 
-    Its standard output goes to standard output, its standard error to standard error. A fleet run
-    keeps 16 MiB of each, a node 16 MiB of both; a single module's output is passed through and not
-    kept.
+    Writes the captured stdout to stdout and the captured stderr to stderr. A fleet run retains 16
+    MiB per stream, and a node retains 16 MiB for both streams combined. `maxwell run MODULE.wasm`
+    does not capture output.
     """
     daemon_process = process_of_node(process, run, node, settings)
     if daemon_process is not None:
@@ -48,7 +50,9 @@ def command(
             writer.finish()
         return 0
     if follow:
-        raise click.UsageError("--follow is for a process of a node; a run's output is in files")
+        raise click.UsageError(
+            "--follow requires a process on a node; a run stores its output in files"
+        )
     run_dir = chosen_run(run, settings)
     files = [(run_dir.output_file(process, name), name) for name in ("stdout", "stderr")]
     existing = [(file, name) for file, name in files if file.is_file()]
@@ -96,15 +100,15 @@ def _no_output_error(run_dir: RunDirectory, process: str) -> ConfigError:
     if run_dir.report.is_file():
         Report.load(run_dir.path).process(process)
         return ConfigError(
-            f"no output of {process!r} in {run_dir.path}: it wrote nothing, or it ran as a single "
-            "module, whose output is passed through",
-            hint=f"`maxwell why {process}` tells its life",
+            f"no output found for {process!r} in {run_dir.path}: the process wrote nothing, or "
+            "ran as a single module, whose output is not captured",
+            hint=f"run `maxwell why {process}` for a summary of the process",
         )
     with_output = sorted(file.stem for file in run_dir.output.glob("*.std*"))
     return ConfigError(
-        f"no output of {process!r} in {run_dir.path}",
+        f"no output found for {process!r} in {run_dir.path}",
         code="MX1001",
         hint=choices_hint(process, with_output)
         if with_output
-        else "no process of this run wrote anything",
+        else "no process in this run produced output",
     )

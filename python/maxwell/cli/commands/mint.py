@@ -15,10 +15,10 @@ from maxwell.cli.options.output_flags import common_options
 @node_option
 @common_options
 def command(*, json: bool, node: str | None) -> int:
-    """Show what a node gave out against its power cap, over all its lives.
+    """Compare the credits a node issued with its power cap.
 
-    One credit is the right to draw one microjoule. What the operator allows besides the cap, as
-    the opening funds and a budget, has a line of its own.
+    Totals include earlier runs of the daemon. One credit pays for one microjoule. Credits issued
+    outside the cap, such as initial funds or a budget, are listed separately.
     """
     with connect(node) as client:
         supply = client.supply()

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 @click.group()
 @common_options
 def command() -> None:
-    """Import, inspect and register models whose inferences can be proved."""
+    """Register and inspect models for inference proofs."""
 
 
 def import_options(function: Callable[..., object]) -> Callable[..., object]:
@@ -29,13 +29,17 @@ def import_options(function: Callable[..., object]) -> Callable[..., object]:
     for option in (
         click.option(
             "--calibration", type=click.Path(path_type=Path), metavar="X.npy",
-            help="Sample inputs, for the scales that the file does not have.",
+            help="Sample inputs, used to derive quantisation scales that the model lacks.",
         ),
         click.option(
             "--percentile", type=click.FloatRange(50, 100), metavar="P",
-            help="Scales from this percentile of magnitudes instead of the largest.",
+            help="Derive quantisation scales from this percentile of magnitudes instead of the "
+            "maximum.",
         ),
-        click.option("--per-tensor", is_flag=True, help="One scale for all channels of weights."),
+        click.option(
+            "--per-tensor", is_flag=True,
+            help="Use one quantisation scale per weight tensor instead of one per channel.",
+        ),
     ):  # fmt: skip
         function = option(function)
     return function
@@ -48,7 +52,8 @@ def security_option(
     return click.option(
         "--security", type=click.Choice(SECURITY_LEVELS), default=default,
         show_default=default is not None,
-        help="Bits: a false statement is proved once in 2^BITS at most.",
+        help="Security level in bits. A false claim is accepted with a probability of at most "
+        "2^-bits.",
     )  # fmt: skip
 
 
@@ -73,18 +78,24 @@ def import_model(
             options=options,
         )
     if network.calibration.startswith(STANDARD):
-        print_warning(f"{file}: scales from {network.calibration}, not from real ones")
-        print_hint("--calibration X.npy gives sample inputs; scales decide the accuracy")
+        print_warning(
+            f"{file}: quantisation scales are based on {network.calibration}, which may reduce "
+            "accuracy"
+        )
+        print_hint("pass real sample inputs with --calibration X.npy")
     return network
 
 
 @command.command()
 @click.argument("file", metavar="MODEL.onnx", type=click.Path(path_type=Path))
 @import_options
-@click.option("--zk", is_flag=True, help="Commit so that proofs hide the weights.")
+@click.option(
+    "--zk", is_flag=True, help="Register for zero-knowledge proofs, which hide the weights."
+)
 @click.option(
     "--openings", type=click.IntRange(3, 256), metavar="N", default=16, show_default=True,
-    help="With --zk: how often the weights may be opened; more make proofs longer.",
+    help="With --zk, the number of times that proofs can open the weight commitment. Higher "
+    "values allow more proofs, but make each proof larger.",
 )  # fmt: skip
 @security_option(default=SECURITY_DEFAULT)
 @click.option("--json", is_flag=True, help="Print as JSON.")
@@ -102,10 +113,11 @@ def register(
     security: int,
     json: bool,
 ) -> int:
-    """Import a model, commit to its weights, and keep it in the local store.
+    """Import a model and add it to the local store.
 
-    Prints the model's digest: what its proofs are checked against. With --zk the commitment has a
-    secret, which is kept in the store for you alone, and gives a limited number of proofs.
+    Commits to the weights and prints the model's digest, which verifiers use to check proofs. With
+    --zk, the commitment supports a limited number of proofs and depends on a secret, which is
+    stored in a file that only you can read.
     """
     from maxwell.proofs.prover import Model
 
@@ -114,13 +126,13 @@ def register(
     weights = sum(0 if w is None else w.size for w in network.proof_model.weights)
     with stages.stage("commit", f"committing to {weights:,} weights"):
         model = Model(network, hiding=zk, openings=openings, security=security)
-    folder = model.save()
+    directory = model.save()
     if json:
         import msgspec
 
         about = {
             "digest": model.digest,
-            "folder": str(folder),
+            "folder": str(directory),
             "hiding": zk,
             "security": security,
             "proofs_left": model.proofs_left,
@@ -137,9 +149,11 @@ def register(
 @common_options
 @click.pass_obj
 def refresh(settings: Settings, *, model: str, json: bool) -> int:
-    """Commit to hidden weights again, with new randomness, under the same digest.
+    """Renew the commitment of a model with hidden weights.
 
-    For a model whose proofs are used up. Later proofs carry a proof that the weights are the same.
+    Use this when a model registered with --zk has no proofs left. The new commitment uses fresh
+    randomness, and the digest does not change. Later proofs also prove that the weights are
+    unchanged.
     """
     from maxwell.proofs.prover import Model
     from maxwell.proofs.store import ModelStore
@@ -180,7 +194,10 @@ def inspect(
     per_tensor: bool,
     json: bool,
 ) -> int:
-    """Show a model's operations, shapes, static bounds, digest and multiplications."""
+    """Show a model's structure and digest.
+
+    Lists its operations, tensor shapes, static value bounds and number of multiplications.
+    """
     from maxwell.cli.ui.model_view import inspection, inspection_view
     from maxwell.proofs import native_backend
     from maxwell.proofs.store import ModelStore
@@ -212,7 +229,7 @@ def inspect(
 @common_options
 @click.pass_obj
 def list_models(settings: Settings, *, json: bool) -> int:
-    """List the models of the local store."""
+    """List the models in the local store."""
     from maxwell.proofs.store import ModelStore
 
     store = ModelStore()
@@ -224,7 +241,7 @@ def list_models(settings: Settings, *, json: bool) -> int:
         return 0
     if not found:
         if not settings.quiet:
-            print_hint("`maxwell model register m.onnx` adds one")
+            print_hint("register a model with `maxwell model register m.onnx`")
         return 0
     from rich.table import Table
 

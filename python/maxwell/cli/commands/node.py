@@ -21,7 +21,10 @@ T = TypeVar("T")
 @click.group(subcommand_metavar="ls|drain ...")
 @common_options
 def command() -> None:
-    """List and empty the nodes of a cluster; `maxwell up --join` makes a node one of them."""
+    """List and drain the nodes of a cluster.
+
+    To add a node to a cluster, start it with `maxwell up --join URL`.
+    """
 
 
 @command.command()
@@ -29,7 +32,7 @@ def command() -> None:
 @node_option
 @common_options
 def ls(*, json: bool, node: str | None) -> int:
-    """List the nodes: what a joule costs there, what they can take in, how many jobs they run."""
+    """List nodes with their price, spare capacity and job count."""
     from maxwell.cluster.node_api_models import nodes
 
     found = _cluster_request(node, nodes())
@@ -44,14 +47,14 @@ def ls(*, json: bool, node: str | None) -> int:
 
 @command.command()
 @click.argument("name")
-@click.option("--off", is_flag=True, help="It takes jobs again.")
+@click.option("--off", is_flag=True, help="Stop draining and accept jobs again.")
 @json_option
 @node_option
 @common_options
 def drain(*, name: str, off: bool, json: bool, node: str | None) -> int:
-    """Have a node take no more jobs, and give away those that may be started again.
+    """Stop scheduling jobs on a node and move restartable jobs away.
 
-    Others stay until they have ended: `maxwell ps` shows where each one is.
+    Other jobs stay on the node until they exit. `maxwell ps` shows where each job runs.
     """
     from maxwell.cluster.node_api_models import drain as drain_request
 
@@ -72,5 +75,6 @@ def _cluster_request(node: str | None, call: ApiRequest[T]) -> T:
             if error.code != "MX1001":
                 raise
             raise NodeError(
-                "this node is in no cluster", hint="`maxwell up --join nats://host:4222` joins one"
+                "this node is not part of a cluster",
+                hint="start it with `maxwell up --join nats://host:4222`",
             ) from error

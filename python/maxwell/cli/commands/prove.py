@@ -28,19 +28,24 @@ if TYPE_CHECKING:
 @click.argument("x", metavar="X.npy", type=click.Path(path_type=Path))
 @click.option(
     "-o", "--out", type=click.Path(path_type=Path), metavar="FILE", required=True,
-    help="Where the proof goes.",
+    help="Output file for the proof.",
 )  # fmt: skip
-@click.option("--zk", is_flag=True, help="Hide weights and activations.")
+@click.option(
+    "--zk", is_flag=True, help="Create a zero-knowledge proof, which hides weights and activations."
+)
 @security_option(default=None)
 @click.option(
     "--hide-input", is_flag=True,
-    help="Hide the input as well: the proof has a commitment in its place. Needs --zk.",
+    help="Replace the input in the proof with a commitment. Requires --zk.",
 )  # fmt: skip
 @click.option(
     "--opening", type=click.Path(path_type=Path), metavar="FILE",
-    help="Where the secret of a hidden input goes: the proof's name with .opening.",
+    help="Output file for the secret that links the proof to its hidden input.  [default: --out "
+    "with .opening appended]",
 )  # fmt: skip
-@click.option("--context", metavar="HEX", default="", help="Bytes that the proof is bound to.")
+@click.option(
+    "--context", metavar="HEX", default="", help="Bind the proof to these bytes, such as a nonce."
+)
 @import_options
 @click.option("--json", is_flag=True, help="Print as JSON.")
 @common_options
@@ -63,20 +68,27 @@ def command(
 ) -> int:
     """Run a model on an input and write a proof of the result.
 
-    With --zk the proof tells nothing about weights and activations beyond input and output; a model
-    that is registered with --zk is always proved so. A model is proved with the security that it is
-    registered with; a file that is registered here and now with --security, or 100 bits.
+    X.npy contains one input or a batch. Floating-point values are quantised, and integers are
+    treated as already quantised.
 
-    X.npy holds one input or a batch: real numbers, which are rounded to the model's grid, or the
-    model's integers. A file that was registered is used as it was registered.
+    A registered model uses the settings it was registered with. An unregistered ONNX file is
+    registered first, at the level set by --security (100 bits by default).
 
-    With --hide-input the proof has a commitment where the input would be. The file that --opening
-    names is the secret that shows later which input that was (`maxwell verify --input`).
-    """
+    With --zk, the proof reveals nothing about the weights and activations beyond what the input and
+    output imply. A model registered with --zk always produces zero-knowledge proofs.
+
+    With --hide-input, the proof contains a commitment instead of the input. Keep the --opening
+    file: `maxwell verify --input` needs it to confirm which input was used.
+
+    \b
+    Examples:
+      maxwell prove model.onnx x.npy -o result.proof
+      maxwell prove model.onnx x.npy -o result.proof --zk --hide-input
+    """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     if opening is not None and not hide_input:
-        raise click.UsageError("'--opening' goes with '--hide-input'")
+        raise click.UsageError("--opening requires --hide-input")
     if opening == out:
-        raise click.UsageError("'--opening' and '--out' name one file")
+        raise click.UsageError("--opening and --out must be different files")
     secret = opening or out.with_name(out.name + ".opening")
     if hide_input and opening is None:
         _check_default_opening_path(secret)
@@ -115,14 +127,15 @@ def command(
     if not settings.quiet:
         took = stages.took_ns["prove"] / 1e6
         print_note(
-            f"{out}: {len(proof.proof):,} bytes of proof, {proof.security} bits, {took:,.0f} ms"
+            f"wrote {out}: {len(proof.proof):,}-byte proof, {proof.security} bits of security, "
+            f"{took:,.0f} ms"
         )
         print_note(f"model {proof.digest}")
         if registered.proofs_left is not None:
             print_note(f"weights hidden; {registered.proofs_left} proofs left before a refresh")
         if proof.hides_input:
-            print_note(f"input hidden behind {proof.input_commitment.hex()}")
-            print_note(f"keep {secret}: it shows which input that is, to you or whom you give it")
+            print_note(f"input hidden; commitment {proof.input_commitment.hex()}")
+            print_note(f"keep {secret} private: it is required to confirm which input was used")
     return 0
 
 
@@ -141,8 +154,8 @@ def _check_default_opening_path(secret: Path) -> None:
             InputOpening.load(secret)
     except ProofError as error:
         raise ProofError(
-            f"{secret} is in the way: it is no opening of an input",
-            hint="name another file for the secret with --opening",
+            f"refusing to overwrite {secret}: not an input opening file",
+            hint="choose another path with --opening",
         ) from error
 
 
@@ -202,12 +215,14 @@ def _resolve_model(
         if zk and not store.about(digest).hiding:
             raise ProofError(
                 f"model {digest[:16]}… was registered without hiding its weights",
-                hint="`maxwell model register --zk m.onnx` registers it anew",
+                hint="register it again with `maxwell model register --zk m.onnx`",
             )
         if security is not None and store.security(digest) < security:
             raise ProofError(
-                f"model {digest[:16]}… was registered for {store.security(digest)} bits",
-                hint=f"`maxwell model register --security {security} m.onnx` registers it anew",
+                f"model {digest[:16]}… was registered with only {store.security(digest)} bits of "
+                "security",
+                hint=f"register it again with `maxwell model register --security {security} "
+                "m.onnx`",
             )
     elif import_args == (None, None, False):
         source = hashlib.sha256(read_bytes(path)).hexdigest()
@@ -215,9 +230,9 @@ def _resolve_model(
     hides = zk if digest is None else store.about(digest).hiding
     if hide_input and not hides:
         raise ProofError(
-            "a model that hides nothing hides no input",
+            "--hide-input requires a model with hidden weights",
             code="MX1717",
-            hint="give --zk as well, which registers the model's file with hidden weights",
+            hint="add --zk to register the ONNX file with hidden weights",
         )
     # Validate the input before the slow commitment step to fail early.
     if digest is not None:

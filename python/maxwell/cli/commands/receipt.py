@@ -28,24 +28,24 @@ _TENTH_NS: Final = 100_000_000
 def command() -> None:
     """Verify, show and export receipts.
 
-    A run leaves `receipts.cbor` in its folder, a node one in each segment of its records: for each
-    process and settlement epoch what it had used and paid, signed by the node. The format is
-    documented under "Receipts".
+    A receipt is a signed record of what a process has used and paid up to a settlement. Receipts
+    are stored in `receipts.cbor`, in a run directory or in each segment of a node's audit records.
+    See `maxwell docs receipts` for the format.
     """
 
 
 @command.command()
 @click.argument("file", type=click.Path(path_type=Path))
-@click.option("--key", metavar="KEY", help="The node's public key, as `maxwell key` prints it.")
-@click.option("--json", is_flag=True, help="Print what was found as JSON.")
+@click.option("--key", metavar="KEY", help="Expected public key, as printed by `maxwell key`.")
+@click.option("--json", is_flag=True, help="Print the verification result as JSON.")
 @common_options
 @click.pass_obj
 def verify(settings: Settings, *, file: Path, key: str | None, json: bool) -> int:
-    """Verify a receipt file, or one receipt that was exported.
+    """Verify a receipt file or an exported receipt.
 
-    Exits with 1 and names the first violation when it does not verify. Says what the processes in
-    it have spent of grants, and with --json of accounts, too. `maxwell audit` also compares a run's
-    report and events with its receipts.
+    Prints the amount spent from each grant; --json also includes accounts. If verification fails,
+    prints the first violation and exits with code 1. To also check a run's report and events
+    against its receipts, use `maxwell audit`.
     """
     from maxwell.audit.verify_grants import spent_by
     from maxwell.grants.token import grant_of
@@ -66,7 +66,7 @@ def verify(settings: Settings, *, file: Path, key: str | None, json: bool) -> in
             **_receipt_json(standalone.receipt),
         }
         text = (
-            f"receipt {standalone.receipt.number} of {standalone.receipt.identity.name!r} verifies"
+            f"verified receipt {standalone.receipt.number} of {standalone.receipt.identity.name!r}"
         )
         spent = spent_by([standalone.receipt])
     else:
@@ -83,7 +83,7 @@ def verify(settings: Settings, *, file: Path, key: str | None, json: bool) -> in
         }
         spent = spent_by(chain.last for chain in state.chains.values())
         text = (
-            f"{state.receipts:,} receipts of {len(state.chains):,} processes verify, until "
+            f"verified {state.receipts:,} receipts of {len(state.chains):,} processes, up to "
             f"{format_timestamp(state.t_ns)}"
         )
     found["spent_credits"] = {payer: str(credits) for payer, credits in spent.items()}
@@ -96,9 +96,9 @@ def verify(settings: Settings, *, file: Path, key: str | None, json: bool) -> in
     print_data(text)
     for payer, credits in spent.items():
         if grant_of(payer):
-            print_data(f"of {payer} {format_energy(credits)} were spent")
+            print_data(f"spent {format_energy(credits)} from {payer}")
     if not settings.quiet:
-        trust = "the one that was given" if key else "found in the file; pin it with --key"
+        trust = "matches --key" if key else "found in the file; pin it with --key"
         print_note(f"key: {found['key']} ({trust})")
     return 0
 
@@ -106,8 +106,18 @@ def verify(settings: Settings, *, file: Path, key: str | None, json: bool) -> in
 @command.command()
 @click.argument("file", type=click.Path(path_type=Path), metavar="FILE|DIR")
 @click.argument("process", required=False)
-@click.option("--number", type=click.IntRange(0), metavar="N", help="Which; the last by default.")
-@click.option("--out", type=click.Path(path_type=Path), metavar="FILE", help="Export it.")
+@click.option(
+    "--number",
+    type=click.IntRange(0),
+    metavar="N",
+    help="Sequence number of the receipt.  [default: the latest]",
+)
+@click.option(
+    "--out",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Export the receipt to this file.",
+)
 @click.option("--json", is_flag=True, help="Print as JSON.")
 @common_options
 @click.pass_obj
@@ -120,10 +130,10 @@ def show(
     out: Path | None,
     json: bool,
 ) -> int:
-    """Show a process's receipt, or the processes of a file; verifies nothing.
+    """Show a process's receipt, or list the processes in a file.
 
-    With --out it writes the receipt with its proof of inclusion, which `maxwell receipt verify`
-    takes on its own.
+    Does not verify the receipts. With --out, exports the receipt with its inclusion proof, so that
+    `maxwell receipt verify` can check it without the original file.
     """
     from maxwell.errors import ConfigError
     from maxwell.receipts.standalone_receipt import is_standalone, iter_receipts, read_standalone
@@ -133,7 +143,9 @@ def show(
     path = paths[0]
     if process is None:
         if number is not None or out is not None:
-            raise ConfigError("--number and --out need a process", hint="name it after the file")
+            raise ConfigError(
+                "--number and --out require a process", hint="pass the process name after the file"
+            )
         data = read_file(path)
         if is_standalone(data):
             standalone = read_standalone(data[:SINGLE_BYTES_MAX], what=str(path))
@@ -149,10 +161,10 @@ def show(
             write_file(out, single)
         except OSError as error:
             raise ConfigError(
-                f"cannot write {out}: {error.strerror}", hint="choose another file with `--out`"
+                f"failed to write {out}: {error.strerror}", hint="choose another file with `--out`"
             ) from error
         if not settings.quiet:
-            print_note(f"receipt {receipt.number} of {process!r}: {out}")
+            print_note(f"exported receipt {receipt.number} of {process!r} to {out}")
     if json:
         _echo_json({"schema": "maxwell.receipt/1", **_receipt_json(receipt)})
     elif out is None:
@@ -213,8 +225,8 @@ def _show_all(receipts: list[Receipt], *, json: bool) -> None:
         _echo_json({"schema": "maxwell.receipts/1", "last": rows})
         return
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0))
-    for title in ("process", "receipts", "until", "ended", "energy", "burned", "balance"):
-        table.add_column(title, justify="left" if title in {"process", "ended"} else "right")
+    for title in ("process", "receipts", "until", "outcome", "energy", "burned", "balance"):
+        table.add_column(title, justify="left" if title in {"process", "outcome"} else "right")
     for receipt in receipts:
         table.add_row(
             receipt.identity.name,

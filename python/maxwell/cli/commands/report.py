@@ -27,28 +27,31 @@ if TYPE_CHECKING:
     default="30d",
     show_default=True,
     metavar="DAY",
-    help="The first day, such as 2026-11-02, 2026-11, monday or 7d.",
+    help="First day to include, such as 2026-11-02, 2026-11, monday or 7d.",
 )
-@click.option("--until", default="today", metavar="DAY", help="The last day.  [default: today]")
-@click.option("--csv", is_flag=True, help="Print for spreadsheets, with exact figures.")
+@click.option(
+    "--until", default="today", metavar="DAY", help="Last day to include.  [default: today]"
+)
+@click.option("--csv", is_flag=True, help="Print as CSV, with exact values.")
 @json_option
 @node_option
 @common_options
 def command(*, since: str, until: str, csv: bool, json: bool, node: str | None) -> int:
-    """Show what each account used, day by day: energy, money, results, calls of models.
+    """Show daily usage per account: energy, cost, results and model calls.
 
-    Days are those of UTC. It reads from a node that runs, and from the folder of one that does not.
-    The report of a run is `report.json` in its folder; `maxwell why` explains one.
+    Dates are in UTC. If the node is stopped, reads its state database directly. For a single run,
+    see `report.json` in the run directory or use `maxwell why`.
 
     \b
+    Examples:
       maxwell report --since 2026-11 --until 2026-11 --csv > november.csv
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     if csv and json:
-        raise click.UsageError("--csv and --json exclude each other")
+        raise click.UsageError("--csv and --json are mutually exclusive")
     first, last = parse_days(since, what="--since")[0], parse_days(until, what="--until")[1]
     if first > last:
         raise ConfigError(
-            f"--since {first} is after --until {last}", code="MX1006", hint="exchange the two"
+            f"--since {first} is after --until {last}", code="MX1006", hint="swap the two dates"
         )
     days = _days(node, first, last)
     if json:
@@ -62,7 +65,7 @@ def command(*, since: str, until: str, csv: bool, json: bool, node: str | None) 
 
         sys.stdout.writelines(f"{line}\n" for line in usage_lines(days, terminal_width(sys.stdout)))
     else:
-        sys.stderr.write(f"maxwell: nobody used anything from {first} to {last}\n")
+        sys.stderr.write(f"maxwell: no usage recorded from {first} to {last}\n")
     return 0
 
 

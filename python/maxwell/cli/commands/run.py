@@ -47,43 +47,52 @@ INTERRUPTED_S: Final = 1.0
 @click.option(
     "--budget",
     metavar="ENERGY",
-    help="Energy minted once, such as 5J.  [default: --energy-max, else 10kJ of CPU time with "
-    "--spend-max, else 10J; what a fleet file says]",
+    help="Total energy budget, such as 5J.  [default: the fleet file's setting, else "
+    "--energy-max, else 10kJ of CPU time with --spend-max, else 10J]",
 )
 @click.option(
     "--power",
     metavar="POWER",
-    help="Rate of minting instead of a budget, such as 10W, less idle and system power; accounts "
-    "get it by their income_share, a module all of it.",
+    help="Power cap to use instead of a budget, such as 10W. Credits are issued at this rate, "
+    "minus idle and system power. Accounts receive their income_share; a single module "
+    "receives everything.",
 )
-@click.option("--duration", metavar="TIME", help="When the run ends at the latest, such as 75s.")
-@click.option("--cells", type=click.IntRange(1), metavar="N", help="Cores that guests run on.")
-@click.option("--seed", type=click.IntRange(0, 2**64 - 1), metavar="N", help="Seed of the auction.")
-@click.option("--deterministic", is_flag=True, help="Equal runs give equal results, bit by bit.")
+@click.option("--duration", metavar="TIME", help="Time limit for the run, such as 75s.")
+@click.option(
+    "--cells", type=click.IntRange(1), metavar="N", help="Number of CPU cores to run workloads on."
+)
+@click.option(
+    "--seed", type=click.IntRange(0, 2**64 - 1), metavar="N", help="Random seed for the auction."
+)
+@click.option(
+    "--deterministic",
+    is_flag=True,
+    help="Use virtual time, so that results are exactly reproducible.",
+)
 @click.option(
     "--heat",
     metavar="SENSOR",
-    help="Prices and power cap follow a temperature: auto, a file, a folder as /sys/class, or "
-    "simulated (a model that the node's own power heats).",
+    help="Adjust prices and the power cap to a temperature sensor: auto, a file, a directory "
+    "laid out like /sys/class, or simulated (computed from the node's power).",
 )
 @click.option(
     "--out",
     type=click.Path(path_type=Path),
     metavar="DIR",
-    help="The run's folder; an earlier run in it is replaced, other files are refused.  "
-    "[default: runs/NAME-N; none for a module]",
+    help="Run directory. Replaces an earlier run, and must not contain other files.  [default: "
+    "runs/NAME-N; none for a module]",
 )
 @click.option("--json", is_flag=True, help="Print the report as JSON to standard output.")
 @click.option(
     "--prometheus",
     type=click.Path(path_type=Path),
     metavar="FILE",
-    help="Fleet: keep figures in a text file for Prometheus, once a second.",
+    help="Write Prometheus metrics to this file every second. Fleets only.",
 )
 @click.option(
     "--wasm",
     is_flag=True,
-    help="SCRIPT.py: on CPython for WebAssembly, in the sandbox of a module.",
+    help="Run SCRIPT.py on CPython for WebAssembly, in the Wasm sandbox.",
 )
 @common_options
 @click.pass_obj
@@ -112,37 +121,43 @@ def command(
     memory_max: str | None,
     name: str | None,
 ) -> int:
-    """Run a fleet file, one WebAssembly module, or a Linux command.
+    """Run a Linux command, a WebAssembly module or a fleet file.
 
-    A fleet shows a live table and ends with a report and a run folder (runs/NAME-N, or --out). A
-    module gets the terminal to itself: its output and exit code are passed through, and a receipt
-    follows on standard error. Modules are paths, pypi:PACKAGE/FILE.wasm or samples:FILE.wasm. What
-    stands after `--` with nothing before it is a command: it runs as in a shell, metered with all
-    that it starts, and ends when its budget is spent. A Python file is a confined command.
+    To run a command, put it after `--`. Maxwell meters the command and its child processes, and
+    stops them when the budget is exhausted. SCRIPT.py runs as a sandboxed command (see --confine).
+
+    A module is a path, pypi:PACKAGE/FILE.wasm or samples:FILE.wasm. Its output and exit code are
+    passed through, and a usage summary is printed to standard error.
+
+    A fleet file describes several workloads. Maxwell shows a live table while they run, then prints
+    a report and saves it in the run directory.
 
     \b
-      maxwell run fleet.toml --power 12W
-      maxwell run agent.wasm --budget 5J -- --verbose input.txt
+    Examples:
       maxwell run --budget 50J -- python agent.py
       maxwell run agent.py --budget 50J
+      maxwell run agent.wasm --budget 5J -- --verbose input.txt
+      maxwell run fleet.toml --power 12W
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     start_logging(settings)
     if budget is not None and power is not None:
-        raise click.UsageError("--budget and --power exclude each other")
+        raise click.UsageError("--budget and --power are mutually exclusive")
     context = click.get_current_context()
     is_script = target.endswith(".py") and not is_command_target(context, target, args)
     if wasm and confine:
-        raise click.UsageError("--wasm and --confine exclude each other: choose one sandbox")
+        raise click.UsageError("--wasm and --confine are mutually exclusive")
     if wasm and not is_script:
-        raise click.UsageError("--wasm is for a SCRIPT.py, named before any `--`")
+        raise click.UsageError("--wasm requires a SCRIPT.py before `--`")
     if is_script and not wasm:
         return run_script(context, settings)
     if is_command_target(context, target, args):
         return run_command_target(context, settings)
     if confine:
-        raise click.UsageError("--confine is for a command: modules always are in a sandbox")
+        raise click.UsageError("--confine applies only to commands; modules are always sandboxed")
     if spend_max is not None:
-        raise click.UsageError("--spend-max is for a command; in a fleet file, set spend_max")
+        raise click.UsageError(
+            "--spend-max applies only to commands; in a fleet file, set spend_max"
+        )
     node: dict[str, object] = {
         key: value
         for key, value in (
@@ -165,14 +180,14 @@ def command(
     if is_fleet(target):
         if args or env or dirs or memory_max or name or env_files or energy_max is not None:
             raise click.UsageError(
-                "--energy-max, --env-file, --env, --dir, --memory-max, --name and ARGS are for a "
-                "module; a fleet file says them for each process"
+                "--energy-max, --env-file, --env, --dir, --memory-max, --name and ARGS cannot be "
+                "used with a fleet file; set them per process in the file"
             )
         return _run_fleet_file(
             Path(target), node, out, settings, heat=heat, json=json, metrics=prometheus
         )
     if prometheus is not None:
-        raise click.UsageError("--prometheus is for a fleet")
+        raise click.UsageError("--prometheus requires a fleet file")
     variables = read_variables(env, env_files)
     config = _single_config(target, args, node, variables, dirs, memory_max, energy_max, name)
     return _run_single(_with_heat(config, heat), out, settings, json=json)
@@ -210,8 +225,8 @@ def _run_fleet_file(
     config = _with_heat(load_fleet(path, node_overrides=node), heat)
     if not settings.quiet:
         _announce_commands(config)
-    folder = select_run_directory(out, path.stem)
-    return run_and_show(config, path.name, folder, settings, json=json, metrics=metrics)
+    run_dir = select_run_directory(out, path.stem)
+    return run_and_show(config, path.name, run_dir, settings, json=json, metrics=metrics)
 
 
 def _announce_commands(config: FleetConfig) -> None:
@@ -274,8 +289,8 @@ def _run_single(config: FleetConfig, out: Path | None, settings: Settings, *, js
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
     from maxwell.runner.fleet import run_fleet
 
-    folder = None if out is None else RunDirectory(out)
-    replaced = None if folder is None else claim_run_directory(folder, settings)
+    run_dir = None if out is None else RunDirectory(out)
+    replaced = None if run_dir is None else claim_run_directory(run_dir, settings)
     waiting = WaitingLine(settings)
     # With --json, stdout is reserved for the report.
     streams = GuestStreams(sys.stderr if json else sys.stdout, sys.stderr)
@@ -286,9 +301,9 @@ def _run_single(config: FleetConfig, out: Path | None, settings: Settings, *, js
         streams.write(stream, data)
 
     def start() -> None:
-        if folder is None:
+        if run_dir is None:
             return
-        folder.clear()
+        run_dir.clear()
         if replaced is not None:
             waiting.clear()
             print_note(replaced)
@@ -309,16 +324,16 @@ def _run_single(config: FleetConfig, out: Path | None, settings: Settings, *, js
         if not report.record.interrupted:
             timeout_s = None
     except BaseException:
-        if folder is not None:
-            folder.remove_unused()
+        if run_dir is not None:
+            run_dir.remove_unused()
         raise
     finally:
         waiting.clear()
         unread = streams.close(timeout_s=timeout_s)
     report = report.with_warnings(stream_warnings(unread, streams.failures))
     saved = save(report, out)
-    if folder is not None:
-        folder.release()
+    if run_dir is not None:
+        run_dir.release()
     if json:
         sys.stdout.write(report.to_text())
     if not settings.quiet:
@@ -333,8 +348,8 @@ def _run_single(config: FleetConfig, out: Path | None, settings: Settings, *, js
         print_warning(warning)
     if any(isinstance(error, BrokenPipeError) for error in streams.failures.values()):
         return EXIT_PIPE
-    is_whole = saved and "stdout" not in streams.failures
-    return single_exit_code(report) if is_whole else EXIT_INTERNAL
+    is_complete = saved and "stdout" not in streams.failures
+    return single_exit_code(report) if is_complete else EXIT_INTERNAL
 
 
 def stream_warnings(unread_bytes: int, failures: Mapping[str, OSError]) -> tuple[str, ...]:

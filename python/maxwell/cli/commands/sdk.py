@@ -13,11 +13,15 @@ from maxwell.cli.options.output_flags import Settings, common_options
 @common_options
 @click.pass_obj
 def command(settings: Settings) -> int:
-    """Print the folder of the C headers for guests.
+    """Print the directory of the C headers for Wasm guests.
 
-    `python -m ziglang cc -target wasm32-wasi -I "$(maxwell sdk)" agent.c -o agent.wasm` compiles a
-    guest that includes "maxwell.h". `maxwell docs write-a-guest-in-c` says more.
-    """
+    Add this directory to the include path to compile a guest that uses "maxwell.h". See `maxwell
+    docs wasm-guests`.
+
+    \b
+    Examples:
+      python -m ziglang cc -target wasm32-wasi -I "$(maxwell sdk)" agent.c -o agent.wasm
+    """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     del settings
     click.echo(str(files("maxwell").joinpath("sdk")))
     return 0

@@ -34,71 +34,80 @@ UPLOAD_NOTICE_BYTES: Final = 16 << 20
 @click.option(
     "--wait",
     is_flag=True,
-    help="Pass input, output and exit code through as `maxwell run` does; Ctrl-C ends the process.",
+    help="Wait for the process and pass through its input, output and exit code. Ctrl-C stops "
+    "the process.",
 )
 @click.option(
     "--funds",
     "--budget",
     "funds",
     metavar="ENERGY",
-    help="Its opening purse, such as 5J; it does not limit model calls.  [default: 20J, refilled "
-    "up to --energy-max, or up to 10kJ with --spend-max]",
+    help="Initial balance, such as 5J. Does not limit model calls.  [default: 20J, refilled up "
+    "to --energy-max, or up to 10kJ with --spend-max]",
 )
-@click.option("--account", metavar="NAME", help="Who pays.  [default: the account `default`]")
+@click.option(
+    "--account",
+    metavar="NAME",
+    help="Account that pays for the job.  [default: the `default` account]",
+)
 @click.option(
     "--urgency",
     type=click.FloatRange(0, 1),
     metavar="0..1",
-    help="It bids urgency × purse / horizon.  [default: 0.5]",
+    help="Urgency of the automatic bid, which is urgency × balance / horizon.  [default: 0.5]",
 )
 @click.option(
-    "--bid", type=float, metavar="PRICE", help="Bid in credits a microjoule, such as 1.5."
+    "--bid", type=float, metavar="PRICE", help="Fixed bid in credits per microjoule, such as 1.5."
 )
 @click.option(
     "--input",
     "inputs",
     multiple=True,
     metavar="FILE[:GUEST]",
-    help="Its standard input; or a file that a module finds at a path, such as x.txt:/data/x.txt.",
+    help="File to use as standard input. With :GUEST, make the file available to a module at "
+    "that path instead, such as x.txt:/data/x.txt.",
 )
 @click.option(
     "--folder",
     metavar="DIR",
-    help="Command: where it works.  [default: this folder; on another machine it must be given]",
+    help="Working directory of a command. Required for a remote node.  [default: the current "
+    "directory]",
 )
 @click.option(
     "--carry",
     is_flag=True,
-    help="Command: any node of a cluster may run it, with that one's programs and environment. "
-    "Its folder goes along, and what it has written is there at its end.",
+    help="Allow a command to run on any cluster node, using that node's programs and "
+    "environment. The working directory is copied there, and changes are copied back on "
+    "exit.",
 )
 @click.option(
     "--request",
     "requests",
     multiple=True,
     metavar="NAME",
-    help="Module: outbound requests that it may make, by their name in the node's file.",
+    help="Allow a module to use this outbound request rule from the node's configuration.",
 )
 @click.option(
     "--model",
     "models",
     multiple=True,
     metavar="NAME",
-    help="Module: a model of the node's file that it may have run.",
+    help="Allow a module to call this model from the node's configuration.",
 )
 @click.option(
     "--reward",
     "rewards",
     multiple=True,
     metavar="NAME",
-    help="A reward of the node's file that it works for.",
+    help="Allow the job to earn this reward from the node's configuration.",
 )
-@click.option("--deadline", metavar="TIME", help="How long it may live, such as 75s.")
-@click.option("--top-up", is_flag=True, help="Refill its purse from its account.")
+@click.option("--deadline", metavar="TIME", help="Time limit for the process, such as 75s.")
+@click.option("--top-up", is_flag=True, help="Refill the process's balance from its account.")
 @click.option(
     "--restart",
     type=click.Choice(["never", "lost", "always"]),
-    help="When it is started again.  [default: never]",
+    help="Restart policy: never, when the process is lost to a worker or node failure, or "
+    "whenever it exits.  [default: never]",
 )
 @json_option
 @node_option
@@ -134,27 +143,36 @@ def command(
     json: bool,
     node: str | None,
 ) -> int:
-    """Hand a module, a command or all processes of a fleet file to a node.
+    """Submit a command, a module or a fleet file to a node.
 
-    Prints the process's name when it is admitted, and leaves it to the node: `maxwell logs -f NAME`
-    follows it. What is named is as for `maxwell run`. A command has this folder and environment; on
-    another machine it has that one's, and --folder says which.
+    Accepts the same targets as `maxwell run`. Prints the name of each accepted process and returns
+    without waiting. Use `maxwell logs -f NAME` to follow the output.
+
+    On a local node, a command inherits the current directory and environment. On a remote node, it
+    uses the node's environment and the directory set by --folder.
 
     \b
-      maxwell submit agent.wasm --funds 5J -- --verbose input.txt
+    Examples:
       maxwell submit --name trainer --funds 50J -- python train.py
+      maxwell submit agent.wasm --funds 5J -- --verbose input.txt
       sort < big.txt | maxwell submit --wait filter.wasm
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     from maxwell.client.submission import Terms, fleet_submission, submission
 
     if urgency is not None and bid is not None:
-        raise click.UsageError("--urgency and --bid exclude each other")
+        raise click.UsageError("--urgency and --bid are mutually exclusive")
     if wait and restart == "always":
-        raise click.UsageError("--wait and --restart always exclude each other: it never ends")
+        raise click.UsageError(
+            "--wait and --restart always are mutually exclusive: the job would never finish"
+        )
     if wait and json:
-        raise click.UsageError("--wait and --json exclude each other: `maxwell wait --json`")
+        raise click.UsageError(
+            "--wait and --json are mutually exclusive; use `maxwell wait --json` after submitting"
+        )
     if bid is not None and 0 < bid < 1:
-        print_warning(f"--bid {bid:g} is below the lowest price of 1: it gets no slice")
+        print_warning(
+            f"--bid {bid:g} is below the minimum price of 1, so the process will get no CPU time"
+        )
     stdin, files = _read_inputs(inputs)
     terms: Terms = {
         "args": args,
@@ -178,34 +196,38 @@ def command(
         "top_up": top_up,
         "restart": restart,
     }
-    named = read_variables(env, env_files)
-    environ = {**os.environ, **named}
+    variables = read_variables(env, env_files)
+    environ = {**os.environ, **variables}
     is_command = is_command_target(click.get_current_context(), target, args)
     is_script = target.endswith(".py") and not is_command
     if folder is not None and not is_command:
-        raise click.UsageError("--folder is for a command")
+        raise click.UsageError("--folder applies only to commands")
     if carry and not is_command and not is_script:
-        raise click.UsageError("--carry is for a command: modules go along by themselves")
+        raise click.UsageError(
+            "--carry applies only to commands; modules are transferred automatically"
+        )
     client = connect(node)
-    is_away = client.address.is_remote
+    is_remote = client.address.is_remote
     work: Submission
     if is_command or is_script:
         if dirs:
-            raise click.UsageError("--dir is for a module: a command has a working folder")
+            raise click.UsageError(
+                "--dir applies only to modules; use --folder to set a command's working directory"
+            )
         words = [target]
         if is_script:
             from maxwell.cli.run_script import find_python, find_script
 
-            if is_away:
+            if is_remote:
                 raise ConfigError(
-                    f"{target} runs in its folder, and the node is on another machine",
+                    f"cannot run local script {target} on a remote node",
                     code="MX2023",
-                    hint="copy it there, and name that folder: "
-                    f"`--folder /there -- python3 {shlex.quote(os.path.basename(target))}`",
+                    hint="copy the script to the node's machine, then submit it with `--folder "
+                    f"DIR -- python3 {shlex.quote(os.path.basename(target))}`",
                 )
             words = [str(find_python(os.environ)), find_script(target)]
         terms["confine"] = confine or is_script
-        terms["env"] = named if terms["confine"] or is_away or carry else environ
+        terms["env"] = variables if terms["confine"] or is_remote or carry else environ
         # A remote node may have different programs installed.
         if client.address.socket:
             from maxwell.executor.program_check import check_program
@@ -219,19 +241,19 @@ def command(
                 from maxwell.gateway.environment import with_providers
 
                 # The gateway needs the submitter's keys; the sandbox gets substitutes.
-                terms["env"] = with_providers(named, environ)
-        work = submission(words, terms, is_away=is_away)
+                terms["env"] = with_providers(variables, environ)
+        work = submission(words, terms, is_away=is_remote)
     elif confine:
-        raise click.UsageError("--confine is for a command: modules always are in a sandbox")
+        raise click.UsageError("--confine applies only to commands; modules are always sandboxed")
     elif is_fleet(target):
-        if given := _process_options(click.get_current_context()):
+        if options := _process_options(click.get_current_context()):
             raise click.UsageError(
-                f"{', '.join(given)}: options and ARGS are for one process; a fleet file says "
-                "them for each"
+                f"{', '.join(options)} cannot be used with a fleet file; configure each process in "
+                "the file"
             )
         work = fleet_submission(target)
     else:
-        terms["env"] = named
+        terms["env"] = variables
         work = submission(target, terms)
     if settings.progress and not settings.quiet:
         client.on_send = _report_upload
@@ -274,12 +296,12 @@ def _read_inputs(texts: tuple[str, ...]) -> tuple[str | None, dict[str, str]]:
         file, colon, guest = text.rpartition(":")
         if colon and guest.startswith("/"):
             if guest in files:
-                raise click.UsageError(f"--input: {guest} is given twice")
+                raise click.UsageError(f"--input: duplicate guest path {guest}")
             files[guest] = file
         else:
             streams.append(text if text.startswith("cache:") else os.path.abspath(text))
     if len(streams) > 1:
         raise click.UsageError(
-            "--input: there is one standard input; FILE:/path/there hands over others"
+            "--input: only one file can be standard input; pass other files as FILE:/guest/path"
         )
     return (streams[0] if streams else None), files

@@ -23,17 +23,25 @@ if TYPE_CHECKING:
 @click.option(
     "--power",
     metavar="POWER",
-    help="Power cap, such as 12W.  [default: what all cells draw]",
+    help="Power cap, such as 12W.  [default: enough to keep all cells busy]",
 )
-@click.option("--budget", metavar="ENERGY", help="Energy minted once instead, such as 500J.")
 @click.option(
-    "--cells", type=click.IntRange(1), metavar="N", help="Cores that it uses.  [default: all]"
+    "--budget",
+    metavar="ENERGY",
+    help="Total energy budget to use instead of a power cap, such as 500J.",
+)
+@click.option(
+    "--cells",
+    type=click.IntRange(1),
+    metavar="N",
+    help="Number of CPU cores to run workloads on.  [default: all]",
 )
 @click.option(
     "--state",
     type=click.Path(path_type=Path),
     metavar="DIR",
-    help="The node's folder, in which it is found.  [default: one of this login]",
+    help="State directory. Clients select it with --node.  [default: "
+    "$XDG_STATE_HOME/maxwell/node, else ~/.local/state/maxwell/node]",
 )
 @click.option(
     "--port",
@@ -41,45 +49,50 @@ if TYPE_CHECKING:
     default=7654,
     show_default=True,
     metavar="N",
-    help="Of its page on this machine; 0 takes a free one.",
+    help="Local web UI port; 0 picks a free port.",
 )
-@click.option("--no-page", is_flag=True, help="Serve the node's own socket alone.")
+@click.option("--no-page", is_flag=True, help="Disable the local web UI port.")
 @click.option(
     "--http",
-    "place",
+    "http_address",
     metavar="ADDRESS",
-    help="Let other machines in, over HTTPS with a token: 0.0.0.0:7654, or 7654 for all addresses.",
+    help="Accept remote clients over HTTPS with token authentication. Use HOST:PORT, or a port "
+    "such as 7654 to listen on all addresses.",
 )
 @click.option(
     "--tls-cert",
     type=click.Path(path_type=Path),
     metavar="FILE",
-    help="Certificate for --http, in PEM with its chain.  [default: one that the node makes]",
+    help="PEM certificate chain for --http.  [default: a self-signed certificate]",
 )
-@click.option("--tls-key", type=click.Path(path_type=Path), metavar="FILE", help="Its key.")
+@click.option(
+    "--tls-key", type=click.Path(path_type=Path), metavar="FILE", help="Private key for --tls-cert."
+)
 @click.option(
     "--usage-days",
     type=click.IntRange(1),
     default=400,
     show_default=True,
     metavar="N",
-    help="So many days `maxwell report` can tell of.",
+    help="Days of usage history to retain for `maxwell report`.",
 )
 @click.option(
     "--join",
     metavar="URL",
     envvar="MAXWELL_JOIN",
-    help="Take part in the cluster of a NATS server, such as nats://host:4222.  "
-    "[default: MAXWELL_JOIN]",
+    help="Join a cluster through this NATS server, such as nats://host:4222.  [default: "
+    "MAXWELL_JOIN]",
 )
-@click.option("--as", "name", metavar="NAME", help="This node's name there.  [default: one made]")
+@click.option(
+    "--as", "name", metavar="NAME", help="Name of this node in the cluster.  [default: generated]"
+)
 @service_options
 @click.option(
     "--keep",
     default="1 GiB",
     show_default=True,
     metavar="SIZE",
-    help="So much stays of its records, and of the logs of processes that have ended,",
+    help="Size limit for retained audit records and, separately, for logs of exited processes.",
 )
 @click.option(
     "--keep-days",
@@ -87,7 +100,7 @@ if TYPE_CHECKING:
     default=90,
     show_default=True,
     metavar="N",
-    help="and for so long.",
+    help="Days to retain audit records and logs.",
 )
 @common_options
 @click.pass_obj
@@ -101,7 +114,7 @@ def command(
     state: Path | None,
     port: int,
     no_page: bool,
-    place: str | None,
+    http_address: str | None,
     tls_cert: Path | None,
     tls_key: Path | None,
     usage_days: int,
@@ -110,25 +123,26 @@ def command(
     keep: str,
     keep_days: int,
 ) -> int:
-    """Start a node that stays up and takes work until Ctrl-C or SIGTERM.
+    """Start the node daemon.
 
-    Other terminals hand it work with `maxwell submit`, and follow, fund and stop that with `ps`,
-    `top`, `logs`, `fund` and `kill`. Its accounts are there again when it is started the next time,
-    and so are processes that are to be restarted.
+    The daemon runs in the foreground until Ctrl-C or SIGTERM. Submit jobs with `maxwell submit`,
+    and manage them with `ps`, `top`, `logs`, `fund` and `kill`. Accounts and restartable jobs
+    persist across restarts.
 
-    NODE.toml has what is the node's own: its power and cells, which options override, and what
-    processes may name: outbound requests that it makes for them, models that it runs for them, and
-    rewards that they can earn.
+    NODE.toml configures the node's power cap and cores, and the outbound request rules, models and
+    rewards that jobs can use. Command-line options override the file.
 
-    With --http it prints an address by which other machines reach it, too.
+    With --http, the daemon prints the address that remote clients connect to.
 
     \b
+    Examples:
       maxwell up --power 12W
-      maxwell submit agent.wasm --funds 5J
+      maxwell up node.toml --http 7654
+      maxwell up --join nats://host:4222 --as worker-1
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     start_logging(settings)
     if power is not None and budget is not None:
-        raise click.UsageError("--power and --budget exclude each other")
+        raise click.UsageError("--power and --budget are mutually exclusive")
     from maxwell.api.auth_token import TOKEN_FILE, load_or_create_token
     from maxwell.api.state_dir import StateDirectory, default_state_dir
     from maxwell.daemon.http.bind_address import parse_bind_address
@@ -138,12 +152,12 @@ def command(
     from maxwell.units import parse_bytes
 
     if (tls_cert is None) != (tls_key is None):
-        raise click.UsageError("--tls-cert and --tls-key belong together")
-    if tls_cert is not None and place is None:
-        raise click.UsageError("--tls-cert is for --http")
+        raise click.UsageError("--tls-cert and --tls-key must be used together")
+    if tls_cert is not None and http_address is None:
+        raise click.UsageError("--tls-cert requires --http")
     listeners = Listeners(
         None if no_page else port,
-        None if place is None else parse_bind_address(place),
+        None if http_address is None else parse_bind_address(http_address),
         None if tls_cert is None or tls_key is None else (tls_cert, tls_key),
     )
     cluster = None if join is None else _cluster(join, name or "", state or default_state_dir())
@@ -156,20 +170,20 @@ def command(
             if settings.quiet:
                 return
             print_note(
-                f"maxwell: node ready: {_describe_limits(server.config)}; its books: "
+                f"maxwell: node ready: {_describe_limits(server.config)}; state directory: "
                 f"{state_dir.path}"
             )
             if is_journal():
                 return  # Keep tokens out of the systemd journal.
             if url is not None:
-                print_note(f"maxwell: its page: {url}")
-            away = listeners.address(load_or_create_token(state_dir.path / TOKEN_FILE))
-            if away is not None:
-                print_note("maxwell: on other machines, type this line first:")
+                print_note(f"maxwell: web UI: {url}")
+            remote = listeners.address(load_or_create_token(state_dir.path / TOKEN_FILE))
+            if remote is not None:
+                print_note("maxwell: to connect from another machine, run this there:")
                 # Do not wrap this line: users copy it.
-                sys.stderr.write(f"export MAXWELL_NODE='{away.full_url}'\n")
+                sys.stderr.write(f"export MAXWELL_NODE='{remote.full_url}'\n")
             hint = "" if state is None else f" --node {state_dir.path}"
-            print_note(f"maxwell: `maxwell submit{hint} …` hands it work; Ctrl-C ends it")
+            print_note(f"maxwell: submit jobs with `maxwell submit{hint} …`; press Ctrl-C to stop")
 
         retention = RetentionPolicy(
             total_bytes=parse_bytes(keep, what="--keep"), age_ns=keep_days * DAY_NS

@@ -20,16 +20,18 @@ EXIT_REFUSED: Final = 1
 @click.argument("proof", metavar="PROOF", type=click.Path(path_type=Path))
 @click.option(
     "--model", metavar="DIGEST|NAME", required=True,
-    help="The model that you expect: its digest, or a model of the local store.",
+    help="Expected model: a digest, or the name of a model in the local store.",
 )  # fmt: skip
-@click.option("--context", metavar="HEX", default="", help="Bytes that it must be bound to.")
+@click.option(
+    "--context", metavar="HEX", default="", help="Context bytes that the proof must be bound to."
+)
 @click.option(
     "--input", "x", type=click.Path(path_type=Path), metavar="X.npy",
-    help="Check as well that the proof is about this input.",
+    help="Also verify that the proof was created for this input.",
 )  # fmt: skip
 @click.option(
     "--opening", type=click.Path(path_type=Path), metavar="FILE",
-    help="The secret of a hidden input, which `prove --hide-input` wrote.",
+    help="Secret for a hidden input, as written by `maxwell prove --hide-input`.",
 )  # fmt: skip
 @click.option("--json", is_flag=True, help="Print as JSON.")
 @common_options
@@ -44,13 +46,19 @@ def command(
     opening: Path | None,
     json: bool,
 ) -> int:
-    """Check a proof and print the output that it proves.
+    """Verify a proof and print the proven output.
 
-    Needs neither the weights nor a second run. Exits with 1 when the proof does not hold, or is
-    about another input than --input. A proof that hides its input shows the commitment to it.
-    """
+    Verification does not need the weights and does not run the model. Exits with code 1 if the
+    proof is invalid or does not match --input. If the proof hides its input, prints the input
+    commitment.
+
+    \b
+    Examples:
+      maxwell verify result.proof --model $DIGEST
+      maxwell verify result.proof --model $DIGEST --input x.npy
+    """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     if opening is not None and x is None:
-        raise click.UsageError("'--opening' goes with '--input X.npy'")
+        raise click.UsageError("--opening requires --input")
     import numpy as np
 
     from maxwell.proofs.input_opening import InputOpening
@@ -98,9 +106,11 @@ def command(
     if not settings.quiet:
         name = loaded.digest if loaded.network is None else loaded.network.name
         if loaded.hides_input:
-            print_note(f"input hidden behind {loaded.input_commitment.hex()}")
+            print_note(f"input hidden; commitment {loaded.input_commitment.hex()}")
         if x is not None:
-            print_note(f"the input is that of {x}")
+            print_note(f"input matches {x}")
         took_ms = stages.took_ns["verify"] / 1e6
-        print_note(f"verified to {loaded.security} bits: {name} gave this, {took_ms:,.1f} ms")
+        print_note(
+            f"verified output of {name}: {loaded.security} bits of security, {took_ms:,.1f} ms"
+        )
     return 0

@@ -57,9 +57,9 @@ def parse_days(text: str, *, what: str, today: date | None = None) -> tuple[date
         found = None
     if found is None:
         raise ConfigError(
-            f"{what}: not a day: {text!r}",
+            f"{what}: invalid date {text!r}",
             code="MX1006",
-            hint="such as 2026-11-02, 2026-11, yesterday or 7d",
+            hint="use a date such as 2026-11-02, 2026-11, yesterday or 7d",
         )
     return found
 

@@ -21,7 +21,9 @@ def parse_variables(texts: Iterable[str]) -> dict[str, str]:
         key, equals, value = text.partition("=")
         if not key or not equals:
             raise ConfigError(
-                f"--env: not NAME=VALUE: {text!r}", code="MX1004", hint="such as --env LANG=C"
+                f"--env: expected NAME=VALUE, got {text!r}",
+                code="MX1004",
+                hint="pass a name and a value, such as --env LANG=C",
             )
         variables[key] = value
     return variables

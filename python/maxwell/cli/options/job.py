@@ -20,12 +20,14 @@ _OPTIONS: Final = (
     click.argument("target", metavar="FLEET.toml|MODULE.wasm|SCRIPT.py|-- COMMAND"),
     click.argument("args", nargs=-1, metavar="[-- ARGS]..."),
     click.option(
-        "--name", metavar="NAME", help="Name of the process.  [default: after its program]"
+        "--name",
+        metavar="NAME",
+        help="Name of the process.  [default: derived from the program name]",
     ),
     click.option(
         "--spend-max",
         metavar="COST",
-        help="Command: lifetime limit on the cost of model calls, such as 0.50USD.",
+        help="Lifetime limit on the cost of a command's model calls, such as 0.50USD.",
     ),
     click.option(
         "--energy-max",
@@ -36,14 +38,15 @@ _OPTIONS: Final = (
     click.option(
         "--confine",
         is_flag=True,
-        help="Command: run in a sandbox with the working directory, the system and no network "
-        "except model calls. A SCRIPT.py is always confined.",
+        help="Run a command in a sandbox that exposes only the working and system directories, "
+        "and blocks network access except model calls. SCRIPT.py is always sandboxed.",
     ),
     click.option(
         "--env",
         multiple=True,
         metavar="NAME=VALUE",
-        help="Set a variable; NAME alone passes one of yours to a module or a confined command.",
+        help="Set an environment variable. NAME alone passes its current value to a module or a "
+        "sandboxed command.",
     ),
     click.option(
         "--env-file",
@@ -53,7 +56,11 @@ _OPTIONS: Final = (
         help="Read variables from a file such as .env; --env overrides them.",
     ),
     click.option(
-        "--dir", "dirs", multiple=True, metavar="HOST:GUEST[:ro]", help="Module: mount a directory."
+        "--dir",
+        "dirs",
+        multiple=True,
+        metavar="HOST:GUEST[:ro]",
+        help="Mount a host directory in a module's file system; :ro makes it read-only.",
     ),
 )
 
@@ -68,7 +75,7 @@ def job_options(function: _Function) -> _Function:
 def read_variables(texts: Sequence[str], files: Sequence[str]) -> dict[str, str]:
     """Returns the variables of `--env-file` and `--env`; later ones win.
 
-    A name without a value passes the caller's own variable on.
+    `--env NAME` without a value copies the variable from this process's environment.
 
     Raises:
         ConfigError: MX1004 when there is no such variable; any error of `read_env_file`.
@@ -81,7 +88,9 @@ def read_variables(texts: Sequence[str], files: Sequence[str]) -> dict[str, str]
     for name in (text for text in texts if "=" not in text):
         if name not in os.environ:
             raise ConfigError(
-                f"--env: no such variable: {name!r}", code="MX1004", hint="NAME=VALUE makes one"
+                f"--env: environment variable {name!r} is not set",
+                code="MX1004",
+                hint="set a value with --env NAME=VALUE",
             )
         variables[name] = os.environ[name]
     return variables | parse_variables(text for text in texts if "=" in text)

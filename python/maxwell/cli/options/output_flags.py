@@ -44,11 +44,11 @@ def common_options(command: Command) -> Command:
         ),
         click.option(
             "--no-progress", is_flag=True, expose_value=False, callback=_set("progress", False),
-            help="Show nothing while a run goes on.",
+            help="Hide progress output.",
         ),
         click.option(
             "-v", "--verbose", count=True, expose_value=False, callback=_add_verbosity,
-            help="Log what is done to standard error; -vv logs everything.",
+            help="Log to standard error; use -vv for debug logs.",
         ),
         click.option(
             "-q", "--quiet", is_flag=True, expose_value=False, callback=_set("quiet", True),
@@ -62,9 +62,9 @@ def common_options(command: Command) -> Command:
 def _set(name: str, value: bool) -> Callable[[click.Context, click.Parameter, bool], None]:
     """Returns a click callback that sets a `Settings` attribute if its flag is given."""
 
-    def callback(context: click.Context, parameter: click.Parameter, given: bool) -> None:
+    def callback(context: click.Context, parameter: click.Parameter, is_set: bool) -> None:
         del parameter
-        if given:
+        if is_set:
             setattr(context.ensure_object(Settings), name, value)
 
     return callback

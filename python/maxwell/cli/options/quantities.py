@@ -44,7 +44,7 @@ class Quantity(Parameter):
             except ConfigError as error:
                 self.fail(f"{error.message}; {error.hint}", param, ctx)
         if not math.isfinite(number):
-            self.fail(f"{value!r} is not a number of {self.name}", param, ctx)
+            self.fail(f"expected a finite number of {self.name}, got {value!r}", param, ctx)
         return number
 
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 _DASHES: Final = "maxwell.words_after_dashes"
 _MODULES: Final = ("pypi:", "samples:", "cache:")
 _WASM_MAGIC: Final = b"\0asm"
-_TARGET_HINT: Final = "give a fleet file (.toml), a module (.wasm), or a command after `--`"
+_TARGET_HINT: Final = "pass a fleet file (.toml), a module (.wasm), or a command after `--`"
 _HINT_WIDTH: Final = 50
 """Maximum length of a command quoted in a hint."""
 
@@ -71,8 +71,8 @@ def _missing_dashes_error(context: click.Context, words: Sequence[str]) -> Hinte
     command_line = shlex.join(words)
     shown = command_line if len(command_line) <= _HINT_WIDTH else f"{shlex.quote(words[0])} …"
     return HintedUsage(
-        f"{words[0]} is a program: a command stands after `--`",
-        f"maxwell {context.info_name} [OPTIONS] -- {shown}",
+        f"missing `--` before the command {words[0]}",
+        f"use `maxwell {context.info_name} [OPTIONS] -- {shown}`",
     )
 
 
@@ -114,7 +114,7 @@ def is_fleet(target: str) -> bool:
             return file.read(len(_WASM_MAGIC)) != _WASM_MAGIC
     except OSError as error:
         raise ModuleError(
-            f"cannot read: {target}: {error.strerror}",
+            f"failed to read {target}: {error.strerror}",
             code="MX1101",
             hint=_TARGET_HINT,
         ) from error
