@@ -20,8 +20,8 @@ from maxwell.errors import ConfigError, near_miss
 NS_PER_S: Final = 1_000_000_000
 PPM: Final = 1_000_000  # A ratio of one, in parts per million.
 
-# Largest values accepted: far above any machine, far below u64 so that sums and products with
-# ppm stay in the kernel's types. 10^12 J would run a kilowatt server for 30 years.
+# Maximum accepted values. They exceed any real machine's needs, but keep sums and products with
+# ppm within the kernel's integer types. 10^12 J would run a kilowatt server for 30 years.
 ENERGY_UJ_MAX: Final = 10**18
 POWER_MW_MAX: Final = 10**12
 DURATION_NS_MAX: Final = 10**18
@@ -246,7 +246,7 @@ def _parse(text: object, *, kind: str, what: str, value_max: int) -> int:
         )
     if not isinstance(text, str):
         raise ConfigError(
-            f"{what}: expected a text with a unit, got {type(text).__name__}",
+            f"{what}: expected a string with a unit, got {type(text).__name__}",
             code="MX1004",
             hint=f'write it as "{example}"',
         )
@@ -255,7 +255,7 @@ def _parse(text: object, *, kind: str, what: str, value_max: int) -> int:
     if match is None:
         separated = _COMMAS.fullmatch(plain)
         raise ConfigError(
-            f"{what}: not {_article(kind)}: {_quote(text)}",
+            f"{what}: invalid {kind} {_quote(text)}",
             code="MX1005",
             hint=f'write a number and a unit, such as "{example}"'
             if separated is None
@@ -270,7 +270,7 @@ def _parse(text: object, *, kind: str, what: str, value_max: int) -> int:
         )
     if unit not in units:
         raise ConfigError(
-            f"{what}: {unit!r} is not a unit of {kind}: {_quote(text)}",
+            f"{what}: invalid {kind} {_quote(text)}: unexpected unit {unit!r}",
             code="MX1005",
             hint=_unit_hint(unit, kind=kind, number=number),
         )
@@ -280,7 +280,7 @@ def _parse(text: object, *, kind: str, what: str, value_max: int) -> int:
         raise ConfigError(
             f"{what}: must not be negative: {_quote(text)}",
             code="MX1006",
-            hint=f'such as "{example}"',
+            hint=f'use a value such as "{example}"',
         )
     numerator, denominator = value.as_integer_ratio()
     scaled, rest = divmod(numerator * units[unit], denominator)
@@ -289,9 +289,9 @@ def _parse(text: object, *, kind: str, what: str, value_max: int) -> int:
         raise _range_error(text, kind, what, value_max)
     if rest:
         raise ConfigError(
-            f"{what}: {_quote(text)} is finer than 1 {smallest}",
+            f"{what}: {_quote(text)} is not a multiple of 1 {smallest}",
             code="MX1006",
-            hint=f"Maxwell counts {kind} in whole {smallest}",
+            hint=f"round the {kind} to a whole number of {smallest}",
         )
     assert 0 <= scaled <= value_max
     return scaled
@@ -299,7 +299,7 @@ def _parse(text: object, *, kind: str, what: str, value_max: int) -> int:
 
 def _range_error(text: str, kind: str, what: str, value_max: int) -> ConfigError:
     return ConfigError(
-        f"{what}: {_quote(text)} is beyond the largest {kind}, {_format_by_kind(value_max, kind)}",
+        f"{what}: {_quote(text)} exceeds the maximum {kind} of {_format_by_kind(value_max, kind)}",
         code="MX1006",
         hint="check the unit",
     )
@@ -336,7 +336,7 @@ def _separators_hint(number: str, unit: str) -> str:
         written = f"{re.sub(r'[^0-9+-]', '', head)}.{tail}"
         if len(tail) != 3 or "." in head:
             return f'write "{written} {unit}"'
-        return f'write "{written} {unit}" or "{whole} {unit}": a comma is read as either'
+        return f'write "{written} {unit}" or "{whole} {unit}": the comma is ambiguous'
     return f'write "{whole} {unit}"'
 
 
@@ -356,15 +356,11 @@ def _unit_hint(unit: str, *, kind: str, number: str) -> str:
     close = near_miss(unit, units)
     if close is not None:
         return f'did you mean "{number} {close}"? Units are case-sensitive'
-    return f"units: {', '.join(units)}; for example {number} {base}"
+    return f"use one of {', '.join(units)}; for example {number} {base}"
 
 
 def _quote(text: str) -> str:
     return repr(text if len(text) <= _TEXT_LENGTH_MAX else text[:_TEXT_LENGTH_MAX] + "…")
-
-
-def _article(kind: str) -> str:
-    return f"an {kind}" if kind[0] in "aeiou" else f"a {kind}"
 
 
 def _format_by_kind(value: int, kind: str) -> str:

@@ -37,26 +37,38 @@ def test_bom_encodings_and_line_endings_are_accepted(tmp_path: Path, data: bytes
 
 # name: (original text, replacement, line number, expected message, expected hint)
 TYPO_CASES = {
-    "fence": ("# 5 °C", "```toml", 1, "a Markdown fence: ```toml", "delete this line"),
-    "last fence": ('["é"]\n', '["é"]\n```\n', 7, "a Markdown fence", "delete this line"),
-    "no-break space": ("name =", "name\u00a0=", 3, "no-break space (U+00A0) in column 5", "blank"),
-    "indented": ("name =", "\u3000name =", 3, "ideographic space (U+3000) in column 1", "blank"),
-    "invisible": ("name =", "\u200bname =", 3, "zero width space (U+200B)", "blank"),
-    "no closing quote": ('"p"', '"p', 3, 'no closing quote: name = "p', ""),
-    "no closing apostrophe": ('"p"', "'p", 3, "no closing quote: name = 'p", ""),
-    "no closing quotes": ('"p"', '"""p', 3, 'no closing quote: name = """p', ""),
-    "no opening quote": ('"p"', 'p"', 3, 'no opening quote: name = p"', ""),
-    "no quotes": ('"p"', "p", 3, "a text without quotes", 'write name = "p"'),
-    "curly quotes": ('"p"', "“p”", 3, "a typographic quote, “", 'plain quotes: "text"'),
-    "bare quantity": ('"5 J"', "5 J", 5, "a quantity without quotes", 'write funds = "5 J"'),
-    "comma": ('funds = "5 J"', "urgency = 0,5", 5, "a comma in a number", "urgency = 0.5"),
-    "colon": ("name =", "name:", 3, "a colon after a key", 'write name = "p"'),
-    "capital": ('funds = "5 J"', "top_up = True", 5, "not a value", "top_up = true"),
-    "twice": ('funds = "5 J"', 'name = "q"', 5, "there already", ""),
-    "backslash": ('"5 J"', '"C:\\Users"', 5, "a backslash", "single quotes"),
-    "no value": ('"5 J"', "", 5, "a key without a value", ""),
-    "comma at the end": ('"5 J"', '"5 J",', 5, "more after a value", ""),
-    "utf-16 without mark": ("x.wasm", "x\0wasm", 4, "a NUL character", "save it as UTF-8"),
+    "fence": ("# 5 °C", "```toml", 1, "Markdown code fence: ```toml", "delete the opening"),
+    "last fence": ('["é"]\n', '["é"]\n```\n', 7, "Markdown code fence", "delete the opening"),
+    "no-break space": (
+        "name =",
+        "name\u00a0=",
+        3,
+        "no-break space (U+00A0) in column 5",
+        "regular space",
+    ),
+    "indented": (
+        "name =",
+        "\u3000name =",
+        3,
+        "ideographic space (U+3000) in column 1",
+        "regular space",
+    ),
+    "invisible": ("name =", "\u200bname =", 3, "zero width space (U+200B)", "regular space"),
+    "no closing quote": ('"p"', '"p', 3, 'missing closing quote: name = "p', ""),
+    "no closing apostrophe": ('"p"', "'p", 3, "missing closing quote: name = 'p", ""),
+    "no closing quotes": ('"p"', '"""p', 3, 'missing closing quote: name = """p', ""),
+    "no opening quote": ('"p"', 'p"', 3, 'missing opening quote: name = p"', ""),
+    "no quotes": ('"p"', "p", 3, "unquoted string", 'write name = "p"'),
+    "curly quotes": ('"p"', "“p”", 3, "typographic quote “", 'straight quotes: "text"'),
+    "bare quantity": ('"5 J"', "5 J", 5, "unquoted quantity", 'write funds = "5 J"'),
+    "comma": ('funds = "5 J"', "urgency = 0,5", 5, "comma in a number", "urgency = 0.5"),
+    "colon": ("name =", "name:", 3, "expected '=' after the key, got ':'", 'write name = "p"'),
+    "capital": ('funds = "5 J"', "top_up = True", 5, "invalid boolean", "top_up = true"),
+    "twice": ('funds = "5 J"', 'name = "q"', 5, "duplicate key", ""),
+    "backslash": ('"5 J"', '"C:\\Users"', 5, "invalid escape sequence", "single quotes"),
+    "no value": ('"5 J"', "", 5, "missing value", ""),
+    "comma at the end": ('"5 J"', '"5 J",', 5, "unexpected text after the value", ""),
+    "utf-16 without mark": ("x.wasm", "x\0wasm", 4, "NUL character", "save the file as UTF-8"),
     "comma in a quantity": ('"5 J"', '"1,5 J"', 5, "'1,5 J'", 'write "1.5 J"'),
 }
 
@@ -76,9 +88,11 @@ def test_typo_error_reports_line_and_cause(tmp_path: Path, name: str) -> None:
 
 def test_legacy_encoding_error_reports_line(tmp_path: Path) -> None:
     (tmp_path / "f.toml").write_bytes(FILE.encode("latin-1"))
-    with pytest.raises(ConfigError, match=r"f\.toml:1: not UTF-8 at byte 4: b'\\xb0'") as caught:
+    with pytest.raises(
+        ConfigError, match=r"f\.toml:1: invalid UTF-8 at byte 4: b'\\xb0'"
+    ) as caught:
         load_fleet(tmp_path / "f.toml")
-    assert "save it as UTF-8" in (caught.value.hint or "")
+    assert "save the file as UTF-8" in (caught.value.hint or "")
 
 
 def test_key_line_lookup_ignores_string_contents() -> None:

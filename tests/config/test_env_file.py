@@ -78,7 +78,7 @@ def test_reads_process_substitution():
         ("A=${B:-s3cret", "missing closing brace"),
         ("A=${NOT_SET_ANYWHERE:?s3cret}", "NOT_SET_ANYWHERE is not set"),
         ("A=s3cret\0", "NUL"),
-        ("A=s3cret\udce9", r"not UTF-8 at byte \d+$"),
+        ("A=s3cret\udce9", r"invalid UTF-8 at byte \d+$"),
         pytest.param("A=" + "${B:-" * 5_000, "nested", id="nested"),
         pytest.param("A=" + "s3cret" * 30_000, "128 KiB", id="long"),
     ],
@@ -91,7 +91,7 @@ def test_errors_name_the_line_but_not_the_value(read, line, reason):
 
 @pytest.mark.parametrize("path", ["/dev/zero", "/", "/nonexistent/.env"])
 def test_unreadable_or_endless_file_is_rejected(path):
-    with pytest.raises(ConfigError, match=f"cannot read environment file: {path}: "):
+    with pytest.raises(ConfigError, match=f"failed to read environment file {path}: "):
         read_env_file(Path(path))
 
 

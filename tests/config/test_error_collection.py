@@ -45,8 +45,9 @@ stdin = "gone"
 """
 ERRORS_BY_LINE = {
     2: "budgte", 5: "fund", 6: "escrow", 10: "no sponsor 't'", 11: "prim", 12: "no unit",
-    14: "not a name", 16: "no unit", 17: "no reward 'q'", 20: "no account 'labs'", 21: "empty",
-    22: "out of range", 23: "a list of texts", 24: "'5x'", 25: "gone", 26: "gone",
+    14: "invalid name", 16: "no unit", 17: "unknown reward 'q'",
+        20: "unknown account 'labs'", 21: "empty",
+    22: "out of range", 23: "a list of strings", 24: "'5x'", 25: "gone", 26: "gone",
 }  # fmt: skip
 
 
@@ -73,7 +74,7 @@ def test_invalid_funds_do_not_cause_budget_error(tmp_path: Path) -> None:
     """A placeholder for invalid funds does not cause a spurious budget error."""
     text = '[node]\nbudget = "5 J"\n[[process]]\nname = "p"\nmodule = "x"\nfunds = "5j"\n'
     (tmp_path / "f.toml").write_text(text)
-    with pytest.raises(ConfigError, match="'j' is not a unit") as caught:
+    with pytest.raises(ConfigError, match="unexpected unit 'j'") as caught:
         load_fleet(tmp_path / "f.toml")
     assert caught.value.more == ()
 
@@ -173,7 +174,7 @@ def test_table_limit_is_checked_before_validation(tmp_path: Path, kind: str) -> 
 def test_deeply_dotted_key_is_rejected_before_parsing(tmp_path: Path) -> None:
     """TOML parser memory is quadratic in key depth: a 120 KB dotted key used 7 GB."""
     (tmp_path / "f.toml").write_text("[node]\n" + "a." * 60_000 + "a = 1\n")
-    with pytest.raises(ConfigError, match=r"f\.toml:2: a key of more than 8 parts"):
+    with pytest.raises(ConfigError, match=r"f\.toml:2: dotted key has more than 8 parts"):
         load_fleet(tmp_path / "f.toml")
     # Dots inside a string do not form a key.
     text = f'[[process]]\nname = "p"\nmodule = "x"\nargs = ["{"1." * 100}"] # {"a." * 100}\n'

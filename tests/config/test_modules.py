@@ -44,8 +44,8 @@ def test_paths(tmp_path: Path) -> None:
     assert resolve_module(str(tmp_path / "leech.wasm"), tmp_path / "x") == tmp_path / "leech.wasm"
     error = resolve_error("leach.wasm", tmp_path)
     assert (error.code, error.hint) == ("MX1101", "did you mean 'leech.wasm'?")
-    assert "is a folder" in resolve_error(".", tmp_path).message
-    assert "there is no folder" in str(resolve_error("no/x.wasm", tmp_path).hint)
+    assert "is a directory" in resolve_error(".", tmp_path).message
+    assert "/no does not exist" in str(resolve_error("no/x.wasm", tmp_path).hint)
 
 
 def test_package_name_is_normalized(site: Path) -> None:
@@ -58,7 +58,7 @@ def test_ambiguous_path_suffix_is_rejected(site: Path) -> None:
     assert resolve_module("pypi:yowasp-demo/a/tool.wasm", site) == site / "demo/a/tool.wasm"
     error = resolve_error("pypi:yowasp-demo/tool.wasm", site)
     assert error.code == "MX1103"
-    assert error.hint == "give more of the path: demo/a/tool.wasm, demo/b/tool.wasm"
+    assert error.hint == "use a more specific path: demo/a/tool.wasm, demo/b/tool.wasm"
     assert "2 files" in error.message
 
 
@@ -72,7 +72,7 @@ def test_missing_package_falls_back_to_cache(tmp_path: Path) -> None:
     error = resolve_error("pypi:no-such-thing/x.wasm", tmp_path)
     assert error.code == "MX1102"
     assert error.hint is not None
-    assert f"`{sys.executable} -m pip install no-such-thing`, or put it at " in error.hint
+    assert f"`{sys.executable} -m pip install no-such-thing`, or copy the file to " in error.hint
     cached = tmp_path / "cache/pypi/no-such-thing/x.wasm"
     assert str(cached) in error.hint
     cached.parent.mkdir(parents=True)
@@ -115,7 +115,7 @@ def test_cache_references(tmp_path: Path) -> None:
     assert found == tmp_path / "fleet/python.wasm"
     assert resolve_error("cache:fleet/pyhton.wasm", tmp_path, environ).hint is not None
     assert resolve_folder("cache:fleet", tmp_path / "x", environ=environ) == tmp_path / "fleet"
-    with pytest.raises(ModuleError, match="no such folder") as caught:
+    with pytest.raises(ModuleError, match="no such directory") as caught:
         resolve_folder("cache:gone", tmp_path, environ=environ)
     assert "MAXWELL_CACHE_DIR" in str(caught.value.hint)
 
@@ -130,7 +130,7 @@ def test_relative_cache_directory_is_made_absolute(
 def test_package_directory_references(site: Path) -> None:
     assert resolve_folder("pypi:yowasp-demo/a", site) == site / "demo/a"
     assert resolve_folder("pypi:yowasp-demo/demo", site) == site / "demo"
-    with pytest.raises(ModuleError, match="no folder 'share'") as caught:
+    with pytest.raises(ModuleError, match="no directory 'share'") as caught:
         resolve_folder("pypi:yowasp-demo/share", site)
     assert caught.value.code == "MX1103"
     with pytest.raises(ModuleError) as caught:

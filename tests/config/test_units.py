@@ -49,7 +49,7 @@ PARSERS = {
 )
 def test_energy(text: str, expected: int | None) -> None:
     if expected is None:
-        with pytest.raises(ConfigError, match="finer than"):
+        with pytest.raises(ConfigError, match="not a multiple of"):
             units.parse_energy_uj(text, what="x")
     else:
         assert units.parse_energy_uj(text, what="x") == expected
@@ -88,24 +88,30 @@ def test_other_kinds(parse: Callable[..., int], text: str, expected: int) -> Non
         (units.parse_energy_uj, 2.5, "MX1005", "2.5 has no unit", '"2.5 J"'),
         (units.parse_energy_uj, Decimal("2.5"), "MX1005", "2.5 has no unit", '"2.5 J"'),
         (units.parse_energy_uj, "5", "MX1005", "'5' has no unit", '"5 J"'),
-        (units.parse_energy_uj, "10 W", "MX1005", "'W' is not a unit", "measures power"),
-        (units.parse_energy_uj, "5 j", "MX1005", "'j' is not a unit", '"5 J"'),
+        (units.parse_energy_uj, "10 W", "MX1005", "unexpected unit 'W'", "measures power"),
+        (units.parse_energy_uj, "5 j", "MX1005", "unexpected unit 'j'", '"5 J"'),
         (units.parse_energy_uj, "1,5 J", "MX1005", "'1,5 J'", 'write "1.5 J"'),
         (units.parse_energy_uj, "1,500 J", "MX1005", "'1,500 J'", '"1.500 J" or "1500 J"'),
         (units.parse_energy_uj, "1.234,5 J", "MX1005", "'1.234,5 J'", '"1234.5 J"'),
         (units.parse_energy_uj, "1,234.5 J", "MX1005", "'1,234.5 J'", '"1234.5 J"'),
         (units.parse_energy_uj, "1.234.567 J", "MX1005", "'1.234.567 J'", '"1234567 J"'),
-        (units.parse_energy_uj, "10 mj", "MX1005", "'mj' is not a unit", '"10 mJ" or "10 MJ"'),
+        (units.parse_energy_uj, "10 mj", "MX1005", "unexpected unit 'mj'", '"10 mJ" or "10 MJ"'),
         (units.parse_energy_uj, "", "MX1005", "''", "number and a unit"),
         (units.parse_energy_uj, "J", "MX1005", "'J'", "number and a unit"),
         (units.parse_energy_uj, "nan J", "MX1005", "'nan J'", "number and a unit"),
         (units.parse_energy_uj, "inf J", "MX1005", "'inf J'", "number and a unit"),
         (units.parse_energy_uj, "٣ J", "MX1005", "'٣ J'", "number and a unit"),
         (units.parse_energy_uj, "-1 J", "MX1006", "must not be negative: '-1 J'", "5 J"),
-        (units.parse_energy_uj, "1e30 J", "MX1006", "'1e30 J' is beyond", "unit"),
-        (units.parse_energy_uj, "1e999 J", "MX1006", "'1e999 J' is beyond", "unit"),
-        (units.parse_energy_uj, "1e-999 J", "MX1006", "finer than 1 uJ", "whole uJ"),
-        (units.parse_energy_uj, "0.1 uJ", "MX1006", "finer than 1 uJ", "whole uJ"),
+        (units.parse_energy_uj, "1e30 J", "MX1006", "'1e30 J' exceeds", "unit"),
+        (units.parse_energy_uj, "1e999 J", "MX1006", "'1e999 J' exceeds", "unit"),
+        (
+            units.parse_energy_uj,
+            "1e-999 J",
+            "MX1006",
+            "not a multiple of 1 uJ",
+            "whole number of uJ",
+        ),
+        (units.parse_energy_uj, "0.1 uJ", "MX1006", "not a multiple of 1 uJ", "whole number of uJ"),
         (units.parse_energy_uj, "1" * 200 + " J", "MX1005", "1111", "number and a unit"),
         (units.parse_energy_uj, None, "MX1004", "NoneType", "5 J"),
         (units.parse_energy_uj, True, "MX1004", "bool", "5 J"),
@@ -115,7 +121,7 @@ def test_other_kinds(parse: Callable[..., int], text: str, expected: int) -> Non
         (units.parse_duration_ns, "5 M", "MX1005", "'M'", "units: ns"),
         (units.parse_duration_ns, "30m1h", "MX1005", "'30m1h'", "number and a unit"),
         (units.parse_duration_ns, "1h1h", "MX1005", "'1h1h'", "number and a unit"),
-        (units.parse_duration_ns, "277777h777m", "MX1006", "beyond the largest", "unit"),
+        (units.parse_duration_ns, "277777h777m", "MX1006", "exceeds the maximum", "unit"),
         (units.parse_power_mw, "5 J", "MX1005", "'J'", "measures energy"),
         (units.parse_cost_microusd, "0.50", "MX1005", "'0.50' has no unit", '"0.50 USD"'),
         (units.parse_cost_microusd, "5 EUR", "MX1005", "'EUR'", "units: uUSD"),

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from maxwell.config.single_process import single_module
     from maxwell.config.validation import check_fleet, fleet_warnings
 
-_HOMES: Final = {
+_EXPORTS: Final = {
     "maxwell.config.validation": (
         "check_fleet",
         "fleet_warnings",
@@ -53,7 +53,7 @@ _HOMES: Final = {
     ),
     "maxwell.config.single_process": ("single_module",),
 }
-__getattr__, __dir__ = lazy_names(__name__, _HOMES)
+__getattr__, __dir__ = lazy_names(__name__, _EXPORTS)
 
 __all__ = [
     "AccountConfig",

@@ -12,14 +12,14 @@ if TYPE_CHECKING:
     from maxwell.config.top_level_tables import Tables
 
 _HINTS: Final = {
-    "process": "`maxwell submit FLEET.toml` hands processes to the node when it is up",
-    "account": "`maxwell account new` opens one when the node is up, and it stays",
+    "process": "start the node, then submit processes with `maxwell submit FLEET.toml`",
+    "account": "start the node, then create a persistent account with `maxwell account new`",
 }
 """Tables that a daemon's configuration may not contain, with a hint for each."""
 _RUN_ONLY_KEYS: Final = {
-    "duration": "a node stays up until it is stopped",
-    "deterministic": "a node lives on the real clock",
-    "quality_bits_per_joule": "a node forgets who has ended, and what that was worth",
+    "duration": "a daemon runs until it is stopped",
+    "deterministic": "a daemon runs in real time",
+    "quality_bits_per_joule": "a daemon does not retain the scores of exited processes",
 }
 """`[node]` keys that apply only to standalone runs, with the reason."""
 
@@ -33,26 +33,30 @@ def check_node_file(top: Table, tables: Tables, rewards: Iterable[RewardConfig])
         if not reward.pays_credits:
             table.report_error(
                 "pays",
-                "pays: a multiple of its cost, and nobody is here to try it",
+                "pays: a node configuration requires a fixed price, because there is no process "
+                "to measure the cost with",
                 code="MX1021",
-                hint='say what it pays, such as pays = "5 mJ"',
+                hint='set a fixed price, such as pays = "5 mJ"',
             )
         if table.has("deadline"):
             table.report_error(
                 "deadline",
-                "deadline: it counts from the start of a run, and a node starts again",
+                "deadline: not supported in a node configuration: deadlines are relative to the "
+                "start of a run",
                 code="MX1009",
-                hint="drop it, and take the reward out of the file when it is over",
+                hint="remove deadline, and delete the reward when it is no longer needed",
             )
     for key, hint in _HINTS.items():
         if top.has(key):
-            top.report_error(key, f"the file of a node has no {key}", code="MX1009", hint=hint)
+            top.report_error(
+                key, f"[[{key}]] is not supported in a node configuration", code="MX1009", hint=hint
+            )
     node = tables.by_name["node", ""]
     for key, reason in _RUN_ONLY_KEYS.items():
         if node.has(key):
             node.report_error(
                 key,
-                f"{key}: {reason}",
+                f"{key}: not supported in a node configuration: {reason}",
                 code="MX1009",
-                hint=f"drop it; `maxwell run` takes a fleet with {key}",
+                hint=f"remove {key}, or run the fleet with `maxwell run`",
             )

@@ -71,12 +71,12 @@ def resolve_funds(
         if account is not None and not draft.table.has("account"):
             draft.table.report_error(
                 "name",
-                f"an account is named {account.name!r} too",
+                f"name conflicts with account {account.name!r}",
                 code="MX1007",
-                hint=f'add account = "{account.name}" to the process, or rename one',
+                hint=f'add account = "{account.name}" to the process, or rename the process',
             )
-        share = None if draft.funds_given else shares.get(draft.config.account)
-        if share is None and not draft.funds_given:
+        share = None if draft.has_explicit_funds else shares.get(draft.config.account)
+        if share is None and not draft.has_explicit_funds:
             by_default.append(draft.config.name)
         config = draft.config
         if share is not None:
@@ -117,7 +117,7 @@ def _default_shares(
     claimed: Counter[str] = Counter()
     unfunded_counts: Counter[str] = Counter()
     for draft in drafts:
-        if draft.funds_given:
+        if draft.has_explicit_funds:
             claimed[draft.config.account] += draft.config.funds_uj
         else:
             unfunded_counts[draft.config.account] += 1
@@ -139,9 +139,10 @@ def fund_default_budgets(fleet: FleetConfig) -> FleetConfig:
     A process has a default budget if it sets `energy_max` or `spend_max`, but neither `funds` nor
     `top_up`.
 
-    If the fleet has a budget, these processes share what the others leave of it, and pay for their
-    model calls from it. Otherwise each gets its whole default budget, and the energy of its calls
-    is limited by `energy_max` alone. An account with an income refills from that income.
+    If the fleet has a budget, these processes share its unallocated part and pay for their model
+    calls from that share. Otherwise each process gets its whole default budget, and only
+    `energy_max` limits the energy of its calls. Accounts with an income get no extra credits,
+    because they refill their processes from that income.
     """
     node = fleet.node
     with_income = fleet.income_shares_ppm if node.power_mw is not None else {}
@@ -152,7 +153,7 @@ def fund_default_budgets(fleet: FleetConfig) -> FleetConfig:
     if node.budget_uj is not None:
         spare_uj = max(0, node.budget_uj - fleet.opening_uj - resolve_prices(fleet, {}).escrows_uj)
     additions: Counter[str] = Counter()
-    # The smallest limits come first, so that the others share what those cannot use.
+    # Allocate the smallest limits first, so that their unused shares go to the other processes.
     refilled.sort(key=lambda p: (p.energy_max_uj is None, p.energy_max_uj))
     for index, process in enumerate(refilled):
         share_uj = (process.default_budget_uj or 0) - process.funds_uj

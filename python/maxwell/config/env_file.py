@@ -121,9 +121,9 @@ def _read(path: Path) -> str:
             raise OSError("larger than 1 MiB")
     except OSError as error:
         raise ConfigError(
-            f"cannot read environment file: {path}: {error.strerror or error}",
+            f"failed to read environment file {path}: {error.strerror or error}",
             code="MX1002",
-            hint="give the path of a file of NAME=value lines, such as .env",
+            hint="specify a file of NAME=value lines, such as .env",
         ) from error
     try:
         return decode_text(data, name=str(path))

@@ -31,9 +31,9 @@ def read_heat(table: Table, base_dir: Path) -> HeatConfig:
     if table.has("peak") and sensor != SIMULATED:
         table.fail(
             "peak",
-            "only a simulated part has a peak",
+            "peak: requires a simulated sensor",
             code="MX1009",
-            hint=f'set sensor = "{SIMULATED}", or drop peak: a real part shows its own',
+            hint=f'set sensor = "{SIMULATED}", or remove peak',
         )
     peak = table.integer("peak", default=peak_default(trip), minimum=inlet + 10, maximum=PEAK_C_MAX)
     return HeatConfig(

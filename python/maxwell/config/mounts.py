@@ -48,7 +48,7 @@ def read_dirs(table: Table, base_dir: Path) -> tuple[DirConfig, ...]:
     dirs.sort(key=lambda entry: entry.guest)
     for one, other in pairwise(dirs):
         if one.guest == other.guest:
-            table.fail("dirs", f"dirs: {one.guest} is given twice", code="MX1015")
+            table.fail("dirs", f"dirs: duplicate guest path {one.guest}", code="MX1015")
     return tuple(dirs)
 
 
@@ -73,8 +73,8 @@ def read_stdin(table: Table, base_dir: Path) -> Path | bytes | None:
     except ModuleError as error:
         table.fail("stdin", f"stdin: {error.message}", code="MX1015", hint=error.hint)
     except OSError as error:
-        hint = "the file must be readable by whoever runs the fleet"
-        table.fail("stdin", f"stdin: cannot read: {error}", code="MX1015", hint=hint)
+        hint = "make the file readable by the user that runs the fleet"
+        table.fail("stdin", f"stdin: failed to read file: {error}", code="MX1015", hint=hint)
 
 
 def _from_table(table: Table, guest: str, entry: object, base_dir: Path) -> DirConfig:
@@ -86,7 +86,7 @@ def _from_table(table: Table, guest: str, entry: object, base_dir: Path) -> DirC
             "dirs",
             f"dirs: expected a path for {guest!r}, got {type(entry).__name__}",
             code="MX1004",
-            hint='such as dirs = { "/work" = "data" }',
+            hint='map guest paths to host paths, such as dirs = { "/work" = "data" }',
         )
     fields = cast(Mapping[str, object], entry)
     for key in fields:
@@ -101,9 +101,9 @@ def _from_table(table: Table, guest: str, entry: object, base_dir: Path) -> DirC
     if not isinstance(host, str) or not isinstance(read_only, bool):
         table.fail(
             "dirs",
-            f"dirs: {guest}: host must be a text and read_only true or false",
+            f"dirs: {guest}: host must be a string and read_only must be a boolean",
             code="MX1004",
-            hint='such as { host = "data", read_only = true }',
+            hint='use a table such as { host = "data", read_only = true }',
         )
     return _make_mount(table, host, guest, read_only=read_only, base_dir=base_dir)
 
@@ -114,7 +114,7 @@ def _from_text(table: Table, text: str, base_dir: Path) -> DirConfig:
     if not colon:
         table.fail(
             "dirs",
-            f"dirs: no guest path: {text!r}",
+            f"dirs: missing guest path in {text!r}",
             code="MX1015",
             hint='write "host:guest" or "host:guest:ro", such as "data:/work:ro"',
         )
@@ -134,12 +134,12 @@ def _make_mount(
     if not path.is_absolute() or ".." in path.parts or not guest.isprintable():
         table.fail(
             "dirs",
-            f"dirs: not an absolute guest path: {guest!r}",
+            f"dirs: invalid guest path {guest!r}",
             code="MX1015",
-            hint='guest paths start with "/", without ".."; the order in a list is host:guest',
+            hint='use an absolute path without ".."; list entries have the form host:guest',
         )
     if not host or "\0" in host:
-        table.fail("dirs", f"dirs: no host path for {guest!r}", code="MX1015")
+        table.fail("dirs", f"dirs: missing or invalid host path for {guest!r}", code="MX1015")
     try:
         directory = resolve_folder(host, base_dir)
     except ModuleError as error:

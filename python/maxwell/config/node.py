@@ -83,7 +83,7 @@ def parse_node(
 
 def read_node(table: Table, cpus: int) -> NodeConfig:
     """Parses `[node]` for a machine with `cpus` available CPUs."""
-    table.exclusive("power", "budget", hint="a run has a power cap or an energy budget; keep one")
+    table.exclusive("power", "budget", hint="set either a power cap or an energy budget")
     deterministic = table.boolean("deterministic", default=False)
     timed, slice_ns = _metering(table, deterministic=deterministic)
     cells = table.integer(
@@ -144,31 +144,31 @@ def _metering(table: Table, *, deterministic: bool) -> tuple[bool, int | None]:
     if timed and deterministic:
         table.report_error(
             "metering",
-            "a deterministic run counts what guests do",
+            "metering: a deterministic run requires counted metering",
             code="MX1009",
-            hint='leave it out, or set metering = "counted"',
+            hint='remove metering, or set metering = "counted"',
         )
     elif timed and counted_only:
         table.report_error(
             counted_only[0],
-            "timed guests have no fuel",
+            f"{counted_only[0]}: requires counted metering",
             code="MX1009",
-            hint='leave it out and set `slice`, or set metering = "counted"',
+            hint='use `slice` instead, or set metering = "counted"',
         )
     slice_ns = table.duration_ns("slice", default=None, minimum=SLICE_NS_MIN)
     if slice_ns is not None and not timed:
         table.report_error(
             "slice",
-            "only timed guests have slices of a given time",
+            "slice: requires timed metering",
             code="MX1009",
             hint='set metering = "timed", or set `slice_quanta`',
         )
     elif slice_ns is not None and slice_ns > SLICE_NS_MAX:
         table.report_error(
             "slice",
-            "nobody else would run for too long",
+            f"slice: out of range: {table.raw('slice')!r}",
             code="MX1006",
-            hint="give at most 100 ms",
+            hint="use at most 100 ms; longer slices would starve other processes",
         )
     return timed, slice_ns
 
@@ -192,5 +192,9 @@ def parse_energy_max(text: str) -> int:
     """
     limit_uj = parse_energy_uj(text, what="--energy-max")
     if not limit_uj:
-        raise ConfigError("--energy-max: must be above zero", code="MX1006", hint="such as 100kJ")
+        raise ConfigError(
+            "--energy-max: must be above zero",
+            code="MX1006",
+            hint="use a positive limit, such as 100kJ",
+        )
     return limit_uj

@@ -26,16 +26,16 @@ def read_model(table: Table) -> ModelConfig:
     if not (onnx or digest):
         table.report_error(
             None,
-            f"model {name!r} has neither onnx nor digest",
+            f"model {name!r} requires onnx or digest",
             code="MX1003",
-            hint='such as onnx = "digits.onnx", or digest = "…" of a registered model',
+            hint='set onnx to a file such as "digits.onnx", or digest to a registered model',
         )
     if digest and not _DIGEST.fullmatch(digest):
         table.report_error(
             "digest",
-            f"digest: not a digest: {digest[:80]!r}",
+            f"digest: invalid digest {digest[:80]!r}",
             code="MX1006",
-            hint="64 hexadecimal digits, as `maxwell model register` prints",
+            hint="use the 64 hexadecimal digits printed by `maxwell model register`",
         )
     security = table.integer(
         "security",
@@ -46,9 +46,9 @@ def read_model(table: Table) -> ModelConfig:
     if security not in SECURITY_LEVELS:
         table.report_error(
             "security",
-            f"security: {security} bits are not offered",
+            f"security: unsupported level of {security} bits",
             code="MX1006",
-            hint=" or ".join(map(str, SECURITY_LEVELS)),
+            hint=f"use {' or '.join(map(str, SECURITY_LEVELS))}",
         )
     return ModelConfig(
         name=name,

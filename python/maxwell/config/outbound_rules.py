@@ -35,9 +35,9 @@ def read_request(table: Table) -> RequestConfig:
         if not _METHOD.fullmatch(method) or method == "CONNECT":
             table.report_error(
                 "methods",
-                f"methods: not a method: {method!r}",
+                f"methods: unsupported HTTP method {method!r}",
                 code="MX1006",
-                hint='such as ["GET", "POST"]',
+                hint='use upper-case methods other than CONNECT, such as ["GET", "POST"]',
             )
     price = table.energy_uj("price", default=0)
     per_kib = table.energy_uj("price_per_kib", default=0)
@@ -46,7 +46,9 @@ def read_request(table: Table) -> RequestConfig:
     assert per_kib is not None
     assert timeout is not None
     if timeout > TIMEOUT_NS_MAX:
-        table.report_error("timeout", "timeout: out of range", code="MX1006", hint="at most 10 min")
+        table.report_error(
+            "timeout", "timeout: out of range", code="MX1006", hint="use at most 10 min"
+        )
     return RequestConfig(
         name=name,
         url=url,
@@ -71,10 +73,10 @@ def _check_url(table: Table, url: str) -> None:
     except InvalidUrl as error:
         table.report_error(
             "url",
-            f"url: {url[:200]!r}: {error}",
+            f"url: invalid URL {url[:200]!r}: {error}",
             code="MX1006",
-            hint='such as "https://api.example.com/v1/"',
+            hint='use a URL such as "https://api.example.com/v1/"',
         )
         return
     if "?" in target.path:
-        table.report_error("url", "url: a rule names a path, not a query", code="MX1006")
+        table.report_error("url", "url: must not contain a query string", code="MX1006")

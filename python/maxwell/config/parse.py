@@ -8,7 +8,7 @@ These defaults depend on other keys:
   rounded down. If the budget is too small, an equal share of the remaining budget.
 - A process with `energy_max` or `spend_max` but no `funds`: its account also holds a default budget
   (`energy_max`, otherwise 10 kJ), from which it refills the process's balance.
-- `budget` without `power`: the sum of all opening funds and escrows.
+- `budget` without `power`: the sum of all initial funds and escrows.
 - Sponsor `escrow`: the sum over its rewards of price times expected `results`.
 - `cells`: one per available CPU, or 1 in deterministic mode, whose results must not depend on the
   machine.
@@ -116,8 +116,8 @@ def read_fleet(file: Path) -> tuple[dict[str, object], str]:
         file,
         what="fleet file",
         such_as="fleet.toml",
-        too_long="for many equal processes use count",
-        form='a table is [[process]], a key is name = "text"; see `maxwell docs fleet-file`',
+        too_long="use count to define many identical processes",
+        form='write tables as [[process]] and keys as name = "text"; see `maxwell docs fleet-file`',
     )
 
 
@@ -134,12 +134,12 @@ def parse_fleet(
     """Validates and expands a fleet given as plain data.
 
     Args:
-        data: the tables of a fleet file; see docs/reference.
+        data: the tables of a fleet file; see docs/reference/fleet-file.md.
         base_dir: base directory for relative paths.
         source: origin shown in error messages; defaults to `fleet`.
         node_overrides: see `load_fleet`.
         cpus: number of CPUs available to workers; defaults to this process's CPU affinity.
-        funds_uj_max: opening funds of a process that does not set `funds`. None means 20 J, or an
+        funds_uj_max: initial funds of a process that does not set `funds`. None means 20 J, or an
             equal share of its account's explicit funds.
         use: see `load_fleet`.
 
@@ -172,7 +172,7 @@ def parse_fleet(
     elif top.raw("process") in ([], ()) if top.has("process") else not top.misspelt("process"):
         top.report_error(
             None,
-            "no process",
+            "no processes defined",
             code="MX1003",
             hint='add a [[process]] table with a name and a module = "x.wasm"',
         )
@@ -218,7 +218,7 @@ def _read_sponsor(table: Table, rewards: Mapping[str, Sequence[RewardConfig]]) -
         and all(reward.results for reward in sponsor_rewards)
     ):
         return SponsorConfig(name=name, escrow_uj=0, covers_results=True)
-    table.required("escrow", example='"30 J", or say how many results each reward expects')
+    table.required("escrow", example='"30 J", or set `results` on each reward of this sponsor')
     return SponsorConfig(name=name, escrow_uj=table.energy_uj("escrow", default=None) or 0)
 
 

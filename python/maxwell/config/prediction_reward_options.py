@@ -77,7 +77,9 @@ def parse_question(resolver: str, options: Mapping[str, object], *, what: str) -
     deadline_ns = None
     if deadline is not None:
         if not isinstance(deadline, str | int | float):
-            raise _invalid_option(what, "deadline", deadline, 'such as deadline = "30 s"')
+            raise _invalid_option(
+                what, "deadline", deadline, 'use a duration such as deadline = "30 s"'
+            )
         deadline_ns = parse_duration_ns(deadline, what=f"{what}: deadline")
     if resolver == "stream":
         return _stream(options, deadline_ns, what)
@@ -99,7 +101,7 @@ def _stream(options: Mapping[str, object], deadline_ns: int | None, what: str) -
         raise ConfigError(
             f"{what}: option 'file' is missing",
             code="MX1012",
-            hint='a stream needs the text that it feeds, such as file = "text.txt"',
+            hint='specify the text to predict, such as file = "text.txt"',
         )
     limit = None
     if "limit" in options:
@@ -122,7 +124,7 @@ def _alphabet(value: object, what: str) -> bytes:
         what,
         "alphabet",
         value,
-        'alphabet = "bytes", or two or more different ASCII characters such as alphabet = "01"',
+        'use "bytes", or two or more distinct ASCII characters such as alphabet = "01"',
     )
 
 
@@ -134,9 +136,11 @@ def _integer(
         value = int(value)
     low, high = bounds
     if not isinstance(value, int) or isinstance(value, bool) or not low <= value <= high:
-        raise _invalid_option(what, key, value, f"an integer from {low} to {high}")
+        raise _invalid_option(what, key, value, f"use an integer from {low} to {high}")
     return value
 
 
 def _invalid_option(what: str, key: str, value: object, hint: str) -> ConfigError:
-    return ConfigError(f"{what}: {key}: {str(value)[:64]!r}", code="MX1012", hint=hint)
+    return ConfigError(
+        f"{what}: {key}: invalid value {str(value)[:64]!r}", code="MX1012", hint=hint
+    )

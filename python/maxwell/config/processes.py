@@ -60,7 +60,7 @@ class ProcessDraft(NamedTuple):
 
     config: ProcessConfig
     table: Table
-    funds_given: bool
+    has_explicit_funds: bool
 
 
 def read_process(table: Table, base_dir: Path, *, funds_uj_default: int) -> list[ProcessDraft]:
@@ -74,10 +74,19 @@ def read_process(table: Table, base_dir: Path, *, funds_uj_default: int) -> list
         _check_command(table)
     else:
         _check_module(table)
-    table.exclusive("urgency", "bid_ppm", hint="bid by rule (urgency) or by number; keep one")
+    table.exclusive(
+        "urgency",
+        "bid_ppm",
+        hint="set either urgency for automatic bidding or bid_ppm for a fixed bid",
+    )
     module = table.text("module", default="")
     if table.has("module") and table.raw("module") == "":
-        table.report_error("module", "module: empty", code="MX1003", hint='such as "x.wasm"')
+        table.report_error(
+            "module",
+            "module: must not be empty",
+            code="MX1003",
+            hint='specify a module, such as "x.wasm"',
+        )
     funds = table.energy_uj("funds", default=funds_uj_default)
     start_after = table.duration_ns("start_after", default=0)
     assert funds is not None
@@ -119,11 +128,11 @@ def read_process(table: Table, base_dir: Path, *, funds_uj_default: int) -> list
         stdin = read_stdin(table, base_dir)
         key = "stdin_data" if isinstance(stdin, bytes) else "stdin"
         config = msgspec.structs.replace(config, **{key: stdin})
-    funds_given = table.has("funds")
-    if not (funds_given or config.top_up):
+    has_explicit_funds = table.has("funds")
+    if not (has_explicit_funds or config.top_up):
         config = _with_default_budget(config)
     if count == 1:
-        return [ProcessDraft(config, table, funds_given)]
+        return [ProcessDraft(config, table, has_explicit_funds)]
     copies = [f"{name}-{copy}" for copy in range(1, count + 1)]
     return [
         ProcessDraft(
@@ -131,7 +140,7 @@ def read_process(table: Table, base_dir: Path, *, funds_uj_default: int) -> list
                 config, name=copy, account=config.account if table.has("account") else copy
             ),
             table,
-            funds_given,
+            has_explicit_funds,
         )
         for copy in copies
     ]
@@ -144,10 +153,10 @@ def _check_module(table: Table) -> None:
         if table.has(key):
             table.report_error(
                 key,
-                f"{key}: not for a module",
+                f"{key}: applies only to commands",
                 code="MX1009",
-                hint='it is for command = ["program", "argument"]; a module is in a sandbox, and '
-                "sees the folders in dirs",
+                hint=f"remove {key}; a module is always sandboxed and can access only the "
+                "directories in dirs",
             )
 
 
@@ -157,14 +166,17 @@ def _check_command(table: Table) -> None:
         if table.has(key):
             table.report_error(
                 key,
-                f"{key}: not for a command",
+                f"{key}: applies only to modules",
                 code="MX1009",
-                hint='a command has its arguments in command = ["program", "argument"], and works '
-                "in a folder",
+                hint=f'remove {key}; pass arguments as command = ["program", "argument"] and set '
+                "the working directory with folder",
             )
     if not table.texts("command"):
         table.report_error(
-            "command", "command: empty", code="MX1003", hint='such as ["gzip", "-k", "x"]'
+            "command",
+            "command: must not be empty",
+            code="MX1003",
+            hint='list the program and its arguments, such as ["gzip", "-k", "x"]',
         )
 
 
@@ -219,5 +231,5 @@ def _read_working_directory(table: Table, base_dir: Path) -> Path | None:
         return base_dir if table.has("command") else None
     directory = base_dir / Path(table.text("folder", default="")).expanduser()
     if not directory.is_dir():
-        table.report_error("folder", f"folder: no such folder: {directory}", code="MX1015")
+        table.report_error("folder", f"folder: no such directory: {directory}", code="MX1015")
     return directory

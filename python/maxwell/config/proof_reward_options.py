@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 PROOF_RESOLVER: Final = "proof"
 TIERS: Final = ("T0", "T1", "T3", "T4")
 BATCH_MAX: Final = 1_024
-"""Maximum number of inputs per order and per guest call."""
+"""Maximum number of inputs in one inference request from a sponsor or a guest."""
 ROUNDS_MAX: Final = 1 << 20
 _OPTION_KEYS: Final = ("model", "inputs", "array", "tier", "batch", "rounds", "expires")
 _EXPIRES_NS: Final = 30_000_000_000
@@ -35,11 +35,11 @@ class ProofOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Name of the array to read from an `.npz` file."""
     tier: str = "T0"
     batch: int = 1
-    """Number of inputs per order."""
+    """Number of inputs in each inference request (order) that the sponsor issues."""
     rounds: int = 1
-    """Number of orders per input, each with a fresh nonce. Must be 1 at tier T1."""
+    """Number of times each input is requested, with a fresh nonce. Must be 1 at tier T1."""
     expires_ns: int = _EXPIRES_NS
-    """Timeout after which an undelivered order is reassigned."""
+    """Timeout after which an unanswered inference request is reassigned."""
 
 
 def is_proof(resolver: str) -> bool:
@@ -56,10 +56,10 @@ def parse_proof(options: Mapping[str, object], *, what: str) -> ProofOptions:
     """
     if "hide_input" in options:
         raise ConfigError(
-            f"{what}: an order's input is hidden from nobody who pays for it",
+            f"{what}: hide_input is not supported, because the sponsor supplies the input",
             code="MX1012",
-            hint="the sponsor gives the input and compares the claim with it; drop hide_input "
-            "(`maxwell prove --hide-input` is for proofs that others see)",
+            hint="remove hide_input; use `maxwell prove --hide-input` to hide an input from "
+            "third parties",
         )
     for key in options:
         if key not in _OPTION_KEYS:
@@ -70,26 +70,36 @@ def parse_proof(options: Mapping[str, object], *, what: str) -> ProofOptions:
             )
     tier = options.get("tier", "T0")
     if tier not in TIERS:
-        raise _invalid_option(what, "tier", tier, f"one of {', '.join(TIERS)}")
+        raise _invalid_option(what, "tier", tier, f"use one of {', '.join(TIERS)}")
     expires = options.get("expires")
     expires_ns = _EXPIRES_NS
     if expires is not None:
         if not isinstance(expires, str | int | float):
-            raise _invalid_option(what, "expires", expires, 'such as expires = "10 s"')
+            raise _invalid_option(
+                what, "expires", expires, 'use a duration such as expires = "10 s"'
+            )
         expires_ns = parse_duration_ns(expires, what=f"{what}: expires")
         if expires_ns < 1_000_000_000:
             raise _invalid_option(
-                what, "expires", expires, 'at least "1 s": an answer takes an epoch'
+                what,
+                "expires",
+                expires,
+                'use at least "1 s", because results are collected once per epoch',
             )
     rounds = _integer(options, "rounds", 1, ROUNDS_MAX, what)
     if rounds > 1 and tier == "T1":
         # T1 sums do not depend on the nonce, so later rounds could replay the first.
         raise _invalid_option(
-            what, "rounds", rounds, "1 at tier T1, which cannot tell a replay; or T0 or T3"
+            what,
+            "rounds",
+            rounds,
+            "use rounds = 1, or tier T0 or T3; tier T1 cannot detect replayed results",
         )
     return ProofOptions(
-        model=_text(options, "model", 'the name of a [[model]], such as model = "digits"', what),
-        inputs=_text(options, "inputs", 'a file of inputs, such as inputs = "x.npy"', what),
+        model=_text(
+            options, "model", 'specify the name of a [[model]], such as model = "digits"', what
+        ),
+        inputs=_text(options, "inputs", 'specify an input file, such as inputs = "x.npy"', what),
         array=_text(options, "array", "", what) if "array" in options else "",
         tier=str(tier),
         batch=_integer(options, "batch", 1, BATCH_MAX, what),
@@ -108,9 +118,11 @@ def _text(options: Mapping[str, object], key: str, hint: str, what: str) -> str:
 def _integer(options: Mapping[str, object], key: str, default: int, maximum: int, what: str) -> int:
     value = options.get(key, default)
     if not isinstance(value, int) or isinstance(value, bool) or not 1 <= value <= maximum:
-        raise _invalid_option(what, key, value, f"an integer from 1 to {maximum:,}")
+        raise _invalid_option(what, key, value, f"use an integer from 1 to {maximum:,}")
     return value
 
 
 def _invalid_option(what: str, key: str, value: object, hint: str | None) -> ConfigError:
-    return ConfigError(f"{what}: {key}: {str(value)[:64]!r}", code="MX1012", hint=hint)
+    return ConfigError(
+        f"{what}: {key}: invalid value {str(value)[:64]!r}", code="MX1012", hint=hint
+    )

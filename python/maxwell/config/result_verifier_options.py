@@ -104,9 +104,9 @@ def parse_prime_options(options: Mapping[str, object], *, what: str) -> PrimeOpt
     high = _integer_option(options, "to", default=PRIME_BOUND - 1, what=what)
     if not 0 <= low <= high < PRIME_BOUND:
         raise ConfigError(
-            f"{what}: from {low} to {high} is not a range below {PRIME_BOUND}",
+            f"{what}: invalid range from {low} to {high}",
             code="MX1012",
-            hint="from ≤ to; larger primes cannot be verified without a proof",
+            hint=f"use 0 ≤ from ≤ to < {PRIME_BOUND}; larger primes cannot be verified",
         )
     return PrimeOptions(streams, low, high)
 
@@ -152,7 +152,7 @@ def split_reference(reference: str, *, what: str) -> tuple[str, str]:
         or not parts[2].isidentifier()
     ):
         raise ConfigError(
-            f"{what}: not a reference to a function: {reference[:120]!r}",
+            f"{what}: invalid function reference {reference[:120]!r}",
             code="MX1012",
             hint="write python:module:function, such as python:checks:is_prime",
         )
@@ -170,7 +170,7 @@ def _check_options(
     for key in options:
         if key not in known:
             raise ConfigError(
-                f"{what}: unknown option {key!r} of a {kind} resolver",
+                f"{what}: unknown option {key!r} for a {kind} resolver",
                 code="MX1001",
                 hint=choices_hint(key, known),
             )
@@ -179,7 +179,7 @@ def _check_options(
             raise ConfigError(
                 f"{what}: option {key!r} is missing",
                 code="MX1012",
-                hint="a regex reward needs pattern and direction",
+                hint="set both pattern and direction for a regex reward",
             )
 
 
@@ -189,7 +189,9 @@ def _choice_option(
     value = options.get(key, default)
     if not isinstance(value, str) or value not in choices:
         raise ConfigError(
-            f"{what}: {key}: {value!r}", code="MX1012", hint=f"one of {', '.join(choices)}"
+            f"{what}: {key}: invalid value {value!r}",
+            code="MX1012",
+            hint=f"use one of {', '.join(choices)}",
         )
     return value
 
@@ -206,9 +208,9 @@ def _integer_option(options: Mapping[str, object], key: str, *, default: int, wh
     if isinstance(value, str) and value.isascii() and value.isdigit() and len(value) <= 64:
         return int(value)
     raise ConfigError(
-        f"{what}: {key}: not an integer: {str(value)[:64]!r}",
+        f"{what}: {key}: expected an integer, got {str(value)[:64]!r}",
         code="MX1012",
-        hint=f'such as {key} = 1000000 or {key} = "1000000"',
+        hint=f'use a value such as {key} = 1000000 or {key} = "1000000"',
     )
 
 
@@ -216,9 +218,9 @@ def _flag_option(options: Mapping[str, object], key: str, *, what: str) -> bool:
     value = options.get(key, False)
     if not isinstance(value, bool):
         raise ConfigError(
-            f"{what}: {key}: {str(value)[:64]!r}",
+            f"{what}: {key}: expected true or false, got {str(value)[:64]!r}",
             code="MX1012",
-            hint=f"{key} = true, or leave it out",
+            hint=f"set {key} = true, or remove it",
         )
     return value
 
@@ -232,9 +234,9 @@ def _rate_option(options: Mapping[str, object], *, what: str) -> int | None:
     rate = None if isinstance(value, bool) else parse_decimal(text)
     if rate is None or not 0 < rate < 1:
         raise ConfigError(
-            f"{what}: base_rate: not a number between 0 and 1: {text[:64]!r}",
+            f"{what}: base_rate: expected a number between 0 and 1, got {text[:64]!r}",
             code="MX1012",
-            hint="the share of tries that would pass by guessing, such as base_rate = 0.05",
+            hint="use the probability that a random guess passes, such as base_rate = 0.05",
         )
     return int(rate * ONE)
 
@@ -250,29 +252,30 @@ def _step_option(options: Mapping[str, object], *, what: str) -> Fraction:
     )
     if number is None or number < 0:
         raise ConfigError(
-            f"{what}: min_step: not a number from 0 on: {str(value)[:64]!r}", code="MX1012"
+            f"{what}: min_step: expected a non-negative number, got {str(value)[:64]!r}",
+            code="MX1012",
         )
     return number
 
 
 def _compile(pattern: object, *, what: str) -> regex.Pattern[str]:
     if not isinstance(pattern, str) or len(pattern) > LINE_BYTES_MAX:
-        raise ConfigError(f"{what}: pattern: not a text up to 4 KiB", code="MX1012")
+        raise ConfigError(f"{what}: pattern: expected a string of at most 4 KiB", code="MX1012")
     import regex
 
     try:
         compiled = regex.compile(pattern)
     except (regex.error, RecursionError, OverflowError) as error:
         raise ConfigError(
-            f"{what}: pattern does not compile: {pattern[:80]!r}: {error}",
+            f"{what}: invalid pattern {pattern[:80]!r}: {error}",
             code="MX1012",
-            hint="single quotes keep backslashes in TOML: pattern = 'wirelen = ([0-9]+)'",
+            hint="use single quotes in TOML to preserve backslashes: pattern = 'wirelen = ([0-9]+)'",
         ) from error
     if compiled.groups != 1:
         raise ConfigError(
             f"{what}: pattern has {compiled.groups} capture groups: {pattern[:80]!r}",
             code="MX1012",
-            hint="exactly one group holds the number; write (?:…) for the others",
+            hint="capture the number in exactly one group, and use (?:…) for other groups",
         )
     return compiled
 

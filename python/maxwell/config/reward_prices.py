@@ -45,7 +45,7 @@ def read_pricing(table: Table) -> RewardPricing:
         ConfigError: MX1003 if `pays` is missing, MX1005 or MX1006 if it is invalid, MX1009 if
             `trial` is combined with a fixed price.
     """
-    table.required("pays", example='"5 mJ", or "2x" for twice what a result costs here')
+    table.required("pays", example='"5 mJ", or "2x" for twice the measured cost of a result')
     trial = table.name("trial") if table.has("trial") else ""
     results = None
     if table.has("results"):
@@ -56,9 +56,9 @@ def read_pricing(table: Table) -> RewardPricing:
         if trial:
             table.report_error(
                 "trial",
-                f"a trial of {trial!r}, and 'pays' is no multiple of a cost",
+                f"trial: cannot use {trial!r} with a fixed price in 'pays'",
                 code="MX1009",
-                hint='write pays = "2x", or leave out trial',
+                hint='use a cost multiple such as pays = "2x", or remove trial',
             )
         pays = table.energy_uj("pays", default=None, minimum=1)
         return RewardPricing(
@@ -70,7 +70,8 @@ def read_pricing(table: Table) -> RewardPricing:
             "pays",
             f"pays: out of range: {value!r}",
             code="MX1006",
-            hint=f'from "0.000001x" to "{RATIO_MAX}x"; "2x" is twice what a result costs',
+            hint=f'use a multiple from "0.000001x" to "{RATIO_MAX}x"; "2x" pays twice the cost of '
+            "a result",
         )
         ppm = Decimal(PPM)
     return RewardPricing(pays_credits=0, pays_over_cost_ppm=int(ppm), trial=trial, results=results)

@@ -15,7 +15,7 @@ FUNDS_UJ_DEFAULT: Final = 20_000_000
 """20 J, which was enough to sustain the example fleet in simulations."""
 MEMORY_MAX_BYTES_DEFAULT: Final = 512 << 20
 COMMAND_MEMORY_MAX_BYTES: Final = 1 << 62
-"""Effectively unlimited: by default only rent constrains a command's memory."""
+"""Effectively unlimited: by default, a command can use as much memory as it can pay for."""
 CONFINED_MEMORY_MAX_BYTES: Final = 4 << 30
 """The default memory limit of a confined command."""
 CPU_BUDGET_UJ_DEFAULT: Final = 10_000_000_000
@@ -28,7 +28,7 @@ RESERVE_PPM_DEFAULT: Final = 1_000_000
 QUANTUM_FUEL_DEFAULT: Final = 800_000
 SLICE_QUANTA_DEFAULT: Final = 10
 HORIZON_DIVISOR: Final = 4
-"""The default horizon is the fleet's mean opening purse divided by this value."""
+"""The default bidding horizon is the processes' mean initial balance divided by this value."""
 
 
 Metering = Literal["counted", "timed"]
@@ -49,7 +49,7 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Time limit of the run. None runs until all processes exit."""
     seed: int = 0
     temperature_log2: int = TEMPERATURE_LOG2_DEFAULT
-    """Temperature of the auction, T = 2^-n."""
+    """Randomness of the auction, as a temperature T = 2^-n. A larger n favours higher bids."""
     deterministic: bool = False
     reserve_ppm: int = RESERVE_PPM_DEFAULT
     """Lowest accepted price, credits per microjoule in ppm."""
@@ -95,7 +95,7 @@ class AccountConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
     funds_uj: int
-    """Opening funds; 1 µJ is one credit."""
+    """Initial funds; 1 µJ is one credit."""
     income_share_ppm: int = 0
     """This account's share of the credits minted each epoch under a power cap."""
 
@@ -123,7 +123,7 @@ class RewardConfig(msgspec.Struct, frozen=True, kw_only=True):
     options: dict[str, object] = {}
     """The resolver's own keys, checked by `maxwell.config.result_verifier_options`."""
     pays_over_cost_ppm: int | None = None
-    """Price in ppm of a result's cost, measured with the worker running alone here."""
+    """Price in ppm of the cost of one result, as measured in a trial run on this machine."""
     cost_credits: int | None = None
     """Measured cost per result; None before the trial."""
     trial: str = ""
@@ -199,7 +199,7 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     energy_max_uj: int | None = None
     """Lifetime limit on everything the job pays for, model calls included."""
     default_budget_uj: int | None = None
-    """Default budget of a process that sets a limit but no funds. The account refills the purse
+    """Default budget of a process that sets a limit but no funds. The account refills the balance
     until the process has spent this much, excluding model calls.
     """
     has_unpaid_calls: bool = False
@@ -214,13 +214,13 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     stdin_data: bytes | None = None
     """Standard input passed as bytes through the API, instead of `stdin`."""
     funds_uj: int = FUNDS_UJ_DEFAULT
-    """Opening purse, leased from the account."""
+    """Initial balance, transferred from the account."""
     urgency_millis: int = URGENCY_MILLIS_DEFAULT
-    """Urgency from 0 to 1000. The automatic bid is urgency × purse / horizon."""
+    """Urgency from 0 to 1000. The automatic bid is urgency × balance / horizon."""
     bid_ppm: int | None = None
     """A fixed bid that replaces automatic bidding."""
     horizon_uj: int | None = None
-    """Energy use over which bidding spreads the purse; defaults to
+    """Energy use over which bidding spreads the balance; defaults to
     `FleetConfig.horizon_default_uj`.
     """
     rewards: tuple[str, ...] = ()
@@ -234,7 +234,7 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     deadline_ns: int | None = None
     """Time limit from process start, after which it exits with reason `deadline`."""
     top_up: bool = False
-    """Whether the account refills the purse; see `maxwell.engine.subsystems.top_up`."""
+    """Whether the account refills the balance; see `maxwell.engine.subsystems.top_up`."""
     restart: Literal["never", "lost", "always"] = "never"
     """Restart policy, applied only by a daemon."""
 
@@ -275,7 +275,7 @@ class FleetConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def horizon_default_uj(self) -> int:
-        """Default bidding horizon: a quarter of the mean opening funds, at least 1 µJ."""
+        """Default bidding horizon: a quarter of the mean initial funds, at least 1 µJ."""
         if not self.processes:
             return 1
         total = sum(process.funds_uj for process in self.processes)

@@ -15,8 +15,10 @@ if TYPE_CHECKING:
     from maxwell.config.schema import FleetConfig
 
 OPENING_FUNDS: Final = "2 J"
-"""Opening funds under a power cap. They cover little more than admission of the largest known
-module (1.1 J), the bond and the runway, so that the cap governs the guest's consumption.
+"""Initial balance under a power cap.
+
+It is just enough to load the largest known module (1.1 J), pay the deposit and start running, so
+that the power cap determines how much energy the module uses.
 """
 
 

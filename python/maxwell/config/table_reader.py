@@ -189,7 +189,7 @@ class Table:
         """Reports an error if both keys are set."""
         if key in self._data and other in self._data:
             self.report_error(
-                key, f"{key!r} and {other!r} exclude each other", code="MX1009", hint=hint
+                key, f"{key!r} and {other!r} are mutually exclusive", code="MX1009", hint=hint
             )
 
     def name(self, key: str = "name") -> str:
@@ -201,9 +201,10 @@ class Table:
         if isinstance(self._data[key], str) and NAME_PATTERN.fullmatch(text) is None:
             self.report_error(
                 key,
-                f"{key}: not a name: {text[:80]!r}",
+                f"{key}: invalid name {text[:80]!r}",
                 code="MX1006",
-                hint="1 to 64 letters, digits, '.', '_' or '-', first a letter or digit",
+                hint="use 1 to 64 letters, digits, '.', '_' or '-', starting with a letter or "
+                "digit",
             )
         return text
 
@@ -211,7 +212,7 @@ class Table:
         """Returns a string, rejecting NUL characters."""
         value = self._data.get(key, default)
         if not isinstance(value, str):
-            self._wrong_type(key, value, expected="a text")
+            self._wrong_type(key, value, expected="a string")
             return default
         self._check_string(key, value)
         return value
@@ -222,7 +223,9 @@ class Table:
         if value in choices:
             return value
         hint = choices_hint(value, choices)
-        self.report_error(key, f"{key}: not known: {_short_repr(value)}", code="MX1008", hint=hint)
+        self.report_error(
+            key, f"{key}: invalid value {_short_repr(value)}", code="MX1008", hint=hint
+        )
         return default
 
     def boolean(self, key: str, *, default: bool) -> bool:
@@ -243,7 +246,7 @@ class Table:
                 key,
                 f"{key}: out of range: {_short_repr(value)}",
                 code="MX1006",
-                hint=f"from {minimum} to {maximum}",
+                hint=f"use a value from {minimum} to {maximum}",
             )
             return default
         return value
@@ -262,16 +265,19 @@ class Table:
         exact = Decimal(repr(value)) if isinstance(value, float) else Decimal(value)
         if not exact.is_finite() or not 0 <= exact <= 1:
             self.report_error(
-                key, f"{key}: out of range: {_short_repr(value)}", code="MX1006", hint="from 0 to 1"
+                key,
+                f"{key}: out of range: {_short_repr(value)}",
+                code="MX1006",
+                hint="use a value from 0 to 1",
             )
             return default
         scaled = exact * scale
         if scaled != int(scaled):
             self.report_error(
                 key,
-                f"{key}: finer than 1/{scale}: {_short_repr(value)}",
+                f"{key}: too many decimal places: {_short_repr(value)}",
                 code="MX1006",
-                hint=f"Maxwell counts it in units of 1/{scale}",
+                hint=f"use a multiple of 1/{scale}",
             )
             return default
         return int(scaled)
@@ -305,7 +311,7 @@ class Table:
                 key,
                 f"{key}: out of range: {_short_repr(self._data.get(key))}",
                 code="MX1006",
-                hint=f"at most {maximum >> 30} GiB, what a 32-bit guest can address",
+                hint=f'use at most "{format_bytes(maximum, exact=True)}"',
             )
             return default
         return value
@@ -316,7 +322,7 @@ class Table:
             return ()
         value = self._data[key]
         if not isinstance(value, (list, tuple)):
-            self._wrong_type(key, value, expected="a list of texts")
+            self._wrong_type(key, value, expected="a list of strings")
             return ()
         items = cast(Sequence[object], value)
         if not self._check_length(key, len(items)):
@@ -324,7 +330,7 @@ class Table:
         texts: list[str] = []
         for item in items:
             if not isinstance(item, str):
-                self._wrong_type(key, item, expected="a list of texts, and this one is not a text")
+                self._wrong_type(key, item, expected="a string as list item")
                 return ()
             self._check_string(key, item)
             texts.append(item)
@@ -345,10 +351,10 @@ class Table:
         for name, text in raw.items():
             if not name or "=" in name or "\0" in name:
                 self.report_error(
-                    key, f"{key}: not the name of a variable: {_short_repr(name)}", code="MX1006"
+                    key, f"{key}: invalid variable name {_short_repr(name)}", code="MX1006"
                 )
             if not isinstance(text, str):
-                self._wrong_type(key, text, expected=f"a text for {name[:64]}")
+                self._wrong_type(key, text, expected=f"a string for {name[:64]}")
                 continue
             self._check_string(key, name)
             self._check_string(key, text)
@@ -392,7 +398,7 @@ class Table:
                 if minimum == 1
                 else f"{key}: too small: {_short_repr(raw)}",
                 code="MX1006",
-                hint=f'at least "{formatter(minimum)}"',
+                hint=f'use at least "{formatter(minimum)}"',
             )
             return default
         return value
@@ -402,9 +408,9 @@ class Table:
         if count > LIST_LENGTH_MAX:
             self.report_error(
                 key,
-                f"{key}: {count:,} items, too many",
+                f"{key}: too many items: {count:,}",
                 code="MX1006",
-                hint=f"at most {LIST_LENGTH_MAX:,}",
+                hint=f"use at most {LIST_LENGTH_MAX:,} items",
             )
         return count <= LIST_LENGTH_MAX
 
@@ -421,10 +427,9 @@ class Table:
             self.report_error(
                 key,
                 # Show the bytes in shell escape notation.
-                f"{key}: not UTF-8: {_short_repr(text)}".replace("\\udc", "\\x"),
+                f"{key}: invalid UTF-8: {_short_repr(text)}".replace("\\udc", "\\x"),
                 code="MX1006",
-                hint="guests get texts in UTF-8, and this one came in another encoding: check the "
-                "terminal's, or the name of the file",
+                hint="convert the value to UTF-8; check the encoding of the terminal or file name",
             )
 
     def _wrong_type(self, key: str, value: object, *, expected: str) -> None:
@@ -432,7 +437,7 @@ class Table:
             key,
             f"{key}: expected {expected}, got {type(value).__name__}: {_short_repr(value)}",
             code="MX1004",
-            hint="`maxwell docs fleet-file` lists each key with its form",
+            hint="see `maxwell docs fleet-file` for the type of each key",
         )
 
 
@@ -454,5 +459,5 @@ def _short_repr(value: object) -> str:
     try:
         text = repr(value) if not isinstance(value, Decimal) else str(value)
     except ValueError:  # exceeds Python's int-to-string digit limit
-        return "a number of thousands of digits"
+        return "a number too large to display"
     return text if len(text) <= 64 else text[:64] + "…"

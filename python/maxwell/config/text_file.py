@@ -39,9 +39,9 @@ def read_text(file: Path, *, what: str, such_as: str, too_long: str) -> str:
     try:
         data = read_file(file, FILE_BYTES_MAX)
     except OSError as error:
-        hint = f"give the path of a {what}, such as {such_as}"
+        hint = f"specify the path of a {what}, such as {such_as}"
         raise ConfigError(
-            f"cannot read {what}: {file}: {error.strerror or error}",
+            f"failed to read {what} {file}: {error.strerror or error}",
             code="MX1002",
             hint=too_long if error.errno == errno.EFBIG else hint,
         ) from error
@@ -61,16 +61,15 @@ def decode_text(data: bytes, *, name: str) -> str:
         offset = error.start + len(bom)
         line = data.count(b"\n", 0, offset) + 1
         raise ConfigError(
-            f"{name}:{line}: not {encoding.upper()} at byte {offset}: "
+            f"{name}:{line}: invalid {encoding.upper()} at byte {offset}: "
             f"{data[offset : offset + 1]!r}",
             code="MX1002",
-            hint="save it as UTF-8; many editors of Windows save in a code page of their own",
+            hint="save the file as UTF-8; some Windows editors default to a legacy code page",
         ) from error
     if "\0" in text:
         raise ConfigError(
-            f"{name}:{text.count(chr(10), 0, text.index(chr(0))) + 1}: not a text: a NUL character",
+            f"{name}:{text.count(chr(10), 0, text.index(chr(0))) + 1}: unexpected NUL character",
             code="MX1002",
-            hint="save it as UTF-8: UTF-16 without its mark has such characters, and so do "
-            "files that are no texts",
+            hint="save the file as UTF-8; it may be binary, or UTF-16 without a byte order mark",
         )
     return text.replace("\r\n", "\n").replace("\r", "\n")

@@ -45,9 +45,7 @@ def _diagnose_eof(text: str, lines: list[str], parser_message: str) -> Diagnosis
     """Diagnoses an error at end of input: an unterminated string or a bad last line."""
     opened = unterminated_string_line(text)
     if opened is not None:
-        return Diagnosis(
-            opened, f"a text has no closing quote: {_truncate(lines[opened - 1])}", None
-        )
+        return Diagnosis(opened, f"missing closing quote: {_truncate(lines[opened - 1])}", None)
     last = max((n for n, line in enumerate(lines, start=1) if line.strip()), default=1)
     reason, hint = _diagnose_line(lines[last - 1], len(lines[last - 1]), parser_message)
     return Diagnosis(last, f"{reason}: {_truncate(lines[last - 1])}", hint)
@@ -56,29 +54,29 @@ def _diagnose_eof(text: str, lines: list[str], parser_message: str) -> Diagnosis
 def _diagnose_line(line: str, offset: int, parser_message: str) -> tuple[str, str | None]:
     """Returns a description and a hint for the syntax error at offset `offset` of a line."""
     if line.lstrip().startswith(("```", "~~~")):
-        return "a Markdown fence", "delete this line and the one that ends the block"
+        return "unexpected Markdown code fence", "delete the opening and closing fence lines"
     char, rest = line[offset : offset + 1], line[offset:].strip()
     key = line.partition("=")[0].strip()
     if char in _QUOTES and char:
-        return f"a typographic quote, {char}", 'texts stand between plain quotes: "text"'
+        return f"unexpected typographic quote {char}", 'use straight quotes: "text"'
     if char and not char.isascii() and unicodedata.category(char) in {"Zs", "Zl", "Zp", "Cf"}:
-        name = unicodedata.name(char, "a character that cannot be seen").lower()
+        name = unicodedata.name(char, "invisible character").lower()
         return (
-            f"{name} (U+{ord(char):04X}) in column {offset + 1}",
-            "put a plain blank in its place",
+            f"unexpected {name} (U+{ord(char):04X}) in column {offset + 1}",
+            "replace it with a regular space",
         )
     if "'\\n'" in parser_message:
-        return "a text has no closing quote", None
+        return "missing closing quote", None
     if "after a key" in parser_message and char == ":":
         value = line[offset + 1 :].strip()
         return (
-            "a colon after a key",
+            "expected '=' after the key, got ':'",
             f"write {_truncate(line[:offset])} = {_truncate(value)}" if value else None,
         )
     if parser_message.startswith("Cannot "):
-        return "a key or a table that is there already", None
+        return "duplicate key or table", None
     if "hex value" in parser_message or "Unescaped" in parser_message:
-        return "a backslash in a text", "single quotes keep it: 'a\\b'"
+        return "invalid escape sequence", "use single quotes to preserve backslashes: 'a\\b'"
     if "Invalid value" in parser_message:
         return _invalid_value(key, rest.partition("#")[0].strip())
     if "newline or end" in parser_message:
@@ -89,22 +87,22 @@ def _diagnose_line(line: str, offset: int, parser_message: str) -> tuple[str, st
 def _invalid_value(key: str, value: str) -> tuple[str, str | None]:
     """Diagnoses an invalid value after `=`."""
     if not value:
-        return "a key without a value", None
+        return "missing value", None
     if value[-1] in "\"'":
-        return "a text has no opening quote", None
+        return "missing opening quote", None
     if value.lower() in _BOOLEAN_WORDS:
-        return "not a value", f"write {key} = {_BOOLEAN_WORDS[value.lower()]}"
-    return "a text without quotes", f'write {_truncate(key)} = "{_truncate(value)}"'
+        return "invalid boolean", f"write {key} = {_BOOLEAN_WORDS[value.lower()]}"
+    return "unquoted string", f'write {_truncate(key)} = "{_truncate(value)}"'
 
 
 def _trailing_text(line: str, offset: int, key: str) -> tuple[str, str | None]:
     """Diagnoses trailing characters after a value."""
     value = line.partition("=")[2].partition("#")[0].strip()
     if re.fullmatch(r"[+-]?[0-9]+,[0-9]+", value):
-        return "a comma in a number", f"write {key} = {value.replace(',', '.')}"
+        return "unexpected comma in a number", f"write {key} = {value.replace(',', '.')}"
     if re.fullmatch(r"[+-]?[0-9][0-9., _]*[^\W\d_]+", value):
-        return "a quantity without quotes", f'write {key} = "{value}"'
-    return f"more after a value, in column {offset + 1}", None
+        return "unquoted quantity", f'write {key} = "{value}"'
+    return f"unexpected text after the value in column {offset + 1}", None
 
 
 def _truncate(text: str) -> str:

@@ -31,7 +31,9 @@ def read_toml(
     deep = deep_key_line(text)
     if deep is not None:
         raise ConfigError(
-            f"{file}:{deep}: a key of more than {KEY_PARTS_MAX} parts", code="MX1002", hint=form
+            f"{file}:{deep}: dotted key has more than {KEY_PARTS_MAX} parts",
+            code="MX1002",
+            hint=form,
         )
     import tomllib
 
@@ -44,5 +46,5 @@ def read_toml(
         cause = find_cause(text, error)
         where = str(file) if cause.line is None else f"{file}:{cause.line}"
         raise ConfigError(
-            f"{where}: not valid TOML: {cause.text}", code="MX1002", hint=cause.hint or form
+            f"{where}: invalid TOML: {cause.text}", code="MX1002", hint=cause.hint or form
         ) from error

@@ -71,7 +71,7 @@ def find_key_lines(text: str) -> dict[KeyPath, int]:
     offset, line = 0, 1
     while offset < len(text):
         statement = _STATEMENT.match(text, offset)
-        assert statement is not None, "BUG: it matches nothing too; please report"
+        assert statement is not None, "BUG: the pattern must match the empty string; please report"
         opening, table, key = statement.groups()
         if table is not None:
             header = _parts(table)
@@ -94,7 +94,7 @@ def _end_of_value(text: str, offset: int) -> int:
     depth = 0
     while True:
         rest = _REST.match(text, offset)
-        assert rest is not None, "BUG: it matches nothing too; please report"
+        assert rest is not None, "BUG: the pattern must match the empty string; please report"
         offset = rest.end() + 1
         found = text[offset - 1 : offset]
         if found in ("[", "{"):

@@ -42,17 +42,17 @@ class Tables:
             if key != "process" and count > TABLES_MAX:
                 top.fail(
                     None,
-                    f"{count:,} tables [[{key}]]",
+                    f"too many [[{key}]] tables: {count:,}",
                     code="MX1006",
-                    hint=f"at most {TABLES_MAX:,}",
+                    hint=f"define at most {TABLES_MAX:,}",
                 )
         processes = sum(map(_replica_count, _items(top, "process")))
         if processes > PROCESSES_MAX:
             top.fail(
                 None,
-                f"{processes} processes",
+                f"too many processes: {processes}",
                 code="MX1006",
-                hint=f"at most {PROCESSES_MAX} processes on a node",
+                hint=f"define at most {PROCESSES_MAX} processes per node",
             )
 
     def one(

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from maxwell.config.table_reader import Table
 
 BID_CAP_FACTOR: Final = 256
-"""The market clamps bids to this many times the reserve."""
+"""Maximum bid, as a multiple of the auction's reserve (minimum) price."""
 INCOME_SHARES_PPM_MAX: Final = 1_000_000
 FleetUse: TypeAlias = Literal["run", "node", "submission"]
 """How a fleet is used: as a standalone run, as a daemon's configuration (no processes), or as a
@@ -94,19 +94,21 @@ class FleetValidator:
             self._check_references_exist(
                 "process", name, "account", "account", [process.account], accounts
             )
-            for key, noun, named, known in (
+            for key, noun, references, known in (
                 ("rewards", "reward", process.rewards, rewards),
                 ("requests", "request rule", process.requests, requests),
                 ("models", "model", process.models, models),
             ):
-                if (key, id(named)) in seen:
+                if (key, id(references)) in seen:
                     continue
-                seen.add((key, id(named)))
+                seen.add((key, id(references)))
                 if self._use != "submission":
-                    self._check_references_exist("process", name, key, noun, named, known)
-                duplicates = [reference for reference, count in Counter(named).items() if count > 1]
+                    self._check_references_exist("process", name, key, noun, references, known)
+                duplicates = [
+                    reference for reference, count in Counter(references).items() if count > 1
+                ]
                 if duplicates and key == "rewards":
-                    text = f"a reward is listed twice: {duplicates[0]!r}"
+                    text = f"duplicate reward {duplicates[0]!r}"
                     self._add_error("process", name, key, text, "MX1007")
 
     def check_limits(self, cpus: int | None) -> None:
@@ -130,7 +132,7 @@ class FleetValidator:
                     "bid_ppm",
                     f"bid_ppm: out of range: {process.bid_ppm}",
                     "MX1006",
-                    f"at most {BID_CAP_FACTOR} times the reserve, {bid_ppm_max}",
+                    f"use at most {bid_ppm_max}, which is {BID_CAP_FACTOR} times the reserve price",
                 )
         self._errors.raise_if_any()
 
@@ -156,7 +158,7 @@ class FleetValidator:
             # A table that failed to parse has already been reported.
             if reference not in known and reference not in self._unread:
                 hint = choices_hint(reference, known)
-                self._add_error(kind, name, key, f"no {noun} {reference!r}", "MX1008", hint)
+                self._add_error(kind, name, key, f"unknown {noun} {reference!r}", "MX1008", hint)
 
     def _check_unique_names(self) -> None:
         fleet = self._fleet
@@ -178,7 +180,7 @@ class FleetValidator:
                         ConfigError(
                             f"{location}: two {kinds} are named {name!r}",
                             code="MX1007",
-                            hint="rename one; for copies of a process use count",
+                            hint="use unique names; to run copies of a process, set count",
                         )
                     )
 
@@ -191,10 +193,9 @@ class FleetValidator:
                 "heat",
                 "",
                 "sensor",
-                "a temperature in a deterministic run",
+                "a deterministic run cannot use a hardware temperature sensor",
                 "MX1009",
-                "what a sensor says is no function of the seed; drop one of the two, or take "
-                'sensor = "simulated"',
+                'set sensor = "simulated", remove [heat], or disable deterministic mode',
             )
         for process in fleet.processes:
             if process.command:
@@ -202,18 +203,18 @@ class FleetValidator:
                     "process",
                     process.name,
                     "command",
-                    "a command in a deterministic run",
+                    "a deterministic run cannot include Linux commands",
                     "MX1009",
-                    "what a Linux program does is no function of the seed; drop one of the two",
+                    "remove the command, or disable deterministic mode",
                 )
             if process.requests:
                 self._add_error(
                     "process",
                     process.name,
                     "requests",
-                    "requests in a deterministic run",
+                    "a deterministic run cannot make outbound requests",
                     "MX1009",
-                    "what a server answers is no function of the seed; drop one of the two",
+                    "remove requests, or disable deterministic mode",
                 )
         for model in fleet.models:
             if model.hiding:
@@ -221,9 +222,9 @@ class FleetValidator:
                     "model",
                     model.name,
                     "hiding",
-                    "hiding in a deterministic run",
+                    "a deterministic run cannot hide model weights, which requires randomness",
                     "MX1009",
-                    "what hides is random, and no function of the seed; drop one of the two",
+                    "remove hiding, or disable deterministic mode",
                 )
 
     def _check_cells(self, cpus: int | None) -> None:
@@ -235,7 +236,7 @@ class FleetValidator:
                 "cells",
                 f"cells: out of range: {cells}",
                 "MX1006",
-                f"from 1 to {CELLS_MAX}",
+                f"use a value from 1 to {CELLS_MAX}",
             )
         # Cells sharing a core would be charged for each other's slices. Virtual time is unaffected.
         elif cpus is not None and cells > cpus and not self._fleet.node.deterministic:
@@ -243,10 +244,10 @@ class FleetValidator:
                 "node",
                 "",
                 "cells",
-                f"cells: {cells}, and this machine offers {cpus} "
-                f"{'processor' if cpus == 1 else 'processors'}",
+                f"cells: requested {cells}, but only {cpus} "
+                f"{'CPU is' if cpus == 1 else 'CPUs are'} available",
                 "MX1006",
-                f"cells = {cpus} (--cells {cpus}); each cell is pinned to a core of its own",
+                f"set cells = {cpus} (--cells {cpus}); each cell requires a dedicated core",
             )
 
     def _check_funds(self) -> None:
@@ -256,9 +257,9 @@ class FleetValidator:
                 "node",
                 "",
                 "power",
-                "'power' and 'budget' exclude each other",
+                "'power' and 'budget' are mutually exclusive",
                 "MX1009",
-                "a run has a power cap or an energy budget; keep one",
+                "set either a power cap or an energy budget",
             )
         shares_ppm = sum(account.income_share_ppm for account in fleet.accounts)
         if shares_ppm > INCOME_SHARES_PPM_MAX:
@@ -266,7 +267,8 @@ class FleetValidator:
                 ConfigError(
                     f"{self._where}: income shares sum to {shares_ppm / 1_000_000:g}",
                     code="MX1014",
-                    hint="at most 1 in all; what no account has a share of is not minted",
+                    hint="reduce the shares to a total of at most 1; unassigned income is not "
+                    "minted",
                 )
             )
         requested: Counter[str] = Counter()
@@ -278,10 +280,11 @@ class FleetValidator:
                     "account",
                     account.name,
                     "funds",
-                    f"it opens with {format_energy(account.funds_uj, exact=True)}, and its "
-                    f"processes ask for {format_energy(requested[account.name], exact=True)}",
+                    f"funds of {format_energy(account.funds_uj, exact=True)} do not cover the "
+                    f"{format_energy(requested[account.name], exact=True)} that its processes "
+                    "require",
                     "MX1011",
-                    "raise the account's funds, or leave them out",
+                    "increase the account's funds, or omit the key to derive them",
                 )
         self._check_budget()
 
@@ -293,11 +296,11 @@ class FleetValidator:
                 "node",
                 "",
                 "budget",
-                f"a budget of {format_energy(budget, exact=True)} does not cover opening "
+                f"a budget of {format_energy(budget, exact=True)} does not cover initial "
                 f"funds of {format_energy(fleet.opening_uj, exact=True)} and escrows of "
                 f"{format_energy(fleet.escrows_uj, exact=True)}",
                 "MX1010",
-                f'budget = "{format_energy(needed, exact=True).replace("µ", "u")}" or more',
+                f'set budget = "{format_energy(needed, exact=True).replace("µ", "u")}" or more',
             )
 
 

@@ -32,7 +32,7 @@ def prepare(cache: Path, *, force: bool = False, runner: Path | None = None) -> 
     """
     make_cache(cache / "fleet")
     if shutil.disk_usage(cache).free < FREE_BYTES_MIN:
-        raise PrepareError(f"less than {FREE_BYTES_MIN:,} bytes free in {cache}")
+        raise PrepareError(f"not enough disk space in {cache}: {FREE_BYTES_MIN:,} bytes required")
     steps = StepCache(cache / "fleet", force=force)
     prepare_cpython(steps, cache)
     prepare_design(steps, cache, runner)
@@ -58,7 +58,7 @@ def verify(cache: Path) -> None:
     ]
     if broken:
         raise PrepareError(
-            "missing or too small:\n" + "\n".join(broken),
-            hint=f"remove {cache / 'fleet'} and prepare again",
+            "required files are missing or truncated:\n" + "\n".join(broken),
+            hint=f"remove {cache / 'fleet'} and rerun `maxwell examples --inputs`",
         )
     log_progress("check", f"{len(needed)} files present")

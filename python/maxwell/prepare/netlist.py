@@ -60,7 +60,7 @@ def synthesis_command(
         for guest, host in mounts.items()
     )
     fleet.write_text(
-        f"""# Synthesis of the example fleet's design: one Yosys, paid well enough to finish.
+        f"""# Runs Yosys to synthesise the example fleet's design.
 [node]
 cells = 1
 budget = "400 J"
@@ -110,9 +110,9 @@ def prepare_design(steps: StepCache, cache: Path, runner: Path | None) -> None:
     firmware = verilog / "sw" / "blinky.hex"
     for path in [*sources, *design_files, firmware, yosys / "yosys.wasm"]:
         if not path.is_file():
-            raise PrepareError(f"an input of the design is missing: {path}")
-    named = " ".join(f"/verilog/{path.relative_to(verilog)}" for path in sources)
-    script = YOSYS_SCRIPT.format(files=named)
+            raise PrepareError(f"design input not found: {path}")
+    source_paths = " ".join(f"/verilog/{path.relative_to(verilog)}" for path in sources)
+    script = YOSYS_SCRIPT.format(files=source_paths)
     texts = [path.read_bytes() for path in [*sources, *design_files, firmware]]
     program = hashlib.sha256((yosys / "yosys.wasm").read_bytes()).digest()
     inputs = digest(script.encode(), program, *texts)
@@ -121,12 +121,12 @@ def prepare_design(steps: StepCache, cache: Path, runner: Path | None) -> None:
         return
     started = time.monotonic()
     log_progress(
-        "design", f"synthesising with Yosys as a guest of {engine} (about 2 minutes, once)"
+        "design", f"synthesising with Yosys on {engine} (about 2 minutes; the result is cached)"
     )
     with tempfile.TemporaryDirectory(prefix="maxwell-", dir=cache) as name:
         scratch = Path(name)
-        for folder in ("out", "tmp"):
-            (scratch / folder).mkdir()
+        for directory in ("out", "tmp"):
+            (scratch / directory).mkdir()
         mounts = {
             "/verilog": verilog, "/design": fleet, "/share": yosys / "share",
             "/out": scratch / "out", "/tmp": scratch / "tmp",  # noqa: S108 - guest path
@@ -139,7 +139,7 @@ def prepare_design(steps: StepCache, cache: Path, runner: Path | None) -> None:
         output = scratch / "out" / "design.json"
         data = output.read_bytes() if output.is_file() else b""
     if len(data) < NETLIST_BYTES_MIN or b'"dual_serv"' not in data:
-        raise PrepareError(f"synthesis with {engine} left no netlist ({len(data)} bytes)")
+        raise PrepareError(f"synthesis with {engine} produced no valid netlist ({len(data)} bytes)")
     write_atomically(netlist, data)
     write_atomically(pins, design_files[1].read_bytes())
     steps.finish("design", inputs, [netlist, pins])

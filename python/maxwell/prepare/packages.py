@@ -50,7 +50,7 @@ def package_dir(package: str, cache: Path) -> Path:
         with zipfile.ZipFile(archive) as wheel:
             wheel.extractall(scratch, [m for m in wheel.namelist() if m.startswith(f"{module}/")])
         if not (scratch / module).is_dir():
-            raise PrepareError(f"{archive.name} has no folder {module}")
+            raise PrepareError(f"{archive.name} does not contain the directory {module}")
         (scratch / module / version_file.name).write_text(version, encoding="utf-8")
         shutil.rmtree(directory, ignore_errors=True)
         (scratch / module).replace(directory)
@@ -71,8 +71,8 @@ def download(requirement: str, directory: Path, *options: str) -> Path:
         run_command(
             [sys.executable, "-P", "-m", "venv", str(directory / "pip")],
             timeout_s=DOWNLOAD_TIMEOUT_S,
-            what="making an environment for pip",
-            hint=f"give {sys.prefix} a pip, or this Python its module ensurepip",
+            what="creating a virtual environment for pip",
+            hint=f"install pip in {sys.prefix}, or install Python's ensurepip module",
         )
     requirements_file = directory / "wanted.txt"
     requirements_file.write_text(f"{requirement}\n", encoding="utf-8")
@@ -95,9 +95,11 @@ def download(requirement: str, directory: Path, *options: str) -> Path:
         ],
         timeout_s=DOWNLOAD_TIMEOUT_S,
         what=f"downloading {requirement.partition(' ')[0]}",
-        hint="it comes from the package index that pip is set up with; is it reachable?",
+        hint="check that pip's configured package index is reachable",
     )
     archives = sorted(destination.iterdir())
     if len(archives) != 1:
-        raise PrepareError(f"pip left {len(archives)} archives of {requirement}, not one")
+        raise PrepareError(
+            f"expected one archive for {requirement}, but pip downloaded {len(archives)}"
+        )
     return archives[0]

@@ -91,7 +91,7 @@ def run_command(command: list[str], *, timeout_s: int, what: str, hint: str | No
             check=False,
         )
     except subprocess.TimeoutExpired as error:
-        raise PrepareError(f"{what} took over {timeout_s} s", hint=hint) from error
+        raise PrepareError(f"{what} timed out after {timeout_s} s", hint=hint) from error
     if result.returncode != 0:
         lines = (result.stderr.strip() or result.stdout.strip()).splitlines()[-12:]
         raise PrepareError(

@@ -20,9 +20,9 @@ def cache_dir(environ: Mapping[str, str]) -> Path:
     In order of precedence: `$MAXWELL_CACHE_DIR`, which may be relative; `.cache/maxwell` in a
     source checkout, where `make` prepares the example inputs; the user's cache directory.
     """
-    given = environ.get(CACHE_VARIABLE, "")
-    if given:
-        return Path(given).absolute()
+    configured = environ.get(CACHE_VARIABLE, "")
+    if configured:
+        return Path(configured).absolute()
     checkout = _checkout()
     if checkout is not None:
         return checkout / ".cache" / "maxwell"
@@ -31,7 +31,7 @@ def cache_dir(environ: Mapping[str, str]) -> Path:
     return Path(platformdirs.user_cache_dir("maxwell"))
 
 
-def make_cache(folder: Path) -> None:
+def make_cache(directory: Path) -> None:
     """Creates a cache directory and checks that it is writable.
 
     Raises:
@@ -40,19 +40,23 @@ def make_cache(folder: Path) -> None:
     import tempfile
 
     try:
-        folder.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryFile(dir=folder):
+        directory.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryFile(dir=directory):
             pass
     except OSError as error:
         raise ConfigError(
-            f"cannot write the cache folder: {folder}: {error.strerror}",
+            f"failed to write to cache directory {directory}: {error.strerror}",
             code="MX1017",
-            hint=f"set {CACHE_VARIABLE} to a folder that you can write to",
+            hint=f"set {CACHE_VARIABLE} to a writable directory",
         ) from error
 
 
 def _checkout() -> Path | None:
     """Returns the root of the source checkout, or None if Maxwell is an installed package."""
-    folder = Path(__file__).resolve().parents[3]
-    ours = (folder / "Makefile", folder / "tools" / "prepare_fleet.py", folder / "Cargo.toml")
-    return folder if all(file.is_file() for file in ours) else None
+    directory = Path(__file__).resolve().parents[3]
+    markers = (
+        directory / "Makefile",
+        directory / "tools" / "prepare_fleet.py",
+        directory / "Cargo.toml",
+    )
+    return directory if all(file.is_file() for file in markers) else None

@@ -25,7 +25,7 @@ def body_length(header: bytes | bytearray, bytes_max: int) -> int:
     """
     length = int.from_bytes(header, "little")
     if length > bytes_max:
-        raise ValueError(f"a frame of {length} bytes")
+        raise ValueError(f"frame of {length} bytes exceeds the limit of {bytes_max}")
     return length
 
 

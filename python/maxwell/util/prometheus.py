@@ -9,8 +9,8 @@ if TYPE_CHECKING:
 
 Kind = Literal["counter", "gauge"]
 HEAT_HELP: Final = {
-    "temperature_celsius": "Temperature of the node's hottest part",
-    "predicted_celsius": "That temperature 20 seconds ahead, which prices follow",
+    "temperature_celsius": "Temperature of the node's hottest component",
+    "predicted_celsius": "Temperature predicted 20 seconds ahead, used for pricing",
 }
 """Help text for metrics that both runs and heat nodes export."""
 
