@@ -1,4 +1,4 @@
-"""Maxwell, the thermodynamic hypervisor: processes pay for joules, and slices are auctioned.
+"""Maxwell runs Linux commands and WebAssembly modules on an energy budget.
 
     import maxwell
 
@@ -6,7 +6,7 @@
         agent = hv.spawn("agent.wasm", funds="5 J", urgency=0.7)
         report = hv.run()
 
-Names are loaded when they are first used, so that `import maxwell` costs nothing.
+Public names are imported on first use, which keeps `import maxwell` fast.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from maxwell.runner.fleet import run_fleet
     from maxwell.runner.hypervisor import Hypervisor, Process
 
-_HOMES: Final = {
+_LAZY_EXPORTS: Final = {
     "maxwell.runner.command.api": ("CompletedCommand", "run", "run_async"),
     "maxwell.config": ("FleetConfig", "load_fleet"),
     "maxwell.errors": (
@@ -76,7 +76,7 @@ _HOMES: Final = {
     "maxwell.client.sync": ("connect_sync",),
     "maxwell.client.local": ("local_node",),
 }
-__getattr__, __dir__ = lazy_names(__name__, _HOMES, also=("__version__",))
+__getattr__, __dir__ = lazy_names(__name__, _LAZY_EXPORTS, also=("__version__",))
 
 __all__ = [
     "AuctionError",

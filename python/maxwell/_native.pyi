@@ -76,7 +76,7 @@ class ModuleInfo:
 
 @final
 class Slot:
-    """A process's purse and usage counters, as last published by its cell.
+    """A process's credit balance and usage counters, as last published by its worker (cell).
 
     See docs/design/control-plane.md.
     """
@@ -160,7 +160,7 @@ class Slot:
 
 @final
 class Slots:
-    """Shared-memory table with one slot per process. Cells write it; the parent reads it."""
+    """A shared-memory table of per-process usage counters, written by workers for the engine."""
 
     @staticmethod
     def create(path: str | PathLike[str], capacity: int) -> Slots:
@@ -173,16 +173,16 @@ class Slots:
     @property
     def capacity(self) -> int: ...
     def set_lease(self, epoch: int, until_ms: int) -> None:
-        """Sets the node's cluster lease epoch and its expiry on `CLOCK_BOOTTIME`."""
+        """Sets the generation (`epoch`) and `CLOCK_BOOTTIME` expiry of the node's cluster lease."""
 
     def set_epoch(self, slot: int, epoch: int) -> None:
-        """Sets the lease epoch of the process in `slot`; 0 if it is not a cluster job."""
+        """Sets the cluster lease generation of the process at index `slot`; 0 for a local job."""
 
     def read(self, slot: int) -> Slot:
-        """Returns the latest consistent record in a slot."""
+        """Returns a consistent snapshot of the usage counters at index `slot`."""
 
     def read_many(self, slots: list[int]) -> list[Slot]:
-        """Returns the latest consistent record in each slot."""
+        """Returns a consistent snapshot of the usage counters at each of the given indexes."""
 
 @final
 class Measurement:
@@ -231,7 +231,10 @@ def admit(
     """
 
 def run_cell(fd: int) -> None:
-    """Runs a cell until the parent stops it or disconnects. Takes ownership of socket `fd`."""
+    """Runs a per-core worker until the parent stops it or disconnects.
+
+    Takes ownership of the control socket `fd`.
+    """
 
 def measure(
     wasm: bytes,
@@ -344,7 +347,10 @@ class ProofModel:
         """
 
     def link(self, newer: ProofModel) -> bytes:
-        """Proves that `newer` registers the same weights. Uses one opening of each model.
+        """Proves that the model `newer` has the same weights as this model.
+
+        Each model's weight commitment can be opened a limited number of times. This proof counts
+        once against both limits.
 
         Raises:
             ProofFailure: `invalid_model` if the models differ or do not hide their weights;
@@ -356,7 +362,7 @@ class SecretVector:
     """A secret vector that verifies matrix products without recomputing them (tier 1)."""
 
     def __new__(cls, weights: bytes, bias: bytes, seed: bytes) -> SecretVector:
-        """Prepares the check of `x · W + bias`: one pass over the weights.
+        """Precomputes the values needed to verify `x · W + bias`, in one pass over the weights.
 
         Args:
             weights: `[K, N]` little-endian int16, row-major.

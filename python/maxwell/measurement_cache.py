@@ -21,7 +21,7 @@ from maxwell.errors import MaxwellError
 from maxwell.util.cache_dir import cache_dir
 from maxwell.version import __version__
 
-FOLDER: Final = "measured"
+CACHE_SUBDIR: Final = "measured"
 RECORD_BYTES_MAX: Final = 64 << 10
 _CPUINFO: Final = Path("/proc/cpuinfo")
 _IDENTITY: Final = frozenset(
@@ -67,7 +67,9 @@ def load_measurement(
 def store_measurement(kind: str, key: str, record: object) -> None:
     """Caches a record for later runs. Write errors are ignored."""
     data = msgspec.json.encode(record)
-    assert len(data) <= RECORD_BYTES_MAX, f"BUG: a record of {len(data)} bytes; please report"
+    assert len(data) <= RECORD_BYTES_MAX, (
+        f"BUG: cache record too large ({len(data)} bytes); please report"
+    )
     with suppress(OSError):
         write_atomic(_path(kind, key), data)
 
@@ -94,7 +96,7 @@ def clear_measurements(kind: str) -> None:
 
 
 def _directory(kind: str) -> Path:
-    return cache_dir(os.environ) / FOLDER / machine_id() / kind
+    return cache_dir(os.environ) / CACHE_SUBDIR / machine_id() / kind
 
 
 def _path(kind: str, key: str) -> Path:

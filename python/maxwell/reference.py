@@ -1,46 +1,41 @@
-"""The auction of slices, explained in plain Python.
+"""A reference implementation of the CPU time slice auction, in plain Python.
 
-This module is the explanation of the mechanism that ``crates/market`` runs, and the place to try
-a rule of your own: everything is an ordinary float, every rule is one short method, and nothing
-depends on anything but the standard library. It is slow on purpose.
+This module documents the algorithm in ``crates/market`` and lets you experiment with its rules. It
+favours clarity over speed: it uses floats and the standard library, with one method per rule.
 
-The mechanism, in the order of the code:
+The auction works as follows:
 
-1. **The race.** Each racing account has an *exponential clock*. Its residual ``e`` is a draw from
-   the unit exponential distribution; at rate ``lambda`` it rings after ``e / lambda`` of virtual
-   time. The first clock to ring wins the slice. The chance to win is ``lambda`` over the sum of
-   all rates: a lottery in which tickets are rates.
-2. **Rates.** ``lambda = (bid * quality) ** (1 / T)``. At temperature ``T = 1`` this is exactly
-   lottery scheduling; as ``T`` falls the highest score wins ever more surely, and at ``T -> 0`` it
-   is a Vickrey auction. Bids are rounded down to a grid of 64 levels an octave.
-3. **Kept clocks.** A decision moves virtual time to the moment at which the winner's clock rang.
-   Only the winner draws a new clock; losers keep what is left of theirs. Since the exponential
-   distribution has no memory, that is again a unit exponential, so each decision is a fresh
-   lottery, and no one starves. (Keeping *scores* instead of clocks, as a naive Gumbel-max race
-   would, lets one winner win for ever.)
-4. **Rescaling.** A change of bid changes the rate and nothing else: what is left of the clock
-   stays, and now runs faster or slower. Otherwise a bidder could draw its clock at a high bid and
-   then lower the bid.
-5. **The critical price.** The winner pays the least bid with which it would still have won:
-   ``bid * (its wait / the runner-up's wait) ** T``. Its own bid cancels, so that no bid is better
-   than the true value (dominant-strategy truthful for every realisation of the clocks), and the
-   price is never above the bid (individually rational).
-6. **The reserve** is a hard test: a bid below the floor ``max(reserve, rho / quality)`` does not
-   race, and a price is never below the floor. When no one races, the core sleeps.
-7. **Quality** multiplies the bid in the score, and divides the price again.
-8. **Sleep and leave.** Whoever stops racing keeps its residual, and goes on with it on return.
-9. **One clock per account**, whatever the number of its processes: ``e`` is a pseudo-random
-   function of seed, account, cell and number of wins, so that neither clones nor re-entry nor
-   waiting gives a second draw. Only winning consumes a clock.
+1. **Timers.** Each competing account has a random timer. Its remainder ``e`` is drawn from the unit
+   exponential distribution, and at rate ``lambda`` it expires after ``e / lambda`` of virtual time.
+   The first timer to expire wins the slice, so an account's probability of winning is its rate
+   divided by the sum of all rates.
+2. **Rates.** ``lambda = (bid * quality) ** (1 / T)``. At temperature ``T = 1`` this is lottery
+   scheduling. Lower temperatures favour the highest score, and the limit ``T -> 0`` is a Vickrey
+   auction. Bids are rounded down to a logarithmic grid with 64 levels per doubling.
+3. **Losers keep their timers.** Each decision advances virtual time until the winner's timer
+   expires, and only the winner draws a new timer. The exponential distribution is memoryless, so
+   each decision is an independent lottery and no account starves. Keeping scores instead of timers,
+   as a naive Gumbel-max implementation does, would let one account win indefinitely.
+4. **Rescaling.** Changing a bid changes the timer's rate but preserves its remainder. Otherwise a
+   bidder could draw a timer at a high bid and then lower the bid.
+5. **Critical price.** The winner pays the lowest bid with which it would still have won: ``bid *
+   (winner's wait / runner-up's wait) ** T``. The winner's bid cancels out, so truthful bidding is a
+   dominant strategy for any timer values. The price never exceeds the bid (individual rationality).
+6. **Reserve price.** A bid below the floor ``max(reserve, rho / quality)`` is excluded, and the
+   price is never below that floor. If no account competes, the core is idle.
+7. **Quality** multiplies an account's bid in its score and divides the price that it pays.
+8. **Inactive accounts.** An account that sleeps or leaves resumes its timer when it returns.
+9. **One timer per account.** ``e`` is a pseudo-random function of the seed, account, worker and win
+   count. An account cannot obtain another draw by adding processes, re-entering or waiting.
 
-The Rust auction does the same without touching losers: it keeps each bidder's *key*, the absolute
-virtual time ``now + e / lambda`` at which its clock will ring, in a heap, so that a decision costs
-O(log n). Its other deviations change a decision by no more than rounding: keys are integers that
-wrap around; waits are rounded up to 2**-52 of the top rate's mean; prices are whole parts per
-million; rates far below the top racing rate (2**28 or more) may race a little faster.
+The Rust auction avoids updating the losers. It stores each timer's absolute expiry time, ``now + e
+/ lambda``, in a heap, so a decision costs O(log n). Its other differences amount to rounding.
+Expiry times are wrapping integers, waits are rounded up to 2**-52 of the mean wait at the highest
+rate, and prices are whole parts per million. A rate that is at least 2**28 times lower than the
+highest competing rate may be raised slightly.
 
-Source: Gibson and Bruck's next-reaction method (the kept and rescaled clocks), Vickrey's
-second price (the critical bid), Waldspurger and Weihl's lottery scheduling (the shares).
+The design combines Gibson and Bruck's next-reaction method (timers), Vickrey's second-price auction
+(pricing) and Waldspurger and Weihl's lottery scheduling (shares).
 """
 
 from __future__ import annotations
@@ -96,7 +91,7 @@ class Decision:
         winner: The account that won.
         price_ppm: The critical price, in parts per million of the cost price.
         bid_ppm: The winner's bid as entered: clamped, and rounded down to the grid.
-        floor_ppm: The winner's floor.
+        floor_ppm: The minimum bid that applied to the winner.
         runner_up: The first account that lost, if any.
     """
 
@@ -142,8 +137,8 @@ class Auction:
         >>> decision.floor_ppm <= decision.price_ppm <= decision.bid_ppm
         True
 
-    To try a rule, subclass and replace one of the methods that are rules: :meth:`rate`,
-    :meth:`floor`, :meth:`redraw`, :meth:`price`.
+    To experiment with the rules, override :meth:`rate`, :meth:`floor`, :meth:`redraw` or
+    :meth:`price` in a subclass.
     """
 
     temperature: float = 0.25
@@ -162,7 +157,7 @@ class Auction:
         """
         quality = grid_level(bidder.quality_ppm) - grid_level(PPM)
         score = grid_level(bidder.bid_ppm) + quality - grid_level(self.reserve_ppm)
-        # Any common unit will do; the reserve's keeps the numbers small.
+        # Only ratios of rates matter. Normalising by the reserve price keeps the values small.
         return 2.0 ** (score / LEVELS_PER_OCTAVE / self.temperature)
 
     def floor(self, bidder: Bidder) -> int:
@@ -185,8 +180,8 @@ class Auction:
         """Returns the lowest bid with which ``winner`` would still have won.
 
         Args:
-            winner: The winner, with the clock that rings.
-            losing_wait: The first wait that the winner had to beat; infinite when there is none.
+            winner: The bidder whose timer expired.
+            losing_wait: The shortest wait among the losers, or infinity if there are none.
         """
         if winner.wait <= 0.0:
             return winner.floor_ppm
@@ -194,12 +189,12 @@ class Auction:
         critical = grid_bid * (winner.wait / losing_wait) ** self.temperature
         return max(winner.floor_ppm, min(critical, winner.bid_ppm))
 
-    # What happens to bidders.
+    # Bidder state.
 
     def enter(self, account: int, residual: tuple[float, int] | None = None) -> None:
         """Adds an inactive account with no bid. ``residual`` restores state from :meth:`leave`."""
         if account in self.bidders:
-            raise ValueError(f"account already has a clock on this cell: {account}")
+            raise ValueError(f"account {account} is already in the auction")
         e, wins = (self.draw(account, 0), 0) if residual is None else residual
         self.bidders[account] = Bidder(account, e, wins)
 
@@ -263,7 +258,7 @@ class Auction:
         Each winner's price is set by the first losing bidder.
 
         Returns:
-            The decisions, best first; empty when nobody races (the core sleeps).
+            The decisions in order of timer expiry, or an empty list if no account is competing.
         """
         race = sorted((b for b in self.bidders.values() if b.racing), key=lambda b: b.wait)
         winners, losers = race[:slots], race[slots:]
@@ -278,7 +273,7 @@ class Auction:
             )
             for winner in winners
         ]
-        # Rule 3: virtual time passes until the last winner's clock rings.
+        # Rule 3: virtual time passes until the last winner's timer expires.
         elapsed = winners[-1].wait if winners else 0.0
         for loser in losers:
             loser.e = max(0.0, loser.e - elapsed * loser.rate)

@@ -1,4 +1,4 @@
-"""Rent rates for processes and resident memory, shared by guests and commands."""
+"""Per-second charges (rent) for each running process and its resident memory."""
 
 from typing import Final
 

@@ -38,19 +38,19 @@ class FakeMachine:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(boot_id + "\n", encoding="ascii")
 
-    def zone(self, folder: str, name: str, uj: int, range_uj: int | None = RANGE_UJ) -> None:
-        path = self.host.powercap / folder
+    def zone(self, directory: str, name: str, uj: int, range_uj: int | None = RANGE_UJ) -> None:
+        path = self.host.powercap / directory
         path.mkdir(exist_ok=True)
         (path / "name").write_text(name + "\n", encoding="ascii")
         if range_uj is not None:
             (path / "max_energy_range_uj").write_text(f"{range_uj}\n", encoding="ascii")
-        self.set(folder, uj)
+        self.set(directory, uj)
 
-    def set(self, folder: str, uj: int | str) -> None:
-        (self.host.powercap / folder / "energy_uj").write_text(f"{uj}\n", encoding="ascii")
+    def set(self, directory: str, uj: int | str) -> None:
+        (self.host.powercap / directory / "energy_uj").write_text(f"{uj}\n", encoding="ascii")
 
-    def get(self, folder: str) -> int:
-        return int((self.host.powercap / folder / "energy_uj").read_text(encoding="ascii"))
+    def get(self, directory: str) -> int:
+        return int((self.host.powercap / directory / "energy_uj").read_text(encoding="ascii"))
 
-    def add(self, folder: str, uj: int) -> None:
-        self.set(folder, (self.get(folder) + uj) % RANGE_UJ)
+    def add(self, directory: str, uj: int) -> None:
+        self.set(directory, (self.get(directory) + uj) % RANGE_UJ)

@@ -21,7 +21,9 @@ def reading(metered: int, idle: int) -> NodeReading:
 
 
 @given(metered=UJ, idle=UJ, processes=UJ, system=UJ)
-def test_the_split_is_exact(metered: int, idle: int, processes: int, system: int) -> None:
+def test_energy_components_sum_to_metered_total(
+    metered: int, idle: int, processes: int, system: int
+) -> None:
     split = attribute(reading(metered, idle), processes, system)
     assert split.metered == split.processes + split.idle + split.system + split.unattributed
     assert split.active_uj == max(0, metered - idle)

@@ -112,7 +112,7 @@ def test_bid_below_reserve_never_runs_and_goes_bankrupt_on_rent() -> None:
     assert miser.died_ns == pytest.approx((4_000 - miser.admission_credits) / 2_000 * 1e9, rel=1e-3)
 
 
-def test_a_reserve_is_the_lowest_price() -> None:
+def test_price_never_falls_below_reserve() -> None:
     result = run(
         [process("loop", SPIN, funds="1 J"), process("loop2", SPIN, funds="1 J")],
         duration="400 ms",
@@ -259,7 +259,7 @@ def test_minting_stays_within_power_cap_in_real_time() -> None:
     assert result["worker"].outcome == "deadline"
 
 
-def test_an_empty_escrow_refuses_reports() -> None:
+def test_reports_are_rejected_when_escrow_is_empty() -> None:
     """The escrow covers three primes; the guest learns it is empty at the end of the epoch."""
     result = run(
         [
@@ -322,7 +322,7 @@ def test_rent_bankrupts_idle_process(tmp_path: Path) -> None:
     assert holder.rent_unpaid <= 8_400
 
 
-def test_funds_below_the_price_of_admission(tmp_path: Path) -> None:
+def test_funds_below_admission_fee(tmp_path: Path) -> None:
     """A process that cannot pay the admission fee never runs and is charged nothing."""
     result = run(
         [
@@ -340,7 +340,7 @@ def test_funds_below_the_price_of_admission(tmp_path: Path) -> None:
     assert len(died) == 1
 
 
-def test_a_process_waits_until_an_income_can_pay_for_it() -> None:
+def test_process_stays_pending_until_income_covers_its_funds() -> None:
     result = run(
         [
             process("late", SPIN, account="a", funds="300 mJ"),

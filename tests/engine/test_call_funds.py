@@ -128,7 +128,7 @@ def test_node_keeps_funds_only_for_jobs_that_are_due(start_after_ns, refilled):
     assert TopUps(job.ledger, accepts_jobs=True).refill(entries, {}, 0) == {1: refilled}
 
 
-def test_account_pays_before_the_purse():
+def test_account_is_charged_before_process_balance():
     job = Job(2_000, funds_uj=1_000)
     job.purse.pay(job.purse.reserve(Amount(1_500)), Amount(1_200))
     job.deliver()
@@ -149,7 +149,7 @@ def test_cost_above_its_reservation_but_within_the_limit_is_no_overrun():
     assert purse.cost.room == 45
 
 
-def test_parent_pays_what_exceeds_a_sub_budget():
+def test_sub_budget_overrun_is_charged_to_parent():
     purse = Purse(None, 100)
     part = purse.part(None, 20)
     assert part.pay(part.reserve(Amount(0, 20)), Amount(0, 70)) == NOTHING

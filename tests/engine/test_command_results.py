@@ -35,10 +35,10 @@ def test_command_is_paid_for_reported_results(tmp_path: Path) -> None:
     assert "2 results of it were refused" in text
 
 
-def test_a_command_is_not_run_twice_to_find_a_price(tmp_path: Path) -> None:
+def test_pricing_trial_rejects_commands(tmp_path: Path) -> None:
     script = f"echo ran >>log; {REPORT} 2000003"
     command = {"name": "shell", "command": ["sh", "-c", script], "folder": str(tmp_path)}
-    with pytest.raises(ConfigError, match="would do its work twice") as refused:
+    with pytest.raises(ConfigError, match="would run the command twice") as refused:
         run(
             [command | {"rewards": ["p"]}],
             sponsors=[{"name": "s"}],

@@ -274,7 +274,10 @@ def test_a_full_disk_leaves_both_versions(tmp_path: Path, shared: Path) -> None:
 
 
 def test_copy_fails_when_disk_is_full(tmp_path: Path, shared: Path) -> None:
-    with pytest.raises(Exception, match=r"cannot copy .*File too large"), file_size_limit(5):
+    with (
+        pytest.raises(Exception, match=r"failed to create a private copy of .*File too large"),
+        file_size_limit(5),
+    ):
         DirectoryCopies(tmp_path, tmp_path, print).copy_of("w", shared)
 
 

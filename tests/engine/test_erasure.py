@@ -25,7 +25,7 @@ TAX_PER_MIB = 4096
 RENT_PER_MIB_S = 400
 
 
-def test_a_churner_pays_for_what_it_frees_and_a_tidy_program_does_not(tmp_path: Path) -> None:
+def test_erasure_tax_applies_to_freed_but_not_reused_memory(tmp_path: Path) -> None:
     rounds, records = 100, 4096
     arguments = [str(rounds), str(records)]
     both = run(

@@ -23,13 +23,13 @@ CHAT_MICROUSD = 450
 AGENT = """
 import json, os, sys, urllib.request
 for _ in range(int(sys.argv[1])):
-    asked = urllib.request.Request(
+    request = urllib.request.Request(
         os.environ["OPENAI_BASE_URL"] + "/chat/completions",
         data=json.dumps({"model": "gpt-4o-mini", "max_completion_tokens": 500,
                          "messages": [{"role": "user", "content": "2+2?"}]}).encode(),
         headers={"Authorization": "Bearer " + os.environ["OPENAI_API_KEY"]},
     )
-    with urllib.request.urlopen(asked) as answer:
+    with urllib.request.urlopen(request) as answer:
         print(json.load(answer)["choices"][0]["message"]["content"], flush=True)
 """
 
@@ -64,7 +64,7 @@ def test_account_pays_call_energy_and_spend_limit_is_per_process(provider: Provi
     assert 0 < bill.cost_microusd <= 2_000
 
 
-def test_an_empty_account_pays_for_no_call(provider: Provider) -> None:
+def test_call_is_rejected_when_account_is_empty(provider: Provider) -> None:
     # Run it alone, so that it receives no basic income from other processes' payments.
     poor = run([agent(provider, "poor", 1)], budget="20 J", deterministic=False)["poor"]
     assert poor.outcome == "bankrupt"
@@ -72,7 +72,7 @@ def test_an_empty_account_pays_for_no_call(provider: Provider) -> None:
 
 
 @pytest.mark.extended
-def test_under_a_power_cap_calls_are_counted_and_cost_dollars_alone(provider: Provider) -> None:
+def test_power_cap_records_call_energy_but_charges_only_dollars(provider: Provider) -> None:
     with maxwell.local_node(cells=1, power="30 W") as node:
         process = node.submit(
             [sys.executable, "-c", AGENT, "2"], env=provider.environ, spend_max="0.01 USD"
@@ -85,9 +85,7 @@ def test_under_a_power_cap_calls_are_counted_and_cost_dollars_alone(provider: Pr
 
 
 @pytest.mark.skipif(sandbox_error() is not None, reason=str(sandbox_error()))
-def test_a_confined_command_reaches_its_models_and_nothing_else(
-    provider: Provider, tmp_path: Path
-) -> None:
+def test_confined_command_can_reach_only_the_gateway(provider: Provider, tmp_path: Path) -> None:
     report = run(
         [agent(provider, "inside", 1, confine=True, folder=str(tmp_path), account="lab")],
         accounts=[{"name": "lab", "funds": "50 kJ"}],

@@ -157,7 +157,7 @@ def test_output_files_are_reproducible(market: Run, tmp_path: Path) -> None:
         assert one.read_bytes() == two.read_bytes(), name
 
 
-def test_a_damaged_event_log_is_refused(market: Run) -> None:
+def test_corrupt_event_log_is_rejected(market: Run) -> None:
     events = market.events()
     index = next(
         index
@@ -199,7 +199,7 @@ def test_a_second_learner_is_not_paid_for_the_same_bits() -> None:
     assert result["second"].earned_credits == 0
 
 
-def test_an_empty_escrow_closes_the_question() -> None:
+def test_empty_escrow_closes_prediction_reward() -> None:
     result = run(
         [predictor("learner", "samples:learner.wasm")],
         sponsors=[{"name": "reader", "escrow": "20 mJ"}],
@@ -233,7 +233,7 @@ MALFORMED = """
 """  # noqa: E501
 
 
-def test_malformed_beliefs_have_their_errnos_and_are_counted(tmp_path: Path) -> None:
+def test_malformed_predictions_return_errno_and_are_counted(tmp_path: Path) -> None:
     (tmp_path / "coins").write_bytes(b"0110")
     module = write(tmp_path, "bad", guest(MALFORMED, HALVES))
     result = run(
@@ -266,7 +266,7 @@ LATE = """
 """  # noqa: E501
 
 
-def test_beliefs_after_the_deadline_and_after_the_end_are_refused(tmp_path: Path) -> None:
+def test_predictions_after_deadline_or_end_of_stream_are_rejected(tmp_path: Path) -> None:
     (tmp_path / "coins").write_bytes(b"0110")
     module = write(tmp_path, "late", guest(LATE, HALVES))
     result = run(
@@ -279,7 +279,7 @@ def test_beliefs_after_the_deadline_and_after_the_end_are_refused(tmp_path: Path
     assert (late.beliefs, late.beliefs_refused) == (1, 1)
 
 
-def test_a_belief_without_its_stake_is_refused(tmp_path: Path) -> None:
+def test_prediction_without_funds_for_stake_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "coins").write_bytes(b"0110")
     code = """(call $expect (i32.const 1) (i32.const -19)
         (call $believe (i32.const 0) (i32.const 0) (i32.const 8)))

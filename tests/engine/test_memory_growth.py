@@ -13,7 +13,7 @@ pytestmark = pytest.mark.native
 RENT_PER_MIB = 400
 
 
-def test_memory_is_refused_only_when_the_purse_is_empty(tmp_path):
+def test_memory_growth_fails_only_when_balance_is_exhausted(tmp_path):
     result = run(
         [process("hog", "samples:hog.wasm", args=["4095"], funds="2 J")],
         out=tmp_path / "run",

@@ -118,7 +118,7 @@ def test_stdin_file_is_read_from_current_offset(tmp_path: Path) -> None:
     assert result.stdout == b"a\nb\n", result.stderr
 
 
-def test_a_guest_that_waits_for_input_sleeps(tmp_path: Path) -> None:
+def test_guest_sleeps_while_waiting_for_input(tmp_path: Path) -> None:
     """Input is echoed as it arrives, and waiting for more consumes no slices."""
     with running("cat", cwd=tmp_path, options=("--out", "run")) as child:
         assert child.stdin is not None

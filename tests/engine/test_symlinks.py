@@ -52,7 +52,7 @@ def opener(path: str, lookup: int, oflags: int) -> bytes:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("missing", [None, 38, 1], ids=["there", "ENOSYS", "EPERM"])
-def test_links_are_followed_only_when_asked(tmp_path: Path, missing: int | None) -> None:
+def test_symlinks_are_followed_only_with_follow_flag(tmp_path: Path, missing: int | None) -> None:
     directory = tmp_path / "d"
     (directory / "inner").mkdir(parents=True)
     (directory / "file").write_text("x")

@@ -45,7 +45,7 @@ def net_received(result: Run, name: str, funds: int) -> int:
 
 @pytest.mark.parametrize("cells", [1, 2])
 @pytest.mark.parametrize("deterministic", [True, False])
-def test_credits_arrive(tmp_path: Path, cells: int, deterministic: bool) -> None:
+def test_transfer_credits_the_recipient(tmp_path: Path, cells: int, deterministic: bool) -> None:
     result = run(
         [
             process("giver", write(tmp_path, "giver", sender(2, 40_000)), funds="100 mJ"),

@@ -19,21 +19,21 @@ import maxwell
 from executor.sandbox import Workspace, sandbox_error, skip_without_sandbox
 
 FILES = {
-    "reads a file of the home folder": "open(HOME + '/secret').read()",
-    "lists the home folder": "assert 'secret' in os.listdir(HOME)",
-    "reads through a link in its folder": "open('link').read()",
-    "writes into the home folder": "open(HOME + '/new', 'w')",
-    "writes beside its folder": "open('../new', 'w')",
-    "writes through a link in its folder": "open('link', 'a')",
-    "removes a file of the home folder": "os.remove(HOME + '/spare')",
+    "reads a file of the home directory": "open(HOME + '/secret').read()",
+    "lists the home directory": "assert 'secret' in os.listdir(HOME)",
+    "reads through a link in its directory": "open('link').read()",
+    "writes into the home directory": "open(HOME + '/new', 'w')",
+    "writes beside its directory": "open('../new', 'w')",
+    "writes through a link in its directory": "open('link', 'a')",
+    "removes a file of the home directory": "os.remove(HOME + '/spare')",
     "changes what git runs": "open('.git/config', 'a')",
     "replaces what git runs": "os.rename('.git', 'git')",
-    "sees this machine's scratch folder": "os.stat(OUTSIDE)",
+    "sees this machine's scratch directory": "os.stat(OUTSIDE)",
 }
 SOCKETS = {
     "reaches a port": "socket.create_connection(('127.0.0.1', PORT), 5)",
     "reaches a socket with a name": "socket.socket(socket.AF_UNIX).connect(OUTSIDE)",
-    "reaches a socket in its folder": "socket.socket(socket.AF_UNIX).connect('socket')",
+    "reaches a socket in its directory": "socket.socket(socket.AF_UNIX).connect('socket')",
     "reaches an abstract socket": "socket.socket(socket.AF_UNIX).connect(chr(0) + ABSTRACT)",
 }
 OTHERS = {
@@ -125,8 +125,8 @@ def test_working_directory_is_writable(workspace: Workspace) -> None:
 def test_only_allowed_variables_are_passed(workspace: Workspace) -> None:
     program = "import json, os; print(json.dumps(sorted(os.environ)))"
     env = {"LANG": "C.UTF-8", "TERM": "dumb", "SECRET": "x", "WANTED": "y"}
-    named = ("--env", "WANTED", "--env", "MADE=z")
-    result = workspace.confined(*named, "--", sys.executable, "-c", program, env=env)
+    env_options = ("--env", "WANTED", "--env", "MADE=z")
+    result = workspace.confined(*env_options, "--", sys.executable, "-c", program, env=env)
     assert result.stdout == '["LANG", "MADE", "PATH", "TERM", "WANTED"]\n', result.stderr
 
 
@@ -145,9 +145,9 @@ def test_private_files_are_hidden_from_root(workspace: Workspace) -> None:
     """This matters only for root, since other users cannot read these files anyway."""
     program = """
 import os
-for folder, _, names in os.walk('/etc'):
+for directory, _, names in os.walk('/etc'):
     for name in names:
-        path = os.path.join(folder, name)
+        path = os.path.join(directory, name)
         try:
             if not os.stat(path).st_mode & 0o004:
                 open(path, 'rb').close()
@@ -164,9 +164,9 @@ for folder, _, names in os.walk('/etc'):
         assert unconfined.stdout
 
 
-@pytest.mark.parametrize("folder", ["/", "~", "/usr", "/tmp", "/etc/ssl"])
-def test_unsafe_working_directory_is_rejected(folder: str, workspace: Workspace) -> None:
-    here = Workspace(workspace.home, Path(folder.replace("~", str(workspace.home))))
+@pytest.mark.parametrize("directory", ["/", "~", "/usr", "/tmp", "/etc/ssl"])
+def test_unsafe_working_directory_is_rejected(directory: str, workspace: Workspace) -> None:
+    here = Workspace(workspace.home, Path(directory.replace("~", str(workspace.home))))
     result = here.maxwell("run", "--confine", "--", "true")
     assert result.returncode == 2, result.stderr
     assert "MX1060" in result.stderr

@@ -14,12 +14,12 @@ from executor.trees import BURN, TREES
 
 RECORD_SIGTERMS = """
 import signal, time
-heard = []
-signal.signal(signal.SIGTERM, lambda *_: heard.append("SIGTERM"))
-while not heard:
+received = []
+signal.signal(signal.SIGTERM, lambda *_: received.append("SIGTERM"))
+while not received:
     pass
 time.sleep(0.3)
-print(*heard)
+print(*received)
 """
 ALLOCATE_MEMORY = "import time; held = bytearray(b'x' * 400_000_000); time.sleep(1000)"
 

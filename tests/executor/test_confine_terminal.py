@@ -28,15 +28,15 @@ except OSError as error:
 """
 RECORD_SIGNALS = """
 import signal, time
-heard = []
+received = []
 for number in (signal.SIGINT, signal.SIGTERM, signal.SIGWINCH, signal.SIGCONT):
-    signal.signal(number, lambda number, _: heard.append(signal.Signals(number).name))
+    signal.signal(number, lambda number, _: received.append(signal.Signals(number).name))
 print("working", flush=True)
 shown = 0
-while "SIGTERM" not in heard[:shown]:
-    if shown < len(heard):
-        shown = len(heard)
-        print("heard", *heard, flush=True)
+while "SIGTERM" not in received[:shown]:
+    if shown < len(received):
+        shown = len(received)
+        print("received", *received, flush=True)
     time.sleep(0.01)
 """
 
@@ -61,13 +61,13 @@ def test_terminal_signals_arrive_once(terminal: Terminal) -> None:
     terminal.write(b"maxwell run --budget 1kJ counts.py\n")
     terminal.read_until("working")
     terminal.write(CTRL_C)
-    terminal.read_until("heard SIGINT\r\n")
+    terminal.read_until("received SIGINT\r\n")
     terminal.resize(20, 50)
-    terminal.read_until("heard SIGINT SIGWINCH\r\n")
+    terminal.read_until("received SIGINT SIGWINCH\r\n")
     terminal.write(CTRL_Z)
     assert "Stopped" in terminal.read_until("ready> ")
     terminal.write(b"fg\n")
-    terminal.read_until("heard SIGINT SIGWINCH SIGCONT")
+    terminal.read_until("received SIGINT SIGWINCH SIGCONT")
     terminal.write(CTRL_Z)
     terminal.read_until("ready> ")
     terminal.run("kill %1")

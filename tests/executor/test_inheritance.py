@@ -156,14 +156,14 @@ def test_cells_option_limits_cores(variables: dict[str, str]) -> None:
 
 COUNT_SIGHUPS = """
 import signal
-heard, awaited = 0, {signal.SIGHUP, signal.SIGTERM}
+received, awaited = 0, {signal.SIGHUP, signal.SIGTERM}
 signal.pthread_sigmask(signal.SIG_BLOCK, awaited)
 print("ready", flush=True)
 while True:
     if signal.sigwait(awaited) == signal.SIGHUP:
-        heard += 1
+        received += 1
     else:
-        print(heard, flush=True)
+        print(received, flush=True)
 """
 ROUNDS = 20
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator
 
 BUSCTL = """#!/bin/sh
-echo "$@" > {folder}/call
+echo "$@" > {directory}/call
 {refusal}
 name=$9 pid=${{15}}
 mkdir {group}/$name && echo $pid > {group}/$name/cgroup.procs
@@ -38,12 +38,12 @@ def session() -> Generator[Path]:
     for path in (parent, parent / "cgroup.procs"):
         os.chown(path, NOBODY, NOBODY)
     yield parent / "session"
-    for folder, _, _ in os.walk(parent, topdown=False):
-        os.rmdir(folder)
+    for directory, _, _ in os.walk(parent, topdown=False):
+        os.rmdir(directory)
 
 
 @pytest.fixture
-def folder(monkeypatch: pytest.MonkeyPatch) -> Generator[Path]:
+def directory(monkeypatch: pytest.MonkeyPatch) -> Generator[Path]:
     """A world-accessible runtime directory with a fake bus socket, first on PATH."""
     with tempfile.TemporaryDirectory() as name:
         os.chmod(name, 0o777)
@@ -54,9 +54,9 @@ def folder(monkeypatch: pytest.MonkeyPatch) -> Generator[Path]:
         yield Path(name)
 
 
-def install_fake_busctl(folder: Path, session: Path, refusal: str = "") -> None:
-    path = folder / "busctl"
-    path.write_text(BUSCTL.format(folder=folder, group=session.parent, refusal=refusal))
+def install_fake_busctl(directory: Path, session: Path, refusal: str = "") -> None:
+    path = directory / "busctl"
+    path.write_text(BUSCTL.format(directory=directory, group=session.parent, refusal=refusal))
     path.chmod(0o755)
 
 
@@ -78,22 +78,22 @@ def meter_child() -> object:
     return [group.label, cpu_ns > 0, pids]
 
 
-def test_root_owned_session_gets_systemd_scope(folder: Path, session: Path) -> None:
-    install_fake_busctl(folder, session)
+def test_root_owned_session_gets_systemd_scope(directory: Path, session: Path) -> None:
+    install_fake_busctl(directory, session)
     assert as_nobody(meter_child, session) == ["control group v2", True, []]
-    call = (folder / "call").read_text()
+    call = (directory / "call").read_text()
     assert "StartTransientUnit" in call
     assert "Delegate b true" in call
 
 
-def test_systemd_failure_falls_back_to_process_tree(folder: Path, session: Path) -> None:
+def test_systemd_failure_falls_back_to_process_tree(directory: Path, session: Path) -> None:
     assert as_nobody(meter_child, session) is None  # No working busctl.
-    install_fake_busctl(folder, session, refusal="exit 1")
+    install_fake_busctl(directory, session, refusal="exit 1")
     assert as_nobody(meter_child, session) is None
-    assert (folder / "call").exists()
+    assert (directory / "call").exists()
 
 
-def test_writable_cgroup_skips_systemd(folder: Path, session: Path) -> None:
-    install_fake_busctl(folder, session)
+def test_writable_cgroup_skips_systemd(directory: Path, session: Path) -> None:
+    install_fake_busctl(directory, session)
     assert as_nobody(meter_child, session.parent) == ["control group v2", True, []]
-    assert not (folder / "call").exists()
+    assert not (directory / "call").exists()

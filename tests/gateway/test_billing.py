@@ -38,14 +38,14 @@ def test_concurrent_calls_stay_within_spend_limit(provider: Provider, start: Sta
             codes = list(pool.map(call, range(50)))
         (bill,) = run.close()
     assert set(codes) == {200, 402}
-    answered = codes.count(200)
+    succeeded = codes.count(200)
     # The last call may be rejected, because its reservation exceeds its actual cost.
-    assert 9 <= answered <= 10
-    assert bill.calls == answered == len(provider.seen)
-    assert bill.refused == 50 - answered
+    assert 9 <= succeeded <= 10
+    assert bill.calls == succeeded == len(provider.seen)
+    assert bill.refused == 50 - succeeded
     assert (
         bill.cost_microusd
-        == answered * CHAT_MICROUSD
+        == succeeded * CHAT_MICROUSD
         == purse.spent.cost_microusd
         <= SPEND_LIMIT_MICROUSD
     )
@@ -53,7 +53,7 @@ def test_concurrent_calls_stay_within_spend_limit(provider: Provider, start: Sta
     assert provider.peak_concurrency > 1
 
 
-def test_parallel_calls_without_a_maximum_share_the_purse(start: StartRun) -> None:
+def test_parallel_calls_without_token_limit_share_the_budget(start: StartRun) -> None:
     purse = Purse(100 * KILOJOULE, 20_000)
     with start(purse) as run:
         client = run.openai(max_retries=0)
@@ -131,12 +131,12 @@ def test_provider_timeout_or_disconnect_is_charged_its_reservation(
     provider: Provider, start: StartRun
 ) -> None:
     purse = Purse(None, 500_000)
-    with start(purse, silence_s_max=0.2) as run:
-        with pytest.raises(openai.InternalServerError, match="has sent nothing"):
+    with start(purse, read_timeout_s=0.2) as run:
+        with pytest.raises(openai.InternalServerError, match="timed out waiting for a response"):
             run.openai(max_retries=0).chat.completions.create(
                 model=MINI, messages=user_messages("hold"), max_tokens=1_000
             )
-        with pytest.raises(openai.InternalServerError, match="broke off"):
+        with pytest.raises(openai.InternalServerError, match="was interrupted"):
             run.openai(max_retries=0).chat.completions.create(
                 model=MINI, messages=user_messages("break"), max_tokens=1_000
             )

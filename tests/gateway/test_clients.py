@@ -182,7 +182,7 @@ def test_unsupported_features_are_rejected(provider: Provider, start: StartRun) 
             client.images.generate(model="gpt-image-1", prompt="a cat")
         with pytest.raises(openai.BadRequestError, match="'web_search' is not served"):
             client.responses.create(model=MINI, input="?", tools=[{"type": "web_search"}])
-        with pytest.raises(openai.AuthenticationError, match="not the run's"):
+        with pytest.raises(openai.AuthenticationError, match="invalid API key for this run"):
             client.with_options(api_key="sk-other").models.list()
     assert provider.seen == []
 

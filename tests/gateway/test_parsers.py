@@ -88,7 +88,7 @@ def test_adapters_accept_or_refuse_arbitrary_json(api) -> None:
             for payload in (json.dumps(data).encode(), rng.randbytes(20)):
                 event = b"data: " + payload + b"\n\n"
                 assert watch.process_event(event) == event
-            for response in (data, watch.state.answer):
+            for response in (data, watch.state.response):
                 usage = api.read_usage(request, response)
                 assert usage is None or usage.total("output_tokens") >= 0
     assert served > 30

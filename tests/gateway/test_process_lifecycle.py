@@ -139,7 +139,7 @@ def test_spawn_failure_refuses_connections(
     assert isinstance(gateway.failure, FileNotFoundError)
 
 
-def test_a_program_inherits_no_key() -> None:
+def test_provider_keys_are_not_inherited() -> None:
     environ = {
         "PATH": "/bin",
         "OPENAI_API_KEY": OPENAI_KEY,

@@ -55,7 +55,7 @@ def test_one_cent_calls_spend_most_of_the_limit_without_token_counts(no_token_co
 
 @pytest.mark.parametrize("api", RATES)
 @pytest.mark.parametrize("stream", [False, True])
-def test_only_answers_cut_by_the_gateway_are_marked_truncated(api, stream):
+def test_only_responses_limited_by_gateway_are_marked_truncated(api, stream):
     with session(30_000, output_tokens=15_000) as s:
         for maximum in (20, 16_000):
             assert s.call(api, maximum=maximum, stream=stream).status_code == 200
@@ -123,7 +123,7 @@ def test_refusal_names_the_smallest_limit_that_works(api):
     assert attempt(needed) == (200, needed)
 
 
-def test_concurrent_calls_wait_instead_of_getting_shorter_answers():
+def test_concurrent_calls_wait_instead_of_being_truncated():
     with session(output_tokens=3_000) as s, ThreadPoolExecutor(8) as pool:
         list(pool.map(lambda _: s.call("messages", maximum=20_000), range(8)))
     assert [line.output_tokens for line in s.invoice.lines] == [3_000] * 8

@@ -109,7 +109,7 @@ def test_key_is_accepted_in_the_path_and_the_query():
         assert s.call("ollama").status_code == 200
         assert s.run.gateway.key not in str(part)
         assert s.http.get(f"{part['OLLAMA_HOST']}/api/tags").status_code == 200
-        assert "not the run's" in s.http.get("/ollama/api/tags").json()["error"]
+        assert "invalid API key for this run" in s.http.get("/ollama/api/tags").json()["error"]
         assert s.call("gemini").json()["error"]["status"] == "UNAUTHENTICATED"
         path = f"/gemini/v1beta/models/gemini-2.5-flash:countTokens?key={s.run.gateway.key}"
         assert s.http.post(path, json={}).status_code == 200

@@ -45,11 +45,11 @@ def test_sub_budget_limits_its_holder(start: StartRun) -> None:
 @pytest.mark.parametrize(
     ("payload", "status", "expected_text"),
     [
-        ({"spend_max": "1 USD"}, 402, "0.01 USD are left"),
+        ({"spend_max": "1 USD"}, 402, "0.01 USD available"),
         ({"budget": "1 MJ"}, 402, "100 kJ"),
         ({"budget": "5"}, 400, "no unit"),
         ({"spendmax": "1 USD"}, 400, "spendmax"),
-        ([], 400, "a part is asked for as"),
+        ([], 400, "invalid sub-budget request"),
     ],
 )
 def test_invalid_or_unaffordable_sub_budget_is_rejected(

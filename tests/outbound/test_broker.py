@@ -99,7 +99,7 @@ def send_request(
 
 
 @pytest.fixture
-def named(monkeypatch: pytest.MonkeyPatch) -> Callable[..., str]:
+def fake_dns(monkeypatch: pytest.MonkeyPatch) -> Callable[..., str]:
     """Returns a function that makes a test hostname resolve to given loopback addresses."""
 
     def answer_with(port: int, *addresses: str, scheme: str = "http") -> str:
@@ -113,16 +113,16 @@ def named(monkeypatch: pytest.MonkeyPatch) -> Callable[..., str]:
 
 
 def test_refused_connection_falls_back_to_next_address(
-    serve: Serve, named: Callable[..., str]
+    serve: Serve, fake_dns: Callable[..., str]
 ) -> None:
     server = serve(host="127.0.0.3")
-    response = send_request(named(server.port, "127.0.0.1", "::1", "127.0.0.2", "127.0.0.3"))
+    response = send_request(fake_dns(server.port, "127.0.0.1", "::1", "127.0.0.2", "127.0.0.3"))
     assert (response.errno, response.data) == (0, b"200 OK\ncontent-length: 2\n\nhi")
     assert b"host: several.example" in server.seen[0].lower()
 
 
 def test_unresponsive_address_falls_back_to_next_address(
-    serve: Serve, named: Callable[..., str]
+    serve: Serve, fake_dns: Callable[..., str]
 ) -> None:
     """One listener's backlog is full, so connecting to it hangs past the request timeout."""
     server = serve()
@@ -133,17 +133,17 @@ def test_unresponsive_address_falls_back_to_next_address(
             one = waiting.enter_context(socket.socket())
             one.setblocking(False)
             one.connect_ex(("127.0.0.2", server.port))
-        url = named(server.port, "127.0.0.2", "127.0.0.1")
+        url = fake_dns(server.port, "127.0.0.2", "127.0.0.1")
         assert send_request(url).data.endswith(b"hi")
         assert len(server.seen) == 1
-        url = named(server.port, "127.0.0.2")
+        url = fake_dns(server.port, "127.0.0.2")
         assert send_request(url, timeout_s=0.5).errno == ETIMEDOUT
 
 
 @pytest.mark.parametrize(("name", "errno"), [("several.example", 0), ("other.example", EPROTO)])
 def test_certificate_is_verified_against_hostname(
     serve: Serve,
-    named: Callable[..., str],
+    fake_dns: Callable[..., str],
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     name: str,
@@ -151,12 +151,12 @@ def test_certificate_is_verified_against_hostname(
 ) -> None:
     server = serve(host="127.0.0.2", tls=server_tls_context(tmp_path, name))
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "own.pem"))
-    response = send_request(named(server.port, "127.0.0.1", "127.0.0.2", scheme="https"))
+    response = send_request(fake_dns(server.port, "127.0.0.1", "127.0.0.2", scheme="https"))
     assert response.errno == errno
     assert len(server.seen) == (errno == 0)
 
 
-def server_tls_context(folder: Path, name: str) -> ssl.SSLContext:
+def server_tls_context(directory: Path, name: str) -> ssl.SSLContext:
     """Returns a server TLS context and writes its self-signed certificate to `own.pem`."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
@@ -168,19 +168,19 @@ def server_tls_context(folder: Path, name: str) -> ssl.SSLContext:
         .sign(key, hashes.SHA256())
     )
     pem = serialization.Encoding.PEM
-    (folder / "own.pem").write_bytes(certificate.public_bytes(pem))
+    (directory / "own.pem").write_bytes(certificate.public_bytes(pem))
     secret = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    (folder / "key.pem").write_bytes(secret)
+    (directory / "key.pem").write_bytes(secret)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(folder / "own.pem", folder / "key.pem")
+    context.load_cert_chain(directory / "own.pem", directory / "key.pem")
     return context
 
 
 def test_all_addresses_refusing_returns_econnrefused(
-    serve: Serve, named: Callable[..., str]
+    serve: Serve, fake_dns: Callable[..., str]
 ) -> None:
     server = serve()
-    response = send_request(named(server.port, "127.0.0.2", "127.0.0.3"))
+    response = send_request(fake_dns(server.port, "127.0.0.2", "127.0.0.3"))
     assert (response.errno, response.credits) == (ECONNREFUSED, 0)
     assert not server.seen
 

@@ -57,7 +57,13 @@ def run_request_guest(
     *,
     granted: bool = True,
 ) -> Run:
-    given = {"name": "api", "url": url + "/v1/", "local": True, "price": "1 mJ", **(rule or {})}
+    rule_config = {
+        "name": "api",
+        "url": url + "/v1/",
+        "local": True,
+        "price": "1 mJ",
+        **(rule or {}),
+    }
     return run(
         [
             process(
@@ -68,7 +74,7 @@ def run_request_guest(
                 requests=["api"] if granted else [],
             )
         ],
-        requests=[given],
+        requests=[rule_config],
         deterministic=False,
         duration="200 s",
         out=tmp_path / "run",
@@ -209,7 +215,7 @@ def test_secret_headers_are_injected_and_not_leaked(
     assert error.value.code == "MX1016"
 
 
-def test_refused_in_a_deterministic_run(tmp_path: Path) -> None:
+def test_requests_are_rejected_in_deterministic_mode(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="deterministic"):
         run(
             [process("agent", write(tmp_path, "agent", request_guest(b"")), requests=["api"])],
@@ -230,7 +236,7 @@ def test_refused_in_a_deterministic_run(tmp_path: Path) -> None:
         ({"price": "-1 J"}, "price"),
     ],
 )
-def test_bad_rules_are_refused(tmp_path: Path, keys: dict[str, object], text: str) -> None:
+def test_invalid_rules_are_rejected(tmp_path: Path, keys: dict[str, object], text: str) -> None:
     with pytest.raises(ConfigError, match=text):
         run(
             [process("agent", write(tmp_path, "agent", request_guest(b"")), requests=["api"])],

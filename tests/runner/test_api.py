@@ -129,7 +129,7 @@ def test_process_names_are_generated_and_unique() -> None:
     hypervisor = make_hypervisor()
     names = [hypervisor.spawn("samples:hello.wasm", funds="1 J").name for _ in range(3)]
     assert names == ["hello", "hello-2", "hello-3"]
-    with pytest.raises(ConfigError, match="two processes are named 'hello'"):
+    with pytest.raises(ConfigError, match="duplicate process name 'hello'"):
         hypervisor.spawn("samples:hello.wasm", name="hello")
     assert {record.outcome for record in hypervisor.run().record.processes} == {"finished"}
 
@@ -222,7 +222,7 @@ def test_kill_from_on_epoch() -> None:
     assert len(epochs) == 10
 
 
-def test_kill_before_its_start() -> None:
+def test_kill_pending_process() -> None:
     """A process killed before its `start_after` time never runs and pays nothing."""
 
     def on_epoch(view: NodeView) -> None:
@@ -277,10 +277,10 @@ def test_an_observer_that_raises_ends_the_run_cleanly(deterministic: bool, tmp_p
 
 def test_calls_in_wrong_state_are_rejected() -> None:
     hypervisor = make_hypervisor()
-    with pytest.raises(ConfigError, match="nothing to run"):
+    with pytest.raises(ConfigError, match="no processes to run"):
         hypervisor.run()
     process = hypervisor.spawn("samples:hello.wasm", funds="1 J")
-    with pytest.raises(ConfigError, match="nothing runs"):
+    with pytest.raises(ConfigError, match="the hypervisor is not running"):
         process.kill()
     hypervisor.run()
     with hypervisor:
@@ -302,7 +302,7 @@ def test_spawn_while_running_is_refused() -> None:
     hypervisor.spawn("samples:hello.wasm", funds="1 J")
     hypervisor.run()
     assert errors
-    assert "runs already" in str(errors[0])
+    assert "is already running" in str(errors[0])
 
 
 @pytest.mark.parametrize(
@@ -338,7 +338,7 @@ def test_funds_exceeding_budget_are_rejected() -> None:
     ("content", "code", "exit_code"),
     [(b"\x7fELF", "MX1204", 126), (b"\0asm\1\0\0\0", "MX1204", 126), (b"", "MX1204", 126)],
 )
-def test_refused_modules_are_typed_errors(
+def test_rejected_modules_raise_typed_errors(
     tmp_path: Path, content: bytes, code: str, exit_code: int
 ) -> None:
     hypervisor = make_hypervisor()
@@ -350,7 +350,7 @@ def test_refused_modules_are_typed_errors(
     assert leftover_directories() == set()
 
 
-def test_a_missing_module(tmp_path: Path) -> None:
+def test_missing_module_is_rejected(tmp_path: Path) -> None:
     hypervisor = make_hypervisor()
     hypervisor.spawn(tmp_path / "no.wasm")
     with pytest.raises(MaxwellError) as caught:

@@ -86,7 +86,7 @@ def test_the_hog_pays_for_memory_and_the_loop_for_work(fleet: Run) -> None:
     assert loop.energy_uj > loop.rent_credits
 
 
-def test_the_scientist_earns_more_than_it_burns(fleet: Run) -> None:
+def test_productive_process_earns_more_than_it_spends(fleet: Run) -> None:
     scientist = fleet["scientist"]
     assert scientist.results > 0
     (priced,) = fleet.events("priced")

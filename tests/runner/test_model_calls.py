@@ -167,14 +167,14 @@ def test_concurrent_calls_respect_spend_limit(provider: Provider) -> None:
     """)
     done = run(provider, code, budget="1 MJ", spend_max=f"{10 * CHAT_MICROUSD} uUSD")
     assert done.returncode == 0, done.stderr
-    answered, refused = map(int, done.stdout.split())
+    succeeded, refused = map(int, done.stdout.split())
     # The last call may be rejected, because its reservation exceeds its actual cost.
-    assert 9 <= answered <= 10
-    assert answered + refused == 50
+    assert 9 <= succeeded <= 10
+    assert succeeded + refused == 50
     (bill,) = done.bill.models
-    assert (bill.calls, bill.refused) == (answered, refused)
-    assert len(provider.seen) == answered
-    assert bill.cost_microusd == answered * CHAT_MICROUSD
+    assert (bill.calls, bill.refused) == (succeeded, refused)
+    assert len(provider.seen) == succeeded
+    assert bill.cost_microusd == succeeded * CHAT_MICROUSD
     assert done.report.conservation_ok
 
 
@@ -351,7 +351,7 @@ def test_unused_sub_budget_does_not_hang_command(provider: Provider) -> None:
     assert done.report.conservation_ok
 
 
-def test_a_power_cap_counts_calls_and_does_not_pay_for_them(provider: Provider) -> None:
+def test_power_cap_records_call_energy_without_charging_it(provider: Provider) -> None:
     done = run(provider, OPENAI + "ask('2+2?')", power="50 W", spend_max="1 USD")
     assert done.returncode == 0, done.stderr
     assert models(done) == {"gpt-4o-mini": (1, CHAT_MICROUSD)}

@@ -17,9 +17,9 @@ from maxwell.module_resolver import resolve_module
 TRACING_SCRIPT = """
 import json, sys
 started = []
-def note(event, given):
+def note(event, event_args):
     if event == "subprocess.Popen":
-        started.append([str(word) for word in given[1]])
+        started.append([str(word) for word in event_args[1]])
 sys.addaudithook(note)
 from maxwell.cli import main
 try:

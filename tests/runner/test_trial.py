@@ -34,7 +34,7 @@ SCIENTIST = process(
 def _cache(monkeypatch, tmp_path_factory):
     """Uses an empty measurement cache but keeps the compiled module cache."""
     monkeypatch.setattr(
-        "maxwell.measurement_cache.FOLDER", str(tmp_path_factory.mktemp("measured"))
+        "maxwell.measurement_cache.CACHE_SUBDIR", str(tmp_path_factory.mktemp("measured"))
     )
 
 
@@ -105,12 +105,16 @@ def test_trial_does_not_modify_writable_directories(tmp_path):
 @pytest.mark.parametrize(
     ("rewards", "processes", "words"),
     [
-        ([primes()], [process("idle", "samples:hello.wasm")], "no process works for it"),
+        (
+            [primes()],
+            [process("idle", "samples:hello.wasm")],
+            "no process subscribes to this reward",
+        ),
         ([primes(trial="idle")], [SCIENTIST, process("idle", "samples:hello.wasm")], "'idle'"),
         (
             [primes()],
             [process("idle", "samples:hello.wasm", rewards=["primes"])],
-            "earned nothing alone",
+            "earned no reward in the trial",
         ),
     ],
 )
@@ -222,11 +226,11 @@ def test_recalibration_invalidates_trials(tmp_path, monkeypatch):
 
 
 def test_changed_resolver_invalidates_trial(tmp_path):
-    package = tmp_path / "judges"
+    package = tmp_path / "verifiers"
     package.mkdir()
-    (package / "__init__.py").write_text("from judges.digits import is_number\n")
+    (package / "__init__.py").write_text("from verifiers.digits import is_number\n")
     (package / "digits.py").write_text("def is_number(line):\n    return line.isdigit()\n")
-    reward = {"name": "primes", "sponsor": "academy", "resolver": "python:judges:is_number",
+    reward = {"name": "primes", "sponsor": "academy", "resolver": "python:verifiers:is_number",
               "pays": "2x", "results": 5}  # fmt: skip
     assert trials(fleet(tmp_path, [reward])) == 1
     assert trials(fleet(tmp_path, [reward])) == 0
@@ -306,8 +310,8 @@ def test_file_deleted_during_copy_is_skipped(tmp_path, monkeypatch):
     walk = os.walk
 
     def walk_with_deleted_file(top, **options):
-        for root, folders, names in walk(top, **options):
-            yield root, folders, [*names, "gone"]
+        for root, directories, names in walk(top, **options):
+            yield root, directories, [*names, "gone"]
 
     monkeypatch.setattr("os.walk", walk_with_deleted_file)
     worker = {**SCIENTIST, "dirs": {"/data": "data"}}

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from maxwell.energy.meter import NodeMeter, NodeReading
     from maxwell.energy.model import EnergyModel, Provenance
 
-_HOMES: Final = {
+_LAZY_EXPORTS: Final = {
     "maxwell.energy.attribution": (
         "NO_ENERGY",
         "EnergySplit",
@@ -50,7 +50,9 @@ _HOMES: Final = {
         "Provenance",
     ),
 }
-__getattr__, __dir__ = lazy_names(__name__, _HOMES, also=("Measure", "Measurement", "calibrate"))
+__getattr__, __dir__ = lazy_names(
+    __name__, _LAZY_EXPORTS, also=("Measure", "Measurement", "calibrate")
+)
 
 __all__ = [
     "NO_ENERGY",

@@ -39,7 +39,7 @@ class EnergySplit(msgspec.Struct, frozen=True, kw_only=True):
 
     metered: int
     processes: int
-    """Sum over the slices of all processes."""
+    """Total energy of the CPU time slices of all processes."""
     idle: int
     system: int
     """Energy of the parent process and its helpers: control plane, compilation and ledger."""
@@ -75,8 +75,8 @@ def attribute(reading: Metered, processes_uj: int, system_uj: int) -> EnergySpli
     """
     if min(reading.metered_uj, reading.idle_uj, processes_uj, system_uj) < 0:
         raise EnergyError(
-            f"negative energy: metered {reading.metered_uj}, idle {reading.idle_uj}, "
-            f"processes {processes_uj}, system {system_uj} uJ"
+            f"energy values must not be negative: metered {reading.metered_uj}, idle "
+            f"{reading.idle_uj}, processes {processes_uj}, system {system_uj} uJ"
         )
     rest = reading.metered_uj - processes_uj - reading.idle_uj - system_uj
     split = EnergySplit(
@@ -87,7 +87,9 @@ def attribute(reading: Metered, processes_uj: int, system_uj: int) -> EnergySpli
         unattributed=rest,
     )
     if split.metered != split.processes + split.idle + split.system + split.unattributed:
-        raise InternalError(f"joules are not conserved: {split}", code="MX1302")
+        raise InternalError(
+            f"energy components do not sum to the metered total: {split}", code="MX1302"
+        )
     return split
 
 
@@ -125,10 +127,10 @@ def apportion(total: int, weights: Sequence[int]) -> list[int]:
             empty.
     """
     if total < 0 or any(weight < 0 for weight in weights):
-        raise EnergyError(f"cannot apportion {total} over negative figures")
+        raise EnergyError(f"cannot apportion {total}: the total and weights must not be negative")
     if not weights:
         if total:
-            raise EnergyError(f"cannot apportion {total} over nobody")
+            raise EnergyError(f"cannot apportion {total}: the list of weights is empty")
         return []
     sum_weights = sum(weights)
     shares = list(weights) if sum_weights else [1] * len(weights)
@@ -138,5 +140,7 @@ def apportion(total: int, weights: Sequence[int]) -> list[int]:
     for index in order[: total - sum(parts)]:
         parts[index] += 1
     if sum(parts) != total:
-        raise InternalError(f"{total} was apportioned as {sum(parts)}", code="MX1302")
+        raise InternalError(
+            f"apportioned parts sum to {sum(parts)}, expected {total}", code="MX1302"
+        )
     return parts

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 KERNELS: Final = ("spin", "sieve", "leech", "hostcalls")
 """Benchmark kernels used in the fit. `switch` is measured separately."""
 SPEED_KERNELS: Final = ("spin", "sieve", "leech")
-"""Kernels whose median gives the time per fuel. Host call time is not guest time."""
+"""Benchmarks whose median gives the time per unit of Wasm fuel, excluding host call time."""
 PROBE_FUEL: Final = 4_000_000
 """Fuel for the first short run: about 0.1 ms at 50 fuel/ns, plus 0.1 ms of guest startup."""
 ROUGH_FACTOR: Final = 8
@@ -258,7 +258,7 @@ def _checked(kernel: str, measurement: Measurement) -> Measurement:
     values = (measurement.fuel, measurement.cpu_ns, measurement.wall_ns)
     if min(values) <= 0 or min(measurement.bytes, measurement.calls) < 0:
         raise EnergyError(
-            f"calibration kernel {kernel!r} reported {measurement}",
+            f"calibration benchmark {kernel!r} returned an invalid measurement: {measurement}",
             code="MX1401",
             hint="set core_power and idle_power under [node] to run without calibration",
         )

@@ -1,4 +1,4 @@
-"""Tracks the hours with gaps, when a node's energy counters gave no usable reading.
+"""Tracks the hours in which a node's energy counters gave no usable reading (a gap).
 
 One gap marks a whole standalone run as `modelled`. On a daemon, a gap marks only the hours that it
 overlaps.

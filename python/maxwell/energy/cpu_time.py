@@ -55,20 +55,20 @@ class ProcessCpuClock:
         self._host = HostPaths() if host is None else host
         self._clock_gettime_ns = clock_gettime_ns
         self._last_ns = 0
-        self._is_dead = False
+        self._is_closed = False
 
     @property
     def is_dead(self) -> bool:
         """Whether the clock is closed or the process is no longer readable."""
-        return self._is_dead
+        return self._is_closed
 
     def read(self) -> int:
         """Returns CPU time in nanoseconds since the process began."""
-        if self._is_dead:
+        if self._is_closed:
             return self._last_ns
         now = self._read()
         if now is None:
-            self._is_dead = True
+            self._is_closed = True
         else:
             self._last_ns = max(self._last_ns, now)
         return self._last_ns
@@ -76,7 +76,7 @@ class ProcessCpuClock:
     def close(self) -> int:
         """Takes a final reading and freezes it. Call this before reaping the process."""
         last = self.read()
-        self._is_dead = True
+        self._is_closed = True
         return last
 
     def _read(self) -> int | None:
@@ -111,14 +111,14 @@ class CpuMeter:
         self._running_helper_ns: Callable[[], int] | None = None
         self._trees_ns: Callable[[], int] = int
 
-    def watch_helper(self, living_ns: Callable[[], int]) -> None:
+    def watch_helper(self, read_cpu_ns: Callable[[], int]) -> None:
         """Includes the CPU time of a long-running helper process.
 
         Args:
-            living_ns: returns the helper's CPU time, or 0 once it is reaped and therefore included
+            read_cpu_ns: returns the helper's CPU time, or 0 once it is reaped and therefore counted
                 in `RUSAGE_CHILDREN`.
         """
-        self._running_helper_ns = living_ns
+        self._running_helper_ns = read_cpu_ns
 
     def watch_trees(self, trees_ns: Callable[[], int]) -> None:
         """Adds the CPU time of command workloads and their descendants to the meter.
@@ -130,7 +130,7 @@ class CpuMeter:
     def add_cell(self, pid: int, clock: ProcessCpuClock | None = None) -> None:
         """Starts counting a worker process's CPU time, including the time already used."""
         if pid in self._cells:
-            raise InternalError(f"cell {pid} is counted already")
+            raise InternalError(f"worker process {pid} is already registered with the CPU meter")
         self._cells[pid] = ProcessCpuClock(pid, host=self._host) if clock is None else clock
 
     def remove_cell(self, pid: int) -> int:
@@ -142,7 +142,7 @@ class CpuMeter:
         """
         clock = self._cells.pop(pid, None)
         if clock is None:
-            raise InternalError(f"no cell {pid}")
+            raise InternalError(f"worker process {pid} is not registered with the CPU meter")
         last = clock.close()
         self._removed_ns += last
         return last

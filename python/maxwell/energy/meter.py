@@ -1,9 +1,11 @@
 """Meters a node's total energy, independently of per-slice accounting.
 
-Uses RAPL counters if they are readable. Otherwise energy is modelled: CPU time of the cells, the
-parent and its helpers times core power, plus idle power times wall time. The model also fills
-counter gaps (see `maxwell.energy.sources.counter_delta`). Each gap is counted and downgrades the provenance
-to `modelled`, for a whole run or for a daemon's affected hour (see `maxwell.energy.counter_gaps`).
+Uses RAPL counters if they are readable. Otherwise energy is modelled as CPU time times core power,
+plus wall time times idle power. CPU time includes the workers, the parent and its helpers.
+
+The model also fills gaps in the counter readings (see `maxwell.energy.sources.counter_delta`). Each
+gap is counted, and labels the whole run, or a daemon's affected hour, as `modelled` (see
+`maxwell.energy.counter_gaps`).
 
 Background load may have inflated the calibrated idle power. If the counters show a lower value over
 half a second, net of the node's own work, the estimate is lowered. It never rises.
@@ -51,7 +53,7 @@ class NodeReading(msgspec.Struct, frozen=True, kw_only=True):
     system_uj: int = 0
     """`system_cpu_ns` times core power."""
     gaps: int = 0
-    """Epochs whose counters could not be used and were filled by the model."""
+    """Number of readings that were estimated because the energy counters were unusable."""
     filled_uj: int = 0
     """Energy estimated by the model during counter gaps."""
     counted_uj: int = 0
@@ -139,7 +141,7 @@ class NodeMeter:
         model_pj = self._model.core_power_mw * busy_ns + idle_pj
         if elapsed_ns < 0 or system_cpu_ns < 0 or model_pj < self._model_pj:
             raise InternalError(
-                f"node meter: time ran backwards: {elapsed_ns} ns, busy {busy_ns} ns"
+                f"energy meter clock went backwards: elapsed {elapsed_ns} ns, busy {busy_ns} ns"
             )
         step_pj = model_pj - self._model_pj
         self._model_pj = model_pj

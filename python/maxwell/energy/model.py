@@ -35,7 +35,7 @@ model of this machine, or a machine-independent simulation.
 CORE_POWER_MW_DEFAULT: Final = 5_000
 IDLE_POWER_PER_CELL_MW_DEFAULT: Final = 1_000
 SWITCH_NS_DEFAULT: Final = 1_000
-"""The cost of entering and leaving a guest, as time: about one microsecond."""
+"""Default time for a context switch into and out of a Wasm module."""
 
 PICOSECONDS_PER_FUEL_DETERMINISTIC: Final = 20
 """Assumed speed in deterministic mode: 50 fuel per nanosecond."""
@@ -63,9 +63,9 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
     switch_pj: int
     """Context switch energy, added to each slice."""
     alpha_deterministic_pj_per_fuel: int
-    """α with β folded in, for deterministic mode."""
+    """Energy per unit of Wasm fuel in deterministic mode, including the cost of CPU time."""
     picoseconds_per_fuel: int
-    """Time of one unit of fuel: measured, or the constant of deterministic mode."""
+    """CPU time per unit of Wasm fuel. It is measured, except in deterministic mode."""
     core_power_mw: int
     """Power of one busy core above idle."""
     idle_power_mw: int
@@ -96,17 +96,17 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
         ):
             value: int = getattr(self, name)
             if not 0 <= value < 2**53:
-                raise EnergyError(f"energy model: {name} out of range: {value}")
+                raise EnergyError(f"invalid energy model: {name} out of range: {value}")
         if self.alpha_pj_per_fuel == 0 and self.beta_pj_per_ns == 0:
             raise EnergyError(
-                "energy model: fuel and time both cost nothing",
+                "invalid energy model: the fuel and CPU time coefficients are both zero",
                 hint="set core_power above zero",
             )
         if self.core_power_mw > POWER_MW_MAX or self.idle_power_mw > POWER_MW_MAX:
             raise EnergyError(
-                f"energy model: power beyond {POWER_MW_MAX} mW: core {self.core_power_mw}, "
-                f"idle {self.idle_power_mw}",
-                hint="check the unit",
+                f"invalid energy model: power exceeds {POWER_MW_MAX} mW (core "
+                f"{self.core_power_mw} mW, idle {self.idle_power_mw} mW)",
+                hint="check the units of core_power and idle_power",
             )
 
     @classmethod

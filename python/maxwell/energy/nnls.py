@@ -1,10 +1,9 @@
-"""Non-negative least squares for a handful of coefficients, exactly.
+"""An exact non-negative least squares solver for up to five coefficients.
 
-Minimises |A·x − b|² over x ≥ 0 (C. Lawson and R. Hanson, "Solving Least Squares Problems", ch.
-23). With at most five columns we try every support: each of the 2^n subsets of columns gives the
-unconstrained solution on that subset, and among those without a negative entry the one with the
-least residual is the answer (the optimum is the unconstrained optimum of its own support). Rational
-arithmetic, so that the result does not depend on the order of rows or on the processor.
+Minimises |A·x − b|² over x ≥ 0 (C. Lawson and R. Hanson, "Solving Least Squares Problems", ch. 23).
+The optimum equals the unconstrained solution over its nonzero columns. The solver therefore solves
+all 2^n subsets of columns and selects the non-negative solution with the smallest residual. It uses
+rational arithmetic, so the result does not depend on the row order or the processor.
 """
 
 from __future__ import annotations
@@ -21,10 +20,9 @@ COLUMNS_MAX: Final = 5
 
 
 def nnls(rows: Sequence[Sequence[int]], targets: Sequence[int]) -> tuple[Fraction, ...]:
-    """Returns the x ≥ 0 that minimises Σ (rows·x − targets)². Exact, deterministic.
+    """Returns the exact x ≥ 0 that minimises Σ (rows·x − targets)².
 
-    Of equally good solutions the one with the fewest nonzero coefficients, leftmost first, is
-    returned.
+    Ties are resolved in favour of the fewest nonzero coefficients, then the leftmost columns.
 
     Args:
         rows: (m, n) integers, n ≤ 5.

@@ -198,7 +198,7 @@ class AuctionEngine(Engine):
 
     @property
     def compiled_folder(self) -> Path:
-        """The directory from which cells load compiled modules."""
+        """The directory from which worker processes load compiled Wasm modules."""
         return self._workdir.directory
 
     # Initialization.
@@ -226,7 +226,7 @@ class AuctionEngine(Engine):
             self,
             self._fleet,
             self.model,
-            folder=self._workdir.directory / "models",
+            model_dir=self._workdir.directory / "models",
             environ=child_environment(),
             epoch_ns=EPOCH_NS,
             secret=(lambda purpose: derived_key(seed, purpose)) if self.clock.is_virtual else None,
@@ -244,7 +244,7 @@ class AuctionEngine(Engine):
         return inputs
 
     def _open_process_driver(self, stack: ExitStack) -> ProcessDriver | None:
-        """Creates the process driver, unless this is a fleet run without commands."""
+        """Creates the driver for Linux commands; returns None for a fleet run without commands."""
         if self._is_run and "process" not in map(driver_name, self._fleet.processes):
             return None
         from maxwell.engine.drivers.process.driver import ProcessDriver
@@ -281,7 +281,7 @@ class AuctionEngine(Engine):
             guests_max=1 + (len(self.processes.known) if self._is_run else GUESTS_PER_CELL_MAX),
             slots_path=self._workdir.slots,
             rent=(RENT_PER_PROCESS, RENT_PER_MIB),
-            dozes=not self._is_run,
+            idle_backoff=not self._is_run,
         )
         self.cell_pool.start(
             configs,
@@ -322,7 +322,7 @@ class AuctionEngine(Engine):
         entry = self.processes.known.get(event.pid)
         if entry is None:
             if self._is_run:
-                raise InternalError(f"a cell speaks of process {event.pid}")
+                raise InternalError(f"received a worker event for unknown process {event.pid}")
             return  # the process has since been removed
         if entry.exit_status is not None and not isinstance(event, Output):
             # The cell crashed before this event was read. The process's lease is already closed and
@@ -377,7 +377,7 @@ class AuctionEngine(Engine):
             )
 
     def stop(self, outcome: Outcome, reason: str) -> None:
-        """Stops all processes and performs the final settlement."""
+        """Stops all processes and records their final charges and rewards in the ledger."""
         self.stopping = reason
         self.broadcast({"op": "stop", "outcome": outcome, "reason": reason})
         self.cell_pool.flush()

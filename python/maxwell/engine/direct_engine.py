@@ -1,4 +1,4 @@
-"""Assembles the engine for a standalone command, without cells or the native extension."""
+"""Assembles the engine for a standalone command, without workers or the native extension."""
 
 from __future__ import annotations
 

@@ -43,7 +43,7 @@ LARGE_FLEET_SETTLE_EPOCHS: Final = 10
 
 
 class Engine(ABC):
-    """Registers, funds, settles and ends processes. Implements `EngineContext`.
+    """Registers, funds, bills and stops processes. Implements `EngineContext`.
 
     A subclass only assembles the components below, then calls `_register`.
 
@@ -115,7 +115,7 @@ class Engine(ABC):
         return admitted
 
     def add(self, process: ProcessConfig, admitted: Admitted) -> ProcessEntry:
-        """Registers an admitted process, to be placed on a cell at its start time.
+        """Registers a validated process. It is assigned to a worker at its start time.
 
         Raises:
             GuestError: MX1203 if its memory limit is below the module's initial memory.
@@ -189,7 +189,7 @@ class Engine(ABC):
         self.journal.warn(self.clock.elapsed_ns, text)
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
-        """Returns the fields that subsystems add to a process's spawn message."""
+        """Returns the fields that subsystems add to the message that starts a process."""
         fields: Message = {}
         for subsystem in self.subsystems:
             fields |= subsystem.spawn_fields(entry)
@@ -203,7 +203,7 @@ class Engine(ABC):
         return slot
 
     def fund(self, entry: ProcessEntry, credits: int) -> None:
-        """Adds credits to a process's balance. Delivery waits while it is starting or migrating."""
+        """Adds credits to a process's balance, deferred if the process is starting or moving."""
         credits = admit_credits(self.economy.ledger, entry, credits)
         if entry.revoking or not entry.is_scheduled:
             entry.withheld_credits += credits
@@ -216,7 +216,7 @@ class Engine(ABC):
             self.scheduler.send(entry.cell, message)
 
     def broadcast(self, message: Message) -> None:
-        """Sends a message to all cells."""
+        """Sends a control message to all worker processes."""
         self.scheduler.broadcast(message)
 
     # Event handling.
@@ -238,7 +238,7 @@ class Engine(ABC):
 
     @abstractmethod
     def _handle_reports(self) -> None:
-        """Handles the reports that arrived while the scheduler waited."""
+        """Handles the worker status reports received during the last `Scheduler.wait`."""
 
     def dispatch(self, entry: ProcessEntry, event: CellEvent) -> None:
         """Dispatches a process event to the subsystems that subscribe to its type."""
@@ -248,7 +248,7 @@ class Engine(ABC):
     # The end of an epoch.
 
     def end_epoch(self) -> None:
-        """Starts pending processes, settles leases, pays rewards and publishes metrics."""
+        """Starts pending processes, records spending, pays rewards and publishes metrics."""
         self.epoch += 1
         for subsystem in self.subsystems:
             subsystem.on_epoch()
@@ -258,7 +258,7 @@ class Engine(ABC):
         self.settle_all()
 
     def settle_all(self) -> None:
-        """Settles all leases, checks that credits are conserved and notifies subsystems."""
+        """Records all spending, checks that the ledger balances and notifies the subsystems."""
         slots = self.processes.slots()
         for pid, slot in slots.items():
             self.processes.known[pid].update_meter(self.clock.elapsed_ns, slot)
@@ -270,7 +270,7 @@ class Engine(ABC):
     # Process exit and shutdown.
 
     def end(self, entry: ProcessEntry, status: ExitStatus, t_ns: int) -> None:
-        """Records the exit of a process that is no longer, or was never, running on a worker."""
+        """Records a process's exit. The process must not be running on a worker."""
         if entry.exit_status is not None:
             return
         if not entry.placed:
@@ -292,7 +292,7 @@ class Engine(ABC):
         self.journal.event("died", t_ns, **exit_event_fields(entry.record()))
 
     def close_lease(self, entry: ProcessEntry, ending: str, t_ns: int) -> int:
-        """Closes a process's lease and returns the credits refunded to its account."""
+        """Records a process's final charges and returns the credits refunded to its account."""
         slot = self.processes.slot(entry)
         credits = self.economy.close(entry, slot)
         for subsystem in self.subsystems:
@@ -312,8 +312,8 @@ def check_memory(process: ProcessConfig, admitted: Admitted) -> None:
     need = admitted.info.memory_bytes_min
     if need > process.memory_max_bytes:
         raise GuestError(
-            f"process {process.name!r}: its module starts with {need:,} bytes of memory, "
-            f"memory_max is {process.memory_max_bytes:,}",
+            f"process {process.name!r}: module requires {need:,} bytes of initial memory, "
+            f"but memory_max is {process.memory_max_bytes:,} bytes",
             code="MX1203",
-            hint="raise memory_max of the process",
+            hint="increase memory_max for this process",
         )

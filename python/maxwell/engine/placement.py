@@ -50,11 +50,11 @@ class Placement(Subsystem):
         self._placed = [0] * config.cells
 
     def kill(self, name: str, reason: str) -> None:
-        """Ends a process at the end of this epoch."""
+        """Queues a kill request for the end of the current 100 ms accounting period."""
         self._kills.append((name, reason))
 
     def on_epoch(self) -> None:
-        """Applies pending kill requests and places processes whose start time has come."""
+        """Applies pending kill requests and starts the processes that are due."""
         self.apply_kills()
         now_ns = self._engine.clock.elapsed_ns
         for entry in list(self._processes.current.values()):
@@ -81,7 +81,7 @@ class Placement(Subsystem):
         self._kills = deferred
 
     def place(self, entry: ProcessEntry) -> None:
-        """Places a process on the least loaded cell, if its account can fund it."""
+        """Starts a process on the least loaded worker, if its account has sufficient funds."""
         cells = self._cells.open
         if not cells:
             return
@@ -116,7 +116,7 @@ class Placement(Subsystem):
         )
 
     def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
-        """Decrements the process count of the cell that the process has left."""
+        """Decrements the process count of the worker that the process has left."""
         del slot, ending, t_ns
         self._uncount(entry)
 
@@ -170,7 +170,7 @@ class Placement(Subsystem):
     # Work stealing.
 
     def steal_work(self, idle: Cell) -> None:
-        """Asks a busy cell to release an unstarted process so that an idle cell can run it."""
+        """Asks a busy worker to release an unstarted process so that an idle worker can run it."""
         if not self._processes.has_room:
             return
         for entry in self._processes:
@@ -187,7 +187,7 @@ class Placement(Subsystem):
         return cell.is_open and cell.last_report is not None and cell.last_report.runnable > 1
 
     def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
-        """Handles a process starting, or being released by its cell for migration."""
+        """Handles a worker's report that a process started or was released for migration."""
         match event:
             case Started():
                 self._processes.begin(entry)
@@ -196,7 +196,7 @@ class Placement(Subsystem):
             case Revoked():
                 self._move(entry)
             case _:
-                raise InternalError(f"placing hears {event!r}")
+                raise InternalError(f"unexpected event for placement: {event!r}")
 
     def _cancel_migration(self, entry: ProcessEntry) -> None:
         """Cancels the migration of a process that has started; delivers withheld credits."""
@@ -208,7 +208,7 @@ class Placement(Subsystem):
             self._engine.fund(entry, credits)
 
     def _move(self, entry: ProcessEntry) -> None:
-        """Moves an unstarted process to the least busy worker, with a new pid and equal balance."""
+        """Moves an unstarted process and its balance to the least busy worker, under a new pid."""
         economy, now_ns = self._engine.economy, self._engine.clock.elapsed_ns
         credits = self._engine.close_lease(entry, MOVED, now_ns)
         entry.revoking = False

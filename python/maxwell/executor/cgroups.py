@@ -1,8 +1,8 @@
 """Meters and controls a command's process tree with cgroups.
 
 Each command gets a child of Maxwell's cgroup, on v2 or else v1. If root owns that cgroup, a systemd
-user scope is used (`scope`). No other cgroup is modified. CPU accounting includes exited processes
-and any nested cgroups that the command creates.
+user scope is used (`systemd_scope`). No other cgroup is modified. CPU accounting includes exited
+processes and any nested cgroups that the command creates.
 """
 
 from __future__ import annotations

@@ -198,11 +198,11 @@ class SupervisorHandle:
         self._send("allow", ceiling_ns, notice_ns)
 
     def signal(self, number: int, *, whole_tree: bool = False) -> None:
-        """Sends a signal to the command, or to its whole tree."""
+        """Sends a signal to the command's main process, or to its whole process tree."""
         self._send("signal", int(number), whole_tree)
 
     def signal_tree(self, numbers: Iterable[int]) -> None:
-        """Sends signals to the whole tree, in order."""
+        """Sends each signal, in order, to the command and all of its descendants."""
         for number in numbers:
             if number == signal.SIGKILL:
                 self.kill()
@@ -210,13 +210,13 @@ class SupervisorHandle:
                 self.signal(number, whole_tree=True)
 
     def kill(self) -> None:
-        """Kills the whole tree."""
+        """Kills the command and all of its descendants."""
         self._send("kill")
 
     def close(
         self, timeout_s: float | None = None, on_report: Callable[[Message], None] | None = None
     ) -> bool:
-        """Closes the request pipe, which kills the tree, and waits for the supervisor.
+        """Shuts down the supervisor, which kills the command, and waits for it to exit.
 
         Args:
             timeout_s: the timeout, or None to wait indefinitely.
@@ -259,7 +259,7 @@ def chosen_meter() -> str:
     meter = os.environ.get("MAXWELL_METER", "")
     if meter and meter not in METERS:
         raise ConfigError(
-            f"MAXWELL_METER: no such meter: {meter!r}",
+            f"invalid MAXWELL_METER: unknown CPU accounting backend {meter!r}",
             code="MX1001",
             hint=choices_hint(meter, METERS),
         )

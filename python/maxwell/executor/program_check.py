@@ -39,21 +39,27 @@ def exec_error(name: str, code: int, environ: Mapping[str, str]) -> MaxwellError
         if "/" in name:
             missing = not Path(name).exists()
             return ModuleError(
-                f"not found: {name}" if missing else f"not found: the interpreter of {name}",
+                f"file not found: {name}" if missing else f"interpreter not found for {name}",
                 code="MX1105",
-                hint=None if missing else "its first line names a program that is not there",
+                hint=None if missing else "check the script's shebang (#!) line",
             )
         suggestion = near_miss(name, _programs(environ))
         return ModuleError(
             f"command not found: {name}",
             code="MX1105",
-            hint=f"did you mean {suggestion!r}?" if suggestion else "is its folder in PATH?",
+            hint=f"did you mean {suggestion!r}?"
+            if suggestion
+            else "add the program's directory to PATH",
         )
     hint = None
     if code == errno.EACCES:
         is_directory = Path(name).is_dir()
-        hint = "it is a folder" if is_directory else f"`chmod +x {name}` makes a file executable"
-    return GuestError(f"cannot execute: {name}: {os.strerror(code)}", code="MX1208", hint=hint)
+        hint = (
+            "specify an executable file, not a directory"
+            if is_directory
+            else f"run `chmod +x {name}` to make the file executable"
+        )
+    return GuestError(f"failed to execute {name}: {os.strerror(code)}", code="MX1208", hint=hint)
 
 
 def _programs(environ: Mapping[str, str]) -> Sequence[str]:

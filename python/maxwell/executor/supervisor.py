@@ -236,7 +236,9 @@ class Supervisor:
             case ("kill",):
                 self._kill()
             case _:
-                raise AssertionError(f"BUG: order {request!r}; please report")
+                raise AssertionError(
+                    f"BUG: unexpected supervisor request {request!r}; please report"
+                )
 
     def _live_pids(self) -> list[int]:
         """Returns the command's live PIDs, including those that left its cgroup."""

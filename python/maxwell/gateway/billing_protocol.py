@@ -55,7 +55,7 @@ class Provider(msgspec.Struct, frozen=True):
         return f"Provider({self.address!r})"
 
 
-# From the owner.
+# Messages from the parent process.
 
 
 class Setup(msgspec.Struct, tag="setup", kw_only=True):
@@ -72,7 +72,7 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
     own: dict[str, TariffEntry]
     tariff_file: str
     """Tariff file path, for error messages."""
-    silence_s_max: float
+    read_timeout_s: float
 
 
 class Granted(msgspec.Struct, tag="granted"):
@@ -88,7 +88,7 @@ class Granted(msgspec.Struct, tag="granted"):
     """Error message to return to the client if the reservation was denied."""
 
 
-# From the gateway.
+# Messages from the gateway.
 
 ReserveMode: TypeAlias = Literal["immediate", "tentative", "final"]
 """How a reservation request handles insufficient funds. `immediate` never waits, and only `final`

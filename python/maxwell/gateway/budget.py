@@ -35,7 +35,7 @@ class Funds(Protocol):
 
     @property
     def room(self) -> int | None:
-        """Free funds minus any headroom kept for CPU charges: the most a call can reserve."""
+        """The largest amount that a model call can reserve, or None if unlimited."""
         ...
 
     @property
@@ -178,8 +178,8 @@ class Balance:
         )
         if not is_balanced or min(self.spent, self.reserved, self._free) < 0:
             raise InternalError(
-                f"a purse of {self.granted} has {self.spent} spent, {self.reserved} reserved and "
-                f"{self._free} free",
+                f"inconsistent budget: limit {self.granted}, spent {self.spent}, reserved "
+                f"{self.reserved}, free {self._free}",
                 code="MX1302",
             )
 
@@ -268,7 +268,7 @@ class Purse:
         if not beyond and (
             used.energy_uj > held.amount.energy_uj or used.cost_microusd > held.amount.cost_microusd
         ):
-            raise InternalError(f"{used} was used and {held.amount} reserved")
+            raise InternalError(f"usage {used} exceeds the reservation {held.amount}")
         held.open = False
         return Amount(
             _pay(self.energy, held.amount.energy_uj, used.energy_uj),
@@ -324,7 +324,7 @@ class Purse:
 def _fit(balance: Balance, least: int, most: int) -> int | None:
     """Returns the available funds capped at `most`, or None if they are below `least`."""
     if not 0 <= least <= most:
-        raise InternalError(f"a reservation of {least} to {most}")
+        raise InternalError(f"invalid reservation range: {least} to {most}")
     available = balance.room
     amount = most if available is None else min(most, available)
     return amount if amount >= least else None
@@ -333,7 +333,7 @@ def _fit(balance: Balance, least: int, most: int) -> int | None:
 def _pay(balance: Balance, held: int, used: int) -> int:
     """Pays `used` from the reservation, then free funds; returns the shortfall."""
     if used < 0:
-        raise InternalError(f"{used} was used")
+        raise InternalError(f"usage must not be negative: {used}")
     if used <= held:
         balance.release(held - used)
         balance.spend(used)

@@ -23,9 +23,9 @@ class PurseOwner:
         return False
 
     def held_elsewhere(self) -> Amount:
-        """Returns what other processes' calls have reserved from the same funds.
+        """Returns the amount that other processes have reserved from the same funding source.
 
-        A call waits for these reservations as it does for those of its own process.
+        A model call that does not fit in the budget may wait for these reservations to be released.
         """
         return NOTHING
 
@@ -42,4 +42,4 @@ class PurseOwner:
             f"the run's budget does not allow this call: {refused.call.model} may need "
             f"{shortfall_text(refused.amount, refused.left)}"
         )
-        return f"{text}; give this helper a larger part" if refused.purse else text
+        return f"{text}; request a larger sub-budget" if refused.purse else text

@@ -96,7 +96,7 @@ def gateway_variables(environ: Mapping[str, str]) -> dict[str, str]:
 
 
 def retained_keys(environ: Mapping[str, str]) -> dict[str, str]:
-    """Maps each variable that still holds a routed provider's real key to the gateway key.
+    """Returns the gateway key for each variable that still contains a real provider key.
 
     The real key is retained if clients commonly hard-code the provider's base URL. The gateway key
     is then embedded in the gateway URL instead.

@@ -46,7 +46,7 @@ def providers(environ: Mapping[str, str]) -> dict[str, Provider]:
         raise ConfigError(
             f"{SKIP_VARIABLE} names an unknown provider: {min(unknown)[:80]!r}",
             code="MX1050",
-            hint=f"the providers are {', '.join(PROVIDERS)}",
+            hint=f"use one of: {', '.join(PROVIDERS)}",
         )
     routed = _routed(environ)
     return {
@@ -199,7 +199,7 @@ def _provider(name: str, environ: Mapping[str, str]) -> Provider:
         raise ConfigError(
             f"{variable} is not an address: {url[:80]!r}",
             code="MX1050",
-            hint=f"such as {spec.address or 'https://example.com'}{suffix}",
+            hint=f"use a URL such as {spec.address or 'https://example.com'}{suffix}",
         )
     replaced = suffix if match[1] and not url.endswith(suffix) else ""
     return Provider(url.removesuffix(suffix), headers, ready=True, replaced_prefix=replaced)
@@ -236,7 +236,7 @@ def _headers(name: str, environ: Mapping[str, str]) -> dict[str, str]:
             raise ConfigError(
                 f"{variable} is not a key: it has characters that HTTP cannot carry",
                 code="MX1050",
-                hint="copy it again, without quotes and line breaks",
+                hint="set the key again, without quotes or line breaks",
             )
         headers[header] = f"Bearer {value}" if header == "Authorization" else value
     return headers

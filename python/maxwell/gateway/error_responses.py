@@ -23,7 +23,7 @@ _KINDS: Final[dict[str, tuple[int, str, str | None, str, str]]] = {
 
 
 class Refusal(Exception):
-    """A request that the gateway answers with an error.
+    """An error that the gateway returns to the client instead of a provider's response.
 
     Args:
         kind: a key of `_KINDS`.
@@ -46,7 +46,7 @@ class Refusal(Exception):
         return self.kind in {"unreachable", "silent"}
 
     def body(self, protocol: str) -> bytes:
-        """Encodes the error for clients of a protocol."""
+        """Encodes the error as JSON in the format of the given provider API."""
         status, openai_type, code, anthropic_type, gemini_status = _KINDS[self.kind]
         text = {"message": self.message}
         bodies = {

@@ -68,7 +68,7 @@ class Gateway:
     Args:
         purse: Pays for calls. Charge other costs to it only from the thread that calls `poll`.
         tariff: Tariff file path; defaults to `tariff_file`.
-        silence_s_max: Provider read timeout.
+        read_timeout_s: Provider read timeout.
         on_step: Called from `poll` for each reservation, settlement and refusal.
         has_socket: Whether the program is sandboxed, with a Unix socket and no real keys.
         owner: Hooks for a shared or persisted purse.
@@ -86,14 +86,14 @@ class Gateway:
         purse: Purse,
         *,
         tariff: Path | None = None,
-        silence_s_max: float = READ_TIMEOUT_S,
+        read_timeout_s: float = READ_TIMEOUT_S,
         on_step: Callable[[CallStep], None] | None = None,
         has_socket: bool = True,
         owner: PurseOwner | None = None,
     ) -> None:
         self._purses: dict[int, Purse] = {0: purse}
         self._tariff = tariff
-        self._silence_s_max = silence_s_max
+        self._read_timeout_s = read_timeout_s
         self._on_step = on_step
         self._has_socket = has_socket
         self._owner = owner or PurseOwner()
@@ -155,7 +155,7 @@ class Gateway:
             providers=known,
             own=user_tariff,
             tariff_file=str(path),
-            silence_s_max=self._silence_s_max,
+            read_timeout_s=self._read_timeout_s,
         )
         return found
 

@@ -1,4 +1,4 @@
-"""The life cycle of one paid call: reserve, forward, settle."""
+"""Reserves funds for a model API call, forwards the request and bills the actual cost."""
 
 from __future__ import annotations
 
@@ -105,9 +105,9 @@ class Call:
             self._settle_unbilled()
             raise Refusal("unreachable", f"{address}: {error}") from error
         except TimeoutError as error:
-            raise Refusal("silent", f"{address} has sent nothing") from error
+            raise Refusal("silent", f"timed out waiting for a response from {address}") from error
         except aiohttp.ClientError as error:
-            text = f"{address} broke off: {str(error) or type(error).__name__}"
+            text = f"connection to {address} was interrupted: {str(error) or type(error).__name__}"
             raise Refusal("unreachable", text) from error
         finally:
             if not self._is_settled:
@@ -139,12 +139,12 @@ class Call:
         else:
             self._settle_unbilled()
             if reply.status < 400:
-                location = reply.headers.get("location", "nowhere")[:200]
+                location = reply.headers.get("location", "an unspecified location")[:200]
                 raise Refusal("unreachable", f"{self._upstream.address} redirects to {location}")
         return web.Response(status=reply.status, body=body, headers=client_headers(reply))
 
     async def _stream(self, reply: aiohttp.ClientResponse) -> web.StreamResponse:
-        """Forwards events as they arrive, and settles before the client sees the stream end."""
+        """Forwards stream events as they arrive, and bills the call before the stream ends."""
         response = web.StreamResponse(status=reply.status, headers=client_headers(reply))
         events = EventSplitter(is_ndjson=reply.content_type == _NDJSON)
         watch = UsageTracker(self._api, hides=self._parsed.hides_usage)
@@ -171,7 +171,7 @@ class Call:
         """Charges the provider-reported usage if it is final, or else the worst-case cost."""
         if self._is_settled:
             return
-        usage = self._api.read_usage(self._parsed, state.answer)
+        usage = self._api.read_usage(self._parsed, state.response)
         if usage is not None and (state.finished or (state.failed and not state.unreported_bytes)):
             cache_response_metadata(self._upstream, self._parsed, usage, self._reserver.digest)
             with suppress(ValueError):

@@ -64,7 +64,7 @@ class OutgoingBody:
         self._facts.output_max = self._output_max or self._facts.output_max
 
     def adjust(self, status: int, error: bytes) -> bool:
-        """Changes the parameter that an error complains about; returns whether to retry."""
+        """Adjusts the parameter that the provider rejected, and returns whether to retry."""
         if status not in _REJECTED:
             return False
         text = error[:_ERROR_BYTES_MAX].decode(errors="replace").lower()
@@ -76,14 +76,14 @@ class OutgoingBody:
         if self.limit is None:
             return False
         names_limit, names_context = _LIMIT_KEY.search(text), _CONTEXT.search(text)
-        named = _HIGHEST.search(text)
-        if names_limit and not named and _BAD_KEY.search(text):
+        stated_limit = _HIGHEST.search(text)
+        if names_limit and not stated_limit and _BAD_KEY.search(text):
             return self._try_next_key()
         if self._request.output_tokens is not None or not (names_limit or names_context):
             return False
         self._lowerings += 1
-        if named and self._shortest <= int(named[1]) < self.limit:
-            self.limit = int(named[1])
+        if stated_limit and self._shortest <= int(stated_limit[1]) < self.limit:
+            self.limit = int(stated_limit[1])
             # A maximum that depends on the input or the account's balance is not the model's.
             if status == 400 and not names_context:
                 self._output_max, self.is_lowered = self.limit, False

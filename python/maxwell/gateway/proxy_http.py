@@ -106,7 +106,7 @@ async def read_response(response: ClientResponse) -> bytes:
         body += chunk
         if len(body) > BODY_BYTES_MAX:
             raise Refusal(
-                "unreachable", f"the provider's answer is larger than {BODY_BYTES_MAX >> 20} MiB"
+                "unreachable", f"the provider's response is larger than {BODY_BYTES_MAX >> 20} MiB"
             )
     return bytes(body)
 

@@ -103,7 +103,7 @@ class Reserver:
         """Reserves funds for the call, waiting for in-flight calls to settle if necessary.
 
         Raises:
-            Refusal: the purse cannot cover even the minimum output length.
+            Refusal: the budget cannot cover even the minimum output length.
         """
         reason = ""
         async for bound, shortest, mode, tier in self._offers():
@@ -170,7 +170,7 @@ class Reserver:
         return self._bounds[key]
 
     async def _count_input(self) -> int | None:
-        """Bounds the input with the provider's token-count endpoint."""
+        """Returns an upper bound on input tokens from the provider's token-count endpoint."""
         count = self._api.count_request(self._parsed)
         if count is None:
             return None
@@ -182,7 +182,7 @@ class Reserver:
         return tokens if self._api.counts_references else tokens + self._stored_tokens
 
     def _recall_input(self) -> int | None:
-        """Bounds the input by the reported size of an earlier turn plus the new messages."""
+        """Returns an upper bound on input tokens: an earlier turn's count plus new messages."""
         for digest, added in self._digests:
             if known := self._upstream.history.get(digest):
                 with suppress(Refusal):

@@ -82,8 +82,8 @@ class Server:
         if account is None:
             raise Refusal(
                 "key",
-                "this is the gateway of a Maxwell run, and the key is not the run's; use the "
-                "key in the program's environment, such as OPENAI_API_KEY",
+                "invalid API key for this run's Maxwell gateway; use the key from the "
+                "program's environment, such as OPENAI_API_KEY",
             )
         if request.path == PATH and request.method == "POST":
             return web.json_response(
@@ -121,7 +121,7 @@ class Server:
         for model in parsed.models:
             terms, writes = upstream.terms(model), not parsed.is_batch
             self._tariff.check(terms, model, upstream.name, account.requires, writes=writes)
-        # A stored conversation must not grow between a call's reservation and its answer.
+        # A stored conversation must not grow between a call's reservation and its response.
         async with upstream.lock(parsed.conversation) if parsed.conversation else nullcontext():
             return await Call(request, route, parsed, upstream, self._budget_client).run(
                 account.purse
@@ -168,7 +168,7 @@ def run(control: socket.socket, listeners: list[socket.socket]) -> None:
 async def _serve(control: socket.socket, listeners: list[socket.socket]) -> None:
     budget_client, setup = await BudgetClient.open(control)
     timeout = aiohttp.ClientTimeout(
-        total=None, sock_connect=_CONNECT_TIMEOUT_S, sock_read=setup.silence_s_max
+        total=None, sock_connect=_CONNECT_TIMEOUT_S, sock_read=setup.read_timeout_s
     )
     connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=_KEEPALIVE_S)
     async with aiohttp.ClientSession(

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 def shortfall_text(required: Amount, left: tuple[int | None, int | None]) -> str:
-    """Compares the cost of a call with the amount left, for each limit that it exceeds.
+    """Formats a call's cost and the remaining funds for each limit that the call exceeds.
 
     >>> from maxwell.gateway.budget import Amount
     >>> shortfall_text(Amount(264_000_000, 900), (9_000_000, None))

@@ -67,7 +67,9 @@ class SubBudgets:
             cost = request.spend_max and parse_cost_microusd(request.spend_max, what="spend_max")
         except msgspec.DecodeError as error:
             form = '{"budget": "10 kJ", "spend_max": "0.10 USD"}'
-            raise Refusal("request", f"a part is asked for as {form}: {error}") from error
+            raise Refusal(
+                "request", f"invalid sub-budget request: {error}; expected JSON such as {form}"
+            ) from error
         except ConfigError as error:
             raise Refusal("request", f"{error.message}; {error.hint}") from error
         number, (needs_energy, needs_price) = self._accounts[key]
@@ -76,7 +78,9 @@ class SubBudgets:
         if response.amount is None:
             left = zip((format_energy, format_cost), response.left, strict=True)
             texts = [formatter(units) for formatter, units in left if units is not None]
-            raise Refusal("purse", f"a part of that size is not there: {', '.join(texts)} are left")
+            raise Refusal(
+                "purse", f"insufficient funds for the sub-budget: {', '.join(texts)} available"
+            )
         child_key = new_key()
         needs_price |= bool(cost)
         needs_energy |= bool(energy) and not needs_price
@@ -92,5 +96,7 @@ class SubBudgets:
             Refusal: The key is the run's root key.
         """
         if key == self._root_key:
-            raise Refusal("request", "this is the key of the whole run, not of a part")
+            raise Refusal(
+                "request", "cannot release the run's root budget; use the key of a sub-budget"
+            )
         self._budget_client.join(self._accounts.pop(key).purse)

@@ -56,12 +56,12 @@ class ModelRates(NamedTuple):
         """The source of the energy estimate; empty if there is no estimate."""
         return "" if self.joules is None else self.joules.source
 
-    def energy_uj(self, input_tokens: int, output_tokens: int, answers: int) -> int:
+    def energy_uj(self, input_tokens: int, output_tokens: int, completions: int) -> int:
         """Returns the energy of a call, or 0 if it is unknown."""
         if (joules := self.joules) is None:
             return 0
         tokens_uj = input_tokens * joules.input_uj + output_tokens * joules.token_uj
-        return answers * joules.call_uj + tokens_uj
+        return completions * joules.call_uj + tokens_uj
 
 
 class Tariff:

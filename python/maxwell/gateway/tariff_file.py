@@ -54,8 +54,8 @@ def read_tariff_file(file: Path, *, wanted: bool) -> dict[str, TariffEntry]:
         file,
         what="tariff",
         such_as="tariff.toml",
-        too_long=f"it may name {MODELS_MAX:,} models",
-        form=f'a model is one line: "its-name" = {{ {MONEY_EXAMPLE}, {ENERGY_EXAMPLE} }}',
+        too_long=f"list at most {MODELS_MAX:,} models",
+        form=f'write one line per model: "name" = {{ {MONEY_EXAMPLE}, {ENERGY_EXAMPLE} }}',
     )
     if len(data) > MODELS_MAX:
         raise ConfigError(f"{file}: more than {MODELS_MAX:,} models", code="MX1006")
@@ -69,8 +69,8 @@ def read_tariff_file(file: Path, *, wanted: bool) -> dict[str, TariffEntry]:
                     f"{source.locate(name, None, None)}: {name[:80]!r}: expected a table, got "
                     f"{type(value).__name__}",
                     code="MX1004",
-                    hint=f'a model is one line: "its-name" = {{ {MONEY_EXAMPLE}, '
-                    f"{ENERGY_EXAMPLE} }}; a name with a point in it needs its quotes",
+                    hint=f'write one line per model: "name" = {{ {MONEY_EXAMPLE}, '
+                    f"{ENERGY_EXAMPLE} }}; quote names that contain a dot",
                 )
             raw = cast(Mapping[str, object], value)
             models[name.lower()] = _read_model(name, raw, source, errors)
@@ -86,7 +86,7 @@ def _read_model(
             raise ConfigError(
                 f"{source.locate(name, None, key)}: {name[:80]!r} has a table {key[:80]!r} in it",
                 code="MX1001",
-                hint=f'a name with a point in it needs quotes: "{name[:80]}.{key[:80]}" = {{ … }}',
+                hint=f'quote names that contain a dot: "{name[:80]}.{key[:80]}" = {{ … }}',
             )
     table = Table(data, source=source, path=name, known=_KEYS, errors=errors)
 

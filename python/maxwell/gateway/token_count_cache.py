@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 ENTRIES_MAX: Final = 20_000
 _RECENT_MESSAGES: Final = 64
-"""How many messages a request may add to an earlier one and still be recognized."""
+"""Maximum number of new messages for which a request can reuse an earlier token count."""
 
 
 class TokenHistory:
@@ -40,9 +40,9 @@ class TokenHistory:
 
 
 def prefix_digests(request: ModelRequest, history_key: str) -> list[tuple[str, list[object]]]:
-    """Returns digests of a request and of the earlier turns that it may extend, longest first.
+    """Returns cache keys for a request's message list and its prefixes, longest first.
 
-    Each digest comes with the messages that it does not cover.
+    Each key is paired with the messages that follow that prefix.
     """
     messages = as_list(request.body.get(history_key))
     if not history_key or not messages:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 def cache_response_metadata(
     upstream: Upstream, request: ModelRequest, usage: Usage, digest: str
 ) -> None:
-    """Records what a response reveals about stored input, account defaults and deployments."""
+    """Caches the token counts, account defaults and deployed model that a response reports."""
     upstream.history.forget(request.conversation)
     for name, tokens in usage.stored.items():
         upstream.history.add(name, tokens)
@@ -41,7 +41,7 @@ def cache_response_metadata(
 def price_usage(
     upstream: Upstream, request: ModelRequest, usage: Usage, at: datetime
 ) -> CallRecord:
-    """Returns the record of a call, with its cost rounded up once.
+    """Returns the billing record of a model call. Only the total cost is rounded up.
 
     Raises:
         ValueError: the counts contradict each other, or a fallback model has no price.
@@ -80,11 +80,11 @@ def _resolve(upstream: Upstream, request: ModelRequest, reported: str) -> tuple[
     """Returns the model name and rates to bill, given the model reported in a response."""
     requested = upstream.terms(request.model)
     if reported != request.model and _is_name(reported):
-        answered = upstream.listed(reported)
-        ids = [terms.prices and terms.prices.model_id for terms in (requested, answered)]
+        reported_rates = upstream.listed(reported)
+        ids = [terms.prices and terms.prices.model_id for terms in (requested, reported_rates)]
         is_unlisted = requested.prices is None and requested.joules is None
         if ids[0] != ids[1] and (request.has_fallbacks or is_unlisted):
-            return reported, answered
+            return reported, reported_rates
     return request.model, requested
 
 

@@ -182,7 +182,7 @@ class Broker:
 
 
 class _Transfer:
-    """One exchange with a server."""
+    """A single outbound HTTP request and its response."""
 
     def __init__(self) -> None:
         self.was_sent = False

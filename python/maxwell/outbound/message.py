@@ -107,13 +107,13 @@ def encode_response(status: int, reason: str, headers: Mapping[str, str], body: 
     """
     head = [f"{status} {reason[:200]}".rstrip()]
     size = len(head[0])
-    given = [(name.lower(), value) for name, value in headers.items()]
+    received = [(name.lower(), value) for name, value in headers.items()]
     connection_options = (
-        ",".join(value for name, value in given if name == "connection").lower().split(",")
+        ",".join(value for name, value in received if name == "connection").lower().split(",")
     )
     hidden = _HOP_HEADERS | {name.strip() for name in connection_options}
-    forwarded = [(name, value) for name, value in given if name not in hidden]
-    if body and any(name == "transfer-encoding" for name, _ in given):
+    forwarded = [(name, value) for name, value in received if name not in hidden]
+    if body and any(name == "transfer-encoding" for name, _ in received):
         forwarded = [(name, value) for name, value in forwarded if name != "content-length"]
         forwarded.insert(0, ("content-length", str(len(body))))
     for name, value in forwarded:

@@ -98,7 +98,7 @@ def execute_fleet(
     on_trial: OnTrial | None = None,
     streams: GuestStreams | None = None,
 ) -> Report:
-    """Implements `run_fleet`. `started` receives the runner before the first epoch."""
+    """Implements `run_fleet`. `started` is called with the runner before any process starts."""
     config = priced_fleet(
         config,
         resolvers=resolvers,
@@ -151,21 +151,25 @@ def priced_fleet(
     from maxwell.runner.reward_pricing_trial import price_fleet
 
     def run(
-        fleet: FleetConfig, judges: Mapping[str, Resolver], until: Callable[[NodeView], bool]
+        fleet: FleetConfig,
+        trial_resolvers: Mapping[str, Resolver],
+        until: Callable[[NodeView], bool],
     ) -> RunRecord:
         return execute_fleet(
             fleet,
             out=None,
             on_view=None,
             on_output=None,
-            resolvers=judges,
+            resolvers=trial_resolvers,
             until=until,
             on_compile=on_compile,
         ).record
 
     model = energy_model(config.node, cells=config.node.cells, on_measure=on_measure)
-    with TemporaryDirectory(prefix="maxwell-trial-") as folder:
-        return price_fleet(config, model, run, Path(folder), resolvers=resolvers, on_trial=on_trial)
+    with TemporaryDirectory(prefix="maxwell-trial-") as directory:
+        return price_fleet(
+            config, model, run, Path(directory), resolvers=resolvers, on_trial=on_trial
+        )
 
 
 @contextmanager
@@ -189,7 +193,7 @@ def _stop_on_signals(node: FleetRunner) -> Generator[None]:
         node.interrupt()
 
     numbers = [signal.SIGINT, signal.SIGTERM]
-    if signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:  # else `nohup` or a program decides
+    if signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:  # respect `nohup` and custom handlers
         numbers.append(signal.SIGHUP)
     before = {number: signal.signal(number, stop) for number in numbers}
     try:

@@ -47,7 +47,7 @@ class Process:
 
     @property
     def view(self) -> ProcessView | None:
-        """The process's state at the end of the last epoch."""
+        """The process's latest status snapshot, or None if none has been published yet."""
         return self._hypervisor.view_of(self.name)
 
     @property
@@ -76,7 +76,7 @@ class Process:
         return 0 if self.view is None else self.view.balance_credits
 
     def kill(self, reason: str = "killed by its owner") -> None:
-        """Kills the process at the end of the current epoch.
+        """Kills the process at the end of the current 100 ms accounting period.
 
         Raises:
             ConfigError: MX1000 if the hypervisor is not running.
@@ -126,7 +126,7 @@ class Hypervisor:
     ) -> None:
         if budget is None and power is None:
             budget = BUDGET_DEFAULT
-        given: dict[str, object | None] = {
+        settings: dict[str, object | None] = {
             "budget": budget,
             "power": power,
             "duration": duration,
@@ -135,7 +135,7 @@ class Hypervisor:
             "deterministic": deterministic,
             "temperature_log2": temperature_log2,
         }
-        self._node: dict[str, object] = {k: v for k, v in given.items() if v is not None}
+        self._node: dict[str, object] = {k: v for k, v in settings.items() if v is not None}
         self._node.update(node or {})
         parse_node(self._node, source=Source("Hypervisor"))
         self._out = None if out is None else Path(out)
@@ -157,7 +157,7 @@ class Hypervisor:
         self.report: Report | None = None
 
     def account(self, name: str, *, funds: Quantity, income_share: float = 0.0) -> None:
-        """Opens an account that processes can be paid from; see `spawn(account=…)`."""
+        """Adds an account that funds processes; see `spawn(account=…)`."""
         self._accounts.append({"name": name, "funds": funds, "income_share": income_share})
 
     def sponsor(self, name: str, *, escrow: Quantity) -> None:
@@ -226,15 +226,15 @@ class Hypervisor:
             stdin: standard input, as a file path or bytes.
             funds: the opening balance. Defaults to 5 J, or to an equal share of the remaining
                 account balance or budget if that is less.
-            urgency: 0 to 1; the automatic bid is urgency × purse / horizon.
+            urgency: 0 to 1; the automatic bid is urgency × balance / horizon.
             bid_ppm: an explicit bid, in millionths of a credit per microjoule.
-            horizon: the energy consumption over which the purse is spread.
+            horizon: the amount of energy over which automatic bids spread the balance.
             account: the paying account; a dedicated one by default.
             rewards: the names of the rewards that the process can earn.
             memory_max: the memory limit.
             start_after: the start delay.
             deadline: the time limit, measured from the process's start.
-            top_up: whether the account refills the purse.
+            top_up: whether the account refills the process's balance.
             energy_max: the limit on total spending, including top-ups and rewards.
 
         Raises:
@@ -244,9 +244,11 @@ class Hypervisor:
         if name is None:
             name = self._free_name(process_name(str(module)))
         if name in self._names:
-            raise ConfigError(f"two processes are named {name!r}", hint="give each its own name")
+            raise ConfigError(
+                f"duplicate process name {name!r}", hint="give each process a unique name"
+            )
         self._names.add(name)
-        given: dict[str, object | None] = {
+        settings: dict[str, object | None] = {
             "name": name,
             "module": str(module),
             "args": list(args) or None,
@@ -265,14 +267,14 @@ class Hypervisor:
             "top_up": top_up or None,
             "energy_max": energy_max,
         }
-        self._processes.append({k: v for k, v in given.items() if v is not None})
+        self._processes.append({k: v for k, v in settings.items() if v is not None})
         return Process(self, name)
 
     def fleet(self) -> FleetConfig:
-        """Returns the checked configuration of everything added so far.
+        """Validates the accounts, rewards and processes, and returns them as a configuration.
 
         Raises:
-            ConfigError: see its code and hint.
+            ConfigError: the configuration is invalid.
         """
         tables: dict[str, object] = {"node": self._node, "process": self._processes}
         if self._accounts:
@@ -295,7 +297,7 @@ class Hypervisor:
         """
         self._require_idle("run")
         if not self._processes:
-            raise ConfigError("nothing to run", hint="call spawn first")
+            raise ConfigError("no processes to run", hint="call spawn() before run()")
         with ExitStack() as stack:
             show = stack.enter_context(progress_bar()) if self._progress else None
 
@@ -306,11 +308,11 @@ class Hypervisor:
                 if self._on_epoch is not None:
                     self._on_epoch(view)
 
-            folder = None
+            run_dir = None
             if self._out is not None:
                 from maxwell.records.run_directory import RunDirectory
 
-                folder = stack.enter_context(RunDirectory(self._out))
+                run_dir = stack.enter_context(RunDirectory(self._out))
             try:
                 self.report = execute_fleet(
                     self.fleet(),
@@ -319,7 +321,7 @@ class Hypervisor:
                     on_output=self._on_output,
                     resolvers=self._resolvers,
                     started=self._started,
-                    on_start=None if folder is None else folder.clear,
+                    on_start=None if run_dir is None else run_dir.clear,
                 )
             finally:
                 self._running = None
@@ -328,7 +330,7 @@ class Hypervisor:
         return self.report
 
     def view_of(self, name: str) -> ProcessView | None:
-        """Returns a process's state after the last epoch, or None before the first."""
+        """Returns a process's latest status snapshot, or None if none has been published yet."""
         if self._seen is not self.last_view:
             self._seen = self.last_view
             views = () if self._seen is None else self._seen.processes
@@ -339,25 +341,30 @@ class Hypervisor:
         self._running = node
 
     def interrupt(self) -> None:
-        """Ends the run at the end of this epoch; everything is settled first."""
+        """Stops the run after the current 100 ms accounting period. All usage is still billed."""
         if self._running is not None:
             self._running.interrupt()
 
     def kill(self, name: str, reason: str) -> None:
-        """Ends one process at the end of this epoch.
+        """Kills the named process at the end of the current 100 ms accounting period.
 
         Raises:
-            ConfigError: MX1000 when nothing runs.
+            ConfigError: MX1000 if the hypervisor is not running.
         """
         if self._running is None:
-            raise ConfigError("nothing runs", hint="kill from on_epoch, while run is under way")
+            raise ConfigError(
+                f"cannot kill {name!r}: the hypervisor is not running",
+                hint="call kill() from the on_epoch callback during run()",
+            )
         self._running.kill(name, reason)
 
     def _require_idle(self, what: str) -> None:
         if self._closed:
-            raise ConfigError(f"{what}: this hypervisor is closed", hint="make a new one")
+            raise ConfigError(
+                f"cannot {what}: the hypervisor is closed", hint="create a new Hypervisor"
+            )
         if self._running is not None:
-            raise ConfigError(f"{what}: this hypervisor runs already")
+            raise ConfigError(f"cannot {what}: the hypervisor is already running")
 
     def _free_name(self, base: str) -> str:
         if base not in self._names:

@@ -1,7 +1,8 @@
 """The event loop that runs one fleet to completion.
 
-In wall-clock mode, cells run independently and report ten times a second. In deterministic mode,
-all cells wait at a barrier after each epoch while the engine applies their reports in cell order.
+In wall-clock mode, the per-core workers (cells) run independently and report every 100 ms (one
+epoch). In deterministic mode, they wait at a barrier after each epoch while the engine applies
+their reports in worker order.
 """
 
 from __future__ import annotations
@@ -64,7 +65,7 @@ class FleetRunner:
     # Control of a running fleet.
 
     def interrupt(self) -> None:
-        """Ends the run at the next epoch; everything is settled first."""
+        """Stops the run after the current 100 ms accounting period. All usage is still billed."""
         self._interrupted = True
         self._stop = ("killed", "the run was interrupted")
         if self._streams is not None and self._clock.is_virtual:
@@ -72,12 +73,12 @@ class FleetRunner:
             self._streams.close_stdin()
 
     def end(self, reason: str) -> None:
-        """Ends the run at the next epoch, as if its duration had expired."""
+        """Stops the run after the current 100 ms accounting period, with outcome `deadline`."""
         if self._stop is None:
             self._stop = ("deadline", reason)
 
     def kill(self, name: str, reason: str) -> None:
-        """Ends one process at the next epoch."""
+        """Kills the named process at the end of the current 100 ms accounting period."""
         if self._engine is not None:
             self._engine.placement.kill(name, reason)
 
@@ -87,7 +88,7 @@ class FleetRunner:
         self._signal(signal.SIGSTOP)
 
     def resume(self) -> None:
-        """Resumes after `pause`. Paused time counts toward no limit and mints no credits."""
+        """Undoes `pause`. Paused time earns no income and does not count toward limits."""
         self._clock.resume()
         self._signal(signal.SIGCONT)
 
@@ -161,7 +162,7 @@ class FleetRunner:
         engine.cell_pool.flush()
 
     def _await_reports(self, engine: AuctionEngine) -> list[EpochReport]:
-        """Waits for every cell's epoch reports and returns them in cell order."""
+        """Waits for each worker's reports for this accounting period; returns them by worker."""
         cells = engine.cell_pool
         reports: dict[int, list[EpochReport]] = {cell.number: [] for cell in cells}
         complete: set[int] = set()

@@ -32,7 +32,7 @@ def progress_bar() -> Generator[OnView]:
         def show(view: NodeView) -> None:
             alive = sum(process.outcome is None for process in view.processes)
             text = (
-                f"{alive} of {len(view.processes)} alive, {format_power(view.power_mw)}, "
+                f"{alive} of {len(view.processes)} running, {format_power(view.power_mw)}, "
                 f"{format_energy(view.energy.processes)}, price {view.price_ppm / 1e6:.2f}"
             )
             total = None if view.duration_ns is None else view.duration_ns / 1e9

@@ -57,7 +57,7 @@ _MACS_PER_UNIT: Final = 1_000_000
 
 
 class TrialResult(msgspec.Struct, frozen=True, kw_only=True):
-    """A worker's resource usage and output in a trial run."""
+    """A process's resource usage and output in the trial run that prices a reward."""
 
     units_q32: int
     """The work done (results, bits or millions of multiplications) in Q32 fixed point."""
@@ -171,20 +171,24 @@ def _select_worker(fleet: FleetConfig, reward: RewardConfig) -> ProcessConfig:
                 )
             defined = {model.name for model in fleet.models} | {r.name for r in fleet.rewards}
             if not defined.issuperset((*process.models, *process.rewards)):
-                reason = f"{process.name!r} works with models or rewards of its node"
+                reason = f"{process.name!r} uses models or rewards that are defined by the node"
                 raise _pricing_error(reward, reason)
             return process
     if is_command:
-        raise _pricing_error(reward, "a command works in your folders, and would do its work twice")
-    subject = f"process {reward.trial!r} does not work" if reward.trial else "no process works"
-    raise _pricing_error(reward, f"{subject} for it")
+        raise _pricing_error(
+            reward, "a trial would run the command twice and repeat its side effects"
+        )
+    subject = (
+        f"process {reward.trial!r} does not subscribe" if reward.trial else "no process subscribes"
+    )
+    raise _pricing_error(reward, f"{subject} to this reward")
 
 
 def _pricing_error(reward: RewardConfig, reason: str) -> ConfigError:
     return ConfigError(
-        f"reward {reward.name!r} cannot be priced by a trial: {reason}",
+        f"failed to price reward {reward.name!r} with a trial run: {reason}",
         code="MX1021",
-        hint='say what it pays, such as pays = "5 mJ", or name another process with trial = "…"',
+        hint='set a fixed price, such as pays = "5 mJ", or select another process with trial = "…"',
     )
 
 
@@ -199,7 +203,7 @@ def _run_trial(
     *,
     work_uj_max: int,
 ) -> TrialResult:
-    """Runs a worker in isolation and returns its resource usage and result count."""
+    """Runs the process `worker` alone and returns its resource usage and result count."""
     try:
         dirs = _copy_writable_dirs(worker, directory)
         record = run(
@@ -220,7 +224,8 @@ def _run_trial(
     if measured.units_q32 <= 0:
         process = record.processes[0]
         raise _pricing_error(
-            reward, f"{worker.name!r} earned nothing alone ({process.outcome}: {process.reason})"
+            reward,
+            f"{worker.name!r} earned no reward in the trial ({process.outcome}: {process.reason})",
         )
     return measured
 
@@ -259,7 +264,7 @@ def _is_steady(first: ProcessView, latest: ProcessView) -> bool:
 def _trial_fleet(
     fleet: FleetConfig, worker: ProcessConfig, dirs: tuple[DirConfig, ...]
 ) -> FleetConfig:
-    """Builds a single-worker fleet with ample funds and private directories."""
+    """Builds a fleet that runs only `worker`, with ample funds and private directories."""
     rewards = tuple(
         msgspec.structs.replace(
             reward, pays_credits=_MACS_PER_UNIT if is_proof(reward.resolver) else 100
@@ -313,8 +318,8 @@ def _copy_writable_dirs(worker: ProcessConfig, directory: Path) -> tuple[DirConf
                     f"a trial of {worker.name!r} would copy more than {COPY_BYTES_MAX >> 30} GiB: "
                     f"{original.host}",
                     code="MX1021",
-                    hint='say what its reward pays, such as pays = "5 mJ", or give the folder as '
-                    '"…:ro"',
+                    hint='set a fixed price for the reward, such as pays = "5 mJ", or mount the '
+                    'directory read-only with ":ro"',
                 )
         copy = copies.copy_of(worker.name, original.host)
         dirs.append(msgspec.structs.replace(original, host=copy))
@@ -324,14 +329,16 @@ def _copy_writable_dirs(worker: ProcessConfig, directory: Path) -> tuple[DirConf
 def _fresh_resolvers(
     reward: RewardConfig, worker: ProcessConfig, resolvers: Mapping[str, Resolver]
 ) -> dict[str, Resolver]:
-    """Returns result verifiers with no history, so the real run still pays for the same results."""
+    """Copies the result verifiers, so that trial results are not duplicates in the real run."""
     fresh: dict[str, Resolver] = {}
     for name in worker.rewards:
         original = resolvers.get(name)
         if isinstance(original, CallableResolver):
             fresh[name] = original.fresh()
         elif original is not None:
-            raise _pricing_error(reward, "its resolver is an object that may remember what it paid")
+            raise _pricing_error(
+                reward, "the custom resolver object may retain state from the trial"
+            )
     return fresh
 
 

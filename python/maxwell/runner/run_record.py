@@ -1,4 +1,4 @@
-"""The record of a run that has ended."""
+"""Builds the final record of a run: energy totals, credits and process outcomes."""
 
 from __future__ import annotations
 

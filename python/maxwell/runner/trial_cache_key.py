@@ -1,4 +1,4 @@
-"""Computes the cache key of a pricing trial.
+"""Computes the cache key of the trial run that measures a reward's cost per result.
 
 The key covers the configuration, the module digest, and the size and mtime of input files: reward
 data, models, resolver code, read-only directories and files named in arguments. Other files in
@@ -39,7 +39,7 @@ _BILLING_FIELDS: Final = frozenset(
 
 
 def trial_key(fleet: FleetConfig, reward: RewardConfig, worker: ProcessConfig) -> str:
-    """Returns the cache key for a worker, its rewards and the files they depend on."""
+    """Returns a pricing trial's cache key, covering the process, its rewards and their files."""
     module = resolve_module(worker.module, fleet.base_dir)
     with module.open("rb") as file:
         digest = hashlib.file_digest(file, "sha256").hexdigest()
@@ -84,7 +84,7 @@ class TrialInputs:
         )
 
     def written(self, copies: Iterable[DirConfig]) -> tuple[str, ...]:
-        """Returns the path hashes of the files that the worker changed in its copies."""
+        """Returns the path hashes of the tracked files that the trial modified in `copies`."""
         copy_paths = dict(zip((d.host for d in self._dirs), (d.host for d in copies), strict=True))
         return tuple(
             path_hash

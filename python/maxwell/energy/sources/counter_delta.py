@@ -30,7 +30,7 @@ class Sample(msgspec.Struct, frozen=True, kw_only=True):
     boot_id: str
     counter_uj: int
     modulus_uj: int | None
-    """The counter's range; None for one that never wraps."""
+    """The value at which the counter wraps around, or None if it never wraps."""
 
 
 class Delta(msgspec.Struct, frozen=True):

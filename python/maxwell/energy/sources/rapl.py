@@ -45,7 +45,7 @@ _SCOPES: Final[tuple[_Scope, ...]] = ("psys", "package")
 
 
 class RaplReading(msgspec.Struct, frozen=True):
-    """Energy of the machine since the last reading, or None with the reasons."""
+    """The machine's energy since the last reading. If it is unknown, `gaps` lists the reasons."""
 
     energy_uj: int | None
     gaps: tuple[str, ...] = ()
@@ -101,7 +101,7 @@ class RaplSource:
             raise EnergyError(
                 f"no readable RAPL counter under {host.powercap}",
                 code="MX1402",
-                hint="run as root on bare metal for measured energy; modelled energy needs nothing",
+                hint="run as root on bare metal to measure energy, or use the modelled estimate",
             )
         self._duplicates: set[str] = set()
         self._last_change_ns = self._window_ns = self._hour_ns = clock_ns()
@@ -141,7 +141,7 @@ class RaplSource:
         drawn_uj = {cover: sum(c.window_uj for c in self._counters_in(cover)) for cover in usable}
         cover: _Scope = max(usable, key=lambda cover: drawn_uj[cover])
         energy_uj = drawn_uj[cover] - self._reported_uj + backfill_uj
-        assert energy_uj >= 0, "BUG: what was drawn within a window only grows"
+        assert energy_uj >= 0, "BUG: cumulative energy decreased within a window"
         self._reported_uj = drawn_uj[cover]
         if energy_uj:
             self._scope, self._last_change_ns = cover, now_ns

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from maxwell.energy.host_paths import HostPaths
 
 ZONES_MAX: Final = 256
-"""32 sockets with 8 zones each."""
+"""Maximum number of RAPL zones to scan, enough for 32 sockets with 8 zones each."""
 _ZONE: Final = re.compile(r"(?P<driver>[a-z-]+):(?P<package>\d+)(?::(?P<part>\d+))?")
 
 Kind: TypeAlias = Literal["psys", "package", "dram"]

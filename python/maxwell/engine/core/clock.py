@@ -51,7 +51,7 @@ class RunClock:
 
     def set(self, elapsed_ns: int) -> None:
         """Sets the current virtual time."""
-        assert self.is_virtual, "a real clock moves by itself"
+        assert self.is_virtual, "only a virtual clock can be set"
         self.elapsed_ns = self.run_ns = elapsed_ns
 
     def pause(self) -> None:
@@ -63,5 +63,8 @@ class RunClock:
         self._paused_ns += time.monotonic_ns() - self._paused_at_ns
 
     def unpaused_s(self) -> float:
-        """Returns monotonic time excluding pauses, for timeouts on children that also pause."""
+        """Returns monotonic time in seconds, excluding time spent suspended.
+
+        Use this for timeouts on child processes that are suspended together with this process.
+        """
         return time.monotonic() - self._paused_ns / NS_PER_S

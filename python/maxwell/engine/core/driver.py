@@ -90,10 +90,10 @@ class Driver(Subsystem, ABC):
     def start(
         self, entry: ProcessEntry, core: int | None, ready: Callable[[Message], None]
     ) -> None:
-        """Starts a placed process, or reports its exit to the engine if it cannot start.
+        """Starts a process on its assigned worker. A startup failure is reported as an exit.
 
         Args:
-            entry: the process; its lease is open.
+            entry: the process, which has already been funded.
             core: the CPU core of its cell, or None if it is not pinned.
             ready: call once, now or from `poll`, with the driver's fields of the `spawn` message.
         """

@@ -1,8 +1,8 @@
 """Manages a node's credits: the ledger, credit issuance, reward sponsors and periodic income.
 
-This module does not communicate with cells: methods return credit amounts, and the engine delivers
-them to purses. The ledger asserts conservation on every entry, and `check` verifies it across all
-meter slots.
+Methods return credit amounts, and the engine delivers those to the workers that hold the process
+balances. The ledger asserts that every transaction conserves credits. `Economy.check` also compares
+the ledger with each process's usage counters.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class PayoutHistorySource(Protocol):
 
 
 class Economy:
-    """Manages a node's accounts, leases, rewards and income.
+    """Manages a node's accounts, rewards, income and the credits assigned to each process.
 
     Args:
         fleet: the validated configuration.
@@ -155,7 +155,7 @@ class Economy:
         )
 
     def reopen_lease(self, entry: ProcessEntry, credits: int) -> int:
-        """Opens a new lease for a migrated process and returns its balance."""
+        """Funds a process again after it has moved to another worker, and returns its balance."""
         # Credits received from other sources are not drawn from a grant again.
         credits = min(credits, self.ledger.balance(entry.config.account))
         self.ledger.lease(entry.pid, entry.config.account, credits)
@@ -207,7 +207,7 @@ class Economy:
 
     @property
     def net_mw(self) -> int:
-        """The minting rate in milliwatts; 0 under a fixed budget."""
+        """The rate at which credits are issued, in milliwatts; 0 under a fixed budget."""
         return self._mint.net_mw
 
     def set_shares(self, shares_ppm: Mapping[str, int]) -> None:
@@ -216,13 +216,13 @@ class Economy:
         self._mint.set_shares(shares_ppm)
 
     def open_account(self, name: str, number: int) -> None:
-        """Opens an account, which cells identify by `number`."""
+        """Opens a ledger account. `number` is the account's ID in messages to workers."""
         self.ledger.open_account(name)
         self.adopt_account(name, number)
 
-    def close_account(self, name: str, heir: str) -> int:
-        """Closes an unused account, moves its balance to `heir` and returns its number."""
-        self.ledger.move(name, heir, self.ledger.balance(name))
+    def close_account(self, name: str, recipient: str) -> int:
+        """Closes an unused account, moves its balance to `recipient` and returns its number."""
+        self.ledger.move(name, recipient, self.ledger.balance(name))
         self.ledger.close_account(name)
         return self._account_ids.pop(name)
 
@@ -251,7 +251,7 @@ class Economy:
         self.ledger.close_sponsor(name)
 
     def close(self, entry: ProcessEntry, slot: Slot | None) -> int:
-        """Settles and closes a process's lease; returns the credits refunded to its account."""
+        """Records a process's final charges and returns the credits refunded to its account."""
         return self.ledger.close(entry.pid, slot)
 
     def set_cap(self, ppm: int) -> None:
@@ -289,14 +289,18 @@ class Economy:
         ]
 
     def bidder_number(self, entry: ProcessEntry) -> int:
-        """Returns a process's bidder ID: its account's ID, or a unique one in a shared account."""
+        """Returns the ID under which a process bids in the auction.
+
+        Processes bid under their account's ID, except in `common_account`, where each process has
+        its own ID.
+        """
         if self.payer_of(entry.config.account) == self.common_account:
             # Cells retain every bidder ID, so use the slot index, which is recycled.
             return _OWN_BIDDER | entry.slot_index
         return self.account_number(entry.config.account)
 
     def account_number(self, account: str) -> int:
-        """Returns the numeric ID that identifies an account in messages to cells."""
+        """Returns the numeric ID that identifies an account in messages to workers."""
         return self._account_ids[self.payer_of(account)]
 
     def payer_of(self, account: str) -> str:

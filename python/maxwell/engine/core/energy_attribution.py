@@ -25,7 +25,7 @@ TOLERANCE_NS: Final = 20_000_000
 
 
 class CellTotals(msgspec.Struct):
-    """Counters of one cell, summed across restarts."""
+    """CPU time counters of one worker process (cell), summed across its restarts."""
 
     cpu_ns: int = 0
     startup_cpu_ns: int = 0
@@ -37,7 +37,7 @@ class CellTotals(msgspec.Struct):
 
 
 class MeteredCell(Protocol):
-    """The counters of a cell that the energy meter reads."""
+    """The interface through which the energy meter reads a worker process's CPU time."""
 
     @property
     def pid(self) -> int: ...
@@ -85,7 +85,7 @@ class NodeEnergy:
         return CpuTimes(cells_ns=sum(cell.totals().slice_ns for cell in self._cells))
 
     def watch_prover(self, cpu_ns: Callable[[], int], charged_uj: Callable[[], int]) -> None:
-        """Adds the inference prover's energy to system overhead, less what processes are billed.
+        """Counts the inference prover's energy as system overhead, except for the billed part.
 
         Args:
             cpu_ns: returns the running prover's CPU time.
@@ -99,16 +99,16 @@ class NodeEnergy:
         self._cpu.watch_trees(trees_ns)
 
     def watch(self, cell: MeteredCell) -> None:
-        """Starts metering a new cell."""
+        """Starts metering the CPU time of a new worker process."""
         self._cells.append(cell)
         self._cpu.add_cell(cell.pid)
 
     def cell_exited(self, pid: int) -> None:
-        """Records the final CPU time of an exited cell. Call before reaping it."""
+        """Records the final CPU time of an exited worker. Call this before reaping the worker."""
         self._cpu.remove_cell(pid)
 
     def cell_started(self, pid: int) -> None:
-        """Starts metering a restarted cell."""
+        """Starts metering the CPU time of a restarted worker process."""
         self._cpu.add_cell(pid)
 
     def read(self) -> NodeReading:
@@ -135,7 +135,7 @@ class NodeEnergy:
         return own_uj + outside_uj
 
     def warning(self, split: EnergySplit, *, provenance: str) -> str | None:
-        """Returns a warning if much energy is unattributed, ignoring cell startup and exit."""
+        """Returns a warning if too much energy is unattributed, allowing for worker overhead."""
         if abs(split.unattributed) < self._model.cpu_energy_uj(TOLERANCE_NS * len(self._cells)):
             return None
         return unattributed_warning(split, provenance=provenance)

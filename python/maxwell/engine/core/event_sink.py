@@ -65,7 +65,7 @@ class Journal:
         self._on_output = on_output
         self._on_compile = on_compile
         self._on_measure = on_measure
-        self._noted_bytes: dict[tuple[str, str], int] = {}
+        self._logged_bytes: dict[tuple[str, str], int] = {}
         self._decoders: dict[tuple[str, str], IncrementalDecoder] = {}
 
     def start(self) -> None:
@@ -80,7 +80,7 @@ class Journal:
             from maxwell.records.overwrite_check import check_files
             from maxwell.records.run_directory import EVENTS_FILE, RECEIPTS_FILE
 
-            check_files(self._out, (EVENTS_FILE, RECEIPTS_FILE), what="not a run folder")
+            check_files(self._out, (EVENTS_FILE, RECEIPTS_FILE), what="not a run directory")
             self._log = EventLog(self._out / EVENTS_FILE)
 
     def event(self, name: str, t_ns: int, **fields: object) -> None:
@@ -122,18 +122,18 @@ class Journal:
             self._on_output(process, stream, data, 0)
         if self._log is not None:
             key = (process, stream)
-            kept = data[: OUTPUT_BYTES_MAX - self._noted_bytes.get(key, 0)]
-            self._noted_bytes[key] = self._noted_bytes.get(key, 0) + len(kept)
-            self._note(t_ns, key, kept, lost_bytes=len(data) - len(kept))
+            kept = data[: OUTPUT_BYTES_MAX - self._logged_bytes.get(key, 0)]
+            self._logged_bytes[key] = self._logged_bytes.get(key, 0) + len(kept)
+            self._log_output(t_ns, key, kept, lost_bytes=len(data) - len(kept))
 
     def end_output(self, t_ns: int, process: str) -> None:
         """Flushes any incomplete UTF-8 sequence before a process's exit is logged."""
         for stream in ("stdout", "stderr"):
             if (process, stream) in self._decoders:
-                self._note(t_ns, (process, stream), b"", is_last=True)
+                self._log_output(t_ns, (process, stream), b"", is_last=True)
                 del self._decoders[process, stream]
 
-    def _note(
+    def _log_output(
         self,
         t_ns: int,
         key: tuple[str, str],
@@ -188,7 +188,7 @@ class Journal:
         self.close()
 
     def close(self) -> None:
-        """Writes what is buffered; lost events and receipts become warnings."""
+        """Flushes and closes the output files, and warns about any lost events or receipts."""
         if self._log is None:
             return
         self._log.close()

@@ -32,7 +32,7 @@ class UsageStore:
         """Records the usage of a process, including the reservations of its calls in flight."""
 
     def is_committed(self, entry: ProcessEntry) -> bool:
-        """Returns whether the last reservation that was saved would survive a crash."""
+        """Returns whether the process's latest model call reservation is durably stored."""
         del entry
         return True
 
@@ -47,7 +47,7 @@ class EngineContext(Protocol):
 
     @property
     def epoch(self) -> int:
-        """The number of completed epochs."""
+        """The number of completed 100 ms accounting periods."""
         ...
 
     @property
@@ -77,11 +77,11 @@ class EngineContext(Protocol):
 
     @property
     def usage_store(self) -> UsageStore:
-        """Persists the usage that lifetime limits depend on."""
+        """The store that persists each job's usage, so that its limits apply across restarts."""
         ...
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
-        """Returns the fields that subsystems add to a process's spawn message."""
+        """Returns the fields that subsystems add to the message that starts a process."""
         ...
 
     def warn(self, text: str) -> None:
@@ -101,19 +101,19 @@ class EngineContext(Protocol):
         ...
 
     def close_lease(self, entry: ProcessEntry, ending: str, t_ns: int) -> int:
-        """Closes a process's lease and returns the credits refunded to its account."""
+        """Records a process's final charges and returns the credits refunded to its account."""
         ...
 
     def dispatch(self, entry: ProcessEntry, event: CellEvent) -> None:
-        """Dispatches a process event that did not arrive through a cell."""
+        """Passes a process event, such as output, to the subsystems that subscribe to it."""
         ...
 
     def end(self, entry: ProcessEntry, status: ExitStatus, t_ns: int) -> None:
-        """Records the exit of a process that is no longer, or was never, running on a worker."""
+        """Records a process's exit. The process must not be running on a worker."""
         ...
 
     def fund(self, entry: ProcessEntry, credits: int) -> None:
-        """Adds credits that the ledger already assigns to a process to its spendable balance."""
+        """Adds credits to a process's balance. The ledger must already record the transfer."""
         ...
 
     def send(self, entry: ProcessEntry, message: Message) -> None:
@@ -121,7 +121,7 @@ class EngineContext(Protocol):
         ...
 
     def broadcast(self, message: Message) -> None:
-        """Sends a message to all cells."""
+        """Sends a control message to all worker processes."""
         ...
 
 
@@ -146,7 +146,7 @@ class Subsystem:
         """Logs the subsystem's startup events."""
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
-        """Returns extra fields for a process's spawn message."""
+        """Returns extra fields for the message that tells a worker to start a process."""
         del entry
         return {}
 
@@ -157,16 +157,16 @@ class Subsystem:
         """Polls for completed work, once per event-loop iteration."""
 
     def on_epoch(self) -> None:
-        """Runs at the end of each epoch, before leases are settled."""
+        """Runs at the end of each 100 ms accounting period, before spending is recorded."""
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         """Runs after spending is recorded. `slots` maps live pids to their usage counters."""
 
     def before_exit(self, entry: ProcessEntry) -> None:
-        """Settles an exiting process's pending operations before its lease is closed."""
+        """Bills an exiting process's pending operations before its balance is refunded."""
 
     def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
-        """Runs after a lease is closed. `ending` is the process's outcome or `MOVED`."""
+        """Runs after a process's balance is refunded. `ending` is its outcome, or `MOVED`."""
 
     def forget(self, entry: ProcessEntry) -> None:
         """Discards the subsystem's state for an exited process."""

@@ -1,7 +1,7 @@
-"""Limit policy shared by every mode: how much a process may receive, and when it must stop.
+"""Decides how many credits a process may receive and when a spending limit stops it.
 
-`energy_max` is enforced where credits enter a purse. A process never holds more than its job may
-still spend, so the cell needs no limit of its own.
+`energy_max` is enforced when credits are added to a process's balance. The balance never exceeds
+what the job may still spend, so workers do not need to check the limit.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def refill_max(ledger: Ledger, entry: ProcessEntry) -> int | None:
 
 
 def admit_credits(ledger: Ledger, entry: ProcessEntry, credits: int) -> int:
-    """Returns how much to add to a process's balance after the ledger assigned it `credits`.
+    """Returns how many of the newly assigned `credits` may be added to a process's balance.
 
     Any excess over `energy_max` is withheld in `entry.parked_credits` and returns to the account at
     exit.

@@ -60,13 +60,13 @@ class ProcessEntry:
 
     def __init__(self, pid: int, config: ProcessConfig, admitted: Admitted) -> None:
         self.number = pid
-        """The stable ID by which other guests address this process."""
+        """The stable ID that Wasm modules use to send credits to this process."""
         self.pid = pid
-        """The ID used by the cell and the meter slot. It changes on migration."""
+        """The ID that workers use for this process. It changes when the process migrates."""
         self.slot_index = 0
-        """The index of the process's meter slot."""
+        """The index of the process's usage counters in the shared table."""
         self.epoch = 0
-        """The node lease epoch under which a cluster job may run; 0 for other processes."""
+        """The generation of the cluster lease that the job runs under; 0 for a local job."""
         self.config = config
         self.admitted = admitted
         self.capabilities: Final = capabilities_of(config)
@@ -79,11 +79,11 @@ class ProcessEntry:
         """Whether the process is registered with its cell; False while a command starts."""
         self.revoking = False
         self.withheld_credits = 0
-        """Credits whose delivery to the purse is deferred during startup or migration."""
+        """Credits to add to the balance once the process has finished starting or migrating."""
         self.restarts = 0
         self.exit_status: ExitStatus | None = None
         self.ended_ns = 0
-        """When the engine saw the exit. The slot has the exact time unless the cell crashed."""
+        """When the engine saw the exit. `slot` has the exact time unless the worker crashed."""
         self.slot: Slot | None = None
         self.rewards_open = False
         self.results = 0
@@ -107,13 +107,13 @@ class ProcessEntry:
         self.stake_lost_credits = 0
         self.stdout_bytes = 0
         self.returned_credits = 0
-        """Credits refunded at exit: the purse balance plus undelivered credits."""
+        """Credits refunded at exit: the remaining balance plus undelivered credits."""
         self.registered_s = time.time()
         """Registration time as a Unix timestamp."""
         self.registered_ns = 0
         """Registration time on the node's clock."""
         self.seen_ns = 0
-        """When the process's meter slot was last read."""
+        """When the process's usage counters were last read."""
         self.folder: Path = Path("/")
         """The base directory for relative paths of a process submitted to the daemon."""
         self.is_attached = False
@@ -121,9 +121,9 @@ class ProcessEntry:
         self.calls: CallAccount | None = None
         """A command's model gateway, if it has one."""
         self.models: tuple[ModelBill, ...] = ()
-        """The settled model calls of this attempt."""
+        """The bill for the model calls completed since the job last started."""
         self.prior: JobUsage = NO_USAGE
-        """The usage of the job's earlier attempts."""
+        """The job's total usage before its latest restart."""
         self.replicates_usage = False
         """Whether the cluster must store this job's usage, as another node may restart the job."""
         self.parked_credits = 0
@@ -152,7 +152,7 @@ class ProcessEntry:
 
     @property
     def is_alive(self) -> bool:
-        """Whether the process has been placed and has not exited."""
+        """Whether the process has been assigned to a worker and has not exited."""
         return self.placed and self.exit_status is None
 
     @property
@@ -171,7 +171,7 @@ class ProcessEntry:
 
     @property
     def paid_credits(self) -> int:
-        """Credits spent so far, including the admission fee once the process has been placed."""
+        """Credits spent so far, including the fee for validating and compiling the module."""
         slot = self.slot
         admission = self.admitted.admission_credits if self.placed else 0
         if slot is None:
@@ -181,19 +181,19 @@ class ProcessEntry:
 
     @property
     def model_uj(self) -> int:
-        """Estimated energy of this attempt's model calls."""
+        """Estimated energy of the model calls made since the job last started."""
         return sum(model.energy_uj for model in self.models) if self.models else 0
 
     @property
     def local_uj(self) -> int:
-        """This attempt's charges other than model calls, including energy it could not pay for."""
+        """Charges since the job last started, including unpaid energy but not model calls."""
         calls_credits = self.request_credits if self.capabilities.model_gateway else 0
         uncollected_uj = 0 if self.slot is None else self.slot.uncollected_uj
         return self.paid_credits - calls_credits + uncollected_uj
 
     @property
     def usage(self) -> JobUsage:
-        """The usage of the job so far, over all attempts."""
+        """The job's total usage so far, across all restarts."""
         return self.prior.plus(self.local_uj, self.models)
 
     @property
@@ -210,7 +210,7 @@ class ProcessEntry:
         )
 
     def update_meter(self, now_ns: int, slot: Slot) -> None:
-        """Stores the latest meter reading and updates the trend window."""
+        """Stores the latest usage counters and adds a sample to the one-second power average."""
         self.slot = slot
         self.seen_ns = now_ns
         self._trend.append((now_ns, self.energy_uj, slot.purse + slot.escrow + slot.stake))
@@ -218,7 +218,7 @@ class ProcessEntry:
             self._trend.popleft()
 
     def view(self) -> ProcessView:
-        """Returns the process's row for the live table."""
+        """Returns a snapshot of the process's state and usage for status displays."""
         slot = self.slot
         power_mw, bankrupt_in_s = self._trends()
         state: ProcessState = "dead" if self.exit_status else "pending"

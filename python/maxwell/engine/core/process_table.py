@@ -47,7 +47,7 @@ class ProcessTable:
         self._empty: Final = self._slots.read(0)
 
     def __iter__(self) -> Iterator[ProcessEntry]:
-        """Yields the processes that have been placed and have not exited."""
+        """Yields the processes that have been assigned to a worker and have not exited."""
         return (entry for entry in self.current.values() if entry.is_alive)
 
     @property
@@ -66,14 +66,14 @@ class ProcessTable:
         return self.last_pid
 
     def add(self, entry: ProcessEntry) -> None:
-        """Registers a process and allocates its meter slot."""
+        """Registers a process and allocates space for its usage counters."""
         self._allocate_slot(entry)
         self.known[entry.pid] = self.current[entry.pid] = entry
         self.by_name[entry.name] = entry
         self.by_number[entry.number] = entry
 
     def move(self, entry: ProcessEntry) -> None:
-        """Assigns a new pid and slot to a process that migrates before it has run."""
+        """Assigns a new pid and usage counters to a process that is moving to another worker."""
         del self.known[entry.pid], self.current[entry.pid]
         old_index = entry.slot_index
         entry.pid = self.new_pid()
@@ -97,9 +97,9 @@ class ProcessTable:
             (self._leased.add if epoch else self._leased.discard)(entry.slot_index)
 
     def lease(self, epoch: int, until_ms: int) -> None:
-        """Sets when the jobs of a lease epoch must stop, in milliseconds since system boot.
+        """Sets the deadline by which jobs under generation `epoch` of the cluster lease stop.
 
-        Cells read the deadline directly from shared memory.
+        `until_ms` is in milliseconds since system boot. Workers read it from shared memory.
         """
         self._slots.set_lease(epoch, until_ms)
 
@@ -126,7 +126,7 @@ class ProcessTable:
         return taken
 
     def forget(self, entry: ProcessEntry) -> None:
-        """Removes an exited process and frees its meter slot."""
+        """Removes an exited process and frees its usage counters for reuse."""
         del self.known[entry.pid]
         if self.by_number.get(entry.number) is entry:
             del self.by_number[entry.number]

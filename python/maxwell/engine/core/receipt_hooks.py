@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class Accounting:
-    """Hooks through which the engine reports leases and settlements to a receipt writer."""
+    """Hooks through which the engine reports process funding and usage to a receipt writer."""
 
     def open(self, fleet: FleetConfig) -> None:
         """Starts recording, after the run has passed validation."""
@@ -25,7 +25,7 @@ class Accounting:
         """Records that a process has been funded and assigned to a worker."""
 
     def turn(self) -> None:
-        """Performs pending work between epochs."""
+        """Performs pending receipt work. Called once per event-loop iteration."""
 
     def epoch(
         self,
@@ -35,7 +35,7 @@ class Accounting:
         ledger: Ledger,
         reading: NodeReading,
     ) -> None:
-        """Issues receipts for the live processes if they are due. Call after settlement."""
+        """Issues any receipts that are due. Call this after recording spending in the ledger."""
 
     def end(
         self,
@@ -46,13 +46,13 @@ class Accounting:
         reading: NodeReading,
         ending: str,
     ) -> None:
-        """Makes the last receipt of a process, after its lease was closed."""
+        """Issues a process's final receipt, after its remaining balance has been refunded."""
 
     def finish(self, totals: Totals) -> None:
         """Signs the run's final batch of receipts."""
 
     def close(self) -> str | None:
-        """Closes the file; returns a warning when it is incomplete."""
+        """Closes the receipt file and returns a warning if the file is incomplete."""
 
     def write_summary(self, report: bytes) -> str | None:
         """Writes the signed run summary, which includes hashes of the report and event log.

@@ -24,11 +24,11 @@ class Scheduler(Protocol):
         ...
 
     def send(self, cell: int, message: Message) -> None:
-        """Submits a control message, such as `fund`, to one cell."""
+        """Submits a control message, such as `fund`, to one worker process."""
         ...
 
     def broadcast(self, message: Message) -> None:
-        """Submits a control message to all cells."""
+        """Submits a control message to all worker processes."""
         ...
 
 

@@ -1,6 +1,6 @@
 """A run's private temporary directories and the environment of its subprocesses.
 
-Compiled code is stored on disk and meter slots in shared memory, in directories with mode 0700.
+Compiled code is stored on disk and usage counters in shared memory, in directories with mode 0700.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ a lock on it, because pids are ambiguous when containers share a directory.
 
 
 def child_environment() -> dict[str, str]:
-    """Returns the environment for cells and helpers, with this package on PYTHONPATH."""
+    """Returns the environment for subprocesses, with this package on PYTHONPATH."""
     import maxwell
 
     environ = dict(os.environ)
@@ -44,7 +44,7 @@ class WorkDir:
     """Manages a run's temporary directories and removes those left by killed runs.
 
     Args:
-        meters: a caller-managed path for the meter slots, if they must outlive this process.
+        meters: a caller-managed path for the usage counters, if they must outlive this process.
     """
 
     def __init__(self, *, meters: Path | None = None) -> None:
@@ -61,7 +61,7 @@ class WorkDir:
             _create_marker(directory) for directory in (self.directory, self._shared)
         ]
         self.slots: Final = self._shared / "slots" if meters is None else meters
-        """The memory-mapped file that holds the meter slots."""
+        """The memory-mapped file that holds each process's usage counters."""
 
     def utf8_path(self, path: Path) -> str:
         """Returns a UTF-8 path for use in messages, creating a symlink if `path` is not UTF-8."""

@@ -1,4 +1,4 @@
-"""The engine-to-cell protocol: length-prefixed MessagePack frames.
+"""The protocol between the engine and its workers (cells): length-prefixed MessagePack frames.
 
 The fields are documented on the Rust side, in `crates/kernel/src/control.rs`. Outgoing messages are
 plain maps with an `op` key; incoming ones are typed here.
@@ -19,7 +19,7 @@ MESSAGES_PER_FRAME_MAX: Final = 256
 
 
 Message: TypeAlias = dict[str, object]
-"""One message to a cell: `op` and its fields."""
+"""A control message for a worker: an `op` key and the fields of that operation."""
 
 
 class Started(msgspec.Struct, frozen=True, tag_field="event", tag="started"):
@@ -61,7 +61,7 @@ class PredictionsScored(msgspec.Struct, frozen=True, tag_field="event", tag="bel
 
 
 class PredictionsRejected(msgspec.Struct, frozen=True, tag_field="event", tag="disbelieved"):
-    """Predictions or observations rejected since the last epoch."""
+    """Reports the predictions or observations that a worker rejected since its last report."""
 
     pid: int
     question: int | None
@@ -154,7 +154,7 @@ CellEvent: TypeAlias = (
 
 
 class EpochReport(msgspec.Struct, frozen=True):
-    """A cell's status report, sent each epoch and after heavy guest output.
+    """A worker's status report, sent every 100 ms and after heavy process output.
 
     Counters are cumulative, except the price and `rate_sum`.
     """
@@ -192,7 +192,7 @@ def encode_frame(data: object) -> bytes:
 
 
 class FrameReader:
-    """Incrementally decodes a socket's byte stream into epoch reports."""
+    """Incrementally decodes a socket's byte stream into worker status reports."""
 
     def __init__(self) -> None:
         self._frames = FrameSplitter(FRAME_BYTES_MAX)

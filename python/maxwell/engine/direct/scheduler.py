@@ -135,7 +135,8 @@ class DirectScheduler:
     def charge(self, cpu_ns: int, memory_bytes: int, supervisor_ns: int) -> None:
         """Charges for new usage, up to the command's balance. CPU times are cumulative.
 
-        Usage reports also end the epochs, so that an idle command causes no extra wake-ups.
+        Also ends the 100 ms accounting period if it is due. Using a timer instead would cause extra
+        wake-ups while the command is idle.
         """
         now_ns = self._engine.clock.elapsed_ns
         self._supervisor_ns = max(self._supervisor_ns, supervisor_ns)

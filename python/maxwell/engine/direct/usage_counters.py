@@ -1,4 +1,4 @@
-"""A standalone command's balance and usage counters, mirroring a cell's slot.
+"""A standalone command's balance and usage counters, with the fields that workers publish.
 
 Energy is cumulative CPU time multiplied by core power, so rounding errors do not add up. It is
 charged before rent, as in a cell. Shortfalls are recorded as uncollected or unpaid.

@@ -64,7 +64,10 @@ class IncomeSubsystem(Subsystem):
 
 
 class DirectIncome(IncomeSubsystem):
-    """Credits a standalone command at its full power cap, without deducting idle or overhead."""
+    """Issues a standalone command's income at the full rate of its power cap.
+
+    Idle power and system overhead are not deducted.
+    """
 
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         del slots

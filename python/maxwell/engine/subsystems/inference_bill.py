@@ -38,14 +38,14 @@ class InferenceCall(msgspec.Struct, kw_only=True):
     run_uj: int = 0
     proof_uj: int = 0
     fee_credits: int = 0
-    """Fee paid to the commons for a delivery rejected without involving the prover."""
+    """Fee for a result rejected before verification, paid to the node's shared pool."""
     output: bytes = b""
     signed: SignedClaim | None = None
     claim: Claim | None = None
 
 
 class _UnknownDeliveries(msgspec.Struct, kw_only=True):
-    """Counts a process's deliveries for unknown orders."""
+    """Counts the results that a process submitted for inference orders it was not assigned."""
 
     count: int = 0
     unlogged: int = 0
@@ -82,8 +82,8 @@ class InferenceBill:
     def estimate_cpu_ns(self, call: InferenceCall, code: str = "") -> int:
         """Estimates the CPU time of a call's current stage from the model's tensor shapes.
 
-        `code` is the rejection code, if any. Incorrect sums consume the audit secret; correct ones
-        do not.
+        `code` is the rejection's error code, if any. A failed audit costs more, because the
+        verifier must replace its secret vector.
         """
         shapes, batch = call.model.shapes, call.batch
         is_refused = code == "MX1706"
@@ -117,7 +117,7 @@ class InferenceBill:
         return fee
 
     def flush_rejections(self, entry: ProcessEntry) -> None:
-        """Logs an exiting process's remaining rejected deliveries."""
+        """Logs any rejected inference results of an exiting process that are not yet logged."""
         deliveries = self._unknown_deliveries.pop(entry.pid, None)
         if deliveries is not None and deliveries.unlogged:
             self._log_unknown_orders(entry, deliveries, -1)
@@ -161,7 +161,7 @@ class InferenceBill:
         )
 
     def charge(self, call: InferenceCall) -> tuple[int, int]:
-        """Settles a call and returns the credits charged and the uncollected energy in µJ."""
+        """Bills an inference call; returns the credits charged and the unpaid energy in µJ."""
         entry, event = call.entry, call.event
         energy_uj = call.run_uj + call.proof_uj
         charge = -(-energy_uj * max(1_000_000, event.price_ppm) // 1_000_000)

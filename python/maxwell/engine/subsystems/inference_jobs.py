@@ -1,4 +1,4 @@
-"""The inference subsystem: issues orders, runs prover jobs and pays verified claims."""
+"""Assigns paid inference tasks (orders), runs the prover and pays for verified results."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ PENDING_MAX: Final = 64
 PENDING_BYTES_MAX: Final = 64 << 20
 """Limit on the total size of queued inputs and proofs."""
 ACCOUNT_PENDING_NS_MAX: Final = 10_000_000_000
-"""Limit on an account's queued CPU time, as estimated. Its first call is exempt."""
+"""Limit on the estimated CPU time of an account's queued calls. One call is always allowed."""
 OUTPUT_EVENT_BYTES_MAX: Final = 16 << 10
 """Larger outputs are logged only as a commitment."""
 _TIERS: Final = {number: tier for tier, number in TIER_NUMBERS.items()}
@@ -67,12 +67,12 @@ _ERRNOS: Final = {
 
 
 class _SettledResponse(msgspec.Struct, frozen=True, kw_only=True):
-    """A settled response that is ready to be sent to the guest."""
+    """The response to a billed inference call, ready to be sent to the Wasm module."""
 
     entry: ProcessEntry
     id: int
     fund_credits: int
-    """The refund plus any payment, to be added to the purse."""
+    """The refund plus any payment, to be added to the process's balance."""
     errno: int = 0
     data: bytes = b""
 
@@ -84,7 +84,7 @@ class InferenceSubsystem(Subsystem):
         engine: the engine.
         fleet: the validated configuration, including models.
         model: converts CPU time to energy.
-        folder: a private directory for model files.
+        model_dir: a private directory for model files.
         environ: the prover's environment.
         epoch_ns: the node's epoch length.
         secret: derives 32 bytes from the seed in deterministic mode; None uses random bytes.
@@ -102,7 +102,7 @@ class InferenceSubsystem(Subsystem):
         fleet: FleetConfig,
         model: EnergyModel,
         *,
-        folder: Path,
+        model_dir: Path,
         environ: Mapping[str, str],
         epoch_ns: int,
         secret: Callable[[str], bytes] | None,
@@ -121,12 +121,13 @@ class InferenceSubsystem(Subsystem):
         self._entropy = entropy
         self._infer_count = 0
         memory_bytes = memory_bytes_max()
-        self._models = load_models(fleet.models, fleet.base_dir, folder, bytes_max=memory_bytes)
+        self._models = load_models(fleet.models, fleet.base_dir, model_dir, bytes_max=memory_bytes)
         if self._virtual and any(run_model.hiding for run_model in self._models.values()):
             raise ConfigError(
-                "a model that hides its weights in a deterministic run",
+                "a model with hidden weights cannot be used in a deterministic run",
                 code="MX1009",
-                hint="what hides is random, and no function of the seed; drop one of the two",
+                hint="disable weight hiding or deterministic mode; hiding requires randomness "
+                "that does not come from the seed",
             )
         self._by_digest = {run_model.digest: run_model for run_model in self._models.values()}
         self._claim_signer = ClaimSigner(
@@ -135,10 +136,11 @@ class InferenceSubsystem(Subsystem):
         for run_model in self._models.values():
             if batch_max(run_model) == 0:
                 raise ConfigError(
-                    f"model {run_model.name!r}: one inference is too much for a run",
+                    f"model {run_model.name!r}: a single inference exceeds the per-call limits",
                     code="MX1731",
-                    hint=f"at most {CALL_BYTES_MAX:,} bytes, {CALL_NS_MAX // 10**9} s of CPU time "
-                    f"and {run_model.job_bytes_max >> 20:,} MiB by its shapes, its proof included",
+                    hint="use a smaller model; an inference and its proof are limited to "
+                    f"{CALL_BYTES_MAX:,} bytes of data, an estimated {CALL_NS_MAX // 10**9} "
+                    f"s of CPU time and {run_model.job_bytes_max >> 20:,} MiB of memory",
                 )
         self._orders = OrderBook(
             fleet.rewards,
@@ -153,7 +155,7 @@ class InferenceSubsystem(Subsystem):
         self._pending: dict[JobKey, InferenceCall] = {}
         self._responses: list[_SettledResponse] = []
         self._terms = InferenceTerms(self._models, self._orders, model)
-        self.prover = Prover(folder, list(self._by_digest), environ, memory_bytes=memory_bytes)
+        self.prover = Prover(model_dir, list(self._by_digest), environ, memory_bytes=memory_bytes)
 
     @property
     def charged_uj(self) -> int:
@@ -192,7 +194,7 @@ class InferenceSubsystem(Subsystem):
     def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
         """Reserves a call's prepayment and dispatches the call."""
         if not isinstance(event, InferenceRequested):
-            raise InternalError(f"inferences hear {event!r}")
+            raise InternalError(f"unexpected event for inference: {event!r}")
         slice_id = self._engine.settle(entry).slices
         self._ledger.hold_request(entry.pid, event.credits)
         if event.call == "order":
@@ -215,8 +217,10 @@ class InferenceSubsystem(Subsystem):
                 epoch=self._engine.epoch,
                 epochs=epochs,
             )
-        except NoOrder as no:
-            errno = _EDQUOT if no.is_unpaid else _EPIPE if no.is_final else _EAGAIN
+        except NoOrder as unavailable:
+            errno = (
+                _EDQUOT if unavailable.is_unpaid else _EPIPE if unavailable.is_final else _EAGAIN
+            )
             self._reject(entry, event, errno)
             return
         self._journal.event(
@@ -479,12 +483,12 @@ class InferenceSubsystem(Subsystem):
         self._respond(entry, event, errno=errno)
 
     def _reject_malformed(self, call: InferenceCall, code: str, reason: str) -> None:
-        """Rejects a malformed delivery without involving the prover, and charges a fee."""
+        """Rejects a malformed inference result before verification, and charges a fee."""
         call.fee_credits = self._bill.fee(call.event)
         self._fail(call, code, reason)
 
     def _reject_unknown_order(self, entry: ProcessEntry, event: InferenceRequested) -> None:
-        """Rejects a delivery for an order that is not assigned to the process."""
+        """Rejects a result for an inference order that is not assigned to the process."""
         self._respond(
             entry, event, errno=_ENOENT, fee=self._bill.reject_unknown_order(entry, event)
         )
@@ -539,11 +543,11 @@ class InferenceSubsystem(Subsystem):
     # Expiry and process exit.
 
     def on_epoch(self) -> None:
-        """Expires overdue orders."""
+        """Expires the inference orders whose results were not submitted in time."""
         self._orders.expire(self._engine.epoch)
 
     def before_exit(self, entry: ProcessEntry) -> None:
-        """Settles an exiting process's pending calls before its lease is closed.
+        """Bills an exiting process's pending inference calls before its balance is refunded.
 
         Completed jobs are billed as metered and running jobs at their estimated cost. Queued jobs
         are free, except in deterministic mode.
@@ -563,6 +567,6 @@ class InferenceSubsystem(Subsystem):
             self._bill.log_call(call, _EIO, "its process ended", charged, uncollected_uj)
 
     def forget(self, entry: ProcessEntry) -> None:
-        """Discards a process's claim signing key and order history."""
+        """Discards an exited process's signing key and its history of inference orders."""
         self._claim_signer.discard_key(entry.pid)
         self._orders.forget(entry.pid)

@@ -63,11 +63,11 @@ class InferenceTerms:
             deliver_bytes = max(deliver_bytes, longest)
             if max(length, longest) > CALL_BYTES_MAX or batch > batch_max(model):
                 raise ConfigError(
-                    f"reward {reward!r}: a batch of {batch} is more than a call may carry",
+                    f"reward {reward!r}: batch size {batch} exceeds the per-call limits",
                     code="MX1731",
-                    hint=f"lower batch: orders and deliveries have {CALL_BYTES_MAX:,} bytes at "
-                    f"most, take {CALL_NS_MAX // 10**9} s of CPU time at most, and their proofs "
-                    f"{model.job_bytes_max >> 20:,} MiB of memory at most",
+                    hint=f"reduce batch; a call is limited to {CALL_BYTES_MAX:,} bytes of data, "
+                    f"{CALL_NS_MAX // 10**9} s of CPU time and "
+                    f"{model.job_bytes_max >> 20:,} MiB of memory for its proof",
                 )
         if not models:
             return None

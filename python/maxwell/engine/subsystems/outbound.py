@@ -71,7 +71,7 @@ class OutboundSubsystem(Subsystem):
         return None if self._broker is None else self._broker.fileno()
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
-        """Returns the request prices that the cell charges in advance."""
+        """Returns the HTTP request prices that the process's worker charges in advance."""
         granted = self._allowed_rules(entry)
         if not granted:
             return {"request_terms": None}
@@ -82,7 +82,7 @@ class OutboundSubsystem(Subsystem):
     def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
         """Reserves a request's prepayment and queues it for sending."""
         if not isinstance(event, OutboundRequested) or self._broker is None:
-            raise InternalError(f"requests hear {event!r}")
+            raise InternalError(f"unexpected event for outbound requests: {event!r}")
         from maxwell.outbound.rules import reservation_terms
 
         self._engine.settle(entry)
@@ -144,7 +144,7 @@ class OutboundSubsystem(Subsystem):
         self._engine.send(entry, {"op": "answer", "pid": entry.pid, **fields})
 
     def before_exit(self, entry: ProcessEntry) -> None:
-        """Settles an exiting process's pending requests before its lease is closed.
+        """Bills an exiting process's pending HTTP requests before its balance is refunded.
 
         A request that was already sent is billed as if its response were empty.
         """
@@ -177,17 +177,19 @@ def _secrets(rules: Iterable[RequestConfig], environ: Mapping[str, str]) -> dict
             value = environ.get(variable)
             if value is None:
                 raise ConfigError(
-                    f"request {rule.name!r}: the header {header} needs the environment variable "
-                    f"{variable}, which is not set",
+                    f"request {rule.name!r}: header {header} requires the environment "
+                    f"variable {variable}, which is not set",
                     code="MX1016",
-                    hint=f"export {variable}=... before the run; guests never see it",
+                    hint=f"export {variable}=... before the run; the value is not exposed to "
+                    "modules",
                 )
             if not VALUE.fullmatch(value.strip()):
                 raise ConfigError(
-                    f"request {rule.name!r}: the value of {variable} for the header {header} has "
-                    "characters that no header can hold",
+                    f"request {rule.name!r}: {variable} contains characters that are "
+                    f"invalid in header {header}",
                     code="MX1016",
-                    hint="one line of printable text; a newline at its end is dropped",
+                    hint=f"set {variable} to one line of printable text; a trailing newline is "
+                    "ignored",
                 )
             secrets[variable] = value.strip()
     return secrets

@@ -43,7 +43,7 @@ class ResultSubsystem(Subsystem):
             case Transferred():
                 self._transfer(entry, event)
             case _:
-                raise InternalError(f"results hear {event!r}")
+                raise InternalError(f"unexpected event for results: {event!r}")
 
     def _transfer(self, entry: ProcessEntry, event: Transferred) -> None:
         slot = self._processes.slot(entry)
@@ -80,7 +80,7 @@ class ResultSubsystem(Subsystem):
             self.close_exhausted_rewards()
 
     def close_exhausted_rewards(self) -> None:
-        """Notifies processes whose sponsor's escrow is exhausted."""
+        """Notifies processes of rewards that are closed because the sponsor has no funds left."""
         for entry in self._processes:
             for message in self._engine.economy.close_questions(entry.pid):
                 self._engine.send(entry, message)

@@ -31,14 +31,14 @@ if TYPE_CHECKING:
 
 
 class PredictionSubsystem(Subsystem):
-    """Connects prediction rewards to the ledger, the cells and the event log.
+    """Pays for processes' predictions, logs their scores and updates bid multipliers.
 
     Args:
         engine: the engine.
         processes: the process table.
         results: notifies processes when an escrow is exhausted.
         directory: a private directory from which cells read the stream data.
-        reference: the bits per joule that give a quality of 1; None fixes all qualities at 1.
+        reference: the bits per joule that give a bid multiplier of 1; None disables weighting.
     """
 
     event_types = (Output, ResultReported, PredictionsScored, PredictionsRejected)
@@ -58,9 +58,9 @@ class PredictionSubsystem(Subsystem):
         self._reference = reference
         self._qualities: dict[str, Quality] = {}
         self._exhausted: frozenset[str] = frozenset()
-        """Questions whose exhausted escrow has already been reported to processes."""
+        """Prediction rewards that have no funds left and whose processes have been notified."""
         self._novelty: dict[int, NoveltyDetector] = {}
-        """Output novelty of unsponsored processes by pid, when bids are quality-weighted."""
+        """Detectors of repeated output by pid, for weighting the bids of unrewarded processes."""
         self._repeat_counts: dict[int, int] = {}
         self._questions = engine.economy.questions
         self._journal = engine.journal
@@ -103,7 +103,11 @@ class PredictionSubsystem(Subsystem):
             )
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
-        """Returns a new process's bid multiplier, deposit per report and streams to predict."""
+        """Returns the prediction settings for a new process.
+
+        These are its bid multiplier, the deposit for each reported result and the data streams that
+        it may predict.
+        """
         return {
             "quality_ppm": self.quality_ppm(entry.config.account),
             "report_stake": self._questions.report_stake_credits(entry.pid),
@@ -125,7 +129,7 @@ class PredictionSubsystem(Subsystem):
         }
 
     def quality_ppm(self, account: str) -> int:
-        """Returns the factor that weights an account's bids; 1 if weighting is disabled."""
+        """Returns an account's bid multiplier in ppm; 1,000,000 if weighting is disabled."""
         if self._reference is None:
             return QUALITY_ONE_PPM
         return self._quality_of(account).ppm
@@ -168,7 +172,7 @@ class PredictionSubsystem(Subsystem):
                 self._journal.event("repeated", now_ns, process=entry.name, times=times)
 
     def forget(self, entry: ProcessEntry) -> None:
-        """Discards a process's output novelty state."""
+        """Discards the state used to detect repetition in a process's output."""
         self._novelty.pop(entry.pid, None)
         self._repeat_counts.pop(entry.pid, None)
 
@@ -181,7 +185,7 @@ class PredictionSubsystem(Subsystem):
         return self._qualities.setdefault(account, Quality(self._reference))
 
     def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
-        """Handles output, staked claims, and accepted or rejected predictions."""
+        """Handles a process's output, reported results, and scored or rejected predictions."""
         now_ns = self._engine.clock.elapsed_ns
         match event:
             case Output():
@@ -197,7 +201,7 @@ class PredictionSubsystem(Subsystem):
             case PredictionsRejected():
                 self._on_rejected(entry, event, now_ns)
             case _:
-                raise InternalError(f"information hears {event!r}")
+                raise InternalError(f"unexpected event for prediction scoring: {event!r}")
 
     def _pay(self, entry: ProcessEntry, credits: int) -> None:
         """Adds prediction earnings to a process's balance and closes rewards that have no funds."""

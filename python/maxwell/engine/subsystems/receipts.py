@@ -1,7 +1,7 @@
 """Produces signed usage receipts for the processes of a run.
 
 This module connects the engine to `maxwell.receipts`. Values come from the ledger statement and the
-meter slot, never from the report.
+usage counters, never from the report.
 """
 
 from __future__ import annotations
@@ -129,7 +129,7 @@ class RunReceipts(Accounting):
         reading: NodeReading,
         ending: str,
     ) -> None:
-        """Issues a process's final receipt. Its lease must already be closed."""
+        """Issues a process's final receipt, after its remaining balance has been refunded."""
         self._add(entry, t_ns, slot, ledger, reading, ending)
 
     def finish(self, totals: Totals) -> None:
@@ -184,7 +184,7 @@ class RunReceipts(Accounting):
 
 
 class ReceiptSubsystem(Subsystem):
-    """Forwards placement, settlement and exit events to the receipt writer."""
+    """Notifies the receipt writer when processes start, are billed and exit."""
 
     def __init__(
         self, engine: EngineContext, processes: ProcessTable, receipts: Accounting
@@ -194,7 +194,7 @@ class ReceiptSubsystem(Subsystem):
         self._receipts = receipts
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
-        """Records a placement. Adds no fields to the spawn message."""
+        """Notifies the receipt writer that a process is starting, and returns no extra fields."""
         self._receipts.placed(entry)
         return {}
 

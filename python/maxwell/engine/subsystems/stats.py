@@ -24,7 +24,7 @@ IDLE_POLL_NS: Final = 5_000_000_000
 
 
 class StatsSampler(Subsystem):
-    """Publishes the node's metrics after each settlement.
+    """Publishes the node's metrics each time spending is recorded in the ledger.
 
     Args:
         engine: the engine.
@@ -75,7 +75,7 @@ class StatsSampler(Subsystem):
             self.setup_ns = reading.elapsed_ns
 
     def poll(self) -> None:
-        """Keeps polling the energy meter while the node is idle and no epochs run."""
+        """Reads the energy meter periodically on an idle node, so no counter wrap is missed."""
         clock = self._engine.clock
         if self._processes.current or clock.is_virtual:
             return

@@ -62,7 +62,7 @@ class StdinSubsystem(Subsystem):
         return self._selector.fileno()
 
     def open(self, entry: ProcessEntry) -> None:
-        """Creates the input socket for a process. Call before placement."""
+        """Creates a process's stdin socket. Call this before starting the process."""
         path = self._directory / f"stdin-{entry.number}"
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         listener.setblocking(False)

@@ -51,18 +51,18 @@ BLIND_FALL_PPM: Final = 20_000
 """Cap reduction per epoch after a sensor failure, equal to 20% per second."""
 BLIND_H: Final = 0.8
 CAP_STEP_PPM: Final = 50_000
-"""Smaller changes of the cap are not worth an event."""
+"""Minimum change in the power cap that is logged as an event."""
 RESISTANCE_K_PER_W: Final = 0.02
 """Initial thermal resistance, set low so the model never overestimates a small chip's heat."""
 
 
 class HeatChange(NamedTuple):
-    """The output of one epoch of thermal control."""
+    """The result of one 100 ms step of thermal control."""
 
     reserve_ppm: int | None
     """The new reserve price, or None if unchanged."""
     cap_ppm: int
-    """Share of the power cap that is minted."""
+    """The fraction of the power cap that is issued as credits."""
     temperature_mc: int | None
     """Predicted temperature in thousandths of a degree; None without a sensor."""
     warning: str | None
@@ -71,7 +71,7 @@ class HeatChange(NamedTuple):
 
 
 class NodeHeat:
-    """Derives the reserve price and power cap from one temperature sensor.
+    """Derives the auction's minimum bid and the power cap from one temperature sensor.
 
     Args:
         config: the sensor and its temperature limits.
@@ -137,11 +137,11 @@ class NodeHeat:
 
     @property
     def reserve_ppm(self) -> int:
-        """The current reserve price."""
+        """The lowest bid that the auction currently accepts."""
         return self._reserve.ppm
 
     def epoch(self, now_ms: int, power_mw: int) -> HeatChange:
-        """Reads the sensor and updates the reserve and cap, given the current power draw."""
+        """Reads the sensor and updates the minimum bid and power cap. Called every 100 ms."""
         power_w = max(0, power_mw) / 1_000
         t_c = self._source.read(now_ms, power_w)
         warning = self._check_sensor(now_ms, t_c, power_w)
@@ -256,7 +256,7 @@ class ThermalSubsystem(Subsystem):
         return self._heat.view()
 
     def on_epoch(self) -> None:
-        """Reads the sensor and applies the new reserve price and cap."""
+        """Reads the temperature sensor and applies the new minimum bid and power cap."""
         heat, engine = self._heat, self._engine
         now_ns = engine.clock.elapsed_ns
         change = heat.epoch(now_ns // 1_000_000, self._power_mw())

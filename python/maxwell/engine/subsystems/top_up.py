@@ -13,7 +13,10 @@ if TYPE_CHECKING:
     from maxwell.market.ledger import Ledger
 
 RUNWAY_EPOCHS: Final = 20
-"""Epochs of spending that a top-up may cover, so small initial funds do not throttle a process."""
+"""Number of 100 ms periods of spending that a top-up may cover.
+
+Without this, small initial funds would throttle a process.
+"""
 
 
 class TopUps:

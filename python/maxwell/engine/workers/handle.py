@@ -1,4 +1,4 @@
-"""The engine's handle to a cell subprocess and its control socket."""
+"""The engine's handle to a per-core worker process (cell) and its control socket."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ RESTART_WINDOW_NS: Final = 3_600_000_000_000
 
 
 class Cell:
-    """Starts a cell subprocess, exchanges messages with it and detects its exit.
+    """Starts a per-core worker process, exchanges messages with it and detects its exit.
 
     Args:
         number: the cell's index.
@@ -104,7 +104,7 @@ class Cell:
 
     @property
     def core(self) -> int | None:
-        """The CPU core that the cell is pinned to, or None."""
+        """The CPU core that the worker is pinned to, or None."""
         core = self._config.get("core")
         return core if isinstance(core, int) else None
 
@@ -189,7 +189,7 @@ class Cell:
         return reports
 
     def totals(self) -> CellTotals:
-        """Returns the cell's counters, summed across restarts."""
+        """Returns the worker's CPU time counters, summed across restarts."""
         latest = self.last_report
         previous = self._previous_totals
         if latest is None:
@@ -205,7 +205,7 @@ class Cell:
         )
 
     def reap(self) -> str:
-        """Reaps the cell, killing it after `STOP_TIMEOUT_S`, and describes its exit."""
+        """Reaps the worker, killing it after `STOP_TIMEOUT_S`, and describes its exit."""
         self._socket.close()
         self.is_open = False
         try:
@@ -222,17 +222,17 @@ class Cell:
         return "; ".join(part for part in parts if part)
 
     def kill(self) -> None:
-        """Sends SIGKILL to the cell."""
+        """Sends SIGKILL to the worker process."""
         self._process.kill()
 
     def send_signal(self, number: int) -> None:
-        """Sends a signal to the cell unless it has been reaped."""
+        """Sends a signal to the worker process unless it has been reaped."""
         if self._process.returncode is None:
             # Avoid `Popen`, which could reap the process before its CPU time is read.
             os.kill(self.pid, number)
 
     def wait_without_reaping(self, *, timeout_s: float) -> bool:
-        """Waits for the cell to exit without reaping it; returns False on timeout."""
+        """Waits for the worker to exit without reaping it; returns False on timeout."""
         deadline = time.monotonic() + timeout_s
         while time.monotonic() < deadline:
             flags = os.WEXITED | os.WNOWAIT | os.WNOHANG
@@ -245,7 +245,7 @@ class Cell:
         return False
 
     def may_restart(self, now_ns: int) -> bool:
-        """Records a crash and returns whether the cell is within its restart limit."""
+        """Records a crash and returns whether the worker is within its restart limit."""
         within_limit = (
             len(self._crash_times_ns) < RESTARTS_MAX
             or now_ns - self._crash_times_ns[0] > RESTART_WINDOW_NS
@@ -254,7 +254,7 @@ class Cell:
         return within_limit
 
     def restart(self, *, start_ns: int, start_monotonic_ns: int | None) -> None:
-        """Starts a replacement subprocess, preserving the cell's counters and clock.
+        """Starts a replacement subprocess, preserving the worker's counters and clock.
 
         Args:
             start_ns: the current time on the run's clock.

@@ -1,4 +1,4 @@
-"""Starts, polls and restarts the node's cell processes."""
+"""Starts, polls and restarts the node's per-core worker processes (cells)."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ _log = logging.getLogger(__name__)
 
 
 class CellPool:
-    """Manages the cells and multiplexes their control connections. Implements `Scheduler`.
+    """Manages the per-core workers (cells) and their control sockets. Implements `Scheduler`.
 
     Attributes:
         cells: the cells, indexed by cell number.
@@ -53,7 +53,7 @@ class CellPool:
 
     @property
     def open(self) -> list[Cell]:
-        """The cells whose control connection is open."""
+        """The workers whose control connection is open."""
         return [cell for cell in self.cells if cell.is_open]
 
     def watch(self, source: int) -> None:
@@ -72,7 +72,7 @@ class CellPool:
         stdin: socket.socket | None,
         pending_messages: Callable[[], list[Message]],
     ) -> None:
-        """Starts the cells and waits until all are ready.
+        """Starts the worker processes and waits until all are ready.
 
         Args:
             configs: the initial configuration message for each cell.
@@ -88,7 +88,7 @@ class CellPool:
             cell = Cell(number, config, environ, stdin=stdin)
             self.cells.append(cell)
             self.loads.append(0)
-            _log.info("cell %d: process %d on core %s", number, cell.pid, cell.core)
+            _log.info("started cell %d (pid %d) on core %s", number, cell.pid, cell.core)
             self._energy.watch(cell)
             self._selector.register(cell, selectors.EVENT_READ)
         deadline = self._clock.unpaused_s() + CELL_TIMEOUT_S
@@ -97,17 +97,17 @@ class CellPool:
             self.flush()
             for cell in waiting:
                 if not cell.is_open or self._clock.unpaused_s() > deadline:
-                    ended = cell.reap() if not cell.is_open else "it is not ready in time"
+                    ended = cell.reap() if not cell.is_open else "startup timed out"
                     raise MaxwellError(
-                        f"cell {cell.number} did not start: {ended}",
+                        f"failed to start worker process (cell {cell.number}): {ended}",
                         code="MX1901",
-                        hint="`maxwell doctor` shows what this machine lacks",
+                        hint="run `maxwell doctor` to check the system requirements",
                     )
         for cell in self.cells:
             cell.take_reports()
 
     def wait(self, timeout_s: float | None) -> None:
-        """Waits until a watched descriptor is ready, then performs pending cell I/O."""
+        """Waits until a watched descriptor is ready, then performs pending worker I/O."""
         events = self._selector.select(timeout_s)
         for message in self._pending_messages():
             self.broadcast(message)
@@ -121,29 +121,29 @@ class CellPool:
                 cell.retry_send()
 
     def send(self, cell: int, message: Message) -> None:
-        """Queues a message for one cell."""
+        """Queues a message for one worker."""
         self.cells[cell].queue(message)
 
     def broadcast(self, message: Message) -> None:
-        """Queues a message for all cells."""
+        """Queues a message for all workers."""
         for cell in self.cells:
             cell.queue(message)
 
     def flush(self) -> None:
-        """Sends the queued messages of every open cell."""
+        """Sends the queued messages of every connected worker."""
         for cell in self.cells:
             if cell.is_open:
                 cell.flush()
                 self._watch(cell)
 
     def _watch(self, cell: Cell) -> None:
-        """Polls a cell's connection for writability only while output is pending."""
+        """Polls a worker's connection for writability only while output is pending."""
         wanted = selectors.EVENT_READ | (selectors.EVENT_WRITE if cell.wants_write else 0)
         if self._selector.get_key(cell).events != wanted:
             self._selector.modify(cell, wanted)
 
     def reap(self, cell: Cell) -> str:
-        """Reaps a failed cell and returns a description of its exit status."""
+        """Reaps a failed worker process and returns a description of its exit status."""
         self._selector.unregister(cell)
         if cell.failure is not None:
             cell.kill()
@@ -152,7 +152,7 @@ class CellPool:
         return cell.reap()
 
     def restart(self, cell: Cell) -> bool:
-        """Restarts a reaped cell. Returns False if it has reached its restart limit."""
+        """Restarts a reaped worker. Returns False if it has reached its restart limit."""
         clock = self._clock
         if not cell.may_restart(clock.elapsed_ns):
             cell.is_abandoned = True
@@ -165,7 +165,7 @@ class CellPool:
         return True
 
     def await_last(self) -> list[EpochReport]:
-        """Waits for the final reports and returns them in cell order.
+        """Waits for each worker's final status report and returns the reports in worker order.
 
         The order in which cells exit is nondeterministic.
         """
@@ -183,12 +183,12 @@ class CellPool:
         return [report for reports in last.values() for report in reports]
 
     def send_signal(self, number: int) -> None:
-        """Sends a signal to all cells."""
+        """Sends a signal to all worker processes."""
         for cell in self.cells:
             cell.send_signal(number)
 
     def close(self) -> None:
-        """Waits for all cells to exit and closes the selector."""
+        """Waits for all worker processes to exit and closes the selector."""
         for cell in self.cells:
             if cell.fileno() >= 0:
                 cell.reap()
@@ -203,9 +203,9 @@ def cell_configs(
     guests_max: int,
     slots_path: Path,
     rent: tuple[int, int],
-    dozes: bool,
+    idle_backoff: bool,
 ) -> list[Message]:
-    """Builds the initial configuration message for each cell.
+    """Builds the initial configuration message for each worker process (cell).
 
     Args:
         config: the node configuration.
@@ -214,7 +214,7 @@ def cell_configs(
         guests_max: the limit on concurrent guests per cell.
         slots_path: the shared-memory file of the meter slots.
         rent: rent per second, as (per process, per MiB).
-        dozes: whether empty cells report less often.
+        idle_backoff: whether empty cells report less often.
     """
     cores = sorted(os.sched_getaffinity(0))
     return [
@@ -233,7 +233,7 @@ def cell_configs(
             "slots_path": str(slots_path),
             "rent_per_process": rent[0],
             "rent_per_mib": rent[1],
-            "dozes": dozes,
+            "dozes": idle_backoff,
             "timed": config.metering == "timed",
             "slice_ns": config.slice_ns,
         }
@@ -257,5 +257,5 @@ def _rates(model: EnergyModel, *, timed: bool) -> dict[str, int]:
 
 
 def derived_key(seed: int, purpose: str) -> bytes:
-    """Derives 32 bytes from a run's seed for one purpose."""
+    """Derives a 32-byte key from a run's seed. Each `purpose` yields an independent key."""
     return hashlib.sha256(f"maxwell {purpose} {seed}".encode()).digest()

@@ -1,4 +1,4 @@
-"""Allocates the shared memory in which cells publish their processes' usage."""
+"""Allocates the shared memory in which workers publish their processes' usage."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def create_slots(path: Path, capacity: int) -> Slots:
         return Slots.create(str(path), capacity)
     except KernelError as error:
         raise MaxwellError(
-            f"cannot make the meters: {error.args[-1]}",
+            f"failed to allocate shared memory for usage counters: {error.args[-1]}",
             code="MX1901",
-            hint="free some shared memory (/dev/shm); each process takes 640 bytes",
+            hint="free up space in /dev/shm; each process requires 640 bytes",
         ) from error

@@ -64,8 +64,8 @@ def mask_env_files(mounts: MountPlan, explicit: Sequence[str], gateway: Mapping[
     Raises:
         ConfigError: MX1060 when there are too many files to mask.
     """
-    named = [Path(os.path.realpath(path)) for path in explicit]
-    targets = dict.fromkeys(filter(mounts.is_visible, named))
+    explicit_paths = [Path(os.path.realpath(path)) for path in explicit]
+    targets = dict.fromkeys(filter(mounts.is_visible, explicit_paths))
     found = list(islice(_find_env_files(mounts.cwd), FILES_MAX + 1))
     if len(found) > FILES_MAX:
         raise _limit_error(mounts.cwd, f"{FILES_MAX:,} .env files")
@@ -73,7 +73,7 @@ def mask_env_files(mounts: MountPlan, explicit: Sequence[str], gateway: Mapping[
         real = Path(os.path.realpath(path))
         if mounts.is_visible(real):
             targets[real] = None
-        elif real in named and mounts.is_visible(path):
+        elif real in explicit_paths and mounts.is_visible(path):
             # Other links out of the sandbox stay dangling: an earlier run may have created them.
             targets[mounts.follow(path)] = None
     remaining_bytes = SCAN_BYTES_MAX
@@ -96,7 +96,7 @@ def _limit_error(cwd: Path, files: str) -> ConfigError:
     return ConfigError(
         f"cannot confine code to {cwd}: it contains more than {files}",
         code="MX1060",
-        hint="run the command from the subdirectory that it needs",
+        hint="run the command from a subdirectory that contains only the files it needs",
     )
 
 

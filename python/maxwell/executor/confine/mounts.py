@@ -151,7 +151,10 @@ class MountPlan:
             self._rules[directory] = ("--bind", str(directory), str(directory))
 
     def _protect_mount_parents(self, scratch: Path) -> None:
-        """Makes parents of mounts in a tmpfs read-only, since writes there would be lost."""
+        """Makes the directories between `scratch` and its nested mounts read-only.
+
+        `scratch` is a tmpfs, so files written to those directories would be silently lost.
+        """
         for path in list(self._rules):
             if scratch in path.parents:
                 top = scratch / path.relative_to(scratch).parts[0]
@@ -185,7 +188,8 @@ def check_working_directory(cwd: Path, environ: Mapping[str, str]) -> None:
     raise ConfigError(
         f"cannot confine code to {cwd}: {reason}",
         code="MX1060",
-        hint="its folder is open to confined code: make one for it, and run it from there",
+        hint="run the command from a dedicated directory, because sandboxed code can read and "
+        "write its working directory",
     )
 
 

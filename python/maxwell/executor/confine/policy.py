@@ -86,7 +86,7 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
                 raise ModuleError(f"command not found: {argv[0]}", code="MX1105")
             python = find_program("python3", environ, directory)
             init_python = find_program(_base_python(), environ, directory)
-            assert init_python is not None, "BUG: this Python is gone; please report"
+            assert init_python is not None, "BUG: Python interpreter not found; please report"
             for found in filter(None, (init_python, python, program)):
                 for path in found.needs:
                     mounts.expose(path)
@@ -97,7 +97,8 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
                 raise ConfigError(
                     f"a confined command does not see its program: {program.path}",
                     code="MX1060",
-                    hint="put it into the working folder, or install it into a virtual environment",
+                    hint="move the program into the working directory, or install it in a "
+                    "virtual environment",
                 )
             mounts.mount(Path(__file__).with_name("init.py"), _INIT_SCRIPT)
             if gateway_address is not None:

@@ -19,11 +19,15 @@ _DISABLE_USERNS: Final = "--disable-userns"
 """Nested user namespaces would expose more of the kernel."""
 _PROBE_MOUNTS: Final = ("--ro-bind", "/", "/", "--proc", "/proc", "--dev", "/dev")
 _BLOCKING_SYSCTLS: Final = {
-    "kernel/unprivileged_userns_clone": ("0", "`sudo sysctl kernel.unprivileged_userns_clone=1`"),
-    "user/max_user_namespaces": ("0", "`sudo sysctl user.max_user_namespaces=10000`"),
+    "kernel/unprivileged_userns_clone": (
+        "0",
+        "run `sudo sysctl kernel.unprivileged_userns_clone=1`",
+    ),
+    "user/max_user_namespaces": ("0", "run `sudo sysctl user.max_user_namespaces=10000`"),
     "kernel/apparmor_restrict_unprivileged_userns": (
         "1",
-        "AppArmor's profile `bwrap-userns-restrict` allows it to bubblewrap alone",
+        "enable the AppArmor profile `bwrap-userns-restrict`, which allows user namespaces "
+        "for bubblewrap only",
     ),
 }
 """Maps each sysctl to the value that blocks namespaces and a suggested fix."""
@@ -45,7 +49,7 @@ class SandboxProbe:
             raise ConfigError(
                 "cannot confine: bubblewrap is not installed",
                 code="MX1061",
-                hint="`apt install bubblewrap`, or the package of that name on your system",
+                hint="install the bubblewrap package, for example with `apt install bubblewrap`",
             )
         self.bubblewrap = (path, *_ISOLATION_FLAGS, _DISABLE_USERNS)
         self._process = self._spawn()
@@ -96,15 +100,22 @@ class SandboxProbe:
 def _diagnose(output: str) -> tuple[str, str]:
     """Returns the reason that namespaces are unavailable, and a hint."""
     if not Path("/proc/self/ns/user").exists():
-        return "this kernel has no user namespaces", "another kernel, or `--wasm` for Python"
+        return (
+            "this kernel has no user namespaces",
+            "use a kernel with user namespaces, or run Python scripts with `--wasm`",
+        )
     for name, (blocking_value, hint) in _BLOCKING_SYSCTLS.items():
         with suppress(OSError):
             if Path("/proc/sys", name).read_text(encoding="ascii").strip() == blocking_value:
                 return f"{name.replace('/', '.')} is {blocking_value}", hint
     if "ENOSPC" in output:
-        return "no more user namespaces are allowed here", "is this inside a confinement?"
+        return (
+            "no more user namespaces are allowed here",
+            "check whether Maxwell is already running inside a sandbox",
+        )
     return (
         "the kernel refuses namespaces here",
-        "`--wasm` runs Python without; a container has to allow them, Docker's with "
-        "`--security-opt` thrice: seccomp=, apparmor= and systempaths=unconfined",
+        "run Python scripts with `--wasm`, or allow namespaces in the container; for "
+        "Docker, pass `--security-opt seccomp=unconfined --security-opt "
+        "apparmor=unconfined --security-opt systempaths=unconfined`",
     )

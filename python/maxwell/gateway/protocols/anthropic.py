@@ -94,7 +94,7 @@ class Messages(ApiAdapter):
 
     def read_event(self, state: StreamState, event: Json) -> None:
         """Merges a stream event into `state`. Usage is cumulative and omits unchanged fields."""
-        response = state.answer
+        response = state.response
         match event.get("type"):
             case "message_start":
                 response |= as_object(event.get("message")) | {"content": []}

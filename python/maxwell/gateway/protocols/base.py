@@ -75,14 +75,14 @@ class StreamState(msgspec.Struct):
     """Usage and completion status accumulated from a streaming response.
 
     Attributes:
-        answer: the fields that `ApiAdapter.read_usage` needs, shaped like a non-streaming response.
+        response: the input for `ApiAdapter.read_usage`, shaped like a non-streaming response.
         finished: whether generation has ended, so that reported usage is final.
         complete: whether no further usage can follow.
         failed: whether the provider sent an error event.
         unreported_bytes: output received since the usage was last reported.
     """
 
-    answer: Json = {}
+    response: Json = {}
     finished: bool = False
     complete: bool = False
     failed: bool = False
@@ -127,7 +127,7 @@ class ApiAdapter(ABC):
 
     def read_event(self, state: StreamState, event: Json) -> None:
         """Updates `state` with one event of a stream."""
-        state.answer |= event
+        state.response |= event
 
 
 def read_integer(

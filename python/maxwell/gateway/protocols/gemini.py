@@ -69,12 +69,12 @@ class Generate(ApiAdapter):
 
     def read_event(self, state: StreamState, event: Json) -> None:
         """Records a stream chunk's finish reason and cumulative usage."""
-        state.answer |= {k: event[k] for k in ("usageMetadata", "modelVersion") if event.get(k)}
+        state.response |= {k: event[k] for k in ("usageMetadata", "modelVersion") if event.get(k)}
         state.finished |= "blockReason" in as_object(event.get("promptFeedback"))
         for candidate in as_objects(event.get("candidates")):
             state.finished |= bool(candidate.get("finishReason"))
             if candidate.get("finishReason") == "MAX_TOKENS":
-                state.answer["candidates"] = [candidate]
+                state.response["candidates"] = [candidate]
 
     def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:
         """Extracts token usage, counting thinking tokens as output."""

@@ -33,7 +33,7 @@ class Generate(ApiAdapter):
     def read_event(self, state: StreamState, event: Json) -> None:
         """Records the final stream event, which contains the token counts."""
         if event.get("done") is True:
-            state.answer = event
+            state.response = event
             state.finished = state.complete = True
 
     def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:

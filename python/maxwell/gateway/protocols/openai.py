@@ -90,13 +90,13 @@ class Chat(ApiAdapter):
 
     def read_event(self, state: StreamState, event: Json) -> None:
         """Records a stream chunk's finish reason and usage."""
-        state.answer |= texts_of(event, "model", "service_tier")
+        state.response |= texts_of(event, "model", "service_tier")
         for choice in as_objects(event.get("choices")):
             state.finished |= bool(choice.get("finish_reason"))
             if choice.get("finish_reason") == "length":
-                state.answer["choices"] = [choice]
+                state.response["choices"] = [choice]
         if usage := event.get("usage") or as_object(event.get("x_groq")).get("usage"):
-            state.answer["usage"] = usage
+            state.response["usage"] = usage
             if state.finished and not event.get("choices"):
                 state.complete = True
 
@@ -161,7 +161,7 @@ class Responses(ApiAdapter):
             "response.failed",
             "response.done",
         ):
-            state.answer = as_object(event.get("response"))
+            state.response = as_object(event.get("response"))
             state.finished = state.complete = True
             state.failed |= kind == "response.failed"
 

@@ -113,25 +113,28 @@ def run(
     """
     argv = tuple(os.fspath(word) for word in ([args] if isinstance(args, str) else args))
     if not argv:
-        raise ConfigError("no command", hint='such as maxwell.run(["python", "agent.py"])')
+        raise ConfigError(
+            "no command specified",
+            hint='pass a program and its arguments, such as maxwell.run(["python", "agent.py"])',
+        )
     if capture_output:
         if stdout is not None or stderr is not None:
-            raise ConfigError("capture_output goes without stdout and stderr")
+            raise ConfigError("capture_output cannot be used with stdout or stderr")
         stdout = stderr = subprocess.PIPE
     if input is not None:
         if stdin is not None:
-            raise ConfigError("input goes without stdin")
+            raise ConfigError("input cannot be used with stdin")
         stdin = subprocess.PIPE
-    given = {"budget": budget, "power": power, "duration": duration, "cells": cells}
+    node_settings = {"budget": budget, "power": power, "duration": duration, "cells": cells}
     codec = (encoding or "utf-8", errors or "strict") if text or encoding or errors else None
     with ExitStack() as stack:
-        folder = None
+        run_dir = None
         if out is not None:
-            folder = stack.enter_context(RunDirectory(Path(out)))
-        ended = launch.run_command(
+            run_dir = stack.enter_context(RunDirectory(Path(out)))
+        result = launch.run_command(
             launch.Command(
                 argv=argv,
-                node={key: value for key, value in given.items() if value is not None},
+                node={key: value for key, value in node_settings.items() if value is not None},
                 name=name,
                 memory_max=memory_max,
                 spend_max=spend_max,
@@ -139,17 +142,17 @@ def run(
                 confinement=_confinement(env, out) if confine else None,
                 environ=None if env is None else dict(env),
                 cwd=None if cwd is None else os.fspath(cwd),
-                out=None if folder is None else folder.path,
+                out=None if run_dir is None else run_dir.path,
             ),
             streams=(stdin, stdout, stderr),
-            written=_encoded(input, codec),
+            stdin_data=_encoded(input, codec),
             cancelled=_cancelled,
-            on_start=None if folder is None else folder.clear,
+            on_start=None if run_dir is None else run_dir.clear,
         )
-        if folder is not None:
-            ended.report.save(folder.path)
-    printed, complained = (_decoded(data, codec) for data in ended.output)
-    done = CompletedCommand(argv, ended.returncode, printed, complained, ended.report)
+        if run_dir is not None:
+            result.report.save(run_dir.path)
+    stdout_data, stderr_data = (_decoded(data, codec) for data in result.output)
+    done = CompletedCommand(argv, result.returncode, stdout_data, stderr_data, result.report)
     if check:
         done.check_returncode()
     return done

@@ -72,7 +72,7 @@ def run_command(
     command: Command,
     *,
     streams: Streams = (None, None, None),
-    written: bytes | None = None,
+    stdin_data: bytes | None = None,
     on_ready: Callable[[ProcessEntry], None] | None = None,
     in_foreground: bool = False,
     cancelled: threading.Event | None = None,
@@ -83,7 +83,7 @@ def run_command(
     Args:
         command: the command and its limits.
         streams: the standard streams, as for `subprocess.Popen`.
-        written: data for stdin, if it is a pipe.
+        stdin_data: data for stdin, if it is a pipe.
         on_ready: called with the process just before it starts.
         in_foreground: whether to forward signals, job control and inheritable descriptors.
         cancelled: kills the command when set.
@@ -101,7 +101,7 @@ def run_command(
         supervisor = SupervisorHandle(
             environ=command.environ, cwd=command.cwd, streams=streams, inherits=in_foreground
         )
-        pipes = _Pipes(supervisor, written) if subprocess.PIPE in streams else None
+        pipes = _Pipes(supervisor, stdin_data) if subprocess.PIPE in streams else None
         if pipes is not None:
             stack.callback(pipes.close)
         stack.callback(supervisor.close)
@@ -161,7 +161,7 @@ def _run_to_exit(engine: DirectEngine, cancelled: threading.Event | None) -> Run
         if cancelled is not None and cancelled.is_set():
             driver.stop(entry, "it was cancelled")
     engine.economy.check({})
-    if count := driver.monitor.leftovers:
+    if count := driver.monitor.orphan_count:
         noun = "process" if count == 1 else "processes"
         engine.warn(f"{count} {noun} that it had left running ended with it")
     cells = (engine.direct.cell_record(),)
@@ -173,15 +173,15 @@ def _run_to_exit(engine: DirectEngine, cancelled: threading.Event | None) -> Run
 class _Pipes:
     """Reads and writes a command's pipes while it runs."""
 
-    def __init__(self, supervisor: SupervisorHandle, written: bytes | None) -> None:
+    def __init__(self, supervisor: SupervisorHandle, stdin_data: bytes | None) -> None:
         self._output: tuple[bytes | None, bytes | None] = (None, None)
         self._thread = threading.Thread(
-            target=self._communicate, args=(supervisor, written), daemon=True
+            target=self._communicate, args=(supervisor, stdin_data), daemon=True
         )
         self._thread.start()
 
-    def _communicate(self, supervisor: SupervisorHandle, written: bytes | None) -> None:
-        self._output = supervisor.process.communicate(written)
+    def _communicate(self, supervisor: SupervisorHandle, stdin_data: bytes | None) -> None:
+        self._output = supervisor.process.communicate(stdin_data)
 
     def close(self) -> tuple[bytes | None, bytes | None]:
         """Waits for EOF and returns the captured stdout and stderr."""

@@ -1,6 +1,6 @@
 """The process driver for a standalone command, which keeps its caller's streams and terminal.
 
-It passes the supervisor's usage reports to the direct scheduler and returns the CPU time ceiling.
+The driver passes usage reports from the supervisor to the scheduler, and CPU time limits back.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class DirectCommand(NamedTuple):
-    """A standalone command's running supervisor and the settings that are not in its fleet."""
+    """The supervisor, environment and launch options of a standalone command."""
 
     supervisor: SupervisorHandle
     environ: Mapping[str, str]
@@ -113,7 +113,7 @@ class DirectDriver(CommandDriver):
             self._send_signals()
 
     def before_exit(self, entry: ProcessEntry) -> None:
-        """Logs the command's warnings and settles its last usage."""
+        """Logs the command's warnings and records its final usage in the ledger."""
         for text in (*self.monitor.take_warnings(), *entry.warnings):
             self._engine.warn(text)
         self._engine.end_epoch()
@@ -163,7 +163,7 @@ class DirectDriver(CommandDriver):
                 pass
 
     def _check_funds(self, entry: ProcessEntry) -> None:
-        """Stops the command if it cannot pay."""
+        """Stops the command if its budget is nearly spent, or if it cannot pay for its memory."""
         scheduler, monitor = self._scheduler, self.monitor
         if scheduler.has_power_cap:
             if scheduler.owes_rent():
@@ -191,7 +191,7 @@ def _await_ready(supervisor: SupervisorHandle) -> tuple[int, str]:
                 case _:
                     pass
     raise MaxwellError(
-        "the process that watches the command did not start",
+        "failed to start the command's supervisor process",
         code="MX1901",
-        hint=f"`{' '.join(supervisor.argv)}` shows why",
+        hint=f"run `{' '.join(supervisor.argv)}` to see the error",
     )

@@ -1,9 +1,10 @@
 """The process driver: runs Linux commands under supervisors, scheduled by the auction.
 
-A cell runs a command's process tree for the time blocks it wins and charges the CPU time that Linux
-reports (`crates/kernel/src/cell/tree_scheduling.rs`). This subsystem starts the command, reads
-its output, reports its memory use, sends SIGTERM while it can still pay for a clean shutdown,
-and kills the tree when its purse is empty.
+A per-core worker (cell) runs a command's process tree during the time slices that the command wins,
+and charges the CPU time that Linux reports (`crates/kernel/src/cell/tree_scheduling.rs`).
+
+This driver starts the command, reads its output and reports its memory use. It sends SIGTERM while
+the command can still pay for a clean shutdown, and kills the process tree when the balance is zero.
 """
 
 from __future__ import annotations
@@ -59,9 +60,9 @@ class _Tree:
         self.entry = entry
         self.supervisor = supervisor
         self.ready = ready
-        """Registers the command with its cell once it is ready."""
+        """Callback that registers the command with its worker after startup."""
         self.settings: Message | None = None
-        """How the cell freezes and meters the tree."""
+        """The settings that the worker uses to pause and meter the process tree."""
         self.monitor = CommandMonitor(entry.config.memory_max_bytes, on_cell=True)
         self.is_over = False
         """Whether the exit has been reported."""
@@ -108,7 +109,10 @@ class ProcessDriver(CommandDriver):
     def start(
         self, entry: ProcessEntry, core: int | None, ready: Callable[[Message], None]
     ) -> None:
-        """Starts a command, and hands it to its worker (cell) once its processes can be paused."""
+        """Starts a command under a supervisor.
+
+        The command is registered with its worker (cell) later, once its process tree can be paused.
+        """
         try:
             launch, supervisor = self._start_supervisor(entry)
         except (OSError, MaxwellError) as error:
@@ -153,8 +157,8 @@ class ProcessDriver(CommandDriver):
             confinement = Confinement(env=names, kept=(), env_files=config.env_files)
         launch = prepare_launch(entry, self._calls, environ, cwd=cwd, confinement=confinement)
         is_attached = self._inputs is not None and self._inputs.socket_path(entry) is not None
-        with nullcontext() if config.stdin is None else config.stdin.open("rb") as given:
-            source = subprocess.PIPE if is_attached else given or subprocess.DEVNULL
+        with nullcontext() if config.stdin is None else config.stdin.open("rb") as stdin_file:
+            source = subprocess.PIPE if is_attached else stdin_file or subprocess.DEVNULL
             pipes = (source, subprocess.PIPE, subprocess.PIPE)
             return launch, SupervisorHandle(environ=launch.host_environ, cwd=cwd, streams=pipes)
 
@@ -195,7 +199,7 @@ class ProcessDriver(CommandDriver):
         self._engine.dispatch(tree.entry, Output(pid=tree.entry.pid, stream=number, data=data))
 
     def _schedule(self, tree: _Tree, report: tuple[object, ...]) -> None:
-        """Passes a supervisor's startup and usage reports on to the cell."""
+        """Forwards a supervisor's startup and usage reports to the command's worker."""
         entry = tree.entry
         match report:
             case ("ready", int(main), str(metered_by)):
@@ -219,7 +223,7 @@ class ProcessDriver(CommandDriver):
                 pass
 
     def _apply(self, tree: _Tree) -> None:
-        """Sends the monitor's signals, and reports the exit once the monitor has decided it."""
+        """Sends the signals queued by `CommandMonitor`, and reports the exit status once final."""
         entry, monitor = tree.entry, tree.monitor
         tree.supervisor.signal_tree(monitor.take_signals())
         if tree.is_over or not monitor.is_done:
@@ -230,7 +234,7 @@ class ProcessDriver(CommandDriver):
             self._engine.end(entry, status, self._engine.clock.elapsed_ns)
             return
         if entry.calls is not None:
-            # Its last call may need credits from the purse, which the cell is about to close.
+            # Bill the last model call now, before the worker releases the command's balance.
             entry.calls.gateway.poll()
         self._engine.send(
             entry,
@@ -280,10 +284,10 @@ class ProcessDriver(CommandDriver):
             left += economy.ledger.balance(config.account)
             is_low = left <= entry.funds_credits // SHUTDOWN_DIVISOR and not economy.may_wait(entry)
             return f"account {config.account!r} could not refill its purse" if is_low else ""
-        given = received_credits(economy.ledger, entry)
-        if left > given // SHUTDOWN_DIVISOR:
+        funded = received_credits(economy.ledger, entry)
+        if left > funded // SHUTDOWN_DIVISOR:
             return ""
-        return f"a tenth of the {format_energy(given)} that it was given was left"
+        return f"a tenth of the {format_energy(funded)} that it was given was left"
 
     def before_exit(self, entry: ProcessEntry) -> None:
         """Kills the command and drains its output before final billing; output may earn rewards."""

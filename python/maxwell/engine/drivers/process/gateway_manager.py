@@ -25,11 +25,11 @@ CALLERS_MAX: Final = 1_000
 
 
 class CommandCalls(Subsystem):
-    """Opens, polls and closes gateways; implements `CallContext`.
+    """Opens, polls and closes each command's model API gateway. Implements `CallContext`.
 
     Args:
         engine: the engine.
-        has_budget: whether credits are minted once, so that calls must be paid for.
+        has_budget: whether the energy budget is fixed, in which case call energy is charged.
         mode: whether the engine runs a standalone command, a fleet or a node.
     """
 
@@ -42,7 +42,7 @@ class CommandCalls(Subsystem):
         self.has_budget = has_budget
         self.mode: Mode = mode
         self._open: dict[int, tuple[ProcessEntry, CallAccount]] = {}
-        """By the gateway's descriptor."""
+        """The commands that have an open gateway, by the gateway's file descriptor."""
         self._waiting: dict[int, None] = {}
         """Descriptors of the gateways with a waiting call, oldest first."""
         self._callers: OrderedDict[str, Mapping[str, str]] = OrderedDict()
@@ -116,12 +116,12 @@ class CommandCalls(Subsystem):
 
     @property
     def now_ns(self) -> int:
-        """The engine's clock."""
+        """Nanoseconds since the engine started."""
         return self._engine.clock.elapsed_ns
 
     @property
     def usage_store(self) -> UsageStore:
-        """Persists usage."""
+        """The store that persists each job's usage, so that its limits apply across restarts."""
         return self._engine.usage_store
 
     def peers(self, entry: ProcessEntry) -> Iterator[CallAccount]:

@@ -69,7 +69,7 @@ def prepare_launch(
 
 
 class CommandDriver(Driver):
-    """The part of the process driver that does not depend on the scheduler."""
+    """Base class for drivers that run Linux commands, with or without an auction."""
 
     name = "process"
 
@@ -78,7 +78,7 @@ class CommandDriver(Driver):
         chosen_meter()
 
     def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, Admitted]:
-        """Hashes each command's executable. A missing one fails when it starts."""
+        """Hashes each command's executable. A missing executable is reported at launch."""
         del base
         return {
             spec.name: admitted_program(spec.command[0], self._environment(spec)) for spec in specs

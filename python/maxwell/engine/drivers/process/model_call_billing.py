@@ -1,4 +1,4 @@
-"""Connects one command's model gateway to its funds, its limits and the journal, in every mode."""
+"""Bills a command's model API calls, enforces its spending limits and logs each call."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     from maxwell.records.model_bill import CallStep, ModelBill
     from maxwell.records.run import ProcessRecord
 
-PREPARED_NS: Final = 200_000_000
-"""Delay before the gateway starts. Clients take longer to import, and short commands skip it."""
+GATEWAY_START_DELAY_NS: Final = 200_000_000
+"""Delay before starting the gateway. SDK imports take longer, and short commands exit sooner."""
 REFUSED_NS: Final = 30_000_000_000
 """Time that a command may keep running after its limit for model calls is exhausted."""
 
@@ -49,12 +49,12 @@ class CallContext(PurseAccess, Protocol):
 
     @property
     def now_ns(self) -> int:
-        """The run's clock."""
+        """Nanoseconds since the engine started."""
         ...
 
     @property
     def usage_store(self) -> UsageStore:
-        """Persists usage."""
+        """The store that persists each job's usage, so that its limits apply across restarts."""
         ...
 
     def peers(self, entry: ProcessEntry) -> Iterable[CallAccount]:
@@ -66,8 +66,8 @@ class ModelCalls(PurseOwner):
     """Owns one command's model API gateway, bills its calls and enforces its spending limits.
 
     Args:
-        context: the ledger, the journal and the command's purse.
-        entry: the command; its lease is open.
+        context: provides the ledger, the event log and the command's balance.
+        entry: the command, which has already been funded.
 
     Attributes:
         refusal: the last call refused for lack of funds, until another call is allowed.
@@ -109,7 +109,7 @@ class ModelCalls(PurseOwner):
 
     def prepare(self, now_ns: int) -> None:
         """Starts the gateway's process early for a command that is expected to make calls."""
-        if self._is_expected and now_ns >= PREPARED_NS:
+        if self._is_expected and now_ns >= GATEWAY_START_DELAY_NS:
             self._is_expected = False
             self.gateway.launch()
 
@@ -169,7 +169,7 @@ class ModelCalls(PurseOwner):
 
     @property
     def is_conserved(self) -> bool:
-        """Whether the bill equals the spent amount plus the overrun, with nothing reserved."""
+        """Whether the bill matches the budget's recorded costs and no reservation is open."""
         billed, purse = total(self._entry.models), self._purse
         cost = Amount(billed.energy_uj, billed.cost_microusd)
         return cost == purse.spent + purse.overrun and purse.reserved == NOTHING
@@ -273,8 +273,8 @@ def open_calls(
                 "no provider's key is set in the environment of the job, so --spend-max would "
                 "count nothing; pass one with --env or --env-file",
                 code="MX1050",
-                hint="keys are variables such as OPENAI_API_KEY or ANTHROPIC_API_KEY; for a local "
-                "Ollama server set OLLAMA_HOST=127.0.0.1",
+                hint="set a key such as OPENAI_API_KEY or ANTHROPIC_API_KEY, or set "
+                "OLLAMA_HOST=127.0.0.1 for a local Ollama server",
             )
     except ConfigError as error:
         calls.gateway.close()

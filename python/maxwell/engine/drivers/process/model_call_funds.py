@@ -1,4 +1,4 @@
-"""The energy and the dollars that pay for a command's model calls.
+"""Reserves and charges the energy and dollar costs of a command's model API calls.
 
 Both classes implement `maxwell.gateway.budget.Funds`.
 """
@@ -28,12 +28,12 @@ class PurseAccess(Protocol):
         ...
 
     def fund(self, entry: ProcessEntry, credits: int) -> None:
-        """Adds credits that the ledger already assigns to a process to its spendable balance."""
+        """Adds credits to a process's balance. The ledger must already record the transfer."""
         ...
 
 
 class Room(NamedTuple):
-    """The amounts that a call may reserve under each constraint; None where there is none.
+    """The amount that a model call may reserve under each constraint. None means unlimited.
 
     A negative amount says how far the constraint is already exceeded.
     """
@@ -61,11 +61,11 @@ class _CallFunds(ABC):
 
     @abstractmethod
     def rooms(self) -> Room:
-        """Returns the amounts that a call may reserve."""
+        """Returns the amounts available under the job's limit and from the paying account."""
 
     @property
     def room(self) -> int | None:
-        """The amount that a call may reserve."""
+        """The largest amount that a model call may reserve, or None if unlimited."""
         return self.rooms().usable
 
     @property
@@ -168,21 +168,21 @@ class CallEnergy(_CallFunds):
         self.account_paid = 0
         self.pending = 0
         self._outside_held = 0
-        """Reserved from the account or, for unpaid calls, from the headroom of `energy_max`."""
+        """Energy reserved from the account, or against `energy_max` if calls are not charged."""
         self._purse_held = 0
         self._purse_paid = 0
-        self._unbooked = 0
-        """Spent, but not in the ledger until the pending credits arrive."""
+        self._unrecorded = 0
+        """Spending to record in the ledger once the worker confirms the pending debit."""
 
     @property
     def account_held(self) -> int:
-        """The credits of the account that are reserved."""
+        """The account's credits that are reserved for this process's model calls."""
         return self._outside_held if self.is_paid else 0
 
     @property
     def outside_purse(self) -> int:
         """The energy spent or reserved for calls that did not come from the process's balance."""
-        return self.spent - self._unbooked - self._purse_paid + self._outside_held
+        return self.spent - self._unrecorded - self._purse_paid + self._outside_held
 
     def rooms(self) -> Room:
         """Returns the microjoules that a call may reserve."""
@@ -214,8 +214,8 @@ class CallEnergy(_CallFunds):
         credits = self._ledger.lease_balance(entry.pid) - entry.parked_credits - self.pending
         if keeps_reserve:
             is_refilled = config.top_up or config.default_budget_uj
-            given = entry.funds_credits if is_refilled else received_credits(self._ledger, entry)
-            credits -= given // SHUTDOWN_DIVISOR
+            funded = entry.funds_credits if is_refilled else received_credits(self._ledger, entry)
+            credits -= funded // SHUTDOWN_DIVISOR
         return max(0, credits)
 
     def _in_account(self, keeps_reserve: bool) -> int:
@@ -231,7 +231,8 @@ class CallEnergy(_CallFunds):
         """
         from_account = None
         if self.is_paid:
-            # Only a cost above its reservation reaches into the reserves, the account's first.
+            # Only a call that exceeds its reservation may use the 10% margins. The account's margin
+            # is used first.
             beyond_purse = min(units - self._in_purse(True), self._in_account(False))
             from_account = max(self._in_account(True), beyond_purse)
         most = Room(headroom(self._ledger, self._entry), from_account).usable
@@ -260,14 +261,14 @@ class CallEnergy(_CallFunds):
         """Moves `units` from the reserved amount to the spent amount."""
         self.reserved -= units
         self.spent += units
-        self._unbooked += units
+        self._unrecorded += units
         self._reconcile()
 
     def _reconcile(self) -> None:
         """Records spending in the ledger and refunds held credits that no reservation needs."""
-        outside_price = min(self._unbooked, self._outside_held)
-        purse_price = min(self._unbooked - outside_price, self._purse_held)
-        self._unbooked -= outside_price + purse_price
+        outside_price = min(self._unrecorded, self._outside_held)
+        purse_price = min(self._unrecorded - outside_price, self._purse_held)
+        self._unrecorded -= outside_price + purse_price
         outside_kept = min(self._outside_held - outside_price, self.reserved)
         purse_kept = min(self._purse_held - purse_price, self.reserved - outside_kept)
         outside_ended, self._outside_held = self._outside_held - outside_kept, outside_kept

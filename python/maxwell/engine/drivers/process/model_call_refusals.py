@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from maxwell.records.model_bill import CallStep
 
 Mode: TypeAlias = Literal["command", "fleet", "node"]
-"""How the process was started, which decides how its limits are spelled."""
+"""How the process was started. Hints use this to choose between flags and fleet file keys."""
 
 
 class RefusedCall(NamedTuple):
@@ -54,7 +54,8 @@ def refused_call(
         more_uj = (missing_uj + entry.local_uj) * SHUTDOWN_DIVISOR // (SHUTDOWN_DIVISOR - 1)
         return format_energy(_round_up(base_uj + more_uj + 1), exact=True)
 
-    # A purse that `energy_max` has reduced grows with that limit, up to the process's funds.
+    # If `energy_max` capped the initial balance, raising that limit also raises the balance, up to
+    # the configured funds.
     clipped_uj = 0 if mode != "command" else config.funds_uj - entry.funds_credits
     missing = _missing(needed.energy_uj - clipped_uj + clipped_uj // SHUTDOWN_DIVISOR, energy.payer)
     if missing and mode == "command":
@@ -78,18 +79,20 @@ def refused_call(
     elif missing := _missing(needed.cost_microusd, cost.payer):
         texts.append(f"its grant needs {format_cost(_round_up(missing), exact=True)} more")
     is_final = "energy_max" in options or bool(_missing(needed.cost_microusd, cost.usable))
-    return RefusedCall("; ".join(texts), _spell(options, mode), is_final)
+    return RefusedCall("; ".join(texts), _format_limits(options, mode), is_final)
 
 
 def _missing(needed: int, room: int | None) -> int:
     return 0 if room is None or needed <= 0 else max(0, needed - room)
 
 
-def _spell(options: dict[str, str], mode: Mode) -> str:
-    """Writes limits as fleet file keys or as command-line options.
+def _format_limits(options: dict[str, str], mode: Mode) -> str:
+    """Formats limits as fleet file keys or as command-line options.
 
-    >>> _spell({"spend_max": "0.12 USD"}, "node"), _spell({"funds": "2 kJ"}, "fleet")
-    ('--spend-max 0.12USD', 'funds = "2 kJ"')
+    >>> _format_limits({"spend_max": "0.12 USD"}, "node")
+    '--spend-max 0.12USD'
+    >>> _format_limits({"funds": "2 kJ"}, "fleet")
+    'funds = "2 kJ"'
     """
     if mode == "fleet":
         return ", ".join(f'{key} = "{value}"' for key, value in options.items())

@@ -30,7 +30,7 @@ def start_warnings(config: ProcessConfig, environ: Mapping[str, str]) -> list[st
 
 
 def fleet_wide(warnings: Iterable[tuple[str, Sequence[str]]]) -> list[str]:
-    """Returns each distinct warning once, prefixed with its first process's name."""
+    """Deduplicates warnings, prefixing each with the name of the first affected process."""
     names: dict[str, list[str]] = {}
     for name, texts in warnings:
         for text in texts:

@@ -27,11 +27,11 @@ LINES_PER_POLL: Final = 256
 
 
 class Reports(Subsystem):
-    """Manages the commands' report sockets, created in the private directory `folder`."""
+    """Manages the commands' report sockets, created in the private directory `directory`."""
 
-    def __init__(self, host: EngineContext, folder: Path) -> None:
-        self._host = host
-        self._folder = folder
+    def __init__(self, engine: EngineContext, directory: Path) -> None:
+        self._engine = engine
+        self._directory = directory
         self._open: dict[int, tuple[ProcessEntry, socket.socket, Path]] = {}
         self._epoll = select.epoll()
 
@@ -44,7 +44,7 @@ class Reports(Subsystem):
         """Opens a report socket if the command has rewards; returns the variables to set."""
         if not entry.config.rewards:
             return {}
-        path = self._folder / f"guest-{entry.pid}"
+        path = self._directory / f"guest-{entry.pid}"
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         sock.setblocking(False)
         sock.bind(str(path))
@@ -64,7 +64,7 @@ class Reports(Subsystem):
                 line = sock.recv(LINE_BYTES_MAX + 1)
             except BlockingIOError:
                 return
-            self._host.dispatch(entry, ResultReported(pid=entry.pid, line=line, staked=0))
+            self._engine.dispatch(entry, ResultReported(pid=entry.pid, line=line, staked=0))
 
     def before_exit(self, entry: ProcessEntry) -> None:
         """Drains and closes an exiting command's report socket."""

@@ -1,4 +1,4 @@
-"""Represents a command as a one-process fleet, so that it produces the same records."""
+"""Wraps a standalone command in a one-process fleet configuration, to reuse fleet reporting."""
 
 from __future__ import annotations
 
@@ -36,9 +36,9 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
 BUDGET_UJ_DEFAULT: Final = 10_000_000
-"""10 J, two seconds of one core: the budget of a command without any limit."""
+"""The default budget of a command that sets no limit: 10 J, or two seconds on a 5 W core."""
 FUNDS_UJ_POWER: Final = 2_000_000
-"""The opening balance under a power cap, before any income is minted."""
+"""The initial balance of a power-capped command, before it receives any income."""
 
 
 def command_fleet(
@@ -130,9 +130,9 @@ class _Digest(msgspec.Struct, frozen=True):
 
 
 def admitted_program(name: str, environ: Mapping[str, str]) -> Admitted:
-    """Returns an admission record that identifies an executable by its SHA-256.
+    """Returns workload metadata that identifies an executable by its SHA-256.
 
-    Admission is free because nothing is compiled.
+    The module size is 0, so no compilation fee is charged.
     """
     path = Path(shutil.which(name, path=environ.get("PATH", os.defpath)) or name)
     try:

@@ -1,6 +1,7 @@
 """The lifecycle of one command as a state machine without I/O.
 
-Supervisor reports, stop requests and the time go in; signals and the exit status come out.
+The inputs are supervisor reports, stop requests and the current time. The outputs are the signals
+to send and the exit status.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ class CommandMonitor:
         returncode: the main process's exit code or negated signal number, once it has exited.
         is_done: whether `exit_status` is available.
         kill_at_ns: the end of the grace period, while one is running.
-        leftovers: the number of processes that outlived the main process and were terminated.
+        orphan_count: the number of processes that outlived the main process and were terminated.
         exec_errno: the error number if the program could not be executed.
     """
 
@@ -53,7 +54,7 @@ class CommandMonitor:
         self.returncode: int | None = None
         self.is_done = False
         self.kill_at_ns: int | None = None
-        self.leftovers = 0
+        self.orphan_count = 0
         self.exec_errno: int | None = None
 
     # Inputs.
@@ -74,8 +75,8 @@ class CommandMonitor:
                 self._warnings.append(f"{subject} of another user could not be ended")
             case ("ended", int(returncode)):
                 self.returncode = returncode
-            case ("gone", int(returncode), int(), int(leftovers), int()):
-                self.returncode, self.leftovers, self.is_done = returncode, leftovers, True
+            case ("gone", int(returncode), int(), int(orphan_count), int()):
+                self.returncode, self.orphan_count, self.is_done = returncode, orphan_count, True
             case ("failed", int(errno)):
                 self.exec_errno = errno
                 if self._on_cell:
@@ -144,7 +145,7 @@ class CommandMonitor:
 
     @property
     def is_running(self) -> bool:
-        """Whether the main process has neither exited nor been told to."""
+        """Whether the main process is running and has not been asked to stop."""
         return self._cause is None and self.returncode is None
 
     @property

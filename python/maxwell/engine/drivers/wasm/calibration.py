@@ -254,7 +254,7 @@ _ARGUMENTS: Final[dict[str, tuple[str, ...]]] = {"sieve": ("100000",)}
 
 
 def _measure_switch(fuel_limit: int) -> Measurement:
-    """Measures context-switch cost by running one loop with short and with long quanta."""
+    """Measures context switch cost by timing one loop with frequent and with rare preemption."""
     from maxwell._native import measure
 
     fuel = min(fuel_limit, 20_000_000)

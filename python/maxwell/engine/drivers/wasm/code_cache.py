@@ -1,4 +1,4 @@
-"""On-disk cache of compiled modules that lets later runs skip admission.
+"""On-disk cache of compiled Wasm modules, so later runs skip validation and compilation.
 
 Each file holds a module's metadata and compiled code. The cache key covers the module, the
 processor and the native extension that compiled it. A checksum turns corrupt code into a cache
@@ -21,7 +21,7 @@ from maxwell.measurement_cache import machine_id, write_atomic
 
 CACHE_SUBDIR: Final = "ready"
 CODE_BYTES_MAX: Final = 64 << 20
-"""Largest cached artifact. Larger modules use the compiler's cache, at about a second more."""
+"""Maximum size of a cached module. Larger ones use the compiler's cache, about 1 s slower."""
 CACHE_BYTES_MAX: Final = 512 << 20
 """Cache size limit. The least recently used files are evicted first."""
 

@@ -59,9 +59,9 @@ def main(arguments: list[str]) -> int:
         kind, message = error.args
         reply = AdmissionReply(error=(str(kind), str(message)))
     except OSError as error:
-        reply = AdmissionReply(error=("io", f"cannot read {module}: {error.strerror}"))
+        reply = AdmissionReply(error=("io", f"failed to read {module}: {error.strerror}"))
     except MemoryError:
-        reply = AdmissionReply(error=("over_limit", "compiling it needs too much memory"))
+        reply = AdmissionReply(error=("over_limit", "compilation exceeded the memory limit"))
     else:
         fields = ModuleInfo.__struct_fields__
         reply = AdmissionReply(

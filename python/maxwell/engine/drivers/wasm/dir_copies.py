@@ -77,11 +77,10 @@ class DirectoryCopies:
             fingerprints = self._copy(host, display_name, directory)
         except OSError as error:
             raise MaxwellError(
-                f"cannot copy {host} for a guest to work on: {error.strerror or error}",
+                f"failed to create a private copy of {host}: {error.strerror or error}",
                 code="MX1902",
-                hint=f"free some space in {self._work_dir.parent} or name another folder in "
-                f"TMPDIR; "
-                "a folder with `:ro` is not copied",
+                hint=f"free up space in {self._work_dir.parent}, set TMPDIR to another "
+                "directory, or mount the directory with `:ro` so that it is not copied",
             ) from error
         self._copies[process, host] = DirectoryCopy(
             process, display_name, host, directory, fingerprints
@@ -97,7 +96,10 @@ class DirectoryCopies:
             shutil.rmtree(copy.directory, ignore_errors=True)
 
     def close(self) -> None:
-        """Writes back the copies left by a failed run, logging warnings as there is no report."""
+        """Writes back any copies that remain after a failed run.
+
+        A failed run has no report, so warnings go to the log.
+        """
         self._warn = _log.warning
         for process in {process: None for process, _ in self._copies}:
             self.write_back(process)
@@ -130,7 +132,9 @@ class DirectoryCopies:
                         shutil.copymode(source, target)
                         os.utime(target, ns=(UNTOUCHED_NS, UNTOUCHED_NS))
                     else:
-                        raise PermissionError(errno.EACCES, "neither file, folder nor link")
+                        raise PermissionError(
+                            errno.EACCES, "not a regular file, directory or symlink"
+                        )
                 except (FileNotFoundError, PermissionError):
                     skipped.append(path)
                     continue

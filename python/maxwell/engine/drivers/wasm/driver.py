@@ -1,4 +1,4 @@
-"""The Wasm driver: compiles modules and describes them to the cells that run them."""
+"""The Wasm driver: compiles modules and builds the messages that start them on workers."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 class WasmDriver(Driver):
-    """Runs WebAssembly modules inside cells.
+    """Runs WebAssembly modules in the per-core worker processes (cells).
 
     Args:
         engine: the engine.
@@ -131,7 +131,7 @@ class WasmDriver(Driver):
         )
 
     def destroy(self, entry: ProcessEntry) -> None:
-        """Writes the process's directory copies back."""
+        """Writes changes in the process's private directory copies back to the originals."""
         if self._copies is not None:
             self._copies.write_back(entry.name)
 

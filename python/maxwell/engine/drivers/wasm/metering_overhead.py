@@ -101,7 +101,7 @@ def _sieve() -> Sample:
 
 
 def sample_programs(programs: Sequence[tuple[str, Sequence[str]]]) -> list[tuple[int, int]]:
-    """Samples guests in a subprocess and returns the results available by the timeout.
+    """Times modules with and without metering in a subprocess, until done or timed out.
 
     Unmetered code cannot be preempted, and a guest may detect that it is unmetered. The subprocess
     contains any hang or resource exhaustion.

@@ -52,16 +52,16 @@ KIND_CODES: Final = {
 """Maps the kernel's rejection kinds to error codes."""
 
 HINTS: Final = {
-    "invalid_module": "compile for wasm32-wasi (WASI preview 1), such as "
-    "`python -m ziglang cc --target=wasm32-wasi`",
-    "unknown_import": "guests may use WASI preview 1 and the `maxwell` module; rebuild without it",
-    "over_limit": "`maxwell docs limits` lists the limits of admission",
-    "io": "free some space in the folder for temporary files, or name another one in TMPDIR",
+    "invalid_module": "compile for wasm32-wasi (WASI preview 1), for example with `python -m "
+    "ziglang cc --target=wasm32-wasi`",
+    "unknown_import": "rebuild the module to import only WASI preview 1 and `maxwell` functions",
+    "over_limit": "run `maxwell docs limits` to see the limits on modules",
+    "io": "free up space in the temporary directory, or set TMPDIR to another directory",
 }
 
 
 class AdmissionReply(msgspec.Struct, frozen=True):
-    """The admission subprocess's result: module metadata or an error."""
+    """The compiler subprocess's result: module metadata or an error."""
 
     info: ModuleInfo | None = None
     error: tuple[str, str] | None = None
@@ -132,7 +132,10 @@ class ModuleCompiler:
         }
 
     def open_cache(self) -> None:
-        """Creates the cache. An unwritable default, common in containers, is only a warning."""
+        """Creates the cache directory.
+
+        If the default location is not writable, as is common in containers, this only warns.
+        """
         if self._cache is None:
             return
         try:
@@ -149,7 +152,7 @@ class ModuleCompiler:
         info = None if self._code_cache is None else self._code_cache.load(digest, artifact)
         if info is None:
             return None
-        _log.info("%s: ready in the cache %s", path.name, self._cache)
+        _log.info("%s: loaded compiled code from cache %s", path.name, self._cache)
         return Admitted(path, f"sha256:{digest}", artifact, info)
 
     def _artifact(self, digest: str) -> Path:
@@ -168,7 +171,7 @@ class ModuleCompiler:
             return [future.result() for future in results.values()]
 
     def _wait_with_progress(self, results: Mapping[Path, Future[Admitted]]) -> None:
-        """Waits for all admissions, reporting the first pending one when progress is slow."""
+        """Waits for all compilations. If they are slow, reports the first unfinished module."""
         from concurrent.futures import FIRST_COMPLETED, wait
 
         reported: Path | None = None
@@ -218,7 +221,7 @@ class ModuleCompiler:
             )
         except subprocess.TimeoutExpired as error:
             raise GuestError(
-                f"process {name!r}: {path}: compiling took more than {ADMISSION_TIMEOUT_S} s",
+                f"process {name!r}: {path}: compilation timed out after {ADMISSION_TIMEOUT_S} s",
                 code="MX1206",
                 hint=HINTS["over_limit"],
             ) from error
@@ -226,7 +229,7 @@ class ModuleCompiler:
         _log.info(
             "%s: %s in %.2f s",
             path.name,
-            f"from the cache {self._cache}" if info.cached else "compiled",
+            f"loaded from cache {self._cache}" if info.cached else "compiled",
             time.monotonic() - started,
         )
         _log.debug("%s: %s, digest %s", name, path, artifact.stem)
@@ -242,12 +245,15 @@ def _read_reply(name: str, path: Path, status: int, stdout: bytes, stderr: bytes
         return reply.info
     if reply.error is None:
         last_line = stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
-        exit_reason = f"was ended by signal {-status}" if status < 0 else f"exited with {status}"
+        exit_reason = (
+            f"was killed by signal {-status}" if status < 0 else f"exited with code {status}"
+        )
         raise GuestError(
-            f"process {name!r}: {path}: its admission "
+            f"process {name!r}: {path}: the compiler "
             f"{exit_reason}{': ' + last_line if last_line else ''}",
             code="MX1206",
-            hint="compiling it needs more memory or time than admission allows",
+            hint="reduce the module's size; compilation may have exceeded its memory or CPU "
+            "time limit",
         )
     kind, message = reply.error
     # The message can contain names from the module, so escape control characters.
@@ -266,7 +272,7 @@ def _digest(path: Path, name: str) -> str:
         size = path.stat().st_size
         if size > MODULE_BYTES_MAX:
             raise GuestError(
-                f"process {name!r}: {path}: larger than {size_text(MODULE_BYTES_MAX)}",
+                f"process {name!r}: {path}: module is larger than {size_text(MODULE_BYTES_MAX)}",
                 code="MX1206",
                 hint=HINTS["over_limit"],
             )
@@ -274,5 +280,5 @@ def _digest(path: Path, name: str) -> str:
             return hashlib.file_digest(file, "sha256").hexdigest()
     except OSError as error:
         raise ModuleError(
-            f"cannot read the module: {path}: {error.strerror}", code="MX1101"
+            f"failed to read module {path}: {error.strerror}", code="MX1101"
         ) from error
