@@ -228,7 +228,7 @@ def test_calls_in_flight_at_shutdown_are_charged(provider: Provider, start: Star
 
 
 def test_cpu_time_and_calls_share_one_energy_limit(start: StartRun) -> None:
-    purse = Purse(1_000_000_000, kept_uj=100_000_000)
+    purse = Purse(1_000_000_000)
     with start(purse) as run:
         run.openai().chat.completions.create(model=MINI, messages=user_messages("?"))
         (bill,) = run.close()

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from maxwell.errors import InternalError
-from maxwell.gateway.budget import Purse
+from maxwell.gateway.budget import Balance, Purse
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 
 
@@ -36,11 +36,16 @@ def test_settling_above_reservation_requires_beyond_flag() -> None:
     with pytest.raises(InternalError):
         purse.settle(held, Amount(61))
     assert purse.settle(held, Amount(130), beyond=True) == Amount(30)
-    assert (purse.energy.spent, purse.energy.free, purse.energy.lacking) == (100, 0, 30)
+    assert (purse.energy.spent, purse.energy.free) == (100, 0)
 
 
 def test_partial_reservation_leaves_minimum_balance() -> None:
-    purse = Purse(100, kept_uj=10)
+    class FundsWithMargin(Balance):
+        @property
+        def room(self) -> int:
+            return max(0, (self.free or 0) - 10)
+
+    purse = Purse(None, energy_from=FundsWithMargin(100))
     held = purse.reserve(Amount(500), least=Amount(50))
     assert held is not None
     assert held.amount == Amount(90)

@@ -70,27 +70,22 @@ class Balance:
         granted: The limit, or None if inherited or unlimited.
         spent: Total paid.
         reserved: Funds held for calls in flight and sub-budgets.
-        lacking: Usage that could not be paid; excluded from `spent`.
     """
 
     __slots__ = (
         "_closed",
         "_free",
-        "_headroom",
         "_parent",
         "granted",
-        "lacking",
         "reserved",
         "spent",
     )
 
-    def __init__(self, granted: int | None, parent: Funds | None = None, *, kept: int = 0) -> None:
+    def __init__(self, granted: int | None, parent: Funds | None = None) -> None:
         self.granted = granted
         self.spent = 0
         self.reserved = 0
-        self.lacking = 0
         self._free = granted or 0
-        self._headroom = kept
         self._parent = parent
         self._closed = False
         self._check()
@@ -122,10 +117,10 @@ class Balance:
     def room(self) -> int | None:
         """Funds available for new reservations, or None if unlimited.
 
-        These are the free funds minus the headroom kept for unreserved usage such as CPU time.
+        This can be less than `free` if the parent funding source withholds a margin for CPU time.
         """
         if self.granted is not None:
-            return max(0, self._free - self._headroom)
+            return self._free
         return None if self._parent is None else self._parent.room
 
     @property
@@ -200,8 +195,6 @@ class Purse:
     Args:
         energy_uj: Energy limit, or None for no limit.
         cost_microusd: Dollar limit, or None for no limit.
-        kept_uj: Headroom that only `charge` may use, so that reservations never starve a program of
-            CPU time.
         energy_from: External energy source, used with `energy_uj=None`.
         cost_from: External dollar source, used with `cost_microusd=None`.
 
@@ -214,12 +207,11 @@ class Purse:
         energy_uj: int | None,
         cost_microusd: int | None = None,
         *,
-        kept_uj: int = 0,
         energy_from: Funds | None = None,
         cost_from: Funds | None = None,
         _parent: Purse | None = None,
     ) -> None:
-        self.energy = Balance(energy_uj, _parent.energy if _parent else energy_from, kept=kept_uj)
+        self.energy = Balance(energy_uj, _parent.energy if _parent else energy_from)
         self.cost = Balance(cost_microusd, _parent.cost if _parent else cost_from)
         self.overrun = NOTHING
         self._parent = _parent
@@ -342,6 +334,4 @@ def _pay(balance: Balance, held: int, used: int) -> int:
     extra = used - held if free is None else min(free, used - held)
     balance.hold(extra)
     balance.spend(held + extra)
-    shortfall = used - held - extra
-    balance.lacking += shortfall
-    return shortfall
+    return used - held - extra
