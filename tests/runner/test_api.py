@@ -289,6 +289,21 @@ def test_calls_in_wrong_state_are_rejected() -> None:
         hypervisor.run()
 
 
+@pytest.mark.parametrize(
+    ("config", "type_name", "path"),
+    [
+        ("a.toml", "str", "a.toml"),
+        (Path("b.toml"), "PosixPath", "b.toml"),
+        (None, "NoneType", "fleet.toml"),
+    ],
+)
+def test_run_fleet_requires_a_fleet_config(config: object, type_name: str, path: str) -> None:
+    with pytest.raises(ConfigError, match=f"expected a FleetConfig, got {type_name}") as caught:
+        maxwell.run_fleet(config)  # pyright: ignore[reportArgumentType]
+    assert caught.value.code == "MX1004"
+    assert f"load_fleet({path!r})" in (caught.value.hint or "")
+
+
 def test_spawn_while_running_is_refused() -> None:
     errors: list[MaxwellError] = []
 

@@ -8,8 +8,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
 
+from maxwell.config import FleetConfig
 from maxwell.engine.core.event_sink import Journal
 from maxwell.engine.drivers.wasm.calibration import energy_model
+from maxwell.errors import ConfigError
 from maxwell.observe.report import Report
 from maxwell.runner.job_control import handle_suspend
 from maxwell.runner.loop import FleetRunner
@@ -19,7 +21,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Mapping
     from types import FrameType
 
-    from maxwell.config import FleetConfig
     from maxwell.engine.core.prepared_workload import Compiling
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
     from maxwell.market.resolvers import Resolver
@@ -51,7 +52,7 @@ def run_fleet(
     """Runs a fleet and returns its report. SIGINT, SIGTERM and SIGHUP stop it cleanly.
 
     Args:
-        config: a validated configuration; see `maxwell.config`.
+        config: a validated configuration. Use `load_fleet` to read one from a file.
         out: an existing run directory; None disables the event log.
         on_view: called once per epoch.
         on_output: called with the process, stream, data and number of bytes dropped before it.
@@ -68,6 +69,7 @@ def run_fleet(
         GuestError: a module was rejected. No process has started.
         InternalError: an invariant failed.
     """
+    _check_config_type(config)
     return execute_fleet(
         config,
         out=out,
@@ -81,6 +83,16 @@ def run_fleet(
         on_trial=on_trial,
         streams=streams,
     )
+
+
+def _check_config_type(config: object) -> None:
+    if not isinstance(config, FleetConfig):
+        path = str(config) if isinstance(config, str | Path) else "fleet.toml"
+        raise ConfigError(
+            f"invalid config for run_fleet: expected a FleetConfig, got {type(config).__name__}",
+            code="MX1004",
+            hint=f"load the fleet file first: maxwell.run_fleet(maxwell.load_fleet({path!r}))",
+        )
 
 
 def execute_fleet(
