@@ -39,12 +39,12 @@ def test_bind_address_is_parsed(text: str, host: str, port: int) -> None:
 @pytest.mark.parametrize(
     ("text", "hint"),
     [
-        ("https://0.0.0.0:7654", "without https://"),
+        ("https://0.0.0.0:7654", "omit the scheme"),
         ("::1:7654", "in brackets"),
         ("[box]:1", "such as"),
-        ("box:99999", "up to 65535"),
-        ("70000", "up to 65535"),
-        ("box:", "up to 65535"),
+        ("box:99999", "from 0 to 65535"),
+        ("70000", "from 0 to 65535"),
+        ("box:", "from 0 to 65535"),
         ("", "such as"),
         ("a b:1", "such as"),
     ],
@@ -89,7 +89,7 @@ def test_accepted_url_is_https_or_loopback(text: str, start: str) -> None:
 
 def test_remote_plain_http_url_is_rejected() -> None:
     for text in ("http://192.0.2.1:7654", "http://box.example", "http://127.0.0.1.example"):
-        with pytest.raises(ConfigError, match="readable on its way") as refused:
+        with pytest.raises(ConfigError, match="send the token unencrypted") as refused:
             find_node(f"{text}/?token=secret", {})
         assert "secret" not in refused.value.message
 

@@ -17,7 +17,7 @@ def test_shared_directory_with_unrelated_files_is_rejected(tmp_path: Path) -> No
     (tmp_path / "logs").mkdir()
     (tmp_path / "logs" / "mine.txt").write_text("kept")
     (tmp_path / "notes.txt").write_text("kept")
-    with pytest.raises(ConfigError, match=r"holds other things: .*notes\.txt"):
+    with pytest.raises(ConfigError, match=r"contains unrelated files: .*notes\.txt"):
         StateDirectory(tmp_path)
     assert tmp_path.stat().st_mode & 0o777 == 0o755
     assert sorted(path.name for path in tmp_path.iterdir()) == ["logs", "notes.txt"]

@@ -64,5 +64,5 @@ def test_local_node_exits_with_its_parent() -> None:
         folder = Path(owner.stdout.readline().decode().strip())
         (node,) = children_of(owner.pid)
         owner.send_signal(signal.SIGKILL)
-    await_true("the node has gone too", lambda: not is_running(node))
+    await_true("the node exits", lambda: not is_running(node))
     shutil.rmtree(folder)

@@ -53,7 +53,7 @@ def test_store_rollback_does_not_rerun_jobs(tmp_path: Path, *, has_backup: bool)
             now = {p.name: (p.node, p.pid) for p in b.client.processes()}
             return now == before and all(n.state == "up" for n in b.nodes().values())
 
-        await_true("all is as before", is_as_before)
+        await_true("the cluster state is restored", is_as_before)
         time.sleep(TAKEOVER_WAIT_S)
         assert is_as_before()
         assert ended.length == length

@@ -50,8 +50,8 @@ def test_jobs_are_spread_and_can_be_killed_from_any_node(members: Members) -> No
 def test_duplicate_name_is_rejected(members: Members) -> None:
     a, b, _ = (member.client for member in members)
     first = a.submit("samples:leech.wasm", name="only")
-    await_true("b knows it", lambda: "only" in {p.name for p in b.processes()})
-    with pytest.raises(MaxwellError, match="is named 'only'"):
+    await_true("node b sees the process", lambda: "only" in {p.name for p in b.processes()})
+    with pytest.raises(MaxwellError, match="name 'only' is already in use"):
         b.submit("samples:leech.wasm", name="only")
     first.kill()
     first.wait()
@@ -134,14 +134,14 @@ def test_job_can_be_funded_from_any_node(members: Members) -> None:
     for client in (a, b, c):
         funded = client.process(job.name).fund("1 J")
         assert (funded.node, funded.account) == (placement, "default")
-    with pytest.raises(MaxwellError, match="holds") as raised:
+    with pytest.raises(MaxwellError, match=r"account '.+' has ") as raised:
         job.fund("1 GJ")
     assert raised.value.code == "MX1301"
     status = job.wait()
     assert 4_000_000 < status.paid_credits <= 5_000_000
     await_true("all bills are paid", lambda: a.supply().granted_credits == 0)
     assert a.supply().expired_credits - before.expired_credits == status.paid_credits
-    with pytest.raises(MaxwellError, match="does not run") as raised:
+    with pytest.raises(MaxwellError, match="is not running") as raised:
         b.process(job.name).fund("1 J")
     assert raised.value.code == "MX2002"
 
@@ -154,10 +154,10 @@ def test_carried_directory_survives_migration(members: Members, tmp_path: Path) 
     job = a.client.submit(["sh", "-c", script], cwd=tmp_path, carry=True, restart="lost")
     first = job.info().node
     assert isinstance(first, str)
-    await_true("it has written", lambda: list(job.logs(follow=False)))
+    await_true("the process writes output", lambda: list(job.logs(follow=False)))
     a.client.ask(drain(first, on=True))
-    await_true("it moves", lambda: job.info().node not in (first, ""))
-    await_true("it has written there", lambda: list(job.logs(follow=False)))
+    await_true("the job migrates", lambda: job.info().node not in (first, ""))
+    await_true("the migrated job writes output", lambda: list(job.logs(follow=False)))
     assert b.client.ask(drain(first, on=False)).state == "up"
     job.kill()
     job.wait()
@@ -170,12 +170,14 @@ def test_pinned_process_is_reachable_from_all_nodes(members: Members, tmp_path: 
     script = "echo here; exec sleep 1000"
     pinned = a.submit(["sh", "-c", script], cwd=tmp_path, name="same")
     for client in (b, c):
-        with pytest.raises(MaxwellError, match="is named 'same'"):
+        with pytest.raises(MaxwellError, match="name 'same' is already in use"):
             client.submit("samples:sleeper.wasm", args=["1000"], name="same")
-        with pytest.raises(MaxwellError, match="is named 'same'"):
+        with pytest.raises(MaxwellError, match="name 'same' is already in use"):
             client.submit(["sleep", "1000"], cwd=tmp_path, name="same")
     assert (b.process("same").info().node, b.process("same").info().kind) == ("a", "command")
-    await_true("it has written", lambda: list(b.process("same").logs(follow=False)) == ["here"])
+    await_true(
+        "the process writes output", lambda: list(b.process("same").logs(follow=False)) == ["here"]
+    )
     assert "same" in c.process("same").why()
     other = b.submit(["sh", "-c", script], cwd=tmp_path)
     third = c.submit(["sh", "-c", script], cwd=tmp_path)
@@ -189,10 +191,10 @@ def test_pinned_process_is_reachable_from_all_nodes(members: Members, tmp_path: 
 
 def test_paying_account_is_validated_and_reported(members: Members) -> None:
     a, b, _ = (member.client for member in members)
-    with pytest.raises(MaxwellError, match="no account 'tema'") as raised:
+    with pytest.raises(MaxwellError, match="account 'tema' not found") as raised:
         a.submit("samples:sleeper.wasm", account="tema", funds="1 J")
     assert raised.value.code == "MX2002"
-    with pytest.raises(MaxwellError, match="holds"):
+    with pytest.raises(MaxwellError, match=r"account '.+' has "):
         a.submit("samples:sleeper.wasm", funds="1 GJ")
     a.open_account("team", funds="10 J")
     a.ask(drain("a", on=True))

@@ -30,10 +30,10 @@ def test_rejected_connection_is_closed() -> None:
         try:
             await connect(f"nats://a:b@127.0.0.1:{port}", "x")
         except NodeError as error:
-            assert "does not take" in error.message  # noqa: PT017 - keeps the client alive
+            assert "failed to authenticate" in error.message  # noqa: PT017 - keeps the client alive
             await asyncio.wait_for(gone.wait(), HANG_S / 4)
         else:
-            pytest.fail("it was let in")
+            pytest.fail("the connection was accepted")
         server.close()
 
     asyncio.run(connect_with_bad_password())

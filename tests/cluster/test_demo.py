@@ -12,7 +12,7 @@ def test_jobs_migrate_off_overheating_node(tmp_path) -> None:
     result = maxwell("demo", "--nodes", "3", cwd=tmp_path)
     lines = result.out.decode().splitlines()
     assert result.code == 0, (lines[-5:], result.err)
-    assert "node-1 has handed its load over" in lines[-1]
+    assert "node-1 migrated its jobs" in lines[-1]
     assert " 0 jobs" in lines[-2].partition("node-2")[0]
 
 

@@ -72,7 +72,7 @@ def test_jobs_fail_over_after_node_crash(members: Members) -> None:
     assert not {name for name in stranded if processes_by_name(c)[name].node != "b"}
     for name in stranded:
         assert processes_by_name(c)[name].state == a.client.process(name).info().state == "unknown"
-        assert "its node is gone (b)" in a.client.process(name).why()
+        assert "node b is down" in a.client.process(name).why()
     ended = stranded.pop()
     assert c.client.process(ended).kill().outcome == "killed"
     assert a.client.process(ended).wait().outcome == "killed"
@@ -83,7 +83,7 @@ def test_jobs_fail_over_after_node_crash(members: Members) -> None:
     for name in restartable + one_shot:
         if name not in (*stranded, ended):
             a.client.process(name).kill()
-    await_true("all is paid", lambda: a.client.supply().granted_credits == 0)
+    await_true("all bills are paid", lambda: a.client.supply().granted_credits == 0)
 
 
 def test_wait_returns_when_node_dies(members: Members, tmp_path: Path) -> None:
@@ -172,7 +172,7 @@ def test_jobs_survive_api_process_crash(members: Members) -> None:
     for name in names:
         assert a.client.process(name).kill() is not None
         assert a.client.process(name).wait().outcome == "killed"
-    await_true("all is paid", lambda: a.client.supply().granted_credits == 0)
+    await_true("all bills are paid", lambda: a.client.supply().granted_credits == 0)
 
 
 def command(pid: int) -> str:

@@ -208,7 +208,7 @@ def test_stale_working_directory_is_not_reused(job):
 def test_resubmitting_repairs_a_corrupt_archive(job):
     job.start("touch input")
     job.uploads.link_as(job.sent, "").write_bytes(b"garbage" * 999)
-    with pytest.raises(MaxwellError, match="cannot unpack"):
+    with pytest.raises(MaxwellError, match="failed to unpack"):
         job.directories.unpack(job.sent, "j.2")
     job.start()
     assert os.listdir(job.work) == ["input"]
@@ -221,7 +221,7 @@ def test_archive_cannot_write_outside_the_directory(job, tmp_path, name):
         link.type, link.linkname = tarfile.SYMTYPE, str(job.outside)
         archive.addfile(link)
         archive.addfile(tarfile.TarInfo(name.format(outside=job.outside)))
-    with pytest.raises(MaxwellError, match="cannot unpack"):
+    with pytest.raises(MaxwellError, match="failed to unpack"):
         job.directories.unpack(job.uploads.add_pinned(tmp_path / "bad.tar"), "j.1")
     assert not os.listdir(job.outside)
 

@@ -9,7 +9,7 @@ from maxwell.cluster.core.rows import JobRow, Restart
 
 
 @pytest.mark.parametrize(
-    ("restart", "then"), [("never", "`maxwell kill one`"), ("lost", "another one starts it anew")]
+    ("restart", "then"), [("never", "`maxwell kill one`"), ("lost", "another node will restart it")]
 )
 def test_job_on_failed_node_is_unknown(restart: Restart, then: str) -> None:
     row = JobRow(
@@ -26,5 +26,5 @@ def test_job_on_failed_node_is_unknown(restart: Restart, then: str) -> None:
     assert process_of(row).state == "running"
     assert process_of(row, is_lost=True).state == "unknown"
     description = describe_status(row, is_lost=True)
-    assert "its node is gone (b)" in description
+    assert "node b is down" in description
     assert then in description

@@ -44,10 +44,10 @@ def test_duplicate_node_name_cannot_join(tmp_path: Path) -> None:
         cluster(tmp_path, "a", "b", url=server.url) as (a, b),
         running(Member(tmp_path / "twin" / "a", server.url)) as duplicate,
     ):
-        assert_logged_once(duplicate, "another node is called a, and this one takes no part")
+        assert_logged_once(duplicate, "cannot join the cluster: node name a is already in use")
         shared = a.client.submit("samples:sleeper.wasm", args=["1000"], name="shared")
         for name in ("a", "b"):
-            with pytest.raises(MaxwellError, match="takes no part"):
+            with pytest.raises(MaxwellError, match="has not joined the cluster"):
                 duplicate.client.ask(drain(name, on=True))
         own = [duplicate.client.submit("samples:sleeper.wasm", args=["1000"]) for _ in range(5)]
         assert {p.name for p in duplicate.client.processes()} == {job.name for job in own}
@@ -63,6 +63,6 @@ def test_authorization_failure_is_logged(tmp_path: Path) -> None:
     with LocalServer(tmp_path / "nats", settings=USERS) as server:
         address = server.url.removeprefix("nats://")
         with running(Member(tmp_path / "box-1", f"nats://box-1:secret-not@{address}")) as wrong:
-            assert_logged_once(wrong, "does not take this node's user and password")
+            assert_logged_once(wrong, "failed to authenticate with the NATS server")
         with running(Member(tmp_path / "box-2", f"nats://box-1:secret@{address}")) as other:
-            assert_logged_once(other, "does not let this user be the node box-2")
+            assert_logged_once(other, "not authorised to act as node box-2")

@@ -70,7 +70,7 @@ def test_leader_crash_during_submissions(replicated: ReplicatedCluster, tmp_path
         assert len(generator.accepted) == len(set(generator.accepted))
         for name in generator.accepted:
             assert c.process(name).wait().outcome == "bankrupt"
-    await_true("nothing runs that was refused", lambda: c.processes() == [])
+    await_true("no rejected job is running", lambda: c.processes() == [])
     homes = {
         m.name: f.accepted + f.rejected for m, f in zip(replicated.members, generators, strict=True)
     }
@@ -105,7 +105,7 @@ def test_leader_crash_during_migration(tmp_path: Path, *, is_hot: bool) -> None:
         leader = replicated.leader()
         if is_hot:
             b.client.ask(fail_fan("b"))
-            await_true("it is too hot", lambda: b.nodes()["b"].heat in ("distress", "asleep"))
+            await_true("node b overheats", lambda: b.nodes()["b"].heat in ("distress", "asleep"))
         else:
             a.client.ask(drain("b", on=True))
         leader.kill()

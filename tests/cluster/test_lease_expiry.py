@@ -39,7 +39,7 @@ def test_jobs_pause_without_lease(tmp_path: Path) -> None:
             lines = len(list(client.process("sleeper").logs(follow=False)))
             return found | {"sleeper": lines}
 
-        await_true("all run", lambda: all(used()[name] for name in jobs))
+        await_true("all jobs are running", lambda: all(used()[name] for name in jobs))
         slots = open_slots(node)
         pids = {process.name: process.pid for process in client.processes()}
         indexes = {slots.read(index).pid: index for index in range(1, 9)}
@@ -66,6 +66,6 @@ def test_jobs_pause_without_lease(tmp_path: Path) -> None:
         slots.set_lease(1, FAR_FUTURE_MS)
         await_resumed()
         slots.set_lease(2, FAR_FUTURE_MS)
-        await_true("they may be another node's", are_paused)
+        await_true("the jobs are paused", are_paused)
         renew(2)
         await_resumed()

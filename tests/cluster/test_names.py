@@ -35,7 +35,7 @@ def test_first_name_claim_wins(*, is_first: bool) -> None:
     assert isinstance(action, actions.Start) == is_first
     if isinstance(action, actions.WriteJob):
         assert action.row.state == "ended"
-        assert "is named 'same'" in action.row.ending
+        assert "name 'same' is already in use" in action.row.ending
 
 
 def test_fenced_node_releases_names() -> None:

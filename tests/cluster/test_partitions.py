@@ -128,14 +128,14 @@ def test_isolated_hot_node_pauses_jobs(tmp_path: Path) -> None:
         found.hosts.disconnect("b", "nodes")
         b.client.ask(fail_fan("b"))
         hot = jobs_on_b(a)
-        await_true("it is too hot", lambda: a.nodes()["b"].heat in ("distress", "asleep"))
+        await_true("node b overheats", lambda: a.nodes()["b"].heat in ("distress", "asleep"))
         await_true(
             "the jobs pause",
             lambda: all(p.state == "broke" for p in b.client.processes() if p.node == "b"),
         )
         assert jobs_on_b(a) == hot
         found.hosts.reconnect("b", "nodes")
-        await_true("others take them", lambda: not jobs_on_b(a))
+        await_true("peers take over the jobs", lambda: not jobs_on_b(a))
         for name in names:
             a.client.process(name).kill()
         check_accounting(found.members, tmp_path, {"a": names})

@@ -72,7 +72,7 @@ def test_withdrawn_job_never_runs() -> None:
 def test_name_conflict_releases_reservation() -> None:
     home = FakeMember()
     home.store.write("job", job("other"), 0)  # Not yet seen by this node.
-    with pytest.raises(NodeError, match="is named 'rep'"):
+    with pytest.raises(NodeError, match="name 'rep' is already in use"):
         register(home, job())
     assert home.open_grants == set()
 
@@ -87,12 +87,14 @@ def test_full_store_fails_fast(tmp_path: Path) -> None:
         a.client.ask(drain("a", on=True))
         queued = a.client.submit("samples:sleeper.wasm", name="waits")
         asyncio.run(fill(server.url))
-        with pytest.raises(MaxwellError, match=r"no room left.*'more' was not submitted") as raised:
+        with pytest.raises(
+            MaxwellError, match=r"out of storage.*'more' was not submitted"
+        ) as raised:
             a.client.submit("samples:sleeper.wasm", name="more")
         assert raised.value.code == "MX2034"
-        with pytest.raises(MaxwellError, match=r"no room left.*'waits' has not ended"):
+        with pytest.raises(MaxwellError, match=r"out of storage.*'waits' was not killed"):
             queued.kill()
-        assert a.state.with_suffix(".log").read_text().count("no room left") == 1
+        assert a.state.with_suffix(".log").read_text().count("out of storage") == 1
 
 
 async def fill(url: str) -> None:

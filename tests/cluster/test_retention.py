@@ -27,7 +27,7 @@ def test_only_unused_files_expire(tmp_path, monkeypatch, is_connected, has_lease
     ]:
         (tmp_path / name).write_text(name)
         digest = uploads.add_pinned(tmp_path / name)
-        os.utime(uploads.folder / digest, (0, 0))
+        os.utime(uploads.directory / digest, (0, 0))
         rows[name] = JobRow(
             name=name, id=name, home="a", work="{}", state=state, folder=digest, folder_at=folder_at
         )
@@ -44,5 +44,5 @@ def test_only_unused_files_expire(tmp_path, monkeypatch, is_connected, has_lease
     )
     with pytest.raises(IndexError):
         asyncio.run(file_transfer.JobFiles(member, uploads).retain())
-    UploadStore(uploads.folder).sweep(())
+    UploadStore(uploads.directory).sweep(())
     assert {name for name, row in rows.items() if uploads.find(row.folder) is None} == expired

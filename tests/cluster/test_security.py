@@ -90,7 +90,7 @@ async def check_permissions(address: str) -> None:
 
 def test_invalid_credentials_are_rejected(address: str) -> None:
     for url in (f"tls://box-1:wrong@{address}", f"tls://{address}"):
-        with pytest.raises(NodeError, match="does not take this node's user") as raised:
+        with pytest.raises(NodeError, match="failed to authenticate") as raised:
             asyncio.run(asyncio.wait_for(connect(url, "box-1"), 60))
         assert "wrong" not in str(raised.value)
 
@@ -98,6 +98,6 @@ def test_invalid_credentials_are_rejected(address: str) -> None:
 def test_modified_server_binary_is_rejected(tmp_path: Path) -> None:
     program = tmp_path / "nats-server"
     program.write_bytes(b"\x7fELF something else")
-    with pytest.raises(ConfigError, match="not the NATS server") as raised:
+    with pytest.raises(ConfigError, match="checksum mismatch for the NATS server") as raised:
         verify_checksum(program)
     assert raised.value.code == "MX2033"

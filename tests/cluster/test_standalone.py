@@ -17,7 +17,10 @@ def test_node_runs_jobs_without_cluster(tmp_path: Path) -> None:
         url = f"nats://one:secret@127.0.0.1:{unused.getsockname()[1]}"
         with DaemonProcess(tmp_path / "node", "--join", url) as node:
             assert node.client.submit("samples:hello.wasm").wait().outcome == "finished"
-            await_true("it says so", lambda: "no cluster answers" in node.log)
+            await_true(
+                "the connection failure is logged",
+                lambda: "failed to connect to the cluster" in node.log,
+            )
             assert node.client.ask(nodes()) == []
             assert "secret" not in node.log
 

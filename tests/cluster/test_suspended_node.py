@@ -40,7 +40,7 @@ def test_suspended_node_is_fenced(tmp_path: Path) -> None:
         lengths = {name: never[name].length for name in stays}
         b.signal_all(signal.SIGCONT)
         b.await_joined()
-        await_true("it has ended them", lambda: not jobs_on(b, "b", moved))
+        await_true("node b stops the reassigned jobs", lambda: not jobs_on(b, "b", moved))
         await_true("the jobs resume", lambda: all(never[n].length > lengths[n] for n in stays))
         assert jobs_on(a, "b", never) == stays
         for name in (*lost, *never):

@@ -36,7 +36,7 @@ class DaemonProcess:
             self._process = subprocess.Popen(
                 [sys.executable, "-m", "maxwell", *argv, *self._options], stderr=log
             )
-        await_true("it is ready", self._is_ready)
+        await_true("the daemon is ready", self._is_ready)
         self.client: SyncNode = connect_sync(self.state)
         return self
 

@@ -150,11 +150,11 @@ class FakeEngine:
             if self._wakeup_read in readable:
                 self._wakeup_read.recv(100)
             for request in self.link.read():
-                self.requests.append(request.verb)
-                if self.holds is not None and isinstance(request.verb, self.holds):
+                self.requests.append(request.operation)
+                if self.holds is not None and isinstance(request.operation, self.holds):
                     self.held.append(request.number)
                 else:
-                    self.respond(request.number, self._dispatch(request.verb))
+                    self.respond(request.number, self._dispatch(request.operation))
             calls, self._calls = self._calls, []
             for call in calls:
                 call()

@@ -65,7 +65,7 @@ def test_idle_submission_account_is_closed_after_a_day(made: AccountFixture) -> 
     assert {a.name: a.share_ppm for a in book.records()}["default"] == 850_000
     assert rows.keys() == {"kept", "b"}
     book.open_or_top_up([AccountConfig(name="c", funds_uj=0)], escrows_uj=0)
-    assert economy.account_number("c") == number, "cells remember numbers"
+    assert economy.account_number("c") == number, "account IDs must be reused"
     economy.check({})
 
 
@@ -73,14 +73,14 @@ def test_only_unused_account_can_be_closed(made: AccountFixture) -> None:
     made.book.open([AccountConfig(name="a", funds_uj=J, income_share_ppm=100_000)])
     worker = cast("Any", SimpleNamespace(account="a", name="w"))
     for name, users, why in (
-        ("default", [], "pays for whom nobody else does"),
-        ("a", [worker], "'w' runs on it"),
-        ("b", [], "no account 'b'"),
+        ("default", [], "pays for processes that specify no account"),
+        ("a", [worker], "'w' is using it"),
+        ("b", [], "account 'b' not found"),
     ):
         with pytest.raises(NodeError, match=why):
             made.book.close(name, users)
     made.economy.payers["grant:1"] = "a"
-    with pytest.raises(NodeError, match="grants have not ended"):
+    with pytest.raises(NodeError, match="has active grants"):
         made.book.close("a", [])
     made.economy.payers.clear()
     assert made.book.close("a", []).balance_credits == J

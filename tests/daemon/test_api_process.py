@@ -47,7 +47,9 @@ def test_restarted_api_process_ignores_stale_responses(folder: StateDirectory) -
         child.announce_ready()
         old = send_list_request(child, folder)
         os.kill(api_process_pid(folder), signal.SIGKILL)
-        await_true("it is missed", lambda: child.channel.read() == [] and child.needs_restart)
+        await_true(
+            "the exit is detected", lambda: child.channel.read() == [] and child.needs_restart
+        )
         child.restart()
         with connect_sync(folder.path) as node, ThreadPoolExecutor(1) as executor:
             listing = executor.submit(node.processes)
@@ -66,14 +68,16 @@ def test_unused_uploads_are_swept(folder: StateDirectory) -> None:
     try:
         needed, other = (f"{number:064x}" for number in range(2))
         for digest in (needed, other):
-            home = child.uploads.folder / digest
+            home = child.uploads.directory / digest
             home.mkdir(parents=True)
             (home / "data").write_bytes(b"x")
             os.utime(home, (0, 0))
-        module = str(child.uploads.folder / needed / "data")
+        module = str(child.uploads.directory / needed / "data")
         child.sweep_uploads([ProcessConfig(name="a", account="a", module=module)])
-        await_true("one goes", lambda: os.listdir(child.uploads.folder) == [needed])
-        child.sweep_uploads(iter(lambda: pytest.fail("it is looked at later"), None))
+        await_true(
+            "the unused upload is deleted", lambda: os.listdir(child.uploads.directory) == [needed]
+        )
+        child.sweep_uploads(iter(lambda: pytest.fail("no sweep is due yet"), None))
     finally:
         child.close()
 
@@ -92,10 +96,12 @@ def next_request_id(child: ApiProcess) -> int:
 
     def look() -> list[int]:
         child.flush()
-        found.extend(q.number for q in child.channel.read() if isinstance(q.verb, ListProcesses))
+        found.extend(
+            q.number for q in child.channel.read() if isinstance(q.operation, ListProcesses)
+        )
         return found
 
-    await_true("a question", look)
+    await_true("a request arrives", look)
     return found[0]
 
 

@@ -32,7 +32,7 @@ def running_daemon(folder: Path) -> Iterator[SyncNode]:
     process = subprocess.Popen(cli_argv("up", "--state", folder, *options))
     try:
         await_true(
-            "it is ready",
+            "the daemon is ready",
             lambda: (card := read_connection_info(folder)) and card.pid == process.pid,
         )
         with connect_sync(folder) as node:
@@ -54,7 +54,7 @@ def test_backup_requires_explicit_restore(tmp_path: Path) -> None:
         node.open_account("bob", funds="1 J")
     again = call("backup", copy, "--node", state)
     assert again.returncode == 2
-    assert "exists already" in again.stderr
+    assert "already exists" in again.stderr
     shutil.copy(copy, state / "node.db")
     refused = call("up", "--state", state, "--no-page")
     assert refused.returncode == 1
@@ -79,7 +79,7 @@ def test_rolled_back_database_is_rejected_until_restored(
     with running_daemon(state) as node:
         node.open_account("bob", funds="1 J")
         assert call("backup", copy, "--node", state).returncode == 0
-        assert call("restore", copy, "--node", state).returncode == 1, "it runs"
+        assert call("restore", copy, "--node", state).returncode == 1, "the daemon is still running"
     shutil.copy(old, state / "node.db")
     assert "[MX2010]" in call("up", "--state", state, "--no-page").stderr
     assert call("restore", copy, "--node", state).returncode == 0

@@ -19,13 +19,15 @@ def test_daemon_restart_resumes_restartable_processes(tmp_path: Path) -> None:
             node.client.submit(SLEEPER[0], args=[SLEEPER[1]], name=name, restart=policy)
         unwanted = node.client.submit(SLEEPER[0], args=[SLEEPER[1]], name="x", restart="always")
         command = node.client.submit(wait, name="command", restart="lost", funds="10 J")
-        await_true("it is there", lambda: list(command.logs(follow=False)) == ["here"])
+        await_true(
+            "the command writes output", lambda: list(command.logs(follow=False)) == ["here"]
+        )
         unwanted.kill()
         unwanted.wait()
     assert node.returncode == 0
     with DaemonProcess(folder / "node") as again:
         await_true(
-            "they are back",
+            "the processes resume",
             lambda: {p.name for p in again.client.processes()} == {"always", "lost", "command"},
         )
         ended = {p.name: p for p in again.client.processes(ended=True) if p.outcome}

@@ -25,7 +25,7 @@ def small(tmp_path: Path) -> Iterator[Path]:
     folder = tmp_path / "small"
     folder.mkdir()
     if os.getuid() != 0 or not mounted("-t", "tmpfs", "-o", "size=6m", "tmpfs", folder):
-        pytest.skip("it may not mount anything here")
+        pytest.skip("mounting is not permitted")
     yield folder
     subprocess.run(["umount", "--lazy", str(folder)], check=True)
 
@@ -43,11 +43,11 @@ def test_full_disk_blocks_writes_without_data_loss(small: Path) -> None:
         with pytest.raises(MaxwellError, match="full") as refused:
             open_accounts(node)
         assert refused.value.code == "MX2007", refused.value
-        assert steady.info().state != "dead", "who lives goes on"
-        assert "nobody loses anything" in node.log
+        assert steady.info().state != "dead", "running processes continue"
+        assert "no data is lost" in node.log
         (small / "filler").unlink()
-        await_true("it takes work again", lambda: can_open(node))
-        assert node.balances()["default"] >= before["default"], "it has a basic income"
+        await_true("the daemon accepts work again", lambda: can_open(node))
+        assert node.balances()["default"] >= before["default"], "the account receives basic income"
         steady.kill()
     assert node.returncode == 0
     assert node.credits() == node.minted

@@ -104,19 +104,19 @@ def test_grant_cannot_access_other_resources(owner: SyncNode, state: Path) -> No
     with holder(state, issued.token) as alice:
         more = partial(alice.make_grant, NewGrant(energy="1 J"))
         for refused in (alice.accounts, alice.info, more):
-            with pytest.raises(GrantError, match="does nothing else"):
+            with pytest.raises(GrantError, match="only permits running"):
                 refused()
         for reached in (other.name, "nobody"):
             process = alice.process(reached)
             for refused in (process.info, process.kill, process.why, partial(process.fund, "1 J")):
-                with pytest.raises(NodeError, match="runs on this grant"):
+                with pytest.raises(NodeError, match="not found for this grant"):
                     refused()
             with pytest.raises(NodeError):
                 list(process.logs(follow=False))
         assert alice.processes() == []
-        with pytest.raises(ConfigError, match="a grant pays"):
+        with pytest.raises(ConfigError, match="cannot pay with both a grant and account"):
             alice.submit("samples:hello.wasm", account="lab")
-        with pytest.raises(NodeError, match="no grant"):
+        with pytest.raises(NodeError, match=r"grant '.+' not found"):
             alice.revoke_grant(issued.grant.id)
     assert other.info().outcome is None
     other.kill()
@@ -182,7 +182,7 @@ def test_revocation_kills_grant_processes(owner: SyncNode, state: Path) -> None:
     with holder(state, issued.token) as alice, holder(state, part) as bob:
         ours = alice.submit(["sleep", "60"], funds="10 J", restart="always")
         theirs = bob.submit(["sleep", "60"], funds="5 J")
-        with pytest.raises(GrantError, match="not made of yours"):
+        with pytest.raises(GrantError, match="not derived from your own"):
             bob.revoke_grant(issued.token)
         assert alice.revoke_grant(part).energy_uj == 10_000_000
         assert "its grant was revoked" in str(theirs.wait().reason)
@@ -192,7 +192,10 @@ def test_revocation_kills_grant_processes(owner: SyncNode, state: Path) -> None:
         owner.revoke_grant(issued.grant.id)
         with pytest.raises(GrantError, match="was revoked"):
             alice.submit("samples:hello.wasm")
-    await_true("the rest is back", lambda: issued.grant.id not in {g.id for g in owner.grants()})
+    await_true(
+        "the remaining balance is refunded",
+        lambda: issued.grant.id not in {g.id for g in owner.grants()},
+    )
     ending = owner.process(ours.name).wait()
     assert (ending.outcome, ending.reason) == ("killed", "its grant was revoked")
 
@@ -225,7 +228,10 @@ def test_grant_revoked_during_compilation_is_closed(
             owner.revoke_grant(issued.grant.id)
         with suppress(GrantError):
             future.result().wait()
-    await_true("the rest is back", lambda: issued.grant.id not in {g.id for g in owner.grants()})
+    await_true(
+        "the remaining balance is refunded",
+        lambda: issued.grant.id not in {g.id for g in owner.grants()},
+    )
 
 
 def test_expired_grant_refunds_payer(owner: SyncNode, state: Path) -> None:
@@ -242,7 +248,9 @@ def test_expired_grant_refunds_payer(owner: SyncNode, state: Path) -> None:
         ending = process.wait()
         assert ending.reason == "its grant has expired"
         # The account also receives a small share of the commons, because its grant ran a job.
-        await_true("the rest is back", lambda: lab() >= 100_000_000 - ending.paid_credits)
+        await_true(
+            "the remaining balance is refunded", lambda: lab() >= 100_000_000 - ending.paid_credits
+        )
         with pytest.raises(GrantError, match="expired"):
             alice.grants()
 
@@ -276,7 +284,7 @@ def test_third_party_expiry_ends_processes_and_rejects_requests(owner, state):
     [
         (EXPENSIVE["join"][0], "too expensive"),
         ("energy_uj(-1)", "non-negative"),
-        ("check if time($t), $t > 9000-01-01T00:00:00Z", "does not hold"),
+        ("check if time($t), $t > 9000-01-01T00:00:00Z", "condition failed"),
     ],
     ids=["expensive", "negative", "not yet valid"],
 )
@@ -293,7 +301,7 @@ def test_module_allowlist_is_enforced(owner: SyncNode, state: Path) -> None:
     issued = owner.make_grant(NewGrant(energy="5 J", modules=[digest]))
     with holder(state, issued.token) as alice:
         for work in ("samples:hello.wasm", ["true"]):
-            with pytest.raises(GrantError, match="not good for"):
+            with pytest.raises(GrantError, match="does not allow"):
                 alice.submit(work)
         assert alice.grants()[0].left_uj == 5_000_000
 
@@ -303,20 +311,20 @@ def test_grant_from_another_node_is_rejected(owner: SyncNode, state: Path) -> No
     issued = owner.make_grant(NewGrant(energy="5 J"))
     with maxwell.local_node(cells=1) as other:
         there = SyncNode(other.address._replace(grant=issued.token))
-        with there, pytest.raises(GrantError, match="set no energy apart"):
+        with there, pytest.raises(GrantError, match="grant not found on this node"):
             there.submit("samples:hello.wasm")
 
 
 @pytest.mark.parametrize(
     ("terms", "message"),
     [
-        (NewGrant(energy="0 J"), "energy: must be above zero"),
+        (NewGrant(energy="0 J"), "energy: must be greater than zero"),
         (NewGrant(energy="5"), "no unit"),
-        (NewGrant(energy="1 GJ"), "are asked for"),
-        (NewGrant(energy="5 J", expires="0 s"), "expires: must be above zero"),
-        (NewGrant(energy="5 J", holder='a");'), "holder: not a name"),
-        (NewGrant(energy="5 J", account="nobody"), "no account 'nobody'"),
-        (NewGrant(energy="5 J", modules=["x.wasm"]), "not the digest"),
+        (NewGrant(energy="1 GJ"), "1 GJ is required"),
+        (NewGrant(energy="5 J", expires="0 s"), "expires: must be greater than zero"),
+        (NewGrant(energy="5 J", holder='a");'), "holder: invalid name"),
+        (NewGrant(energy="5 J", account="nobody"), "account 'nobody' not found"),
+        (NewGrant(energy="5 J", modules=["x.wasm"]), "invalid module digest"),
     ],
 )
 def test_invalid_grant_terms_are_rejected(owner: SyncNode, terms: NewGrant, message: str) -> None:

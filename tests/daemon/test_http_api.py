@@ -285,7 +285,7 @@ def check_engine_disconnect(served: ApiFixture) -> None:
     served.engine.disconnect()
     got = client.getresponse()
     error = assert_error((got.status, got.read()), 500, "MX2000")
-    assert error.message == "the node has ended"
+    assert error.message == "the node has stopped"
     with pytest.raises(Exception, match=r"(?i)incomplete|reset"):
         response.read()
     assert served.child.wait(60) == 0

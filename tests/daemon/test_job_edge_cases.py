@@ -61,19 +61,21 @@ def test_concurrent_start_failures_are_isolated(node: SyncNode) -> None:
 
 def test_crash_loop_reports_its_cause(node: SyncNode) -> None:
     failing = node.submit(["no-such-program"], restart="always", funds="1 J")
-    await_true("it was started again", lambda: failing.info().restarts > 1)
+    await_true("the process restarts", lambda: failing.info().restarts > 1)
     assert "could not start: No such file or directory" in failing.why()
     failing.kill()
 
 
 def test_funds_above_account_cap_are_rejected(node: SyncNode) -> None:
-    with pytest.raises(InsufficientEnergy, match=r"'default' never holds .* asks for 1 GJ"):
+    with pytest.raises(
+        InsufficientEnergy, match=r"'default' can accumulate at most .* requires 1 GJ"
+    ):
         node.submit(["true"], funds="1 GJ")
 
 
 def test_sleeping_process_reports_new_bid(node: SyncNode) -> None:
     sleeping = node.submit(["sleep", "1000"], funds="5 J")
-    await_true("it lives", lambda: sleeping.info().state == "blocked")
+    await_true("the process starts", lambda: sleeping.info().state == "blocked")
     assert sleeping.bid(7.5).bid_ppm == 7_500_000
     sleeping.kill()
 
@@ -84,19 +86,19 @@ def test_low_bid_pauses_mostly_idle_command(node: SyncNode, tmp_path: Path) -> N
     file.touch()
     loop = 'while :; do echo >> "$0"; sleep 0.3; done'
     ticking = node.submit(["sh", "-c", loop, str(file)], funds="50 J")
-    await_true("it lives", lambda: file.stat().st_size > 2)
+    await_true("the process starts", lambda: file.stat().st_size > 2)
     ticking.bid(0.5)
     node.submit(["true"]).wait()  # Wait for the cell to receive the new bid.
     ticks = file.stat().st_size
     node.submit(["sleep", "1"]).wait()
     assert (file.stat().st_size, ticking.info().state) == (ticks, "broke")
     ticking.bid(2.0)
-    await_true("it goes on", lambda: file.stat().st_size > ticks)
+    await_true("the process resumes", lambda: file.stat().st_size > ticks)
     ticking.kill()
 
 
 def test_start_delay_is_relative_to_submission(node: SyncNode) -> None:
-    await_true("the node is older than that", lambda: node.info().uptime_ms > 1_000)
+    await_true("uptime exceeds the start delay", lambda: node.info().uptime_ms > 1_000)
     (late,) = node.send(Submission(process={"command": ["true"], "start_after": "1 s"}))
     assert "starts in" in late.why()
     assert late.wait().age_ms >= 1_000

@@ -56,7 +56,7 @@ def test_higher_bid_gets_more_cpu_within_one_account(node: SyncNode) -> None:
     def burned() -> list[int]:
         return [process.info().energy_uj for process in pair]
 
-    await_true("one of them has worked", lambda: max(burned()) > 500_000)
+    await_true("a process has used energy", lambda: max(burned()) > 500_000)
     high, low = burned()
     assert high > 4 * low
     for process in pair:
@@ -66,7 +66,7 @@ def test_higher_bid_gets_more_cpu_within_one_account(node: SyncNode) -> None:
 def test_restart_always_continues_until_killed(node: SyncNode) -> None:
     what = "sh -c exit 3"
     again = node.submit(["sh", "-c", "exit 3"], name="again", restart="always", funds="1 J")
-    await_true("three lives", lambda: len(attempts(node, what)) >= 3)
+    await_true("three attempts", lambda: len(attempts(node, what)) >= 3)
     again.kill()
     restarts = [attempt.restarts for attempt in attempts(node, what)]
     assert restarts == sorted(set(restarts))
@@ -90,7 +90,7 @@ def test_cell_crash_honours_restart_policy(node: SyncNode) -> None:
     def is_back() -> bool:
         return [(p.name, p.restarts) for p in node.processes()] == [("kept", 1)]
 
-    await_true("one of them is back", is_back)
+    await_true("a process restarts", is_back)
     gone = node.process("let-go").wait()
     assert (gone.outcome, gone.balance_credits) == ("lost", 0)  # Refunded to the account.
     assert "cell 0 ended" in Path(node.info().state, "up.log").read_text()
@@ -175,7 +175,9 @@ def test_unsupported_fleet_resolver_is_rejected(node: SyncNode, tmp_path: Path) 
     file = tmp_path / "fleet.toml"
     text = FLEET.replace("PAYS", "20 mJ").replace('"prime"', '"python:judge:judge"')
     file.write_text(text.replace("from = 2_000_000_000_000\nto = 2_000_000_000_300\n", ""))
-    with pytest.raises(ConfigError, match=r'takes no \[reward\] resolver = "python:judge:judge"'):
+    with pytest.raises(
+        ConfigError, match=r'not supported .*: \[reward\] resolver = "python:judge:judge"'
+    ):
         node.submit_fleet(file)
 
 
@@ -196,7 +198,7 @@ def test_short_command_is_charged(node: SyncNode) -> None:
 
 def test_stopped_supervisor_does_not_block_daemon(node: SyncNode) -> None:
     process = node.submit(["sleep", "60"], funds="5 J")
-    await_true("it runs", lambda: process.info().state in ("blocked", "running"))
+    await_true("the process starts", lambda: process.info().state in ("blocked", "running"))
     supervisors = [
         pid for pid in descendants(engine_of(node)) if b"supervisor" in read_cmdline(pid)
     ]
@@ -213,10 +215,10 @@ def test_stopped_supervisor_does_not_block_daemon(node: SyncNode) -> None:
 
 def test_why_explains_bid_below_reserve(node: SyncNode) -> None:
     process = node.submit("samples:spin.wasm", funds="5 J", bid=0.5)
-    await_true("it waits", lambda: process.info().state == "broke")
+    await_true("the process is waiting", lambda: process.info().state == "broke")
     assert f"maxwell bid {process.name} 1" in process.why()
     process.bid(2.0)
-    await_true("it works", lambda: process.info().energy_uj > 0)
+    await_true("the process is running", lambda: process.info().energy_uj > 0)
     process.kill()
 
 

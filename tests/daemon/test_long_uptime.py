@@ -32,27 +32,27 @@ class LongNode(SimulatedNode):
 
     def __init__(self, state: Path, **options: Any) -> None:
         super().__init__(state, lambda: Store(state / "node.db"), **options)
-        self.books = PersistentState(self.store, RollbackFence(state, self.store))
+        self.persistent = PersistentState(self.store, RollbackFence(state, self.store))
         self.usage = UsageTracker(self.store, now_s=lambda: self.now_ns / 1e9)
         self.living = SimpleNamespace(known=self.entries, last_pid=0)
         self.ledger.track()
-        self.books.commit_boot(BootRecord(boot=1), self.ledger)
-        self.books.track(cast("ProcessTable", self.living), RewardBook((), self.ledger))
+        self.persistent.commit_boot(BootRecord(boot=1), self.ledger)
+        self.persistent.track(cast("ProcessTable", self.living), RewardBook((), self.ledger))
 
     def spawn(self, funds: int = 100_000) -> int:
         pid = self.living.last_pid = super().spawn(funds)
-        self.books.save_process(self.entries[pid], now_ns=0)
+        self.persistent.save_process(self.entries[pid], now_ns=0)
         return pid
 
     def end(self, pid: int, outcome: str = "finished") -> None:
         entry = self.entries[pid]
         super().end(pid, outcome)
         self.usage.record_exit(pid, entry.record())
-        self.books.delete_process(entry)
+        self.persistent.delete_process(entry)
 
     def commit(self) -> None:
         if hasattr(self, "books"):
-            self.books.commit_if_due(at_once=True)
+            self.persistent.commit_if_due(at_once=True)
 
 
 @pytest.mark.extended

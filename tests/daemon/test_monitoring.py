@@ -67,7 +67,11 @@ def test_watchdog_abort_prints_traceback(tmp_path: Path) -> None:
     """The watchdog's SIGABRT makes the daemon print a traceback of every thread."""
     options = ("up", "--state", str(tmp_path / "node"), "--no-page", "--cells", "1")
     with started(*options, cwd=tmp_path, env={"WATCHDOG_USEC": "60000000"}) as node:
-        await_true("it serves", lambda: read_connection_info(tmp_path / "node"), while_runs=node)
+        await_true(
+            "the daemon is serving",
+            lambda: read_connection_info(tmp_path / "node"),
+            while_runs=node,
+        )
         node.send_signal(signal.SIGABRT)
         assert node.wait(HANG_S) == -signal.SIGABRT
     assert "maxwell/daemon/server.py" in (tmp_path / "stderr").read_text()
@@ -80,10 +84,10 @@ def test_usage_matches_ledger_after_crash(tmp_path: Path) -> None:
     used: list[int] = []
     for _ in range(3):
         with started(*options, cwd=tmp_path) as node, connect_sync(folder) as client:
-            await_true("it takes work", lambda: read_connection_info(folder), while_runs=node)
+            await_true("the daemon is ready", lambda: read_connection_info(folder), while_runs=node)
             assert client.info().burned_credits == energy_of(folder)
             spinner = client.submit("samples:spin.wasm", funds="20 J")
-            await_true("it has worked", lambda: spinner.info().energy_uj > 300_000)  # noqa: B023
+            await_true("the process has used energy", lambda: spinner.info().energy_uj > 300_000)  # noqa: B023
             client.submit("samples:hello.wasm", funds="1 J").wait()
             used.append(energy_of(folder))
         (folder / "node.json").unlink()  # A killed daemon leaves this file behind.

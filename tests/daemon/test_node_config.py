@@ -43,7 +43,7 @@ def running_daemon(folder: Path, text: str | Path, *options: str) -> Iterator[Sy
     state = folder / "state"
     with started(*words, cwd=folder) as process:
         await_true(
-            (folder / "stderr").read_text() or "it takes work",
+            (folder / "stderr").read_text() or "the daemon is ready",
             lambda: (card := read_connection_info(state)) is not None and card.pid == process.pid,
             while_runs=process,
         )
@@ -125,7 +125,7 @@ def test_request_interrupted_by_crash_is_fully_charged(tmp_path: Path, server: S
     text = requests_to(server.url).replace('"1 mJ"', '"2 J"')
     with running_daemon(tmp_path, text) as node:
         node.submit_fleet(fleet)
-        await_true("the server is asked", lambda: server.seen)
+        await_true("the server receives a request", lambda: server.seen)
         card = read_connection_info(tmp_path / "state")
         assert card is not None
         os.kill(card.pid, signal.SIGKILL)
@@ -151,7 +151,7 @@ def test_process_with_removed_resource_is_not_resumed(tmp_path: Path) -> None:
                 restart="always",
             )
     with running_daemon(tmp_path, text.replace("search", "other")) as node:
-        await_true("one goes on", lambda: [p.name for p in node.processes()] == ["kept"])
+        await_true("one process continues", lambda: [p.name for p in node.processes()] == ["kept"])
         assert "stranded does not go on" in (tmp_path / "stderr").read_text()
 
 
@@ -237,7 +237,7 @@ def test_results_are_paid_once_across_restarts(tmp_path: Path) -> None:
                 )
                 earned.append(scientist.wait().earned_credits)
             for name in ("prims", "node:primes"):
-                with pytest.raises(ConfigError, match=f"no reward '{name}'"):
+                with pytest.raises(ConfigError, match=f"reward '{name}' is not configured"):
                     node.submit("samples:hello.wasm", rewards=[name])
     assert earned[0] > 0
     assert earned[1] > 0
@@ -248,10 +248,12 @@ def test_results_are_paid_once_across_restarts(tmp_path: Path) -> None:
     books.close()
     with running_daemon(tmp_path, '[node]\nbudget = "1 kJ"\n') as node:
         (account,) = node.accounts()
-        assert account.balance_credits > 999_000_000, "the escrow went back"
+        assert account.balance_credits > 999_000_000, "the escrow is refunded"
     with running_daemon(tmp_path, SCIENCE) as node:
         (account,) = node.accounts()
-        assert account.balance_credits <= 999_000_000 + sum(earned), "and came again, less its pays"
+        assert account.balance_credits <= 999_000_000 + sum(earned), (
+            "the escrow is restored, less payouts"
+        )
 
 
 def reward_config(folder: Path) -> str:
@@ -328,10 +330,10 @@ def test_high_temperature_raises_price_and_pauses_low_bids(tmp_path: Path) -> No
         low, high = (node.submit("samples:spin.wasm", bid=bid, funds="50 J") for bid in (1.1, 50.0))
         await_true("both work", lambda: min(p.energy_uj for p in node.processes()) > 0)
         sensor.write_text("88000")
-        await_true("its price has risen", lambda: node.info().price_ppm > 1_200_000)
-        await_true("who bids little waits", lambda: low.info().state == "broke")
+        await_true("the price rises", lambda: node.info().price_ppm > 1_200_000)
+        await_true("the low bidder is paused", lambda: low.info().state == "broke")
         assert high.info().state != "broke"
         high.kill()
         sensor.write_text("50000")
         spent = low.info().energy_uj
-        await_true("it works again", lambda: low.info().energy_uj > spent)
+        await_true("the process resumes", lambda: low.info().energy_uj > spent)

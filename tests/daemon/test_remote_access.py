@@ -109,13 +109,22 @@ def test_connection_errors_name_their_cause(
     nowhere = free.getsockname()[1]
     with serving(tmp_path) as plain:
         wrong: dict[str, tuple[str, str]] = {
-            address._replace(token="x").full_url: ("MX2004", "wants its token"),
-            address._replace(token="").full_url: ("MX2004", "wants its token"),
-            address._replace(fingerprint="0" * 64).full_url: ("MX2021", "another fingerprint"),
-            address._replace(fingerprint="").full_url: ("MX2021", "vouches for its certificate"),
-            address._replace(port=nowhere).full_url: ("MX2001", "no node runs at"),
-            address._replace(port=plain.port).full_url: ("MX2021", "does not speak HTTPS"),
-            address._replace(is_remote=False, fingerprint="").full_url: ("MX2021", "speaks HTTPS"),
+            address._replace(token="x").full_url: ("MX2004", "missing or invalid API token"),
+            address._replace(token="").full_url: ("MX2004", "missing or invalid API token"),
+            address._replace(fingerprint="0" * 64).full_url: (
+                "MX2021",
+                "does not match the pinned fingerprint",
+            ),
+            address._replace(fingerprint="").full_url: (
+                "MX2021",
+                "not signed by a trusted authority",
+            ),
+            address._replace(port=nowhere).full_url: ("MX2001", "no node is running at"),
+            address._replace(port=plain.port).full_url: ("MX2021", "does not support HTTPS"),
+            address._replace(is_remote=False, fingerprint="").full_url: (
+                "MX2021",
+                "sent to an HTTPS port",
+            ),
         }
         for text, (code, words) in wrong.items():
             error = connection_error(text)
@@ -155,9 +164,9 @@ def test_ipv6_connection(tmp_path: Path) -> None:
 
 def test_port_in_use_is_reported() -> None:
     with listen(HERE) as taken:
-        with pytest.raises(MaxwellError, match="cannot listen there") as refused:
+        with pytest.raises(MaxwellError, match="failed to listen on") as refused:
             listen(HERE._replace(port=taken.getsockname()[1]))
-        assert "take another one" in str(refused.value.hint)
+        assert "choose another port" in str(refused.value.hint)
 
 
 def test_connect_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -234,7 +243,7 @@ class Authority:
     [
         ("localhost", 9, ""),
         ("localhost", -1, "has expired"),
-        ("other.example", 9, "for another name than localhost"),
+        ("other.example", 9, "not valid for localhost"),
     ],
 )
 def test_ca_signed_certificate_is_verified(
@@ -257,7 +266,7 @@ def test_renewed_certificate_is_reloaded(tmp_path: Path) -> None:
     assert tls.reload() is None
     assert served_certificate(tls) == first
     files[0].write_text("half")
-    assert "cannot be used" in str(tls.reload())
+    assert "failed to reload" in str(tls.reload())
     assert served_certificate(tls) == first
     authority.sign("localhost")
     assert tls.reload() is None
@@ -289,9 +298,9 @@ def test_self_signed_certificate_is_reused_and_key_is_private(tmp_path: Path) ->
     context = ssl.create_default_context(cafile=made.path)
     assert context.get_ca_certs() is not None
     Path(made.path).write_text("-----BEGIN CERTIFICATE-----\nx")
-    with pytest.raises(MaxwellError, match="cannot be used") as damaged:
+    with pytest.raises(MaxwellError, match="failed to load the TLS certificate") as damaged:
         self_signed_certificate(tmp_path, [])
-    assert "remove" in str(damaged.value.hint)
+    assert "delete" in str(damaged.value.hint)
 
 
 def test_unusable_certificate_is_rejected(tmp_path: Path) -> None:
@@ -309,9 +318,9 @@ def test_unusable_certificate_is_rejected(tmp_path: Path) -> None:
     other = self_signed_certificate(tmp_path, ["localhost"])
     for files, words in (
         ((tmp_path / "none", key), "No such file"),
-        ((certificate, Path(other.key)), "belongs to another certificate"),
-        ((key, key), "no certificate in PEM"),
-        ((certificate, locked), "locked with a password"),
+        ((certificate, Path(other.key)), "does not match the certificate"),
+        ((key, key), "not a PEM certificate"),
+        ((certificate, locked), "password-protected"),
     ):
         with pytest.raises(MaxwellError) as refused:
             load_certificate(*files)
@@ -427,14 +436,14 @@ def test_token_is_persisted_and_can_be_rotated(tmp_path: Path) -> None:
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     for wrong in ("", "short", "with space in the middle", "x" * 300, "ü" * 20):
         path.write_text(wrong)
-        with pytest.raises(MaxwellError, match="no token is in"):
+        with pytest.raises(MaxwellError, match="invalid API token in"):
             load_or_create_token(path)
         assert str(now) == "another-token-of-mine"
     path.unlink()
     assert str(now) == "another-token-of-mine"
 
 
-@pytest.mark.skipif(os.getuid() != 0, reason="takes root to become somebody else")
+@pytest.mark.skipif(os.getuid() != 0, reason="switching users requires root")
 def test_unix_socket_rejects_other_users_regardless_of_mode(tmp_path: Path) -> None:
     ask = (
         "import os, socket, sys\n"
@@ -451,7 +460,7 @@ def test_unix_socket_rejects_other_users_regardless_of_mode(tmp_path: Path) -> N
         command = [sys.executable, "-S", "-c", ask, str(tmp_path)]
         done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
         assert "403" in done.stdout.splitlines()[0], done.stderr
-        assert "owner alone" in done.stdout
+        assert "only the node's owner" in done.stdout
 
 
 def test_fingerprint_accepts_openssl_format() -> None:

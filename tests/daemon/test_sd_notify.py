@@ -89,7 +89,7 @@ def test_notifier_is_disabled_without_socket(name: str) -> None:
     notifier = SystemdNotifier({"NOTIFY_SOCKET": name} if name else {})
     assert not notifier.is_enabled
     notifier.ready()
-    notifier.heartbeat(lambda: pytest.fail("nobody asks how it stands"))
+    notifier.heartbeat(lambda: pytest.fail("the status must not be requested"))
     notifier.stopping()
 
 

@@ -104,8 +104,8 @@ def test_truncated_or_corrupt_upload_is_discarded(client: Client, served: ApiFix
     with socket.socket(socket.AF_UNIX) as raw:
         raw.connect(str(served.path))
         raw.sendall(head.encode() + data[:-1])
-        await_true("it is being written", lambda: list(folder.glob("*.part")))
-    await_true("it is gone", lambda: not list(folder.glob("*.part")))
+        await_true("the partial file exists", lambda: list(folder.glob("*.part")))
+    await_true("the partial file is deleted", lambda: not list(folder.glob("*.part")))
     status, body = client.ask("PUT", path_of(data), b"y" * len(data))
     assert (status, sha(b"y" * len(data)).encode() in body) == (400, True)
     assert not list(folder.glob("*.part"))
@@ -135,7 +135,7 @@ def test_total_quota_is_enforced(tmp_path: Path) -> None:
         uploads.check(sha(b""), 101)
     with (
         uploads.receive(sha(b"2"), 100),
-        pytest.raises(InsufficientStorage, match="2 uploaded files"),
+        pytest.raises(InsufficientStorage, match="stores 2 files"),
     ):
         uploads.check(sha(b"3"), 100)  # The unfinished upload already counts.
     receive(uploads, b"3" * 100)
@@ -164,14 +164,14 @@ def test_needed_and_recent_uploads_are_retained(tmp_path: Path) -> None:
     needed, old, asked, young = (receive(uploads, bytes([number])) for number in range(4))
     before = time.time() - RETENTION_S - 60
     for digest in (needed, old, asked):
-        os.utime(uploads.folder / digest, (before, before))
+        os.utime(uploads.directory / digest, (before, before))
     assert uploads.find(asked) == 1
     config = ProcessConfig(
         name="a", account="a", funds_uj=1, module=str(uploads.link_as(needed, "a.wasm"))
     )
-    os.utime(uploads.folder / needed, (before, before))
+    os.utime(uploads.directory / needed, (before, before))
     uploads.sweep(uploads.digests_of([config]))
-    assert sorted(os.listdir(uploads.folder)) == sorted([needed, asked, young])
+    assert sorted(os.listdir(uploads.directory)) == sorted([needed, asked, young])
 
 
 def test_linked_directory_is_retained_and_counts_against_quota(tmp_path: Path) -> None:
@@ -179,7 +179,7 @@ def test_linked_directory_is_retained_and_counts_against_quota(tmp_path: Path) -
     digest = receive(uploads, b"x" * 100)
     folder = uploads.link_directory({"a.txt": digest, "b.txt": digest})
     assert uploads.link_directory({"b.txt": digest, "a.txt": digest}) == folder
-    os.utime(uploads.folder / digest, (0, 0))
+    os.utime(uploads.directory / digest, (0, 0))
     uploads.sweep([folder.parent.name])
     assert uploads.find(digest) is None
     assert (folder / "b.txt").read_bytes() == b"x" * 100
@@ -193,9 +193,9 @@ def test_file_names_cannot_escape_the_store(tmp_path: Path) -> None:
     digest = receive(uploads, b"x")
     for name in ("a.wasm", "../../a.wasm", "..", ".", "", "/", "data", "x" * 300, "a\0b", "ü\n"):
         path = uploads.link_as(digest, name)
-        assert path.parent == uploads.folder / digest
+        assert path.parent == uploads.directory / digest
         assert path.read_bytes() == b"x"
-    error = f"{uploads.folder}/{digest}/a.wasm: not a module"
+    error = f"{uploads.directory}/{digest}/a.wasm: not a module"
     assert uploads.strip_store_paths(error) == "a.wasm: not a module"
     with pytest.raises(UploadError):
         uploads.link_as("../..", "etc")

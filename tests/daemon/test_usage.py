@@ -30,15 +30,15 @@ BEGAN_S = datetime(2026, 11, 2, 23, 59, tzinfo=UTC).timestamp()
 
 @pytest.fixture(autouse=True)
 def at_each_settlement(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(usage, "EVERY_NS", 0)
+    monkeypatch.setattr(usage, "SAMPLE_INTERVAL_NS", 0)
 
 
 class SimulatedNode:
     """A simulated node that reopens the same database after each crash."""
 
-    def __init__(self, path: Path, *, kept_days: int = 400) -> None:
+    def __init__(self, path: Path, *, retention_days: int = 400) -> None:
         self.path = path
-        self.kept_days = kept_days
+        self.retention_days = retention_days
         self.now_s = BEGAN_S
         self.all: list[ProcessEntry] = []
         self.start()
@@ -46,7 +46,9 @@ class SimulatedNode:
     def start(self) -> None:
         self.living: list[ProcessEntry] = []
         self.store = Store(self.path)
-        self.usage = UsageTracker(self.store, kept_days=self.kept_days, now_s=lambda: self.now_s)
+        self.usage = UsageTracker(
+            self.store, retention_days=self.retention_days, now_s=lambda: self.now_s
+        )
 
     def commit(self) -> None:
         self.store.commit()
@@ -178,7 +180,7 @@ def test_usage_is_split_by_day(tmp_path: Path) -> None:
 
 
 def test_old_days_expire(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    node = SimulatedNode(tmp_path / "node.db", kept_days=10)
+    node = SimulatedNode(tmp_path / "node.db", retention_days=10)
     for _ in range(40):
         node.end(node.add("a"))
         node.end(node.add("b"))

@@ -86,7 +86,7 @@ def test_expensive_token_is_rejected_when_read(name):
 def test_ordinary_conditions_are_evaluated(block):
     token = attenuate(block)
     use(token, module=A)
-    with pytest.raises(GrantError, match=r"does not hold|not good for"):
+    with pytest.raises(GrantError, match=r"condition failed|does not allow"):
         use(token, module=B)
 
 

@@ -69,9 +69,9 @@ def test_identical_attenuations_get_distinct_accounts() -> None:
     [
         ((), A, NOW_S + 1_001, "has expired"),
         ((Terms(expires_s=NOW_S + 1),), A, NOW_S + 2, "has expired"),
-        ((Terms(modules=(B,)),), A, NOW_S, f"not good for module {A}"),
-        ((Terms(modules=(A,)), Terms(modules=(B,))), A, NOW_S, "not good for module"),
-        ((Terms(modules=(A,)),), None, NOW_S, "not good for a command"),
+        ((Terms(modules=(B,)),), A, NOW_S, f"does not allow module {A}"),
+        ((Terms(modules=(A,)), Terms(modules=(B,))), A, NOW_S, "does not allow module"),
+        ((Terms(modules=(A,)),), None, NOW_S, "does not allow a command"),
     ],
 )
 def test_failed_condition_is_rejected(
@@ -136,11 +136,11 @@ def test_tokens_are_allowed_on_a_busy_machine() -> None:
 
 def test_foreign_and_forged_tokens_have_distinct_errors() -> None:
     other = GrantIssuer(bytes([1]) * 32)
-    with pytest.raises(GrantError, match="of another node"):
+    with pytest.raises(GrantError, match="issued by another node"):
         read_grant(other.sign("alice", ROOT_TERMS), MINT.name)
     # Forge a token that names our mint but is signed with a different key.
     other.name = MINT.name
-    with pytest.raises(GrantError, match="changed or forged"):
+    with pytest.raises(GrantError, match="modified or forged"):
         read_grant(other.sign("alice", ROOT_TERMS), MINT.name)
 
 
@@ -214,7 +214,7 @@ def test_removed_or_reordered_blocks_are_rejected() -> None:
 
 @pytest.mark.parametrize("text", ["", "x", "é" * 300, "A" * 9_000, "Zm9v" * 80])
 def test_malformed_token_is_rejected(text: str) -> None:
-    with pytest.raises(GrantError, match="not a grant"):
+    with pytest.raises(GrantError, match="invalid grant: "):
         read_grant(text)
 
 
@@ -223,7 +223,7 @@ def test_attenuation_depth_is_limited() -> None:
     use(token)
     with pytest.raises(GrantError, match="narrowed 7 times"):
         narrow(token, Terms(energy_uj=1))
-    with pytest.raises(ConfigError, match="nothing is narrowed"):
+    with pytest.raises(ConfigError, match="requires at least one limit"):
         narrow(grant(), Terms())
 
 
@@ -233,7 +233,7 @@ def test_custom_checks_are_enforced_and_cost_limited() -> None:
 
     token = Biscuit.from_base64(grant(), PublicKey(f"ed25519/{MINT.name}"))
     use(token.append(BlockBuilder("check if time($t), $t > 2020-01-01T00:00:00Z")).to_base64())
-    with pytest.raises(GrantError, match="does not hold: check if region"):
+    with pytest.raises(GrantError, match="condition failed: check if region"):
         use(token.append(BlockBuilder('check if region("eu")')).to_base64())
     digits = "".join(f"n({digit});" for digit in range(10))
     endless = f"{digits} m($a, $b, $c, $d) <- n($a), n($b), n($c), n($d); check if m(1, 2, 3, 4)"
@@ -243,7 +243,7 @@ def test_custom_checks_are_enforced_and_cost_limited() -> None:
 
 def test_modules_are_named_by_digest() -> None:
     assert read_modules([A]) == (A,)
-    with pytest.raises(ConfigError, match="not the digest"):
+    with pytest.raises(ConfigError, match="invalid module digest"):
         read_modules(["agent.wasm"])
-    with pytest.raises(ConfigError, match="at most 16"):
+    with pytest.raises(ConfigError, match="maximum 16"):
         read_modules([A] * 17)

@@ -34,8 +34,8 @@ def load_or_create_token(path: Path) -> str:
         return _read(path)
     except OSError as error:
         raise ConfigError(
-            f"the node's token cannot be kept: {path}: {error.strerror}",
-            hint="free some space there, or name another folder with --state",
+            f"failed to load or create the API token file {path}: {error.strerror}",
+            hint="check disk space and permissions, or choose another directory with --state",
         ) from error
 
 
@@ -77,7 +77,7 @@ def _read(path: Path) -> str:
         text = file.read(1_024).decode("ascii", "replace").strip()
     if TOKEN_PATTERN.fullmatch(text) is None:
         raise ConfigError(
-            f"no token is in {path}: 16 to 256 letters, digits and any of ._~+/-",
-            hint="remove the file for a new one",
+            f"invalid API token in {path}: expected 16 to 256 letters, digits or any of ._~+/-",
+            hint="delete the file to generate a new token",
         )
     return text

@@ -38,9 +38,9 @@ class Used(msgspec.Struct, kw_only=True, omit_defaults=True):
     model_calls: int = 0
     model_cost_microusd: int = 0
 
-    def add(self, figures: Iterable[int]) -> None:
+    def add(self, values: Iterable[int]) -> None:
         """Adds one value to each counter, in field order."""
-        for name, value in zip(COUNTER_NAMES, figures, strict=True):
+        for name, value in zip(COUNTER_NAMES, values, strict=True):
             setattr(self, name, getattr(self, name) + value)
 
     @property
@@ -104,9 +104,9 @@ def read_daily_usage(
         return [_row(key, _used.decode(value)) for key, value in rows]
     except (sqlite3.Error, msgspec.MsgspecError) as error:
         raise NodeError(
-            f"the node's books cannot be read: {database}: {error}",
+            f"failed to read the state database {database}: {error}",
             code="MX2008",
-            hint="name the folder of a node, as in `maxwell up --state DIR`",
+            hint="specify the state directory that was passed to `maxwell up --state DIR`",
         ) from error
 
 

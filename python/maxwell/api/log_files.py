@@ -64,7 +64,7 @@ class LogWriter:
     Logs of exited processes survive daemon restarts until they exceed the size, age or count limit.
 
     Args:
-        folder: the log directory; created if missing.
+        directory: the log directory; created if missing.
         retention: retention policy for the logs of exited processes.
         now: returns Unix time in seconds.
 
@@ -74,19 +74,19 @@ class LogWriter:
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         retention: RetentionPolicy | None = None,
         *,
         now: Callable[[], float] = time.time,
     ) -> None:
-        folder.mkdir(mode=0o700, exist_ok=True)
-        self._folder = folder
+        directory.mkdir(mode=0o700, exist_ok=True)
+        self._directory = directory
         self._retention = retention or RetentionPolicy()
         self._now = now
         self._lengths: dict[int, int] = {}
         self._attached: set[int] = set()
         self.write_errors: dict[int, str] = {}
-        existing = sorted(_logs_in(folder))
+        existing = sorted(_logs_in(directory))
         self._ended = deque((pid, size, written_s) for written_s, pid, size in existing)
         """PID, size and last write time of each finished log, oldest first."""
         self._ended_bytes = sum(max(size, FILE_BYTES_MIN) for _, size, _ in self._ended)
@@ -107,9 +107,11 @@ class LogWriter:
             encoded = frame(NOTE, f"{self.write_errors[pid]}\n".encode()) + encoded
         is_full = length + len(encoded) > limit
         if is_full:
-            encoded = frame(NOTE, f"it printed more than {limit >> 20:,} MiB\n".encode())
+            encoded = frame(
+                NOTE, f"output truncated: the log exceeded {limit >> 20:,} MiB\n".encode()
+            )
         try:
-            self._append(log_path(self._folder, pid), length, encoded)
+            self._append(log_path(self._directory, pid), length, encoded)
         except OSError as error:
             # A full disk or a deleted directory must not stop the process.
             self.write_errors[pid] = f"some of what it printed is lost: {error.strerror}"
@@ -155,12 +157,12 @@ class LogWriter:
             self._ended.popleft()
             self._ended_bytes -= max(size, FILE_BYTES_MIN)
             with suppress(OSError):
-                log_path(self._folder, pid).unlink()
+                log_path(self._directory, pid).unlink()
 
 
-def _logs_in(folder: Path) -> Iterator[tuple[float, int, int]]:
+def _logs_in(directory: Path) -> Iterator[tuple[float, int, int]]:
     """Yields the modification time, PID and size of each log."""
-    with os.scandir(folder) as entries:
+    with os.scandir(directory) as entries:
         for entry in entries:
             number, suffix = os.path.splitext(entry.name)
             if suffix == _SUFFIX and number.isdecimal():
@@ -168,5 +170,5 @@ def _logs_in(folder: Path) -> Iterator[tuple[float, int, int]]:
                 yield status.st_mtime, int(number), status.st_size
 
 
-def log_path(folder: Path, pid: int) -> Path:
-    return folder / f"{pid}{_SUFFIX}"
+def log_path(directory: Path, pid: int) -> Path:
+    return directory / f"{pid}{_SUFFIX}"

@@ -68,7 +68,7 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     age_ms: int
     """Time from submission until now, or until the process exited."""
     balance_credits: int
-    """Credits remaining in the process's purse."""
+    """The process's remaining balance."""
     paid_credits: int
     earned_credits: int
     energy_uj: int
@@ -78,7 +78,7 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     memory_bytes: int
     results: int = 0
     bankrupt_in_ms: int | None = None
-    """Time until the purse is empty at the current rate; None if it is not falling."""
+    """Time until the balance reaches zero at the current rate; None if it is not falling."""
     outcome: Outcome | None = None
     """How the process ended; None while it is active."""
     reason: str | None = None
@@ -88,15 +88,15 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     node: str | msgspec.UnsetType = msgspec.UNSET
     """The node that runs the process; set only in a cluster."""
     used_uj: int = 0
-    """The energy that counts against `energy_max`: all charges and model calls of all attempts."""
+    """Energy counted against `energy_max`: all charges and model calls, across restarts."""
     models: tuple[ModelBill, ...] = ()
-    """The model calls of all attempts."""
+    """Usage and cost of the process's model API calls, across restarts."""
     spend_max_microusd: int | None = None
     energy_max_uj: int | None = None
     default_budget_uj: int | None = None
-    """The budget derived from its limits, if it was submitted without funds."""
+    """The budget derived from the process's limits, if it was submitted without funds."""
     limit_reached: bool = False
-    """Whether it exhausted a lifetime limit and will not be restarted."""
+    """Whether the process reached a lifetime limit and will not be restarted."""
     warnings: tuple[str, ...] = ()
 
 
@@ -193,7 +193,7 @@ class Bid(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_field
     price: float | None = None
     """Credits per microjoule."""
     urgency: float | None = None
-    """0 to 1; the proxy bids urgency × purse / horizon."""
+    """From 0 to 1. The automatic bid is urgency × the process's balance / its `horizon`."""
 
 
 class Kill(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -215,7 +215,7 @@ class Node(msgspec.Struct, kw_only=True, frozen=True):
     power_mw: int
     """Current power draw."""
     price_ppm: int
-    """Mean price of the last slices, in millionths of a credit per microjoule."""
+    """Mean price of recent CPU time slices, in millionths of a credit per microjoule."""
     energy_uj: int
     """Energy metered since the daemon started."""
     provenance: str
@@ -234,9 +234,9 @@ class Supply(msgspec.Struct, kw_only=True, frozen=True):
     """The node's credit totals, cumulative across restarts."""
 
     opening_credits: int
-    """Credits minted as the opening balance, on the operator's authority."""
+    """Credits created as the node's initial balance on its first start."""
     budget_credits: int
-    """Credits minted by `--budget`, on the operator's authority."""
+    """Credits created by the operator's `--budget` option."""
     power_credits: int
     """Credits minted from the part of the power cap available to processes."""
     cap_uj: int
@@ -248,11 +248,11 @@ class Supply(msgspec.Struct, kw_only=True, frozen=True):
     granted_credits: int
     """Credits held in grants."""
     leased_credits: int
-    """Credits leased to processes."""
+    """Credits held in the balances of processes."""
     escrowed_credits: int
-    """Credits in escrow for sponsors and requests."""
+    """Credits reserved for sponsors' rewards and for outbound requests."""
     burned_credits: int
-    """Credits burned to pay for energy."""
+    """Credits spent on energy."""
     commons_credits: int
     """Credits paid to the commons."""
     expired_credits: int

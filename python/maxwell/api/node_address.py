@@ -27,7 +27,9 @@ if TYPE_CHECKING:
 
 _PORTS: Final = {"http": 80, "https": 443}
 _FINGERPRINT: Final = re.compile(r"sha256[=:]((?:[0-9a-fA-F]{2}:?){31}[0-9a-fA-F]{2})")
-_EXAMPLE: Final = "such as https://host:7654/?token=…#sha256=…, which `maxwell up --http` prints"
+_EXAMPLE: Final = (
+    "use the URL that `maxwell up --http` prints, such as https://host:7654/?token=…#sha256=…"
+)
 
 
 class Address(NamedTuple):
@@ -118,8 +120,9 @@ def find_node(
     if grant and len(grant) <= TOKEN_LENGTH_MAX:
         # A truncated grant would be treated as an API token, and the owner's account would pay.
         raise ConfigError(
-            f"not a grant: {grant[:8]!r}… has {len(grant)} characters, and each has hundreds",
-            hint=f"was {GRANT_VARIABLE} copied to its end? `maxwell grant new` prints one",
+            f"invalid grant {grant[:8]!r}…: expected more than {TOKEN_LENGTH_MAX} characters, "
+            f"found {len(grant)}",
+            hint=f"set {GRANT_VARIABLE} to the complete token printed by `maxwell grant new`",
         )
     if "://" in text:
         token = environ.get(TOKEN_VARIABLE, "") if token is None else token
@@ -129,8 +132,8 @@ def find_node(
         path /= SOCKET_FILE
     if len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX:
         raise ConfigError(
-            f"the name of the node's socket is too long: {path}",
-            hint=f"the system takes {SOCKET_PATH_BYTES_MAX} bytes",
+            f"socket path is too long: {path}",
+            hint=f"use a path of at most {SOCKET_PATH_BYTES_MAX} bytes",
         )
     return Address(socket=str(path), grant=grant)
 
@@ -138,10 +141,12 @@ def find_node(
 def unreachable_error(address: Address, reason: str | None) -> NodeError:
     """Returns the error for an unreachable node."""
     why = f": {reason}" if reason and not address.socket else ""
-    hint = "`maxwell up` starts one; --node or MAXWELL_NODE names another"
+    hint = "start a node with `maxwell up`, or select one with --node or MAXWELL_NODE"
     if address.is_remote:
-        hint = "`maxwell up --http 7654` on that machine lets others in; is the port right?"
-    return NodeError(f"no node runs at {address}{why}", code="MX2001", hint=hint)
+        hint = (
+            "check the port, and enable remote access on that machine with `maxwell up --http 7654`"
+        )
+    return NodeError(f"no node is running at {address}{why}", code="MX2001", hint=hint)
 
 
 def _from_url(text: str, token: str) -> Address:
@@ -155,18 +160,18 @@ def _from_url(text: str, token: str) -> Address:
     except ValueError:
         url, port = urlsplit(""), 0
     if url.scheme not in _PORTS or not url.hostname or not port:
-        raise ConfigError(f"not the address of a node: {_redact(text)!r}", hint=_EXAMPLE)
+        raise ConfigError(f"invalid node address {_redact(text)!r}", hint=_EXAMPLE)
     is_remote = url.scheme == "https"
     if not is_remote and not is_loopback(url.hostname):
         raise ConfigError(
-            f"{url.scheme}://{url.hostname}: the token would be readable on its way",
-            hint="write https://: a node speaks plain HTTP on its own machine alone",
+            f"refusing to send the token unencrypted to {url.scheme}://{url.hostname}",
+            hint="use https://; plain HTTP is supported only on loopback addresses",
         )
     fingerprint = _FINGERPRINT.fullmatch(url.fragment)
     if url.fragment and fingerprint is None:
         raise ConfigError(
-            f"not a fingerprint: {url.fragment[:80]!r}",
-            hint="`#sha256=` and 64 hexadecimal digits: was the address copied to its end?",
+            f"invalid certificate fingerprint {url.fragment[:80]!r}",
+            hint="copy the complete URL, which ends with `#sha256=` and 64 hexadecimal digits",
         )
     return Address(
         host=url.hostname,

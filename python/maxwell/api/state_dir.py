@@ -82,14 +82,16 @@ class StateDirectory:
             status = self.path.lstat()
             if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.getuid():
                 raise ConfigError(
-                    f"the node's folder is not yours: {self.path}", hint="name another with --state"
+                    f"state directory {self.path} is not a directory owned by the current user",
+                    hint="choose another directory with --state",
                 )
             others = set(os.listdir(self.path)) - _KNOWN_ENTRIES
             is_open = status.st_mode & 0o077
             if is_open and others and not (self.path / LOCK_FILE).exists():
                 raise ConfigError(
-                    f"the node's folder holds other things: {self.path / min(others)}",
-                    hint="name a new one with --state: a node closes its folder to everybody else",
+                    f"state directory contains unrelated files: {self.path / min(others)}",
+                    hint="choose a new directory with --state; the daemon makes its state "
+                    "directory private",
                 )
             # An existing directory may be world-readable; the socket and logs must be private.
             self.path.chmod(0o700)
@@ -98,24 +100,24 @@ class StateDirectory:
             )
         except OSError as error:
             raise ConfigError(
-                f"the node's folder cannot be made: {self.path}: {error.strerror}",
-                hint="name another with --state",
+                f"failed to create the state directory {self.path}: {error.strerror}",
+                hint="choose another directory with --state",
             ) from error
         if len(os.fsencode(self.socket)) > SOCKET_PATH_BYTES_MAX:
             os.close(self._lock)
             raise ConfigError(
-                f"the name of the node's folder is too long for a socket: {self.path}",
-                hint=f"name one of at most {SOCKET_PATH_BYTES_MAX - len(SOCKET_FILE) - 1} bytes "
-                "with --state",
+                f"state directory path is too long for a Unix socket: {self.path}",
+                hint="pass --state a path of at most "
+                f"{SOCKET_PATH_BYTES_MAX - len(SOCKET_FILE) - 1} bytes",
             )
         try:
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
             os.close(self._lock)
             raise NodeError(
-                f"a node runs on this folder already: {self.path}",
+                f"a node is already running in {self.path}",
                 code="MX2003",
-                hint="`maxwell ps` speaks with it; another node needs another --state",
+                hint="inspect it with `maxwell ps`, or start another node with a different --state",
             ) from error
         for name in (SOCKET_FILE, CONNECTION_FILE):
             (self.path / name).unlink(missing_ok=True)
@@ -154,8 +156,8 @@ class StateDirectory:
             temp_path.replace(self.path / CONNECTION_FILE)
         except OSError as error:
             raise ConfigError(
-                f"the node's folder cannot be written: {self.path}: {error.strerror}",
-                hint="free some space there, or name another with --state",
+                f"failed to write to the state directory {self.path}: {error.strerror}",
+                hint="free some disk space, or choose another directory with --state",
             ) from error
 
     def close(self) -> None:
@@ -168,9 +170,9 @@ class StateDirectory:
         os.close(self._lock)
 
 
-def read_connection_info(folder: Path) -> ConnectionInfo | None:
+def read_connection_info(directory: Path) -> ConnectionInfo | None:
     """Reads a state directory's connection file; returns None if missing or invalid."""
     try:
-        return msgspec.json.decode((folder / CONNECTION_FILE).read_bytes(), type=ConnectionInfo)
+        return msgspec.json.decode((directory / CONNECTION_FILE).read_bytes(), type=ConnectionInfo)
     except (OSError, msgspec.DecodeError):
         return None

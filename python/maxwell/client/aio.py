@@ -48,7 +48,7 @@ ANSWER: Final = aiohttp.ClientTimeout(total=30, sock_connect=10)
 """Timeout for requests that the daemon should answer immediately."""
 STREAM_TIMEOUT: Final = aiohttp.ClientTimeout(sock_connect=10)
 LINE_BYTES_MAX: Final = 64 << 20
-"""Maximum size of an event line; a sample lists every process."""
+"""Maximum size of one line of the event stream. Status samples list every process."""
 
 
 class AsyncNode:

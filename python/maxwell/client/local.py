@@ -39,7 +39,7 @@ class LocalNode:
     def __init__(self, options: list[str]) -> None:
         self._options = options
         self._child: subprocess.Popen[bytes] | None = None
-        self._folder = Path()
+        self._directory = Path()
         self._sync: SyncNode | None = None
         self._async: AsyncNode | None = None
 
@@ -70,13 +70,13 @@ class LocalNode:
         await asyncio.to_thread(self._stop)
 
     def _address(self) -> Address:
-        return Address(socket=str(self._folder / SOCKET_FILE))
+        return Address(socket=str(self._directory / SOCKET_FILE))
 
     def _start(self) -> Iterator[None]:
         """Starts the daemon and yields until it is ready; raises `NodeError` on failure."""
-        self._folder = Path(tempfile.mkdtemp(prefix="maxwell-private-"))
-        options = ["--state", str(self._folder), "--no-page", *self._options]
-        with (self._folder / _LOG_FILE).open("wb") as log:
+        self._directory = Path(tempfile.mkdtemp(prefix="maxwell-private-"))
+        options = ["--state", str(self._directory), "--no-page", *self._options]
+        with (self._directory / _LOG_FILE).open("wb") as log:
             self._child = subprocess.Popen(  # noqa: S603 - runs our own module
                 [sys.executable, "-P", "-m", MAIN_MODULE, str(os.getpid()), *options],
                 stdin=subprocess.DEVNULL,
@@ -87,12 +87,12 @@ class LocalNode:
             )
         deadline = time.monotonic() + START_TIMEOUT_S
         try:
-            while read_connection_info(self._folder) is None:
+            while read_connection_info(self._directory) is None:
                 if self._child.poll() is not None or time.monotonic() > deadline:
-                    output = (self._folder / _LOG_FILE).read_text("utf-8", "replace").strip()
+                    output = (self._directory / _LOG_FILE).read_text("utf-8", "replace").strip()
                     raise NodeError(
-                        f"the private node did not start: {output or 'it said nothing'}",
-                        hint="`maxwell up` shows whether one starts in a terminal",
+                        f"failed to start the temporary node: {output or 'no output'}",
+                        hint="run `maxwell up` in a terminal to diagnose the failure",
                     )
                 yield
         except BaseException:
@@ -109,7 +109,7 @@ class LocalNode:
         except subprocess.TimeoutExpired:
             child.kill()
             child.wait()
-        shutil.rmtree(self._folder, ignore_errors=True)
+        shutil.rmtree(self._directory, ignore_errors=True)
 
 
 def local_node(
@@ -125,6 +125,6 @@ def local_node(
         budget: a fixed energy budget, instead of a power cap.
         cells: the number of cores that run workloads.
     """
-    given = {"--power": power, "--budget": budget, "--cells": cells}
-    options = [[name, str(value)] for name, value in given.items() if value is not None]
+    settings = {"--power": power, "--budget": budget, "--cells": cells}
+    options = [[name, str(value)] for name, value in settings.items() if value is not None]
     return LocalNode([word for pair in options for word in pair])

@@ -232,7 +232,7 @@ def decode_error(address: Address, reply: RawResponse) -> MaxwellError:
         error = decoder_of(Error).decode(reply.content)
     except msgspec.DecodeError:
         if reply.status == _BUSY:
-            return NodeError(f"{address} has too many clients", hint="try again in a while")
+            return NodeError(f"{address} has too many connections", hint="try again later")
         return _protocol_error(address, f"status {reply.status}", reply)
     raised = _to_exception(error)
     versions = _version_hint(reply)
@@ -243,8 +243,8 @@ def decode_error(address: Address, reply: RawResponse) -> MaxwellError:
 
 def _protocol_error(address: Address, detail: str, reply: RawResponse) -> NodeError:
     """Returns the error for a response that does not match this version's API."""
-    hint = _version_hint(reply) or "is this the address of a node, and the port right?"
-    return NodeError(f"{address} does not answer as a node does: {detail}", hint=hint)
+    hint = _version_hint(reply) or "check the node's address and port"
+    return NodeError(f"unexpected response from {address}: {detail}", hint=hint)
 
 
 def _version_hint(reply: RawResponse) -> str:
@@ -252,14 +252,17 @@ def _version_hint(reply: RawResponse) -> str:
     name, _, version = reply.server.partition("/")
     if name != "maxwell" or version == __version__:
         return ""
-    return f"the node runs Maxwell {version[:32]}, and this is {__version__}: use the same here"
+    return (
+        f"install matching versions: the node runs Maxwell {version[:32]}, and this client is "
+        f"{__version__}"
+    )
 
 
 def connection_error(address: Address, detail: str) -> NodeError:
     """Returns the error for a connection that failed during a request."""
     return NodeError(
-        f"the node at {address} did not answer to the end: {detail}",
-        hint="the terminal or the log of `maxwell up` says more",
+        f"lost the connection to the node at {address}: {detail}",
+        hint="check the output of `maxwell up` for details",
     )
 
 

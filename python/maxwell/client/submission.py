@@ -86,17 +86,19 @@ def submission(
     stdin = terms.get("stdin")
     env = terms.get("env")
     bid = terms.get("bid")
-    folder = os.path.abspath(terms.get("cwd") or ".")
+    directory = os.path.abspath(terms.get("cwd") or ".")
     process: dict[str, object]
     if isinstance(target, str | os.PathLike):
         process = {"module": os.fspath(target), "args": list(terms.get("args", ()))}
     else:
         argv = [*target, *terms.get("args", ())]
         if not argv:
-            raise ConfigError("no command: the list is empty", hint='such as ["python", "x.py"]')
-        process = {"command": argv, "folder": folder}
+            raise ConfigError(
+                "the command is empty", hint='pass an argument list such as ["python", "x.py"]'
+            )
+        process = {"command": argv, "folder": directory}
         if is_away:
-            process["folder"], folder = os.fspath(terms.get("cwd") or ""), os.path.abspath(".")
+            process["folder"], directory = os.fspath(terms.get("cwd") or ""), os.path.abspath(".")
         if terms.get("confine"):
             process["confine"] = True
         elif not (is_away or terms.get("carry")):
@@ -124,11 +126,11 @@ def submission(
     process |= {key: value for key, value in optional.items() if value is not None}
     inputs = {path: os.fspath(file) for path, file in terms.get("files", {}).items()}
     if inputs and "command" in process:
-        raise ConfigError("files are for a module: a command sees those of the node's machine")
+        raise ConfigError("`files` requires a Wasm module: a command uses the node's file system")
     return Submission(
         process=process,
         inputs=inputs,
-        folder=folder,
+        folder=directory,
         attach=stdin == PIPE,
         carry=bool(terms.get("carry")),
         masked_files=list(terms.get("masked_files", ())),

@@ -381,7 +381,7 @@ def _translate_errors(address: Address) -> Generator[None]:
         yield
     except TimeoutError as error:
         raise requests.connection_error(
-            address, f"silent for {RESPONSE_TIMEOUT_S:.0f} s"
+            address, f"timed out after {RESPONSE_TIMEOUT_S:.0f} s"
         ) from error
     except (OSError, HTTPException) as error:
         raise requests.connection_error(address, str(error) or type(error).__name__) from error

@@ -17,8 +17,7 @@ if TYPE_CHECKING:
     from maxwell.api.node_address import Address
 
 _ADDRESS_HINT: Final = (
-    "`maxwell up` prints the node's address, which ends with the fingerprint of its certificate: "
-    "use all of it"
+    "use the complete URL printed by `maxwell up`, including the certificate fingerprint"
 )
 _UNTRUSTED_ISSUER: Final = (18, 19, 20, 21)
 """OpenSSL verification codes for an untrusted issuer."""
@@ -45,7 +44,7 @@ class _PinnedContext(ssl.SSLContext):
         """Raises `SSLError` unless the certificate matches the pinned fingerprint."""
         digest = hashlib.sha256(certificate or b"").hexdigest()
         if not hmac.compare_digest(digest, self.fingerprint):
-            raise _FingerprintMismatch("another fingerprint")
+            raise _FingerprintMismatch("certificate fingerprint mismatch")
 
 
 class _PinnedSocket(ssl.SSLSocket):
@@ -77,27 +76,27 @@ def tls_error(address: Address, error: BaseException) -> NodeError:
     """Converts a TLS handshake failure to a user-facing error."""
     hint = _ADDRESS_HINT
     if isinstance(error, _FingerprintMismatch):
-        why = "this is not the node that was meant: its certificate has another fingerprint"
+        why = "the certificate does not match the pinned fingerprint"
         hint = (
-            "if the node was set up anew, `maxwell up` prints its new address; if not, somebody "
-            "else answers in its place"
+            "if the node was reinstalled, use the new URL printed by `maxwell up`; otherwise "
+            "another server may be impersonating it"
         )
     elif isinstance(error, ssl.SSLCertVerificationError):
         number = error.verify_code
         if number in _UNTRUSTED_ISSUER:
-            why = "nobody whom this machine trusts vouches for its certificate"
+            why = "the certificate is not signed by a trusted authority"
         elif number == _EXPIRED:
-            why, hint = "its certificate has expired", "renew it on the node's machine"
+            why, hint = "the certificate has expired", "renew it on the node's machine"
         elif number == _NOT_YET_VALID:
-            why, hint = "its certificate is not valid yet", "is the clock of this machine right?"
+            why, hint = "the certificate is not valid yet", "check this machine's clock"
         elif number in _NAME_MISMATCH:
-            why = f"its certificate is for another name than {address.host}"
-            hint = "use the name that the certificate has"
+            why = f"the certificate is not valid for {address.host}"
+            hint = "connect with a host name listed in the certificate"
         else:
-            why = f"its certificate is not accepted: {error.verify_message}"
+            why = f"certificate verification failed: {error.verify_message}"
     elif isinstance(error, ssl.SSLError) and error.reason in _PLAIN:
-        why, hint = "it does not speak HTTPS", "is the port right? A node's own is 7654"
+        why, hint = "the server does not support HTTPS", "check the port (default: 7654)"
     else:
-        why = f"no encrypted connection comes about: {error}"
-        hint = "is the port right? A node's own is 7654"
-    return NodeError(f"{address}: {why}", code="MX2021", hint=hint)
+        why = f"TLS handshake failed: {error}"
+        hint = "check the port (default: 7654)"
+    return NodeError(f"failed to connect to {address}: {why}", code="MX2021", hint=hint)

@@ -19,17 +19,18 @@ if TYPE_CHECKING:
     from maxwell.api.models import Submission
 
 FILE_KEYS: Final = ("module", "stdin")
-"""Keys of a process whose files are uploaded."""
+"""Process settings whose values name files to upload."""
 BLOCK_BYTES: Final = 1 << 18
 _KIND: Final = re.compile(r"[a-z]{2,16}:")
 """Matches the prefix of names such as `samples:hello.wasm`, which each node resolves."""
-_FOLDERS: Final = ("cache:", "pypi:")
-_FOLDER_HINT: Final = (
-    "--input FILE:/path/there sends a file; cache:NAME and pypi:PACKAGE/NAME are the node's own"
+_NODE_DIRECTORY_PREFIXES: Final = ("cache:", "pypi:")
+_DIRECTORY_HINT: Final = (
+    "upload a file with --input FILE:/guest/path, or mount cache:NAME or pypi:PACKAGE/NAME from "
+    "the node"
 )
 _COMMAND_HINT: Final = (
-    "`--folder /there` names a folder of the node's machine, whose programs and environment it "
-    "then has"
+    "pass `--folder /remote/path`; the command uses the programs and environment of the node's "
+    "machine"
 )
 
 
@@ -47,9 +48,9 @@ class UploadFile(NamedTuple):
                 block = file.read(min(left, BLOCK_BYTES))
                 if not block:
                     raise ConfigError(
-                        f"{self.path} changed while it was sent",
+                        f"{self.path} changed during the upload",
                         code="MX2022",
-                        hint="send it again",
+                        hint="submit the job again",
                     )
                 left -= len(block)
                 yield block
@@ -104,8 +105,8 @@ def pack(submission: Submission, *, is_away: bool) -> UploadBundle:
 
 def process_tables(tables: Mapping[str, object]) -> list[dict[str, object]]:
     """Returns a fleet file's `[[process]]` tables, skipping malformed entries."""
-    given = tables.get("process")
-    processes = cast("list[object]", given) if isinstance(given, list) else []
+    value = tables.get("process")
+    processes = cast("list[object]", value) if isinstance(value, list) else []
     return [cast("dict[str, object]", one) for one in processes if isinstance(one, dict)]
 
 
@@ -115,19 +116,20 @@ def _check(process: Mapping[str, object], where: str) -> None:
     hosts = cast("dict[str, object]", dirs).values() if isinstance(dirs, dict) else dirs
     for entry in cast("Iterable[object]", hosts):
         host = cast("dict[str, object]", entry).get("host") if isinstance(entry, dict) else entry
-        if isinstance(host, str) and not host.startswith(_FOLDERS):
+        if isinstance(host, str) and not host.startswith(_NODE_DIRECTORY_PREFIXES):
             raise ConfigError(
-                f"{where}{'dirs' if where else '--dir'}: {host!r} is a folder of this machine, and "
-                "the node is on another",
+                f"{where}{'dirs' if where else '--dir'}: cannot mount the local directory "
+                f"{host!r} on a remote node",
                 code="MX2023",
-                hint=_FOLDER_HINT,
+                hint=_DIRECTORY_HINT,
             )
-    folder = process.get("folder")
-    if "command" in process and not (isinstance(folder, str) and os.path.isabs(folder)):
+    directory = process.get("folder")
+    if "command" in process and not (isinstance(directory, str) and os.path.isabs(directory)):
         raise ConfigError(
-            f"{where}a command works in a folder, and the node is on another machine",
+            f"{where}a command on a remote node requires an absolute working directory on that "
+            "node",
             code="MX2023",
-            hint='folder = "/there" names one of that machine' if where else _COMMAND_HINT,
+            hint='set folder = "/remote/path"' if where else _COMMAND_HINT,
         )
 
 
@@ -138,4 +140,4 @@ def digest_and_size(path: Path) -> tuple[str, int]:
             digest = hashlib.file_digest(file, "sha256").hexdigest()
             return digest, file.tell()
     except OSError as error:
-        raise ConfigError(f"cannot read: {path}: {error.strerror}", code="MX1101") from error
+        raise ConfigError(f"failed to read {path}: {error.strerror}", code="MX1101") from error

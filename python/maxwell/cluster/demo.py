@@ -85,24 +85,24 @@ def run_demo(count: int, emit: Callable[[str], None]) -> bool:
         _wait(
             lambda: len(first.ask(nodes())) == count,
             STARTUP_TIMEOUT_S,
-            "the nodes do not find each other",
+            "timed out waiting for the nodes to discover each other",
         )
         connection = read_connection_info(directory / hot)
         if connection is not None and connection.url:
-            emit(f"watch it: {connection.url}?token={connection.token}")
+            emit(f"web UI: {connection.url}?token={connection.token}")
         for _ in range(JOBS_PER_NODE * count):
             first.submit("samples:spin.wasm", funds="1 kJ", restart="lost")
         for snapshot in _poll(first, WARMUP_S):
             emit(snapshot.line)
         before = max(1, ClusterSnapshot(first).jobs[hot])
         first.ask(fail_fan(hot))
-        emit(f"the fan of {hot} dies")
+        emit(f"simulating a fan failure on {hot}")
         for snapshot in _poll(first, MIGRATION_TIMEOUT_S):
             emit(snapshot.line)
             if snapshot.jobs[hot] * 10 <= before and snapshot.jobs.total() == JOBS_PER_NODE * count:
-                emit(f"{hot} has handed its load over, and cools down")
+                emit(f"{hot} migrated its jobs and is cooling down")
                 return True
-        emit(f"{hot} has not handed its load over")
+        emit(f"{hot} failed to migrate its jobs")
         return False
 
 
@@ -146,7 +146,7 @@ def _start(stack: ExitStack, directory: Path, name: str, file: Path, url: str) -
     def has_joined() -> bool:
         if child.poll() is not None:
             output = log.read_text("utf-8", "replace").strip()
-            raise NodeError(f"{name} did not start: {output[-500:]}")
+            raise NodeError(f"{name} failed to start: {output[-500:]}")
         if read_connection_info(state) is None:
             return False
         try:
@@ -154,7 +154,7 @@ def _start(stack: ExitStack, directory: Path, name: str, file: Path, url: str) -
         except MaxwellError:
             return False
 
-    _wait(has_joined, STARTUP_TIMEOUT_S, f"{name} has not joined")
+    _wait(has_joined, STARTUP_TIMEOUT_S, f"timed out waiting for {name} to join the cluster")
     return client
 
 

@@ -56,7 +56,7 @@ FINISHED_JOBS_MAX: Final = 1_000
 RETRIES_BEFORE_WARNING: Final = 5
 LEAVE_TIMEOUT_S: Final = 3.0
 WATCH_TIMEOUT_S: Final = 1.0
-"""Maximum wait for an acknowledged write to arrive through the watch."""
+"""Maximum wait for an acknowledged write to appear in the subscription to store updates."""
 JOBS_MAX: Final = 1_000
 """Maximum concurrent jobs per node."""
 
@@ -97,7 +97,7 @@ class Member:
             self,
             engine,
             uploads=uploads,
-            lives=Path(config.state) / ATTEMPTS_FILE,
+            journal_path=Path(config.state) / ATTEMPTS_FILE,
         )
 
     @staticmethod
@@ -167,7 +167,7 @@ class Member:
         return client, store
 
     async def _run_thermal(self, store: ClusterStore) -> None:
-        """Runs thermal control once this node holds a lease."""
+        """Runs thermal control once this node has joined the cluster."""
         if self._config.heat is None:
             return
         await self.wait_until(lambda: self.reconciler.has_lease(self.now_ms()))
@@ -182,7 +182,7 @@ class Member:
                 )
             except MaxwellError as error:
                 if not is_logged:
-                    log(f"{error.message}; it tries again. {error.hint}")
+                    log(f"{error.message}; retrying (hint: {error.hint})")
                     is_logged = True
                 await asyncio.sleep(1)
 
@@ -191,12 +191,12 @@ class Member:
         if not self._is_denied:
             self._is_denied = True
             log(
-                f"the NATS server does not let this user be the node {self.name}: {violation}. "
-                "`--as` must be the name that the user's permissions are for"
+                f"the NATS user is not authorised to act as node {self.name}: {violation}; set "
+                "`--as` to the node name in the user's permissions"
             )
 
     def drain(self, *, is_on: bool) -> NodeRow:
-        """Starts or cancels draining this node, and returns its updated row."""
+        """Starts or cancels draining this node, and returns its updated status."""
         self.reconciler.is_draining = is_on
         self.thermal.drain(is_on=is_on)
         if not is_on:
@@ -249,7 +249,7 @@ class Member:
         return True
 
     async def write(self, action: actions.WriteNode | actions.WriteJob) -> int | None:
-        """Writes a row and returns its revision, or None on conflict or timeout.
+        """Writes to the cluster store; returns the revision, or None on conflict or timeout.
 
         Raises:
             NodeError: MX2034 if JetStream is full.
@@ -268,7 +268,9 @@ class Member:
         except NodeError as error:
             if not self._is_full:
                 self._is_full = True
-                log(f"{error.message}: jobs wait until it has; {error.hint}")
+                log(
+                    f"{error.message}; jobs will wait until space is available (hint: {error.hint})"
+                )
             raise
         finally:
             self.reconciler.on_write_result(action, revision, self.now_ms())
@@ -306,8 +308,8 @@ class Member:
         """Returns the membership status to log, or an empty string if unknown."""
         if self.reconciler.has_name_conflict:
             return (
-                f"another node is called {self.name}, and this one takes no part: "
-                "`--as NAME` gives it another name"
+                f"cannot join the cluster: node name {self.name} is already in use; choose "
+                "another name with `--as NAME`"
             )
         if self.reconciler.has_lease(self.now_ms()):
             return f"joined the cluster at {redact_url(self._config.url)} as {self.name}"
@@ -404,7 +406,10 @@ async def _retry(work: Callable[[], object], *, is_logged: Callable[[], bool]) -
     """Retries until success, since the NATS servers may still be electing a leader."""
     for tries in itertools.count(1):
         if tries == RETRIES_BEFORE_WARNING and not is_logged():
-            log("the NATS server keeps no streams: is JetStream on, and may this node use it?")
+            log(
+                "failed to open the cluster's stream; check that JetStream is enabled and that "
+                "this node's NATS user may access it"
+            )
         try:
             await work()  # type: ignore[misc]
         except Exception:

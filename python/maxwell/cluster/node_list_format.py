@@ -26,7 +26,7 @@ def node_lines(nodes: Sequence[ClusterNode], width: int | None) -> list[str]:
         Column(title="cores", cells=[f"{node.cells:,}" for node in nodes], rank=3),
         Column(title="price", cells=if_up([price(node.price_ppm) for node in nodes]), rank=1),
         Column(title="power", cells=if_up([watts(node.power_mw) for node in nodes]), rank=1),
-        Column(title="room", cells=if_up([watts(node.headroom_mw) for node in nodes]), rank=1),
+        Column(title="headroom", cells=if_up([watts(node.headroom_mw) for node in nodes]), rank=1),
         Column(title="heat", cells=if_up([_heat(node) for node in nodes]), rank=2),
         Column(title="jobs", cells=if_up([f"{node.jobs:,}" for node in nodes]), rank=0),
     ]

@@ -45,10 +45,10 @@ def kill_orphans(state: Path) -> int:
         elapsed_s = time.monotonic() - start_s
         if elapsed_s > KILL_TIMEOUT_S:
             raise NodeError(
-                f"processes of the last node on {state} do not end: "
+                f"failed to kill processes left by the previous daemon in {state}: "
                 f"{', '.join(map(str, sorted(orphans)))}",
                 code="MX2003",
-                hint="see what they wait for, such as a disk that does not answer",
+                hint="check whether they are blocked, for example on an unresponsive disk",
             )
         if elapsed_s > GRACE_S:
             for pid in orphans:

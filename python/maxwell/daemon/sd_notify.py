@@ -91,7 +91,7 @@ class SystemdNotifier:
         except BlockingIOError:
             return False
         except OSError as error:
-            _LOG.warning("the service manager does not hear: %s", error.strerror)
+            _LOG.warning("failed to notify systemd: %s", error.strerror)
             self.is_enabled = False
         return True
 

@@ -142,13 +142,13 @@ class Daemon:
                 budget_uj=self.config.budget_uj or 0,
                 sponsors=fleet.sponsors,
                 usage_days=self._usage_days,
-                keep=self._audit_retention,
+                retention=self._audit_retention,
             )
             stack.enter_context(_orphan_marker(self._state.path))
             boot_record, persistent, audit_log = (
                 startup.recovered.boot_record,
-                startup.books,
-                startup.recorder,
+                startup.persistent,
+                startup.audit_log,
             )
             api_process = ApiProcess(self._state, self._listeners, self._cluster)
             stack.callback(api_process.close)
@@ -157,7 +157,7 @@ class Daemon:
                 api_process.channel,
                 on_measure=self._on_measure,
                 records=audit_log,
-                keep=self._log_retention,
+                retention=self._log_retention,
             )
             clock = RunClock(is_virtual=False)
             recovered = RecoveredState(
@@ -179,9 +179,9 @@ class Daemon:
                 compile_queue,
                 api_process.channel,
                 state=self._state.path,
-                books=persistent,
-                gauges=metrics,
-                named=ResourceCatalog(fleet),
+                persistent=persistent,
+                metrics=metrics,
+                catalog=ResourceCatalog(fleet),
             )
             for source in (self._wakeup_read, api_process.channel.fileno(), compile_queue.fileno()):
                 engine.cell_pool.watch(source)
@@ -197,7 +197,7 @@ class Daemon:
                 self._on_ready(api_process.announce_ready())
                 self._notifier.ready()
                 self._serve(engine, dispatcher, api_process, persistent)
-                self._notifier.stopping("settles all accounts")
+                self._notifier.stopping("settling accounts")
             if dispatcher.storage_error is not None:
                 # Settlement cannot be committed; the next boot recovers it from the meters.
                 raise dispatcher.storage_error
@@ -242,7 +242,7 @@ class Daemon:
             wait_s = IDLE_S if is_idle else max(0, next_epoch - now) / NS_PER_S
             engine.poll(min(wait_s, IDLE_S))
             if not cells.open:
-                raise InternalError("no cell is left")
+                raise InternalError("all worker processes have failed")
             dispatcher.poll()
             now = time.monotonic_ns()
             if now >= next_epoch and not (is_idle and dispatcher.is_idle):
@@ -288,12 +288,14 @@ class Daemon:
             if error.code != "MX2007":
                 raise
             if dispatcher.storage_error is None:
-                _log.warning("%s; nobody loses anything, and no work is taken", error.message)
+                _log.warning(
+                    "%s; rejecting new work until writes succeed (no data is lost)", error.message
+                )
             dispatcher.on_commit_failed(error)
             self._tried_s = time.monotonic()
             return False
         if dispatcher.storage_error is not None:
-            _log.warning("the node's books are written again, and it takes work")
+            _log.warning("the state database is writable again; accepting new work")
         dispatcher.on_committed()
         return True
 
@@ -316,7 +318,7 @@ def _signals(stop: Callable[[], None]) -> Generator[None]:
     """Calls `stop` on SIGINT, SIGTERM or SIGHUP. A second SIGINT aborts immediately."""
     count = 0
 
-    def heard(number: int, frame: FrameType | None) -> None:
+    def on_signal(number: int, frame: FrameType | None) -> None:
         nonlocal count
         del frame
         count += number == signal.SIGINT
@@ -327,7 +329,7 @@ def _signals(stop: Callable[[], None]) -> Generator[None]:
     numbers = [signal.SIGINT, signal.SIGTERM]
     if signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:
         numbers.append(signal.SIGHUP)
-    before = {number: signal.signal(number, heard) for number in numbers}
+    before = {number: signal.signal(number, on_signal) for number in numbers}
     try:
         yield
     finally:

@@ -30,10 +30,10 @@ class StartupState(NamedTuple):
     """The persistent stores opened at startup, and the state recovered from them."""
 
     store: Store
-    books: PersistentState
+    persistent: PersistentState
     meters: MeterFiles
     usage: UsageTracker
-    recorder: AuditLog
+    audit_log: AuditLog
     recovered: RecoveryResult
 
 
@@ -45,7 +45,7 @@ def open_and_recover(
     budget_uj: int,
     sponsors: Sequence[SponsorConfig] = (),
     usage_days: int,
-    keep: RetentionPolicy | None,
+    retention: RetentionPolicy | None,
 ) -> StartupState:
     """Opens the state directory's stores, recovers the previous boot and starts a new one.
 
@@ -56,7 +56,7 @@ def open_and_recover(
         budget_uj: total additional budget, including budget minted by earlier boots.
         sponsors: the sponsors in the node's configuration file.
         usage_days: days of usage history to retain.
-        keep: retention policy for audit records.
+        retention: retention policy for audit records.
 
     Raises:
         NodeError: the database is unusable, or orphaned processes do not exit.
@@ -68,20 +68,20 @@ def open_and_recover(
         PersistentState(store, RollbackFence(state.path, store)),
         MeterFiles(state.path),
     )
-    usage = UsageTracker(store, kept_days=usage_days)
-    recorder = AuditLog(store, state.records, keep=keep)
+    usage = UsageTracker(store, retention_days=usage_days)
+    audit_log = AuditLog(store, state.records, keep=retention)
     recovered = recover(persistent, meters)
     usage.recover(lost.exited.record for lost in recovered.lost)
     for lost in recovered.lost:
         name = lost.exited.process.name
-        recorder.lost(lost.pid, lost.statement, lost.slot, name=name, reason=CRASH_REASON)
+        audit_log.lost(lost.pid, lost.statement, lost.slot, name=name, reason=CRASH_REASON)
     _mint_initial_credits(recovered.ledger, recovered.boot_record.boot, opening_uj, budget_uj)
     recovered.warnings.extend(fund_configured_sponsors(persistent, recovered.ledger, sponsors))
     persistent.commit_boot(recovered.boot_record, recovered.ledger)
     store.after_commit(persistent.fence.sync)
     persistent.fence.sync()
     meters.clear()
-    return StartupState(store, persistent, meters, usage, recorder, recovered)
+    return StartupState(store, persistent, meters, usage, audit_log, recovered)
 
 
 def _mint_initial_credits(ledger: Ledger, boot: int, opening_uj: int, budget_uj: int) -> None:

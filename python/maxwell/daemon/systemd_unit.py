@@ -18,30 +18,30 @@ _UNIT: Final = """\
 # {start}
 
 [Unit]
-Description=Maxwell, a node that takes work
-{after}# It comes back however often it fails, as when a full disk has room again.
+Description=Maxwell node daemon
+{after}# Never stop restarting, so that the daemon recovers once a full disk has space again.
 StartLimitIntervalSec=0
 
 [Service]
 Type=notify
 NotifyAccess=main
 ExecStart={command}
-{who}Restart=on-failure
+{user_settings}Restart=on-failure
 RestartSec=10
 WatchdogSec=60
 
-# The node settles all accounts and ends its commands before the rest is killed.
+# Let the daemon settle accounts and stop its commands before systemd kills what remains.
 KillMode=mixed
 TimeoutStopSec=90
 
-# Each command is metered, stopped and limited by a control group of its own below this one.
+# The daemon creates a child cgroup for each command to meter, pause and limit it.
 Delegate=yes
 TasksMax=infinity
-# A command that takes too much memory is killed, and not the node with it.
+# Keep the daemon running when the OOM killer terminates a command.
 OOMPolicy=continue
 
-# Nothing that a command starts can become another user, and leave its group. Remove this line if
-# commands need sudo, or containers without root.
+# Prevent commands from gaining privileges and escaping their cgroup. Remove this line if
+# commands need sudo or rootless containers.
 NoNewPrivileges=yes
 {hardening}
 [Install]
@@ -64,14 +64,14 @@ def unit_text(options: Sequence[str], *, system: bool, has_state: bool = False) 
             start="systemctl --user enable --now maxwell; loginctl enable-linger",
             after="",
             command=_command_line(command),
-            who="",
+            user_settings="",
             hardening="",
             wanted_by="default.target",
         )
     import pwd
 
     user = pwd.getpwuid(os.getuid()).pw_name
-    user_settings = f"# Whose commands it runs.\nUser={user}\n"
+    user_settings = f"# Commands run as this user.\nUser={user}\n"
     if not has_state:
         command += ["--state", SYSTEM_STATE]
         user_settings += "StateDirectory=maxwell\nStateDirectoryMode=0700\n"
@@ -80,7 +80,7 @@ def unit_text(options: Sequence[str], *, system: bool, has_state: bool = False) 
         start="sudo systemctl enable --now maxwell",
         after="Wants=network-online.target\nAfter=network-online.target\n",
         command=_command_line(command),
-        who=user_settings,
+        user_settings=user_settings,
         hardening="" if user == "root" else "CapabilityBoundingSet=\n",
         wanted_by="multi-user.target",
     )

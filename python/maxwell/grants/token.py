@@ -124,7 +124,7 @@ class Terms(msgspec.Struct, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         if min(self.energy_uj or 0, self.cost_microusd or 0) < 0:
-            raise GrantError("the amounts of a grant cannot be negative")
+            raise GrantError("grant amounts cannot be negative")
 
     @property
     def code(self) -> str:
@@ -164,8 +164,8 @@ class GrantIssuer:
         """Issues a token. The caller must reserve its energy before handing it out."""
         from biscuit_auth import BiscuitBuilder
 
-        assert terms.energy_uj is not None, "a grant has an amount"
-        assert terms.expires_s is not None, "a grant ends some day"
+        assert terms.energy_uj is not None, "a grant requires an energy limit"
+        assert terms.expires_s is not None, "a grant requires an expiry time"
         code = f'mint("{self.name}");\nholder("{holder}");\n{terms.code}'
         return BiscuitBuilder(code).build(self._key).to_base64()
 
@@ -216,11 +216,14 @@ def narrow(text: str, terms: Terms) -> str:
     token = _load(text, None)
     if not terms.code:
         raise ConfigError(
-            "nothing is narrowed", code="MX1003", hint="such as --energy 5J or --expires 1h"
+            "narrowing a grant requires at least one limit",
+            code="MX1003",
+            hint="add a limit such as --energy 5J or --expires 1h",
         )
     if token.block_count() >= BLOCKS_MAX:
         raise GrantError(
-            f"this grant was narrowed {BLOCKS_MAX - 1} times", hint="narrow one that it was made of"
+            f"grant has already been narrowed the maximum of {BLOCKS_MAX - 1} times",
+            hint="narrow one of its parent grants instead",
         )
     return token.append(BlockBuilder(terms.code)).to_base64()
 
@@ -257,15 +260,15 @@ class Token:
             self._is_plain = len(blocks) == len(ids)
             if not self._is_plain:
                 blocks = self._analyse(programs or _decode(text), ids, plain)
-            named = dict(_IDENTITY_FACT.findall(self._sources[0]))
-            self.grant = Grant(named["mint"], named.get("holder", ""), tuple(blocks))
+            identity = dict(_IDENTITY_FACT.findall(self._sources[0]))
+            self.grant = Grant(identity["mint"], identity.get("holder", ""), tuple(blocks))
         if blocks[0].energy_uj is None or blocks[0].expires_s is None:
-            raise _invalid_token_error("it has no amount or no end")
+            raise _invalid_token_error("missing energy limit or expiry time")
 
     def _analyse(
         self, programs: list[Program], ids: list[str], plain: list[Block | None]
     ) -> list[Block]:
-        """Bounds the cost of authorization, and reads the blocks that other tools wrote."""
+        """Checks that the token is cheap enough to authorize, and returns each block's limits."""
         from maxwell.grants.datalog import cost, expiry
 
         self._facts_max = cost.fact_limit(programs)
@@ -288,7 +291,7 @@ class Token:
         for source, index in zip(self._sources, failed, strict=False):
             if index is not None:
                 reason = "".join(re.findall(r"(?m)^(?:check|reject) .*", source)[index : index + 1])
-                raise GrantError(f"a condition of this grant does not hold: {reason.rstrip(';')}")
+                raise GrantError(f"grant condition failed: {reason.rstrip(';')}")
 
     def check(self, *, now_s: float, module: str | None) -> None:
         """Checks that the grant authorizes running a workload.
@@ -345,10 +348,10 @@ def _rejecting_malformed() -> Generator[None]:
 
         if isinstance(error, TooComplexError):
             raise GrantError(
-                "the conditions of this grant are too expensive to evaluate",
+                "grant conditions are too expensive to evaluate",
                 hint="narrow the parent grant again, with smaller joins, closures and patterns",
             ) from error
-        raise _invalid_token_error("it is malformed") from error
+        raise _invalid_token_error("the token is malformed") from error
 
 
 def _condition_error(reason: str, module: str | None) -> GrantError:
@@ -356,11 +359,12 @@ def _condition_error(reason: str, module: str | None) -> GrantError:
     if _MODULE.search(reason) is not None:
         what = "a command" if module is None else f"module {module}"
         return GrantError(
-            f"this grant is not good for {what}", hint="`maxwell grant show` says for which"
+            f"grant does not allow {what}",
+            hint="run `maxwell grant show` to list the allowed modules",
         )
     if _EXPIRY.fullmatch(f"{reason};") is not None:
-        return GrantError(f"this grant has expired: {reason}")
-    return GrantError(f"a condition of this grant does not hold: {reason}")
+        return GrantError(f"grant has expired: {reason}")
+    return GrantError(f"grant condition failed: {reason}")
 
 
 def _load(text: str, mint: str | None) -> biscuit_auth.Biscuit:
@@ -368,21 +372,21 @@ def _load(text: str, mint: str | None) -> biscuit_auth.Biscuit:
 
     if len(text) > BYTES_MAX:
         raise _invalid_token_error(f"longer than {BYTES_MAX:,} characters")
-    named = _issuer_of(text) if mint is None else mint
+    issuer = _issuer_of(text) if mint is None else mint
     try:
-        token = Biscuit.from_base64(text, PublicKey(f"ed25519/{named}"))
+        token = Biscuit.from_base64(text, PublicKey(f"ed25519/{issuer}"))
     except Exception as error:  # the library's exceptions have no common base class
-        if _issuer_of(text) != named:
+        if _issuer_of(text) != issuer:
             raise GrantError(
-                "this grant is of another node",
-                hint="MAXWELL_NODE or --node names the one it is of",
+                "grant was issued by another node",
+                hint="select the issuing node with --node or MAXWELL_NODE",
             ) from error
         raise GrantError(
-            "this grant is not what its node has signed: it was changed or forged",
-            hint="was it copied to its end?",
+            "invalid grant signature: the token was modified or forged",
+            hint="check that the complete token was copied",
         ) from error
     if token.block_count() > BLOCKS_MAX:
-        raise GrantError(f"this grant was narrowed more than {BLOCKS_MAX - 1} times")
+        raise GrantError(f"grant was narrowed more than {BLOCKS_MAX - 1} times")
     return token
 
 
@@ -394,11 +398,11 @@ def _issuer_of(text: str) -> str:
         UnverifiedBiscuit.from_base64(text)
         return str(_MINT_SYMBOLS.findall(urlsafe_b64decode(text + "=="))[0], "ascii")
     except Exception as error:
-        raise _invalid_token_error("it was changed or cut, or never was one") from error
+        raise _invalid_token_error("the token is malformed or truncated") from error
 
 
 def _plain_block(id_: str, source: str) -> Block | None:
-    """Reads a block in the form that `Terms` writes; returns None for any other."""
+    """Parses a token block that Maxwell generated; returns None for any other form."""
     plain = _PLAIN.fullmatch(source)
     if plain is None:
         return None
@@ -413,7 +417,7 @@ def _plain_block(id_: str, source: str) -> Block | None:
 
 
 def _custom_block(id_: str, program: Program, expires_s: int | None) -> Block:
-    """Reads the limits of a block that another tool wrote."""
+    """Extracts the limits from a token block added by a third-party Biscuit tool."""
     from maxwell.grants.datalog.decode import Kind, Quantifier
 
     amounts: dict[str, int] = {}
@@ -449,23 +453,27 @@ def read_modules(texts: Sequence[str]) -> tuple[str, ...]:
     for text in texts:
         if _DIGEST.fullmatch(text) is None:
             raise ConfigError(
-                f"not the digest of a module: {text[:80]!r}",
+                f"invalid module digest {text[:80]!r}",
                 code="MX1006",
-                hint="`sha256:` and 64 hexadecimal digits, as `sha256sum` prints them",
+                hint="use `sha256:` followed by the 64 hexadecimal digits that `sha256sum` prints",
             )
     if len(texts) > MODULES_MAX:
-        raise ConfigError(f"a grant names at most {MODULES_MAX} modules", code="MX1006")
+        raise ConfigError(
+            f"too many modules in grant: {len(texts)} (maximum {MODULES_MAX})", code="MX1006"
+        )
     return tuple(texts)
 
 
 def common_modules(blocks: Sequence[Block]) -> list[str] | None:
     """Returns the modules that every block allows, or None if unrestricted."""
-    named = [set(block.modules) for block in blocks if block.modules]
-    return sorted(named[0].intersection(*named)) if named else None
+    allowlists = [set(block.modules) for block in blocks if block.modules]
+    return sorted(allowlists[0].intersection(*allowlists)) if allowlists else None
 
 
 def _invalid_token_error(reason: str) -> GrantError:
-    return GrantError(f"not a grant: {reason}", hint="`maxwell grant new 50J` prints one")
+    return GrantError(
+        f"invalid grant: {reason}", hint="create a grant with `maxwell grant new 50J`"
+    )
 
 
 def _seconds(date: str) -> int:

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 class WriteNode(NamedTuple):
-    """Write a node's row."""
+    """An action that writes a node's status to the cluster store."""
 
     row: NodeRow
     last: int
@@ -19,20 +19,20 @@ class WriteNode(NamedTuple):
 
 
 class WriteJob(NamedTuple):
-    """Write a job's row."""
+    """An action that writes a job's state to the cluster store."""
 
     row: JobRow
     last: int
 
 
 class Start(NamedTuple):
-    """Start a job on this node. Idempotent."""
+    """An idempotent action that starts a job on this node."""
 
     row: JobRow
 
 
 class Stop(NamedTuple):
-    """Stop a job's local process."""
+    """An action that stops a job's local process."""
 
     name: str
     fence: int
@@ -40,7 +40,7 @@ class Stop(NamedTuple):
 
 
 class Renew(NamedTuple):
-    """Resume a job's local process under this node's current lease epoch."""
+    """An action that resumes a paused job after this node regains its cluster lease."""
 
     name: str
     epoch: int
@@ -50,11 +50,11 @@ class Lease(NamedTuple):
     """The deadline until which this node may run cluster jobs."""
 
     epoch: int
-    """Only jobs started or renewed under this epoch may run."""
+    """The lease's generation number. Only jobs started or renewed under it may run."""
     until_ms: int
 
 
 Action: TypeAlias = WriteNode | WriteJob | Start | Stop | Renew
 
 Amendment: TypeAlias = "Callable[[JobRow], JobRow]"
-"""An idempotent update to a job row."""
+"""An idempotent update to a job's stored state."""

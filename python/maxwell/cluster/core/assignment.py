@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from random import Random
 
 COORDINATOR_DELAY_MS: Final = 2_000
-"""Delay between one node's turn to assign a job and the next node's turn as a fallback."""
+"""Delay before the next node in line assigns a job that the previous node has not assigned."""
 OFFER_TIMEOUT_MS: Final = 3_000
 """Time for a node to accept a job before it is offered to another."""
 REOFFER_DELAY_MS: Final = 5_000
@@ -133,7 +133,7 @@ class JobAssignment(LeaseManager):
         return choose_node(eligible, self._assigned, self._rng, self.name)
 
     def _with_current_load(self, local: NodeRow) -> NodeRow:
-        """Returns this node's row, adjusted for jobs started since its last heartbeat."""
+        """Returns this node's status, adjusted for jobs started since its last heartbeat."""
         active = sum(attempt.state in ("starting", "running") for attempt in self.attempts.values())
         new_mw = JOB_MW * max(0, active - local.jobs)
         return replace(local, jobs=active, headroom_mw=max(0, local.headroom_mw - new_mw))

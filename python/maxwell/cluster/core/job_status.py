@@ -1,4 +1,4 @@
-"""Derives a job's status from its row when no node can report it."""
+"""Derives a job's status from the cluster store when no node can report it."""
 
 from __future__ import annotations
 
@@ -23,34 +23,34 @@ _encode: Final = msgspec.json.Encoder().encode
 def describe_status(row: JobRow, *, is_lost: bool = False) -> str:
     """Describes a job that is waiting, starting or on a failed node (`is_lost`)."""
     if is_lost:
-        next_step = "another one starts it anew"
+        next_step = "another node will restart it"
         if row.restart == "never":
-            next_step = f"it ends when that one is back, or with `maxwell kill {row.name}`"
-        return f"{row.name} is unknown: its node is gone ({row.node}); {next_step}\n"
+            next_step = f"wait for the node to return, or run `maxwell kill {row.name}`"
+        return f"{row.name} is in an unknown state: node {row.node} is down; {next_step}\n"
     if row.state == "reserved":
-        return f"{row.name} is being started on node {row.node}\n"
+        return f"{row.name} is starting on node {row.node}\n"
     detail = f"; {row.reason}" if row.reason else ""
     if row.reason[:1] == "{":
-        detail = f"; last it was refused: {decode_error(row.reason).message}"
-    return f"{row.name} waits for a node that can take it{detail}\n"
+        detail = f"; last start failure: {decode_error(row.reason).message}"
+    return f"{row.name} is waiting for an available node{detail}\n"
 
 
 def name_taken_error(name: str) -> NodeError:
     """Returns the error for a process name that is already in use."""
     return NodeError(
-        f"a living process is named {name!r}",
+        f"process name {name!r} is already in use",
         code="MX2005",
-        hint="choose another name, or none, or wait until that one has ended",
+        hint="choose another name, omit the name, or wait for that process to exit",
     )
 
 
 def encode_error(error: MaxwellError) -> str:
-    """Encodes an error as JSON for a job's row."""
+    """Encodes an error as JSON, to be stored with a job in the cluster store."""
     return _encode(api.Error(code=error.code, message=error.message, hint=error.hint)).decode()
 
 
 def decode_error(text: str) -> MaxwellError:
-    """Decodes an error stored in a job's row."""
+    """Decodes an error that `encode_error` produced."""
     error = requests.decoder_of(api.Error).decode(text.encode())
     return error_of(error.code, error.message, hint=error.hint)
 
@@ -63,7 +63,7 @@ def failure_of(row: JobRow) -> str | None:
 
 
 def process_of(row: JobRow, *, is_lost: bool = False) -> api.Process:
-    """Builds an API process record from a job's row."""
+    """Converts a job's stored cluster state to an API process status."""
     node = row.node or msgspec.UNSET
     if row.ending[:1] == "{" and '"name"' in row.ending:
         ended = _process.decode(row.ending)

@@ -19,7 +19,7 @@ class LeaseManager(ClusterState):
         node_id: the ID of the node's state directory.
 
     Attributes:
-        epoch: the lease epoch; 0 before registration.
+        epoch: the lease's generation number, incremented on each rejoin; 0 before registration.
         has_name_conflict: whether another node has this name.
     """
 
@@ -45,7 +45,7 @@ class LeaseManager(ClusterState):
         """Job assignment is suspended until this time, so that peers can restore lost rows."""
 
     def on_node_update(self, row: NodeRow, revision: int, now_ms: int) -> None:
-        """Applies a node row update from the store."""
+        """Updates the cached status of a node after it changed in the cluster store."""
         seen = self._node_revisions.get(row.name)
         if seen is not None and seen.revision >= revision:
             return
@@ -114,12 +114,12 @@ class LeaseManager(ClusterState):
                 self._failed_writes[action.row.name] = ObservedRevision(action.last, now_ms)
 
     def has_lease(self, now_ms: int) -> bool:
-        """Returns whether this node holds a valid lease."""
+        """Returns whether this node's time-limited permission to run cluster jobs is valid."""
         return now_ms < self._lease_deadline_ms
 
     @property
     def lease(self) -> Lease:
-        """The current lease epoch and deadline."""
+        """The generation number and deadline of this node's permission to run cluster jobs."""
         return Lease(self.epoch, max(0, self._lease_deadline_ms))
 
     def request_heartbeat(self) -> None:

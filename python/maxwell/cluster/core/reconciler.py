@@ -1,4 +1,4 @@
-"""The cluster reconciler: a state machine that turns rows and time into actions.
+"""The cluster reconciler: a state machine that derives actions from cluster state and time.
 
 A node runs jobs only while it holds a lease, measured from just before it sent its last confirmed
 heartbeat. Once the lease expires, peers mark the node as fenced and then take over its jobs. A
@@ -30,8 +30,8 @@ SHORT_JOB_MS: Final = 500
 A job that finishes sooner saves that write.
 """
 _WITHDRAWN: Final = (
-    '{"code":"MX2030","message":"the cluster did not answer when it was submitted",'
-    '"hint":"submit it again"}'
+    '{"code":"MX2030","message":"cluster request timed out during submission",'
+    '"hint":"submit the job again"}'
 )
 
 
@@ -51,7 +51,7 @@ class Reconciler(JobAssignment):
         self.attempts[name] = LocalAttempt(job, fence, 0)
 
     def on_started(self, name: str, fence: int, pid: int) -> None:
-        """Records that an attempt has started on this node."""
+        """Records that a job's process has started on this node."""
         attempt = self._attempt(name, fence)
         if attempt is not None and attempt.state == "starting":
             attempt.state, attempt.pid = "running", pid
@@ -72,7 +72,7 @@ class Reconciler(JobAssignment):
         is_final: bool = False,
         usage: JobUsage | None = None,
     ) -> None:
-        """Records that a local attempt has ended.
+        """Records that a job's process on this node has exited.
 
         Args:
             name: the job name.
@@ -179,12 +179,12 @@ class Reconciler(JobAssignment):
             self._amend(name, row, actions)
 
     def _restore_row(self, name: str, now_ms: int, actions: list[Action]) -> None:
-        """Rewrites a job row that JetStream lost, after allowing time for a resync."""
+        """Rewrites job state that JetStream lost, after allowing time for a resync."""
         if now_ms > self._recovery_until_ms - LEASE_MS:
             self._write(self._rows_to_restore[name], actions)
 
     def _amend(self, name: str, row: JobRow | None, actions: list[Action]) -> None:
-        """Writes the queued updates to a job's row, or drops them if they change nothing."""
+        """Writes a job's queued updates to the store, or drops them if they change nothing."""
         changes = self._amendments.get(name, [])
         changed = row
         for change in changes:
@@ -195,7 +195,7 @@ class Reconciler(JobAssignment):
             self._write(row if row is not None else changed, actions)
 
     def _stop_unowned(self, name: str, attempt: LocalAttempt, actions: list[Action]) -> None:
-        """Stops the local attempt of a job that this node no longer owns."""
+        """Stops the local process of a job that is no longer assigned to this node."""
         if attempt.state in ("ended", "refused"):
             del self.attempts[name]
         elif not attempt.is_stopping:
@@ -263,7 +263,7 @@ class Reconciler(JobAssignment):
         return replace(row, state="ended", ending=attempt.exit_record, refused=(), reason="")
 
     def _has_name_conflict(self, row: JobRow) -> bool:
-        """Returns whether a pinned process on a peer claimed a new job's name first."""
+        """Returns whether a peer reserved a new job's name first, for a node-local process."""
         claim = self.name_claims.get(row.name)
         return (
             claim is not None
@@ -284,10 +284,10 @@ def _with_grant_released(row: JobRow) -> JobRow:
     return replace(row, lives=row.lives[:-1], grants=(row.lives[-1].grant, *row.grants))
 
 
-def _with_pid(row: JobRow, guest: LocalAttempt) -> JobRow:
-    """Returns the row with the local process ID filled in."""
+def _with_pid(row: JobRow, local: LocalAttempt) -> JobRow:
+    """Returns the job's state with the ID of its local process filled in."""
     attempts = tuple(
-        replace(attempt, pid=guest.pid) if attempt.fence == row.fence else attempt
+        replace(attempt, pid=local.pid) if attempt.fence == row.fence else attempt
         for attempt in row.lives
     )
-    return replace(row, pid=guest.pid, lives=attempts)
+    return replace(row, pid=local.pid, lives=attempts)

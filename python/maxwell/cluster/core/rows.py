@@ -30,7 +30,7 @@ class NodeRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
     id: str
     """The ID of the state directory, which distinguishes nodes with the same name."""
     epoch: int
-    """Incremented when the node restarts or rejoins after being fenced."""
+    """Incremented when the node restarts, or rejoins after peers marked it as failed."""
     beat: int = 0
     state: NodeState = "up"
     cells: int = 0
@@ -49,7 +49,7 @@ class NodeRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
     pilot: int = 0
     """The numeric ID of the node's thermal controller."""
     bound: tuple[str, ...] | None = ()
-    """Names of the node's live pinned processes; None if there are too many to list."""
+    """Names of active processes that can run only on this node; None if too many to list."""
 
     @property
     def is_up(self) -> bool:
@@ -61,7 +61,7 @@ class TopUp(msgspec.Struct, frozen=True, gc=False):
     """Extra credits for a job running on a node other than the one it was submitted to."""
 
     grant: str
-    """The ID of the reservation on the home node."""
+    """The ID of the credit reservation on the node that the job was submitted to."""
     credits: int
 
 
@@ -74,11 +74,11 @@ class RemoteAttempt(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     node: str
     fence: int
     grant: str
-    """The ID of the reservation on the home node."""
+    """The ID of the credit reservation on the node that the job was submitted to."""
     pid: int = 0
     """The process ID on the executing node; 0 until started."""
     gifts: tuple[TopUp, ...] = ()
-    """Top-ups added during the attempt."""
+    """Credits added to the job during this remote run."""
 
 
 class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
@@ -92,9 +92,9 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     work: str
     """The submission as JSON, with files referenced by SHA-256."""
     account: str = "default"
-    """The paying account on the home node."""
+    """The paying account, on the node that the job was submitted to."""
     funds: int = 0
-    """The credits reserved for each attempt."""
+    """The credits reserved each time the job starts."""
     folder: str = ""
     """The SHA-256 of the latest archive of the `--carry` directory."""
     sent: str = ""
@@ -110,7 +110,7 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     node: str = ""
     """The node that runs, has reserved or is being offered the job."""
     epoch: int = 0
-    """The assigned node's lease epoch when it claimed the job."""
+    """The assigned node's `NodeRow.epoch` when it claimed the job."""
     fence: int = 0
     """The fencing token: incremented when a node claims the job, to invalidate older attempts."""
     pid: int = 0
@@ -118,7 +118,7 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     grants: tuple[str, ...] = ()
     """IDs of unused credit reservations that will pay for attempts on other nodes."""
     lives: tuple[RemoteAttempt, ...] = ()
-    """Remote attempts that have not been paid for."""
+    """Runs of the job on other nodes that its `home` node has not paid for yet."""
     refused: tuple[str, ...] = ()
     """Nodes that did not accept the job."""
     ending: str = ""
@@ -126,7 +126,9 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     reason: str = ""
     """Why the job is waiting or was rejected."""
     usage: JobUsage = NO_USAGE
-    """The usage that the next attempt starts from: exact after an attempt has ended, an upper
-    bound while one with a lifetime limit runs."""
+    """The job's cumulative usage, which carries over to its next restart.
+
+    Exact after the job exits; an upper bound while a job with a lifetime limit is running.
+    """
     checkpoint: tuple[int, int] = (0, 0)
     """The fencing token and version of the last checkpoint written to `usage`."""

@@ -1,4 +1,4 @@
-"""A node's cached view of cluster state and its local job attempts."""
+"""A node's cached view of cluster state and of the jobs that it runs."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ CLOCK_STEP_MS_MAX: Final = 1_000
 The limit prevents a suspend of this node from making its peers appear unresponsive.
 """
 WITHDRAWN_MAX: Final = 1_000
-"""Maximum withdrawn job IDs retained. The oldest is evicted first."""
+"""Maximum number of failed submissions' job IDs to retain. The oldest is evicted first."""
 
 
 class LocalAttempt:
-    """A job attempt on this node.
+    """One run of a cluster job on this node. Each restart is a new attempt.
 
     Args:
         job: the job ID.
@@ -40,7 +40,7 @@ class LocalAttempt:
         self.is_final = False
         """Whether the job must not be retried, for example after a kill or permanent error."""
         self.epoch = epoch
-        """The attempt is paused unless the node holds a lease for this epoch."""
+        """The job is paused unless the node holds a cluster lease with this generation number."""
         self.is_stopping = False
         self.seen_ms: int | None = None
         """When the reconciler first saw the attempt running."""
@@ -48,7 +48,7 @@ class LocalAttempt:
         """The destination node of a pending migration."""
 
     def is_for(self, row: JobRow) -> bool:
-        """Returns whether this is the row's current attempt."""
+        """Returns whether this is the latest run of the job that `row` describes."""
         return (self.id, self.fence) == (row.id, row.fence)
 
 
@@ -57,11 +57,11 @@ class NameClaim(NamedTuple):
 
     node: str
     revision: int
-    """The revision of the node row that first listed the name."""
+    """The store revision at which the node first published the name."""
 
 
 class ObservedRevision(NamedTuple):
-    """A row's last observed revision and when it was received."""
+    """The last observed revision of a record in the cluster store, and when it was received."""
 
     revision: int
     at_ms: int
@@ -78,7 +78,7 @@ def is_newer(row: JobRow, other: JobRow | None) -> bool:
 
 
 class ClusterState:
-    """Caches cluster rows and tracks local attempts.
+    """Caches the node and job records (rows) of the cluster store, and tracks local jobs.
 
     Attributes:
         name: this node's name.
@@ -110,7 +110,7 @@ class ClusterState:
         """Elapsed time in which this node was awake and could receive heartbeats."""
 
     def on_job_update(self, name: str, row: JobRow | None, revision: int, now_ms: int) -> None:
-        """Applies a job row update from the store; None means that the row was deleted."""
+        """Updates a job's cached state from the store; None means that the job was deleted."""
         seen = self._job_revisions.get(name)
         if seen is not None and seen.revision >= revision:
             return
@@ -146,11 +146,11 @@ class ClusterState:
         return bool(self._dirty)
 
     def revision_of(self, name: str) -> int:
-        """Returns the last observed revision of a job's row."""
+        """Returns the store revision at which a job was last seen to change."""
         return self._job_revisions[name].revision
 
     def amend(self, name: str, id: str, change: Amendment) -> None:  # noqa: A002
-        """Queues an update to a job's row, which is reapplied after write conflicts."""
+        """Queues an update to a job's stored state; it is reapplied after write conflicts."""
         self._amendments.setdefault(name, []).append(
             lambda row: change(row) if row.id == id else row
         )

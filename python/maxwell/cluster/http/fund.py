@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.http.engine_client import EngineClient
 
 CONFIRM_TIMEOUT_S: Final = 10.0
-"""A top-up is refunded if it does not appear in the job's row within this time."""
+"""Added funds are refunded if the cluster store does not record them within this time."""
 _process_decoder: Final = msgspec.json.Decoder(api.Process)
 
 
@@ -48,9 +48,9 @@ class JobFunding:
         row = self._member.reconciler.with_local_state(row)
         if row.state != "running":
             raise NodeError(
-                f"{row.name!r} does not run",
+                f"job {row.name!r} is not running",
                 code="MX2002",
-                hint=f"`maxwell why {row.name}` says how it stands",
+                hint=f"run `maxwell why {row.name}` for details",
             )
         if row.node == row.home:
             return await self._credit_local(row.name, credits)
@@ -66,18 +66,20 @@ class JobFunding:
         if not self._is_recorded(row, top_up):
             await self._member.billing.release(top_up.grant)
             if self._has_attempt_ended(row):
-                raise NodeError(f"{row.name!r} does not run there any more", code="MX2002")
-            raise cluster_timeout_error(f"{row.name!r} was given nothing")
+                raise NodeError(
+                    f"job {row.name!r} is no longer running on node {row.node}", code="MX2002"
+                )
+            raise cluster_timeout_error(f"{row.name!r} was not funded")
         return await self._post_to_peer(row.node, f"{row.name}/give", top_up)
 
-    async def apply_top_up(self, name: str, gift: TopUp) -> api.Process:
-        """Adds credits to a local job once its row shows that the paying node reserved them."""
+    async def apply_top_up(self, name: str, top_up: TopUp) -> api.Process:
+        """Adds credits to a local job once the cluster store shows that they are reserved."""
         row = self._member.reconciler.jobs.get(name)
         if row is None or not await self._member.wait_until(
-            lambda: self._is_recorded(row, gift), timeout_s=CONFIRM_TIMEOUT_S
+            lambda: self._is_recorded(row, top_up), timeout_s=CONFIRM_TIMEOUT_S
         ):
-            raise NodeError(f"{name!r} does not run here", code="MX2002")
-        return await self._credit_local(name, gift.credits)
+            raise NodeError(f"job {name!r} is not running on this node", code="MX2002")
+        return await self._credit_local(name, top_up.credits)
 
     async def _credit_local(self, name: str, credits: int) -> api.Process:
         return (
@@ -89,7 +91,7 @@ class JobFunding:
         return current is not None and any(top_up in attempt.gifts for attempt in current.lives)
 
     def _has_attempt_ended(self, row: JobRow) -> bool:
-        """Returns whether the attempt being topped up has ended."""
+        """Returns whether the remote run of the job that `row` describes has ended."""
         current = self._member.reconciler.jobs.get(row.name)
         return current is None or all(attempt.fence != row.fence for attempt in current.lives)
 
@@ -101,7 +103,7 @@ class JobFunding:
 
 
 def _with_top_up(row: JobRow, fence: int, top_up: TopUp) -> JobRow:
-    """Returns the row with a top-up added to the unpaid attempt with token `fence`, if any."""
+    """Returns the job's state with `top_up` added to the unpaid run identified by `fence`."""
     attempts = tuple(
         replace(attempt, gifts=(*attempt.gifts, top_up))
         if attempt.fence == fence and top_up not in attempt.gifts

@@ -46,9 +46,9 @@ class LocalHandlers(Handlers):
     name = ""
 
     async def _process_response(
-        self, verb: messages.GetProcess | messages.Kill | messages.Give | messages.Rebid
+        self, operation: messages.GetProcess | messages.Kill | messages.Give | messages.Rebid
     ) -> Response:
-        found = (await self._engine.request(verb, messages.ProcessList)).processes[0]
+        found = (await self._engine.request(operation, messages.ProcessList)).processes[0]
         return json_response(replace(found, node=self.name))
 
 
@@ -111,13 +111,13 @@ class ClusterHandlers(LocalHandlers):
         return replace(process, node=node)
 
     async def _process_response(
-        self, verb: messages.GetProcess | messages.Kill | messages.Give | messages.Rebid
+        self, operation: messages.GetProcess | messages.Kill | messages.Give | messages.Rebid
     ) -> Response:
-        found = (await self._engine.request(verb, messages.ProcessList)).processes[0]
+        found = (await self._engine.request(operation, messages.ProcessList)).processes[0]
         return json_response(self._with_job_details(found, self.name))
 
     def _is_current(self, process: api.Process, node: str) -> bool:
-        """Returns False for exited attempts that a newer attempt has superseded."""
+        """Returns False for an exited process whose job has since restarted or moved."""
         row = self._member.jobs.get(process.name)
         is_present = row is None or (row.node, row.pid) == (node, process.pid)
         return is_present or process.outcome is None
@@ -227,8 +227,8 @@ class ClusterHandlers(LocalHandlers):
         if found is None:
             return await super().fund(request)
         raise NodeError(
-            f"{name!r} is bound to node {found.node}, whose accounts pay for it",
-            hint="ask that node",
+            f"cannot fund process {name!r} from this node: its account is on node {found.node}",
+            hint="select that node with --node or MAXWELL_NODE",
         )
 
     async def bid(self, request: Request) -> Response:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.member import Member
 
 REGISTER_TIMEOUT_S: Final = 20.0
-"""A submission is rejected if its row is not confirmed within this time."""
+"""A submission is rejected if the cluster store does not confirm it within this time."""
 WRITE_RETRY_S: Final = 1.0
 """Delay before retrying an unconfirmed write."""
 NAMES_MAX: Final = 10_000
@@ -27,9 +27,9 @@ NAMES_MAX: Final = 10_000
 def cluster_timeout_error(detail: str) -> NodeError:
     """Returns the error for an operation that the cluster did not confirm."""
     return NodeError(
-        f"the cluster does not answer: {detail}",
+        f"cluster request timed out: {detail}",
         code="MX2030",
-        hint="is its NATS server running? Try again when it is",
+        hint="check that the NATS server is running, then try again",
     )
 
 
@@ -40,7 +40,7 @@ def candidate_names(stem: str) -> Iterator[str]:
 
 
 class JobRegistration:
-    """Creates the rows of new jobs.
+    """Adds new jobs to the cluster store.
 
     Args:
         member: the local cluster member.

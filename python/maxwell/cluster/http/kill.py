@@ -57,7 +57,9 @@ class JobKiller:
             return Response(response.body, media_type=JSON_TYPE)
         if row.state == "ended":
             raise NodeError(
-                f"{row.name!r} has ended", code="MX2002", hint=f"`maxwell why {row.name}` says why"
+                f"process {row.name!r} has exited",
+                code="MX2002",
+                hint=f"run `maxwell why {row.name}` for details",
             )
         return await self._mark_killed(row, reason)
 
@@ -77,7 +79,7 @@ class JobKiller:
             try:
                 await member.write(WriteJob(ended_row, reconciler.revision_of(row.name)))
             except NodeError as error:
-                error.message += f": {row.name!r} has not ended"
+                error.message += f": {row.name!r} was not killed"
                 raise
             await member.wait_until(
                 lambda: reconciler.jobs.get(row.name) is not row, timeout_s=WRITE_RETRY_S
@@ -87,4 +89,4 @@ class JobKiller:
                 return json_response(exit_record if current is None else process_of(current))
             if current is not row:
                 return await self.kill(current, reason)  # The row changed concurrently.
-        raise cluster_timeout_error(f"{row.name!r} has not ended")
+        raise cluster_timeout_error(f"{row.name!r} was not killed")

@@ -40,7 +40,7 @@ class JobLocator:
         self.peers: Final = PeerProcesses(member)
 
     async def job(self, request: Request) -> JobRow | None:
-        """Returns the requested job's row, or None if the name is not a cluster job."""
+        """Returns the requested job's state, or None if the name is not a cluster job."""
         name: str = request.path_params["name"]
         row = None if REQUEST_GRANT.get() else self._member.jobs.get(name)
         if row is not None and row.state == "ended" and await self.peers.has_live_process(name):
@@ -71,7 +71,7 @@ class JobLocator:
     async def route_to_owner(
         self, request: Request, local_handler: Callable[[Request], Awaitable[Response]]
     ) -> Response:
-        """Forwards a request to a pinned process's node, or serves it with `local_handler`."""
+        """Forwards a request to the peer that has the process, or calls `local_handler`."""
         name: str = request.path_params["name"]
         local = None if REQUEST_GRANT.get() else await self.local_process(name)
         if REQUEST_GRANT.get() or (local is not None and local.outcome is None):

@@ -67,14 +67,14 @@ class NodeHandlers:
         local_name = self._member.name
         if self._member.reconciler.has_name_conflict:
             raise NodeError(
-                f"another node is called {local_name}, and this one takes no part in the cluster",
+                f"this node has not joined the cluster: node name {local_name} is already in use",
                 code="MX2030",
-                hint="`maxwell up --as NAME` gives it another name",
+                hint="choose another name with `maxwell up --as NAME`",
             )
         node = self._member.reconciler.nodes.get(name)
         if node is None or not node.is_up:
             raise NodeError(
-                f"no node {name!r} is up",
+                f"node {name!r} is unknown or down",
                 code="MX2002",
                 hint=choices_hint(name, sorted(self._member.reconciler.nodes)),
             )

@@ -62,16 +62,16 @@ class PeerHandlers:
         ]
 
     async def pay(self, request: Request) -> Response:
-        """Pays for a remote attempt of a job that was submitted to this node."""
+        """Pays a peer for running a job that was submitted to this node."""
         await self._member.billing.pay(await read_json_body(request, Bill))
         return Response(status_code=204)
 
     async def job(self, request: Request) -> Response:
-        """Returns a job's row, including unpublished local state."""
+        """Returns a job's state, including local changes that are not yet published."""
         reconciler = self._member.reconciler
         row = reconciler.jobs.get(request.path_params["name"])
         if row is None:
-            raise NodeError("there is no such job", code="MX2002")
+            raise NodeError(f"job {request.path_params['name']!r} not found", code="MX2002")
         return json_response(reconciler.with_local_state(row))
 
     async def kill(self, request: Request) -> Response:
@@ -86,7 +86,7 @@ class PeerHandlers:
         top_up = await read_json_body(request, TopUp)
         row = self._member.reconciler.jobs.get(name)
         if row is None:
-            raise NodeError("there is no such job", code="MX2002")
+            raise NodeError(f"job {name!r} not found", code="MX2002")
         return json_response(await self._funding.fund(row, top_up.credits))
 
     async def give(self, request: Request) -> Response:
@@ -126,4 +126,4 @@ class PeerHandlers:
 
 
 def _missing() -> NodeError:
-    return NodeError("this node does not have the file", code="MX2032")
+    return NodeError("file not found on this node", code="MX2032")

@@ -1,4 +1,4 @@
-"""Looks up processes that are pinned to other nodes and so have no job row."""
+"""Looks up processes that can run only on one peer, and so are not stored as cluster jobs."""
 
 from __future__ import annotations
 
@@ -44,9 +44,9 @@ class PeerProcesses:
         return min(found, key=lambda process: process.outcome is not None, default=None)
 
     async def has_live_process(self, name: str) -> bool:
-        """Returns whether a live pinned process on a peer has this name.
+        """Returns whether an active node-local process on a peer has this name.
 
-        Only peers with too many names to list in their rows are queried.
+        Only peers with too many names to publish in their heartbeats are queried.
         """
         reconciler = self._member.reconciler
         claim = reconciler.name_claims.get(name)

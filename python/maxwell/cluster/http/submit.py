@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 PLACEMENT_TIMEOUT_S: Final = 10.0
 """Maximum time that a submission waits for its job to start before returning."""
 SPEC_BYTES_MAX: Final = 256 << 10
-"""Maximum job spec size. Every node caches the spec, and its row must also fit the result."""
+"""Maximum job spec size. Every node caches specs, and each is stored with its job's result."""
 STEMS_MAX: Final = 1_024
 """Maximum number of base names whose last generated suffix is cached."""
 
@@ -98,9 +98,9 @@ class SubmissionRouter:
         )
         if len(row.work) > SPEC_BYTES_MAX:
             raise ConfigError(
-                f"{row.name}: its words and variables are longer than {SPEC_BYTES_MAX >> 10} KiB",
+                f"job {row.name!r}: arguments and environment exceed {SPEC_BYTES_MAX >> 10} KiB",
                 code="MX1006",
-                hint="hand long input in with --input FILE",
+                hint="pass large input with --input FILE",
             )
         self._member.local_jobs.parsed[id_] = parsed
         try:

@@ -1,4 +1,4 @@
-"""Journals local job attempts so that a restarted API process can adopt them."""
+"""Records which cluster jobs run on this node, so that a restarted API process can adopt them."""
 
 from __future__ import annotations
 
@@ -45,11 +45,11 @@ class AttemptJournal:
         self._compact()
 
     def record_start(self, name: str, job: str, fence: int) -> None:
-        """Records an attempt. Call this before starting it."""
+        """Records a run of a job. Call before starting its process."""
         self._append(_JournalRecord(name, job, fence))
 
     def record_exit(self, name: str) -> None:
-        """Records that an attempt has ended."""
+        """Records that a job's local process has exited."""
         if name in self.active and not self._file.closed:
             self._append(_JournalRecord(name))
 

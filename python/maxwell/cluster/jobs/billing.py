@@ -30,14 +30,14 @@ HOLDER: Final = "cluster"
 
 
 class Bill(msgspec.Struct, frozen=True):
-    """A charge that the executing node sends to a job's home node."""
+    """A charge sent by the node that ran a job to the node that it was submitted to."""
 
     grant: str
     credits: int
 
 
 class RemoteBilling:
-    """Reserves energy for remote attempts, and sends and pays their bills."""
+    """Reserves energy for jobs that run on other nodes, and sends and pays their bills."""
 
     def __init__(self, member: MemberContext, engine: EngineClient) -> None:
         self._member = member
@@ -62,11 +62,11 @@ class RemoteBilling:
         names = [item.name for item in listing]
         if account not in names:
             raise NodeError(
-                f"no account {account!r}", code="MX2002", hint=choices_hint(account, names)
+                f"account {account!r} not found", code="MX2002", hint=choices_hint(account, names)
             )
 
     async def reserve(self, account: str, credits: int) -> str:
-        """Reserves energy for one attempt and returns the grant ID.
+        """Reserves energy for one run of a job on another node, and returns the grant ID.
 
         Raises:
             InsufficientEnergy: MX1301 if the account balance is too low.
@@ -86,7 +86,7 @@ class RemoteBilling:
         await self._engine.request(messages.Settle(bill.grant, bill.credits), messages.GrantList)
 
     async def bill(self, row: JobRow, credits: int) -> None:
-        """Bills the home node for a finished attempt. The billing loop retries failures."""
+        """Bills the node that submitted a job for a finished run. `poll` retries failures."""
         for attempt in row.lives:
             if attempt.fence == row.fence:
                 await self._send(row, attempt, credits)
@@ -147,7 +147,7 @@ class RemoteBilling:
                 await self._send(row, attempt, 0 if process is None else process.paid_credits)
 
     async def _maintain_reservation(self, row: JobRow) -> None:
-        """Reserves energy for a job's next attempt, or refunds unused grants once it ends."""
+        """Reserves energy for a job's next run, or refunds unused reservations once it ends."""
         reconciler = self._member.reconciler
         next_grant = self._next_grants.get(row.id, "")
         if row.state == "ended":
@@ -178,7 +178,7 @@ def _remove_attempt(attempt: RemoteAttempt) -> Amendment:
 
 def _add_grant(grant: str) -> Amendment:
     def change(row: JobRow) -> JobRow:
-        used = (*row.grants, *(life.grant for life in row.lives))
+        used = (*row.grants, *(attempt.grant for attempt in row.lives))
         return row if grant in used or row.grants else replace(row, grants=(grant,))
 
     return change

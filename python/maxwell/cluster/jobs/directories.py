@@ -51,23 +51,25 @@ class JobDirectories:
         self._undelivered = root / "undelivered"
         self._uploads = uploads
 
-    def pack(self, folder: Path) -> PackedDirectory:
+    def pack(self, directory: Path) -> PackedDirectory:
         """Archives a submitted directory.
 
         Raises:
             ConfigError: MX2022 if it is too large or the disk is full, MX1101 if it is unreadable.
         """
         try:
-            if is_larger_than(folder, FILE_BYTES_MAX, self._root.parent.stat()):
+            if is_larger_than(directory, FILE_BYTES_MAX, self._root.parent.stat()):
                 raise ConfigError(
-                    f"{folder} exceeds the --carry limit of {size_text(FILE_BYTES_MAX)}",
+                    f"{directory} exceeds the --carry limit of {size_text(FILE_BYTES_MAX)}",
                     code="MX2022",
                     hint="choose a smaller directory with --folder",
                 )
-            digest, skipped = self._archive(folder)
+            digest, skipped = self._archive(directory)
         except OSError as error:
             code = "MX2022" if error.errno in (errno.ENOSPC, errno.EDQUOT) else "MX1101"
-            raise ConfigError(f"cannot pack {folder}: {error.strerror}", code=code) from error
+            raise ConfigError(
+                f"failed to archive {directory}: {error.strerror}", code=code
+            ) from error
         return PackedDirectory(digest, skipped.warnings("not sent with the job"))
 
     def unpack(self, digest: str, name: str) -> Path:
@@ -84,11 +86,13 @@ class JobDirectories:
             extract_all(source, directory)
         except (OSError, tarfile.TarError) as error:
             self.remove(name)
-            raise NodeError(f"cannot unpack the job's directory: {error}", code="MX2035") from error
+            raise NodeError(
+                f"failed to unpack the job's directory: {error}", code="MX2035"
+            ) from error
         return directory
 
     def save(self, name: str) -> PackedDirectory:
-        """Archives a working directory after an attempt. The digest is empty on failure."""
+        """Archives an exited job's working directory. The digest is empty on failure."""
         directory = self._root / name
         try:
             digest, skipped = self._archive(directory)

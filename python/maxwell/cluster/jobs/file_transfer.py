@@ -55,12 +55,12 @@ class JobFiles:
         self._uploads = uploads
         self._download_locks: dict[str, asyncio.Lock] = {}
         self._pinned: set[tuple[str, str]] = set()
-        """The ID and current archive of each job whose files are pinned."""
+        """The ID and current archive digest of each job whose files are protected from expiry."""
         self._written_back: set[str] = set()
-        """IDs of jobs whose write-back is done but not yet recorded in their rows."""
+        """IDs of jobs whose results are written back, until the cluster store records that."""
 
     async def fetch(self, digests: Iterable[str], *, verify: bool = False) -> None:
-        """Downloads the files that this node lacks, and pins all of them.
+        """Downloads the files that this node lacks, and protects all of them from expiry.
 
         Args:
             digests: the files.
@@ -193,7 +193,8 @@ class JobFiles:
             raise NodeError(
                 f"no reachable node has the job's file with SHA-256 {digest}",
                 code=UNREACHABLE,
-                hint=f"it may be on an unreachable node: {', '.join(sorted(unreachable))}",
+                hint="check these unreachable nodes, which may have the file: "
+                f"{', '.join(sorted(unreachable))}",
             )
         raise NodeError(
             f"the job's file with SHA-256 {digest} is missing or corrupt on every node",

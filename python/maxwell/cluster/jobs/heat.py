@@ -110,7 +110,7 @@ class ThermalMigration:
         if cpu is None:
             raise ConfigError(
                 "this node has no simulated sensor",
-                hint='`[heat]` with `sensor = "simulated"` in its file gives it one',
+                hint='set `sensor = "simulated"` under `[heat]` in the node configuration file',
             )
         cpu.fail_fan()
 

@@ -51,8 +51,7 @@ _encode: Final = msgspec.json.Encoder().encode
 class LocalJobs:
     """Starts, monitors and stops the jobs assigned to this node.
 
-    Active attempts are journaled to the file `lives`, so that a restarted API process can adopt
-    them.
+    Active attempts are journaled to `journal_path`, so that a restarted API process can adopt them.
     """
 
     def __init__(
@@ -61,7 +60,7 @@ class LocalJobs:
         engine: EngineClient,
         *,
         uploads: UploadStore,
-        lives: Path,
+        journal_path: Path,
     ) -> None:
         self._member = member
         self._reconciler = member.reconciler
@@ -78,7 +77,7 @@ class LocalJobs:
         """Jobs that may have a working directory on this node."""
         self._failing_since_s: dict[str, float] = {}
         """When this node first failed to prepare each job, by job ID."""
-        self._attempts = AttemptJournal(lives)
+        self._attempts = AttemptJournal(journal_path)
         self.parsed: dict[str, messages.Submit] = {}
         """Parsed submissions in progress, cached by job ID."""
         self.killed: set[str] = set()
@@ -86,7 +85,7 @@ class LocalJobs:
         engine.on_checkpoint = lambda sent: self._spawn(store_checkpoint(member, engine, sent))
 
     def adopt(self) -> None:
-        """Reattaches to attempts started before the API process restarted."""
+        """Resumes monitoring the jobs that were started before the API process restarted."""
         for name, (job, fence) in self._attempts.active.items():
             self._reconciler.adopt(name, job, fence)
             self._unpacked.add(name)
@@ -147,7 +146,7 @@ class LocalJobs:
         task.add_done_callback(self._tasks.discard)
 
     async def _supervise(self, name: str, fence: int, attempt: Awaitable[None]) -> None:
-        """Runs one attempt of a job; an unexpected error ends the job with a reason."""
+        """Awaits one run of a job, and fails the job if an unexpected error occurs."""
         try:
             await attempt
         except Exception as cause:
@@ -204,7 +203,7 @@ class LocalJobs:
             job: since_s for job, since_s in self._failing_since_s.items() if job in unstarted
         }
         if row.id not in self._failing_since_s:
-            log(f"cannot start job {row.name}: {error.message}")
+            log(f"failed to start job {row.name}: {error.message}")
             self._failing_since_s[row.id] = time.monotonic()
         if time.monotonic() - self._failing_since_s[row.id] >= START_RETRY_S:
             return False
@@ -212,7 +211,7 @@ class LocalJobs:
         return error.code == UNREACHABLE or bool(available - {row.node, *row.refused})
 
     async def _start_attempt(self, row: JobRow, work: api.Submission) -> ProcessWatch:
-        """Fetches a job's files, starts an attempt and returns a watch on its process."""
+        """Fetches a job's files, starts its process and subscribes to the process's events."""
         await self._member.files.fetch(work.files.values())
         settings = _process_settings(row, work)
         if row.folder:
@@ -234,7 +233,7 @@ class LocalJobs:
         return await self._engine.submit(request)
 
     async def _monitor(self, name: str, fence: int, watch: ProcessWatch) -> None:
-        """Waits for an attempt to exit, then saves its results, bills it and cleans up."""
+        """Waits for a job's process to exit, then saves its results, bills it and cleans up."""
         self._reconciler.on_started(name, fence, watch.process.pid)
         self._member.wake()
         if (name, fence) in self._stopping:
@@ -267,7 +266,7 @@ class LocalJobs:
         )
 
     async def _clean_up(self, name: str, fence: int) -> None:
-        """Removes the working directory and the local records of an attempt."""
+        """Removes the working directory and local records of one run of a job."""
         with log_errors(f"cleaning up job {name}"):
             if name in self._unpacked:
                 self._unpacked.discard(name)
@@ -280,7 +279,7 @@ class LocalJobs:
             self._attempts.record_exit(name)
 
     async def _save_directory(self, row: JobRow) -> None:
-        """Saves a job's directory for its next attempt, and copies it to the job's home node."""
+        """Archives a job's directory for a restart, and copies it to the submitting node."""
         self._unpacked.add(row.name)
         saved = await asyncio.to_thread(
             self._member.directories.save, _directory_name(row.name, row.fence)
@@ -292,7 +291,7 @@ class LocalJobs:
                 await self._member.files.replicate_to(row.home, [saved.digest])
 
     async def _kill(self, name: str, fence: int, reason: str) -> None:
-        """Asks the engine to kill an attempt; `_monitor` handles the exit."""
+        """Asks the engine to kill a job's process; `_monitor` handles the exit."""
         self._stopping.add((name, fence))  # The attempt may not have started yet.
         with suppress(MaxwellError):
             await self._engine.request(messages.Kill(name, reason), messages.ProcessList)
@@ -308,7 +307,7 @@ class LocalJobs:
 
 
 def _directory_name(name: str, fence: int) -> str:
-    """Returns the name of an attempt's working directory."""
+    """Returns the working directory name for one run of a job."""
     return f"{name}.{fence}"
 
 

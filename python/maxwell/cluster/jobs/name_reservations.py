@@ -19,12 +19,12 @@ if TYPE_CHECKING:
     from maxwell.daemon.http.engine_client import EngineClient
 
 PINNED_NAMES_MAX: Final = 64
-"""Maximum names in a node's row. Above this, peers query the node instead."""
+"""Maximum number of process names in a heartbeat. Above this, peers query the node instead."""
 PUBLISH_TIMEOUT_S: Final = 3.0
 
 
 class PinnedProcesses:
-    """Tracks pinned processes and publishes their names to the cluster."""
+    """Tracks processes that can run only on this node, and publishes their names to peers."""
 
     def __init__(self, member: MemberContext, engine: EngineClient) -> None:
         self._member = member

@@ -86,5 +86,5 @@ def carried_directory(submission: Submission) -> Path | None:
         return None
     path = os.path.realpath(Path(submission.folder, str(submission.process.get("folder", ""))))
     if encodable(path) != path:
-        raise ConfigError(f"--carry needs a directory whose path is UTF-8: {path!r}")
+        raise ConfigError(f"--carry requires a directory whose path is valid UTF-8: {path!r}")
     return Path(path)

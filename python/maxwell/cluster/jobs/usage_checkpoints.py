@@ -1,4 +1,4 @@
-"""Writes the usage checkpoints that the daemon sends into job rows."""
+"""Replicates the usage of running jobs to the cluster store."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ TIMEOUT_S: Final = 10.0
 async def store_checkpoint(
     member: MemberContext, engine: EngineClient, checkpoint: messages.Checkpoint
 ) -> None:
-    """Writes a job's usage checkpoint to its row, then confirms the write to the engine.
+    """Writes a job's usage to the cluster store, then confirms the write to the engine.
 
     Does neither if a newer attempt of the job has replaced the local one.
     """

@@ -45,7 +45,7 @@ ROW_BYTES_MAX: Final = 512 << 10
 _CONSUMER_TTL_S: Final = 300.0
 """The server deletes a consumer that is inactive for this long."""
 STALL_CHECK_S: Final = 4.0
-"""Interval between checks for a stalled watch."""
+"""Interval between checks that the subscription to store updates has not stalled."""
 _WRONG_REVISION: Final = (10071, 10164)
 """Revision conflict codes. Clustered servers return the second during a concurrent write."""
 _FULL: Final = (10002, 10023, 10028, 10047, 10077)
@@ -113,7 +113,7 @@ _job_decoder: Final = msgspec.json.Decoder(JobRow)
 
 
 def key_of(kind: str, name: str) -> str:
-    """Returns a row's key, escaping dots because NATS treats them as separators."""
+    """Returns the store key of a node or job, escaping dots, which NATS treats as separators."""
     return f"{kind}.{name.replace('.', '=')}"
 
 
@@ -198,14 +198,14 @@ class ClusterStore:
         except (TimeoutError, NatsError) as error:
             if isinstance(error, APIError) and error.err_code in _FULL:
                 raise NodeError(
-                    f"the cluster's NATS server has no room left ({error.description})",
+                    f"the cluster's NATS server is out of storage ({error.description})",
                     code="MX2034",
-                    hint="give its JetStream more: `max_file_store`, or a larger disk",
+                    hint="increase JetStream's `max_file_store`, or use a larger disk",
                 ) from error
             return None  # The outcome is unknown until the watch delivers the row.
 
     async def delete_job(self, name: str, last: int) -> None:
-        """Deletes a job's row if its revision is still `last`."""
+        """Deletes a job from the store if its revision is still `last`."""
         headers = {"KV-Operation": "DEL", "Nats-Expected-Last-Subject-Sequence": str(last)}
         with suppress(NatsError, asyncio.TimeoutError):  # The next cleanup retries.
             await self._js.publish(f"{SUBJECTS}{key_of('job', name)}", b"", headers=headers)
@@ -239,7 +239,7 @@ class ClusterStore:
                 await asyncio.sleep(1)
 
     async def _on_message(self, message: Any) -> None:  # noqa: ANN401 - untyped NATS message
-        """Handles a row update from the watch."""
+        """Handles a node or job update received from JetStream."""
         self._message_count += 1
         meta = message.metadata
         self._apply_update(message.subject[len(SUBJECTS) :], message.data, meta.sequence.stream)
@@ -285,7 +285,7 @@ class ClusterStore:
                 self._on_job(name.replace("=", "."), row, revision)
         except msgspec.DecodeError as error:
             # Skip rows written by another application or a newer version.
-            _log.warning("%s is no row of a cluster: %s", key, error)
+            _log.warning("ignoring invalid cluster record %s: %s", key, error)
 
 
 def _stream(replicas: int) -> StreamConfig:
@@ -345,9 +345,9 @@ async def connect(
         reason = last[0] if last else error
         if "authorization" in f"{type(reason).__name__} {reason}".lower():
             raise NodeError(
-                f"the NATS server at {redact_url(url)} does not take this node's user and password",
+                f"failed to authenticate with the NATS server at {redact_url(url)}",
                 code="MX2030",
-                hint="MAXWELL_JOIN=nats://USER:PASSWORD@HOST:PORT says them",
+                hint="set the user and password with MAXWELL_JOIN=nats://USER:PASSWORD@HOST:PORT",
             ) from error
         raise unreachable_error(url, str(reason) or type(reason).__name__) from error
     finally:
@@ -364,9 +364,9 @@ async def connect(
 def unreachable_error(url: str, reason: str) -> NodeError:
     """Returns the error for an unreachable NATS server, with credentials removed."""
     return NodeError(
-        f"no cluster answers at {redact_url(url)}: {reason}",
+        f"failed to connect to the cluster at {redact_url(url)}: {reason}",
         code="MX2030",
-        hint="is its NATS server running, with JetStream on?",
+        hint="check that the NATS server is running with JetStream enabled",
     )
 
 

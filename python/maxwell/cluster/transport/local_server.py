@@ -50,16 +50,18 @@ def find_server() -> Path:
     if custom:
         found = shutil.which(custom)
         if found is None:
-            raise ConfigError(f"{SERVER_VARIABLE}: no such program: {custom}")
+            raise ConfigError(f"{SERVER_VARIABLE}: program not found: {custom}")
         return Path(found)
-    hint = f"`{extra_command('cluster')}` adds one, and {SERVER_VARIABLE} names one of yours"
+    hint = (
+        f"install it with `{extra_command('cluster')}`, or set {SERVER_VARIABLE} to your own binary"
+    )
     try:
         files = distribution(PACKAGE).files or []
     except PackageNotFoundError as error:
-        raise ConfigError("no NATS server is here", hint=hint) from error
+        raise ConfigError("nats-server not found", hint=hint) from error
     paths = [Path(str(file.locate())) for file in files if file.name == "nats-server"]
     if not paths or not paths[0].is_file():
-        raise ConfigError("no NATS server is here", hint=hint)
+        raise ConfigError("nats-server not found", hint=hint)
     verify_checksum(paths[0])
     return paths[0]
 
@@ -74,9 +76,9 @@ def verify_checksum(path: Path) -> None:
         digest = hashlib.file_digest(file, "sha256").hexdigest()
     if digest not in DIGESTS:
         raise ConfigError(
-            f"not the NATS server that this version of Maxwell knows: {path}, SHA-256 {digest}",
+            f"checksum mismatch for the NATS server {path}: unexpected SHA-256 {digest}",
             code="MX2033",
-            hint=f"{SERVER_VARIABLE} names a server that you trust",
+            hint=f"set {SERVER_VARIABLE} to a server binary that you trust",
         )
 
 
@@ -147,9 +149,9 @@ class LocalServer:
                 output = (self._directory / "nats.log").read_text("utf-8", "replace").strip()
                 self.kill()
                 raise NodeError(
-                    f"the NATS server did not start: {output[-500:]}",
+                    f"the NATS server failed to start: {output[-500:]}",
                     code="MX2030",
-                    hint=f"its folder is {self._directory}",
+                    hint=f"check nats.log in {self._directory}",
                 )
             time.sleep(_POLL_INTERVAL_S)
         return self

@@ -135,9 +135,9 @@ class Relay:
             )
         except (TimeoutError, NatsError) as error:
             raise NodeError(
-                f"node {node} does not answer",
+                f"node {node} is not responding",
                 code="MX2031",
-                hint="`maxwell node ls` shows how all nodes stand",
+                hint="check its status with `maxwell node ls`",
             ) from error
         head = _response_decoder.decode(reply.data)
         if head.status >= requests.ERROR_STATUS_MIN:

@@ -27,15 +27,16 @@ def check_join(url: str, name: str) -> None:
             is_valid = False
         if not is_valid:
             raise ConfigError(
-                "--join: not the address of a NATS server",
-                hint="such as nats://host:4222, or tls://host:4222; several with commas between",
+                "--join: invalid NATS server URL",
+                hint="use nats://host:4222 or tls://host:4222; separate multiple URLs with commas",
             )
     if name and _NAME.fullmatch(name) is None:
         raise ConfigError(
-            f"--as: not a name: {name[:80]!r}",
-            hint="1 to 64 letters, digits, '_' or '-', first a letter or digit",
+            f"--as: invalid node name {name[:80]!r}",
+            hint="use 1 to 64 letters, digits, '_' or '-', starting with a letter or digit",
         )
     if find_spec("nats") is None:
         raise ConfigError(
-            "--join needs the extra `cluster`", hint=f"`{extra_command('cluster')}` adds it"
+            "--join requires the `cluster` extra",
+            hint=f"install it with `{extra_command('cluster')}`",
         )

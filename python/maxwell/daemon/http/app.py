@@ -90,11 +90,11 @@ class App:
         )
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        has_begun = False
+        response_started = False
 
         async def begin(message: Message) -> None:
-            nonlocal has_begun
-            has_begun = True
+            nonlocal response_started
+            response_started = True
             await send(message)
 
         # With `app` in the scope, Starlette raises 404 and 405 instead of responding itself.
@@ -102,7 +102,7 @@ class App:
         try:
             await self._router(scope, receive, begin)
         except Exception as error:
-            if has_begun:
+            if response_started:
                 raise  # Abort the connection so that the client detects the truncation.
             await _exception_response(error, scope)(scope, receive, send)
 
@@ -123,7 +123,9 @@ def _exception_response(error: Exception, scope: Scope) -> ASGIApp:
     if isinstance(error, HTTPException):
         request_line = f"{scope['method']} {scope['path'][:200]}"
         unknown = ConfigError(
-            f"not served: {request_line}", code="MX1001", hint="/openapi.json lists what is"
+            f"unknown endpoint: {request_line}",
+            code="MX1001",
+            hint="see /openapi.json for the available endpoints",
         )
         return error_response(unknown, error.status_code)
     if isinstance(error, UploadError):
@@ -178,10 +180,10 @@ class _RemoteServer(_Server):
     async def main_loop(self) -> None:
         """Accepts connections until the engine stops or the listener fails."""
 
-        def speaker() -> asyncio.Protocol:
+        def protocol_factory() -> asyncio.Protocol:
             return RequestTimeoutProtocol(self.config, self.server_state, self.lifespan.state)
 
-        tls_listener = TlsListener(self._listener, self._certificate, speaker)
+        tls_listener = TlsListener(self._listener, self._certificate, protocol_factory)
         accept_task = asyncio.create_task(tls_listener.serve_forever())
         shutdown_task = asyncio.create_task(super().main_loop())
         await asyncio.wait((accept_task, shutdown_task), return_when=asyncio.FIRST_COMPLETED)
@@ -213,7 +215,7 @@ async def serve(
         app = membership.app
     owners = socket.socket(fileno=setup.socket)
     for_owners, for_others = (
-        GrantAuthMiddleware(app, are_owners=are_owners) for are_owners in (True, False)
+        GrantAuthMiddleware(app, owner_only=owner_only) for owner_only in (True, False)
     )
     servers = [_Server(for_owners, engine, PeerAuthProtocol).serve([owners])]
     if setup.tcp is not None:

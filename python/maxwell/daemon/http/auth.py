@@ -65,20 +65,18 @@ class TokenAuthMiddleware:
         if not self._is_plain or not is_loopback(client):
             if scope["path"] == "/" and scope["method"] == "GET":
                 return Response(status_code=307, headers={"location": f"https://{host}/"})
-            hint = "write https:// in front of it"
+            hint = "use an https:// URL"
             if "authorization" in headers:
-                hint += "; others could read the token on its way: give the node a new one"
-            error = NodeError(
-                "this address speaks HTTPS, and was asked in plain HTTP", code="MX2021", hint=hint
-            )
+                hint += ", and rotate the node's token because it was sent unencrypted"
+            error = NodeError("plain HTTP request sent to an HTTPS port", code="MX2021", hint=hint)
             return error_response(error, 400)
         name, colon, port = host.rpartition(":")
         if (name if colon and port.isdecimal() else host).lower() in self._hosts:
             return None
         error = NodeError(
-            f"this node is not {host[:80]!r}",
+            f"invalid Host header {host[:80]!r}",
             code="MX2004",
-            hint="open it by its own address, which `maxwell up` prints",
+            hint="use the URL printed by `maxwell up`",
         )
         return error_response(error, 403)
 
@@ -96,16 +94,18 @@ class TokenAuthMiddleware:
             return (
                 None
                 if is_allowed
-                else error_response(_unauthorized_error("another page asks for this"), 403)
+                else error_response(_unauthorized_error("cross-origin request rejected"), 403)
             )
         if grant_of(headers):
             return None  # `GrantAuthMiddleware` validates grants.
         is_page = scope["path"] == "/" and scope["method"] == "GET"
         if is_page and _constant_time_equals(_token_of(scope["query_string"]), token):
             flags = "Path=/; HttpOnly; SameSite=Strict" + ("; Secure" if scheme == "https" else "")
-            given = f"{cookie}={token}; {flags}"
-            return Response(_LOGIN_PAGE, headers={"content-type": HTML_TYPE, "set-cookie": given})
-        error = _unauthorized_error("this node wants its token")
+            set_cookie = f"{cookie}={token}; {flags}"
+            return Response(
+                _LOGIN_PAGE, headers={"content-type": HTML_TYPE, "set-cookie": set_cookie}
+            )
+        error = _unauthorized_error("missing or invalid API token")
         if is_page:
             text = f"{error.message}\n{error.hint}\n"
             return Response(text, 401, headers={"content-type": TEXT_TYPE})

@@ -14,12 +14,12 @@ PORT: Final = 7654
 """The daemon's default TCP port."""
 BACKLOG: Final = 512
 WILDCARD_HOST: Final = "::"
-_EXAMPLE: Final = "such as 0.0.0.0:7654, [::]:7654, or 7654 for every address"
+_EXAMPLE: Final = "use an address such as 0.0.0.0:7654 or [::]:7654, or 7654 for all interfaces"
 _HOST: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,252}")
 
 
 class BindAddress(NamedTuple):
-    """A bind address."""
+    """The host and port that a listener binds to."""
 
     host: str
     port: int
@@ -48,7 +48,7 @@ def parse_bind_address(text: str) -> BindAddress:
     if text.isascii() and text.removeprefix(":").isdecimal():
         return BindAddress(WILDCARD_HOST, _port(text, text.removeprefix(":")))
     if "//" in text or "/" in text:
-        raise _invalid_address(text, "without https:// and without a path, such as 0.0.0.0:7654")
+        raise _invalid_address(text, "omit the scheme and path, as in 0.0.0.0:7654")
     host, colon, port = text.rpartition(":")
     if text.endswith("]") or not colon:
         host, port = text, str(PORT)
@@ -57,9 +57,7 @@ def parse_bind_address(text: str) -> BindAddress:
         if parse_ip(host) is None or ":" not in host:
             raise _invalid_address(text, _EXAMPLE)
     elif ":" in host:
-        raise _invalid_address(
-            text, f"an address with colons is written in brackets, as [::1]:{PORT}"
-        )
+        raise _invalid_address(text, f"enclose an IPv6 address in brackets, as in [::1]:{PORT}")
     elif _HOST.fullmatch(host) is None:
         raise _invalid_address(text, _EXAMPLE)
     return BindAddress("127.0.0.1" if host.lower() == "localhost" else host, _port(text, port))
@@ -95,7 +93,7 @@ def listen(bind_address: BindAddress) -> socket.socket:
             raise
     except OSError as error:
         raise ConfigError(
-            f"--http {bind_address}: cannot listen there: {error.strerror or error}",
+            f"--http: failed to listen on {bind_address}: {error.strerror or error}",
             hint=_bind_error_hint(error),
         ) from error
     return listening
@@ -109,18 +107,18 @@ def hostname() -> str:
 
 def _bind_error_hint(error: OSError) -> str:
     if isinstance(error, socket.gaierror) or error.errno == errno.EADDRNOTAVAIL:
-        return "name an address of this machine (`ip address` lists them), or a port alone for all"
+        return "use a local address (see `ip address`), or only a port for all interfaces"
     if error.errno == errno.EADDRINUSE:
-        return "another program has this port: take another one"
+        return "choose another port, or stop the program that is using this one"
     if error.errno == errno.EACCES:
-        return "ports below 1024 are the system's: take a higher one"
+        return "choose a higher port; ports below 1024 require privileges"
     return _EXAMPLE
 
 
 def _port(text: str, port: str) -> int:
     number = int(port) if port.isascii() and port.isdecimal() and len(port) < 6 else -1
     if not 0 <= number <= 65_535:
-        raise _invalid_address(text, "a port is a number up to 65535")
+        raise _invalid_address(text, "use a port from 0 to 65535")
     return number
 
 
@@ -130,4 +128,4 @@ def _is_wildcard(host: str) -> bool:
 
 
 def _invalid_address(text: str, hint: str) -> ConfigError:
-    return ConfigError(f"--http: not an address to listen at: {text[:80]!r}", hint=hint)
+    return ConfigError(f"--http: invalid listen address {text[:80]!r}", hint=hint)

@@ -35,7 +35,7 @@ class Certificate(NamedTuple):
     """Hex SHA-256 of a self-signed certificate; otherwise empty."""
 
 
-def self_signed_certificate(folder: Path, names: Sequence[str]) -> Certificate:
+def self_signed_certificate(directory: Path, names: Sequence[str]) -> Certificate:
     """Returns the state directory's self-signed certificate, generating it if missing.
 
     `names` become the subject alternative names, for clients that verify host names.
@@ -43,7 +43,7 @@ def self_signed_certificate(folder: Path, names: Sequence[str]) -> Certificate:
     Raises:
         ConfigError: MX1000 if the certificate is corrupt or cannot be written.
     """
-    path, key = folder / CERTIFICATE_FILE, folder / KEY_FILE
+    path, key = directory / CERTIFICATE_FILE, directory / KEY_FILE
     try:
         if not (path.exists() and key.exists()):
             _generate(path, key, names)
@@ -53,11 +53,11 @@ def self_signed_certificate(folder: Path, names: Sequence[str]) -> Certificate:
         digest = hashlib.sha256(ssl.PEM_cert_to_DER_cert(text)).hexdigest()
     except OSError as error:
         raise ConfigError(
-            f"the node's certificate cannot be kept: {folder}: {error.strerror}",
-            hint="free some space there, or name another folder with --state",
+            f"failed to load or create the TLS certificate in {directory}: {error.strerror}",
+            hint="check disk space and permissions, or choose another directory with --state",
         ) from error
     except ValueError as error:
-        raise _unusable(path, "it is damaged", _REGENERATE_HINT) from error
+        raise _unusable(path, "the file is corrupt", _REGENERATE_HINT) from error
     certificate = Certificate(str(path), str(key), digest)
     _check(certificate, _REGENERATE_HINT)
     return certificate
@@ -65,18 +65,21 @@ def self_signed_certificate(folder: Path, names: Sequence[str]) -> Certificate:
 
 def load_certificate(path: Path, key: Path) -> Certificate:
     """Validates a user-supplied certificate; raises `ConfigError` (MX1000) if unusable."""
-    given = Certificate(str(path.absolute()), str(key.absolute()))
+    certificate = Certificate(str(path.absolute()), str(key.absolute()))
     for file in (path, key):
         try:
             text = read_file(file, FILE_BYTES_MAX)
         except OSError as error:
-            hint = "whoever runs the node must be able to read it"
+            hint = "make the file readable by the user that runs the node"
             raise _unusable(file, error.strerror or str(error), hint) from error
         if b"ENCRYPTED" in text:
-            hint = f"`openssl pkey -in {file}` writes it without one; nobody is there to type it"
-            raise _unusable(file, "it is locked with a password", hint)
-    _check(given, "--tls-cert takes a certificate with its chain, and --tls-key its key, in PEM")
-    return given
+            hint = f"remove the password with `openssl pkey -in {file}`"
+            raise _unusable(file, "password-protected keys are not supported", hint)
+    _check(
+        certificate,
+        "pass a PEM certificate chain to --tls-cert and its PEM private key to --tls-key",
+    )
+    return certificate
 
 
 class ReloadingTlsContext:
@@ -104,7 +107,7 @@ class ReloadingTlsContext:
             )
         except OSError as error:
             # Keep the old certificate: the new one or its key may not be fully written yet.
-            return f"the new certificate cannot be used: {error}"
+            return f"failed to reload the TLS certificate: {error}"
         return None
 
     def _stat_files(self) -> list[tuple[int, int]]:
@@ -138,21 +141,22 @@ def _check(certificate: Certificate, hint: str) -> None:
     try:
         _context(certificate)
     except ssl.SSLError as error:
-        why = _CAUSES.get(error.reason or "", error.reason or "it is no certificate in PEM")
+        why = _CAUSES.get(error.reason or "", error.reason or "not a PEM certificate")
         raise _unusable(Path(certificate.path), why, hint) from error
 
 
 _REGENERATE_HINT: Final = (
-    f"remove {CERTIFICATE_FILE} and {KEY_FILE} for a new one; clients need its address"
+    f"delete {CERTIFICATE_FILE} and {KEY_FILE} to generate a new certificate, then give clients "
+    "the new URL"
 )
 _CAUSES: Final = {
-    "KEY_VALUES_MISMATCH": "the key belongs to another certificate",
-    "NO_START_LINE": "it is no certificate in PEM",
+    "KEY_VALUES_MISMATCH": "the private key does not match the certificate",
+    "NO_START_LINE": "not a PEM certificate",
 }
 
 
 def _unusable(path: Path, why: str, hint: str) -> ConfigError:
-    return ConfigError(f"the certificate cannot be used: {path}: {why}", hint=hint)
+    return ConfigError(f"failed to load the TLS certificate: {path}: {why}", hint=hint)
 
 
 def _generate(path: Path, key: Path, names: Sequence[str]) -> None:
@@ -164,7 +168,7 @@ def _generate(path: Path, key: Path, names: Sequence[str]) -> None:
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.x509.oid import ExtendedKeyUsageOID
 
-    def known(name: str) -> x509.GeneralName:
+    def general_name(name: str) -> x509.GeneralName:
         try:
             return x509.IPAddress(ip_address(name))
         except ValueError:
@@ -182,7 +186,9 @@ def _generate(path: Path, key: Path, names: Sequence[str]) -> None:
         # Allow for clock skew. A pinned certificate does not need to expire.
         .not_valid_before(datetime.now(UTC) - timedelta(days=2))
         .not_valid_after(datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC))
-        .add_extension(x509.SubjectAlternativeName([known(name) for name in names]), critical=False)
+        .add_extension(
+            x509.SubjectAlternativeName([general_name(name) for name in names]), critical=False
+        )
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)

@@ -142,25 +142,25 @@ class EngineClient:
         self.ended: Final = asyncio.Event()
         self._loop.add_reader(channel.fileno(), self._read)
 
-    async def request(self, verb: Operation, kind: type[R]) -> R:
+    async def request(self, operation: Operation, kind: type[R]) -> R:
         """Sends a request to the engine and waits for a response of type `kind`.
 
         Raises:
             MaxwellError: the engine rejected the request; carries the engine's error code.
             NodeError: MX2000 if the engine stopped before responding.
         """
-        return await self._request(verb, kind, lambda _: None)
+        return await self._request(operation, kind, lambda _: None)
 
-    async def submit(self, verb: Submit) -> ProcessWatch:
+    async def submit(self, operation: Submit) -> ProcessWatch:
         """Submits one named process and watches it from its first event.
 
         Raises:
             MaxwellError: the submission was rejected.
         """
-        name = verb.processes[0].name
+        name = operation.processes[0].name
         self._expected[name] = None
         try:
-            await self.request(verb, SubmitResult)
+            await self.request(operation, SubmitResult)
         except BaseException:
             watch = self._expected.pop(name, None)
             if watch is not None:
@@ -178,8 +178,8 @@ class EngineClient:
         # Register in the callback: the exit event may be read before this task resumes.
         watches: list[ProcessWatch] = []
 
-        def begin(answer: ProcessList) -> None:
-            watch = ProcessWatch(answer.processes[0])
+        def begin(response: ProcessList) -> None:
+            watch = ProcessWatch(response.processes[0])
             watches.append(watch)
             if not watch.has_ended:
                 self._watches.setdefault(watch.process.pid, set()).add(watch)
@@ -201,7 +201,7 @@ class EngineClient:
             self._watches.pop(pid, None)
 
     def subscribe(self, feed: EventQueue) -> None:
-        """Subscribes a feed to events until `unsubscribe` is called."""
+        """Delivers engine events to `feed` until `unsubscribe` is called."""
         self._feeds.add(feed)
         self._update_sampling(feed, on=True)
 
@@ -228,22 +228,22 @@ class EngineClient:
             feed.end()
 
     async def _request(
-        self, operation: Operation, kind: type[R], on_answer: Callable[[R], None]
+        self, operation: Operation, kind: type[R], on_response: Callable[[R], None]
     ) -> R:
-        """Sends a request. `on_answer` runs before any later engine message is handled."""
+        """Sends a request. `on_response` runs before any later engine message is handled."""
         if self.ended.is_set():
             raise engine_stopped_error()
         number = next(self._request_ids)
         waiting: asyncio.Future[Result] = self._loop.create_future()
 
-        def answer(result: Result) -> None:
+        def callback(result: Result) -> None:
             if waiting.done():
                 return
             if isinstance(result, kind):
-                on_answer(result)
+                on_response(result)
             waiting.set_result(result)
 
-        self._callbacks[number] = answer
+        self._callbacks[number] = callback
         self._waiting.add(waiting)
         self._put(RpcRequest(number, operation, REQUEST_GRANT.get()))
         try:
@@ -293,8 +293,8 @@ class EngineClient:
     def _on_message(self, message: EngineMessage) -> None:
         match message:
             case RpcResponse(number, result):
-                if (answer := self._callbacks.pop(number, None)) is not None:
-                    answer(result)
+                if (callback := self._callbacks.pop(number, None)) is not None:
+                    callback(result)
             case LogAppended(pid):
                 for watch in self._watches.get(pid, ()):
                     watch.wake()
@@ -327,4 +327,4 @@ class EngineClient:
 
 def engine_stopped_error() -> NodeError:
     """Returns the error for requests interrupted by the engine stopping."""
-    return NodeError("the node has ended", hint="`maxwell up` starts one")
+    return NodeError("the node has stopped", hint="start it with `maxwell up`")

@@ -51,12 +51,12 @@ def grant_of(headers: Headers) -> str:
 class GrantAuthMiddleware:
     """ASGI middleware that restricts requests with a grant and passes on all others.
 
-    `are_owners` is true if the listener admits only the node's owner.
+    `owner_only` is true if the listener admits only the node's owner.
     """
 
-    def __init__(self, app: ASGIApp, *, are_owners: bool) -> None:
+    def __init__(self, app: ASGIApp, *, owner_only: bool) -> None:
         self._app = app
-        self._are_owners = are_owners
+        self._owner_only = owner_only
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         text = grant_of(Headers(scope=scope)) if scope["type"] == "http" else ""
@@ -67,7 +67,7 @@ class GrantAuthMiddleware:
                 await error_response(error)(scope, receive, send)
                 return
             REQUEST_GRANT.set(text)
-            _IS_GRANT_ONLY.set(not self._are_owners)
+            _IS_GRANT_ONLY.set(not self._owner_only)
         await self._app(scope, receive, send)
 
     def _check(self, text: str, scope: Scope) -> None:
@@ -80,8 +80,8 @@ class GrantAuthMiddleware:
             or segments[2] not in _ALLOWED_RESOURCES
         ):
             raise GrantError(
-                "a grant runs processes, and does nothing else at a node",
-                hint="the node's owner can, without MAXWELL_GRANT",
+                "a grant only permits running and managing its own processes",
+                hint="run this as the node's owner, with MAXWELL_GRANT unset",
             )
         # Verify the signature here so that forged tokens cost the engine no time.
         read_grant(text, _mint_name())
@@ -102,14 +102,18 @@ def check_submission(body: Submission) -> None:
     """
     if not _IS_GRANT_ONLY.get():
         return
-    hint = "send a module along, or have the node's owner submit it"
+    hint = "upload a Wasm module, or ask the node's owner to submit the job"
     process = body.process
     if process is None or process.get("account", DEFAULT_ACCOUNT) != DEFAULT_ACCOUNT:
-        raise ConfigError("a grant pays for one process", code="MX1009", hint=hint)
+        raise ConfigError(
+            "a submission with a grant must have exactly one process and no account",
+            code="MX1009",
+            hint=hint,
+        )
     forbidden = sorted(process.keys() - _ALLOWED_PROCESS_KEYS)
     if forbidden:
         raise ConfigError(
-            f"with a grant alone, a process has no {', '.join(forbidden)} here",
+            f"settings not permitted when authenticating with a grant: {', '.join(forbidden)}",
             code="MX1009",
             hint=hint,
         )
@@ -117,7 +121,7 @@ def check_submission(body: Submission) -> None:
         name = process.get(key)
         if name is not None and name not in body.files and not str(name).startswith("samples:"):
             raise ConfigError(
-                f"with a grant alone, {key} is a file that was sent along",
+                f"{key} must be an uploaded file when authenticating with a grant",
                 code="MX1009",
                 hint=hint,
             )
@@ -132,15 +136,15 @@ def read_grant_terms(body: NewGrant) -> MakeGrant:
     lasts_s = parse_duration_ns(body.expires, what="expires") // 1_000_000_000
     if not energy_uj or not lasts_s:
         raise ConfigError(
-            f"{'expires' if energy_uj else 'energy'}: must be above zero",
+            f"{'expires' if energy_uj else 'energy'}: must be greater than zero",
             code="MX1006",
-            hint='such as "50 J" for "7 d"',
+            hint='use an energy such as "50 J" and an expiry such as "7 d"',
         )
     if NAME_PATTERN.fullmatch(body.holder) is None:
         raise ConfigError(
-            f"holder: not a name: {body.holder[:80]!r}",
+            f"holder: invalid name {body.holder[:80]!r}",
             code="MX1006",
-            hint="1 to 64 letters, digits, '.', '_' or '-', first a letter or digit",
+            hint="use 1 to 64 letters, digits, '.', '_' or '-', starting with a letter or digit",
         )
     cost = body.spend_max
     return MakeGrant(

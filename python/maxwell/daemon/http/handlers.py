@@ -111,8 +111,8 @@ class Handlers:
         )
 
     async def why(self, request: Request) -> Response:
-        verb = messages.Explain(_name(request), bill=_query(request, "why").flag("bill"))
-        result = await self._engine.request(verb, messages.Text)
+        operation = messages.Explain(_name(request), bill=_query(request, "why").flag("bill"))
+        result = await self._engine.request(operation, messages.Text)
         return Response(result.text, headers={"content-type": TEXT_TYPE})
 
     async def logs(self, request: Request) -> Response:
@@ -129,7 +129,7 @@ class Handlers:
             watch,
             log_path(self._logs, watch.process.pid),
             start=start if is_unfiltered else 0,
-            crowd=self._throttle if query.flag("follow") else None,
+            throttle=self._throttle if query.flag("follow") else None,
         )
         if not is_unfiltered:
             stream = None if stream_name is None else STREAMS[stream_name]
@@ -262,15 +262,17 @@ class Handlers:
         return page_response()
 
     async def _check_holder(self) -> None:
-        """Has the engine validate the client's grant, for requests handled in this process."""
+        """Validates the client's grant, if any, for a request that is not sent to the engine."""
         if REQUEST_GRANT.get():
             await self._engine.request(messages.ListGrants(), messages.GrantList)
 
     async def _process_response(
-        self, verb: messages.GetProcess | messages.Kill | messages.Give | messages.Rebid
+        self, operation: messages.GetProcess | messages.Kill | messages.Give | messages.Rebid
     ) -> Response:
         """Sends an engine request and responds with the resulting process status."""
-        return json_response((await self._engine.request(verb, messages.ProcessList)).processes[0])
+        return json_response(
+            (await self._engine.request(operation, messages.ProcessList)).processes[0]
+        )
 
 
 async def _final_status(watch: ProcessWatch) -> AsyncIterator[bytes]:

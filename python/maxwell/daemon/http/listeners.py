@@ -51,8 +51,8 @@ class Listeners:
             and bind_address.includes_loopback
         )
 
-    def open(self, folder: Path) -> None:
-        """Starts listening. A self-signed certificate is stored in `folder` if needed.
+    def open(self, directory: Path) -> None:
+        """Starts listening. A self-signed certificate is stored in `directory` if needed.
 
         Raises:
             ConfigError: MX1000 if a port is in use or the certificate is unusable.
@@ -62,7 +62,7 @@ class Listeners:
                 names = {hostname(), "localhost", "127.0.0.1", "::1"}
                 if not self._bind_address.is_wildcard:
                     names.add(self._bind_address.host)
-                self.certificate = self_signed_certificate(folder, sorted(names))
+                self.certificate = self_signed_certificate(directory, sorted(names))
             else:
                 self.certificate = load_certificate(*self._files)
             self.remote = listen(self._bind_address)
@@ -114,6 +114,7 @@ def _loopback(port: int) -> socket.socket:
     except OSError as error:
         listening.close()
         raise ConfigError(
-            f"port {port} cannot be had: {error.strerror}", hint="--port 0 takes a free one"
+            f"failed to listen on port {port}: {error.strerror}",
+            hint="use --port 0 to pick a free port",
         ) from error
     return listening

@@ -21,15 +21,15 @@ if TYPE_CHECKING:
 
 _REFERENCE: Final = "#/components/schemas/{name}"
 _ERROR_DESCRIPTIONS: Final = {
-    400: "What was asked makes no sense",
-    402: "Not enough energy",
-    404: "No such process or account",
-    409: "The name is taken, or the id belongs to another submission",
-    411: "Its length was not said",
-    413: "Too long",
-    507: "The disk is full, or no more files are kept",
+    400: "Invalid request",
+    402: "Insufficient energy",
+    404: "Process, account or grant not found",
+    409: "The name, account or submission ID is in use",
+    411: "Missing Content-Length header",
+    413: "Request or file too large",
+    507: "The disk is full or the upload quota is exhausted",
 }
-_COMMON_ERRORS: Final = {401: "No token", 500: "The node's own fault"}
+_COMMON_ERRORS: Final = {401: "Missing or invalid token", 500: "Internal server error"}
 _BINARY: Final = "application/octet-stream"
 
 
@@ -55,8 +55,9 @@ def openapi_document() -> dict[str, object]:
         "info": {
             "title": "Maxwell node",
             "version": __version__,
-            "description": "A node that stays up, where processes pay for energy. Figures are "
-            "integers with the unit in the name; a credit is the right to draw one microjoule.",
+            "description": "The HTTP API of the Maxwell daemon, which runs processes on an "
+            "energy budget. Measurements are integers with the unit in the field name. "
+            "One credit is the right to use one microjoule.",
             "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
         },
         "servers": [{"url": "/"}],
@@ -68,7 +69,7 @@ def openapi_document() -> dict[str, object]:
                 "token": {
                     "type": "http",
                     "scheme": "bearer",
-                    "description": "Wanted at the node's address, not at its Unix socket",
+                    "description": "Required over TCP; not required on the Unix socket",
                 }
             },
         },

@@ -22,16 +22,16 @@ class Query:
         ConfigError: MX1001 for an unknown parameter, MX1006 for an invalid value.
     """
 
-    def __init__(self, route: Route, given: Mapping[str, str]) -> None:
+    def __init__(self, route: Route, parameters: Mapping[str, str]) -> None:
         known = {parameter.name: parameter for parameter in route.parameters}
-        for name in given:
+        for name in parameters:
             if name not in known:
                 raise ConfigError(
                     f"unknown parameter {name[:64]!r}",
                     code="MX1001",
                     hint=choices_hint(name, known),
                 )
-        self._values = {name: _value(known[name], text) for name, text in given.items()}
+        self._values = {name: _value(known[name], text) for name, text in parameters.items()}
 
     def flag(self, name: str) -> bool:
         """Returns a boolean parameter, or False if absent."""
@@ -57,16 +57,16 @@ def _value(parameter: Parameter, text: str) -> bool | int | str:
         value, expected = _FLAGS.get(text), "1 or 0"
     elif parameter.kind == "integer":
         value = int(text) if text.isascii() and text.isdecimal() and len(text) < 20 else None
-        expected = "a whole number"
+        expected = "a non-negative integer"
     elif parameter.kind == "day":
-        value, expected = _day(text), "a day"
+        value, expected = _day(text), "a date"
     elif text not in parameter.choices:
         value = None
     if value is None:
         raise ConfigError(
-            f"{parameter.name}: not {expected}: {text[:64]!r}",
+            f"{parameter.name}: invalid value {text[:64]!r}: expected {expected}",
             code="MX1006",
-            hint=f"such as ?{parameter.name}={_example(parameter)}",
+            hint=f"use a value such as ?{parameter.name}={_example(parameter)}",
         )
     return value
 

@@ -43,25 +43,25 @@ class LogFollowThrottle:
 
 
 async def read_log(
-    watch: ProcessWatch, path: Path, *, start: int = 0, crowd: LogFollowThrottle | None = None
+    watch: ProcessWatch, path: Path, *, start: int = 0, throttle: LogFollowThrottle | None = None
 ) -> AsyncIterator[bytes]:
     """Yields a process's log from byte offset `start`. A missing file counts as empty.
 
-    If `crowd` is given, follows the log under that throttle until the process exits.
+    If `throttle` is given, follows the log under that throttle until the process exits.
 
     Raises:
         NodeError: MX2000 if the engine stops first.
     """
-    with nullcontext() if crowd is None else crowd:
+    with nullcontext() if throttle is None else throttle:
         while True:
             # All output is in the log before the exit event is sent.
             has_ended = watch.has_ended
             while data := _read(path, start):
                 start += len(data)
                 yield data
-            if has_ended or crowd is None:
+            if has_ended or throttle is None:
                 return
-            await crowd.wait()
+            await throttle.wait()
             await watch.wait_for_update()
 
 

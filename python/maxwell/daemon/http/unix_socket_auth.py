@@ -39,8 +39,8 @@ def peer_uid(connection: socket.socket) -> int:
 
 async def _refuse(scope: Scope, receive: Receive, send: Send) -> None:
     error = NodeError(
-        "this node's socket is for its owner alone",
+        "permission denied: only the node's owner can use its Unix socket",
         code="MX2004",
-        hint="others use its address and its token",
+        hint="connect with the node's URL and token instead",
     )
     await error_response(error, 403)(scope, receive, send)

@@ -34,7 +34,7 @@ async def receive_upload(request: Request, uploads: UploadStore, digest: str) ->
     """
     length = request.headers.get("content-length")
     if length is None:
-        raise LengthRequired("a file is sent with its Content-Length")
+        raise LengthRequired("uploads require a Content-Length header")
     writer = await asyncio.to_thread(uploads.receive, digest, int(length))
     with writer:
         async for block in _blocks(request):
@@ -51,7 +51,9 @@ async def _blocks(request: Request) -> AsyncIterator[bytes]:
             async with asyncio.timeout(IDLE_TIMEOUT_S):
                 part = await anext(parts, None)
         except TimeoutError as error:
-            raise UploadError(f"nothing more of the file came for {IDLE_TIMEOUT_S} s") from error
+            raise UploadError(
+                f"upload timed out: no data received for {IDLE_TIMEOUT_S} s"
+            ) from error
         buffer += part or b""
         if buffer and (part is None or len(buffer) >= BLOCK_BYTES):
             yield bytes(buffer)

@@ -65,9 +65,10 @@ async def read_json_body(request: Request, kind: type[R]) -> R:
         size += len(part)
         if size > BODY_BYTES_MAX:
             raise TooLarge(
-                f"the request is longer than {BODY_BYTES_MAX >> 20} MiB",
+                f"request body exceeds {BODY_BYTES_MAX >> 20} MiB",
                 code="MX1006",
-                hint="large input is a file of the node's machine, or goes to the process's stdin",
+                hint="pass large input as a file on the node's machine, or through the process's "
+                "stdin",
             )
         parts.append(part)
     try:
@@ -75,9 +76,9 @@ async def read_json_body(request: Request, kind: type[R]) -> R:
         return msgspec.json.decode(b"".join(parts) or b"{}", type=kind)
     except msgspec.DecodeError as error:
         raise ConfigError(
-            f"not a {kind.__name__}: {error}",
+            f"invalid {kind.__name__} request: {error}",
             code="MX1004",
-            hint="/openapi.json describes each request",
+            hint="see /openapi.json for the request schemas",
         ) from error
 
 
@@ -96,15 +97,15 @@ async def read_submission(body: Submission, uploads: UploadStore) -> Submit:
         raise ConfigError(f"id: longer than {ID_LENGTH_MAX} characters", code="MX1006")
     if not body.folder.startswith("/"):
         raise ConfigError(
-            f"folder: not an absolute path: {body.folder[:80]!r}",
+            f"folder: expected an absolute path, found {body.folder[:80]!r}",
             code="MX1006",
-            hint="it is where relative paths start from",
+            hint="set it to the base directory for relative paths",
         )
     if (body.process is None) == (body.fleet is None):
         raise ConfigError(
-            "a submission is either a process or a fleet",
+            "a submission requires exactly one of `process` and `fleet`",
             code="MX1003",
-            hint='such as {"process": {"module": "x.wasm"}}',
+            hint='send a body such as {"process": {"module": "x.wasm"}}',
         )
     if body.process is not None and not (body.files or body.process.keys() & {"dirs", "stdin"}):
         return _read_processes(body, {})
@@ -114,24 +115,26 @@ async def read_submission(body: Submission, uploads: UploadStore) -> Submit:
 
 def _read_with_files(body: Submission, uploads: UploadStore) -> Submit:
     if max(len(body.files), len(body.inputs)) > FILES_MAX:
-        raise ConfigError(f"files: more than {FILES_MAX:,}", code="MX1006")
+        raise ConfigError(f"files: too many entries (maximum {FILES_MAX:,})", code="MX1006")
     files = {name: uploads.link_as(digest, name) for name, digest in body.files.items()}
-    folders: dict[str, dict[str, str]] = {}
+    directories: dict[str, dict[str, str]] = {}
     for guest, name in body.inputs.items():
         if name not in body.files:
             raise ConfigError(
                 f"inputs: {name[:80]!r} is not in files",
                 code="MX1008",
-                hint="upload it, and say its SHA-256 there",
+                hint="upload the file and add its SHA-256 to `files`",
             )
-        folder, _, file = guest.rpartition("/")
-        folders.setdefault(folder or "/", {})[file] = body.files[name]
-    if folders and body.process is not None:
-        given = body.process.get("dirs", [])
-        if not isinstance(given, list):
-            raise ConfigError("dirs: with inputs it is a list", code="MX1004")
-        dirs = [f"{uploads.link_directory(names)}:{guest}:ro" for guest, names in folders.items()]
-        process = {**body.process, "dirs": [*cast("list[object]", given), *dirs]}
+        directory, _, file = guest.rpartition("/")
+        directories.setdefault(directory or "/", {})[file] = body.files[name]
+    if directories and body.process is not None:
+        mounts = body.process.get("dirs", [])
+        if not isinstance(mounts, list):
+            raise ConfigError("dirs: expected a list when `inputs` is set", code="MX1004")
+        dirs = [
+            f"{uploads.link_directory(names)}:{guest}:ro" for guest, names in directories.items()
+        ]
+        process = {**body.process, "dirs": [*cast("list[object]", mounts), *dirs]}
         body = msgspec.structs.replace(body, process=process)
     return _read_processes(body, files)
 
@@ -141,10 +144,10 @@ def _read_processes(body: Submission, files: Mapping[str, Path]) -> Submit:
     from maxwell.config.parse import parse_fleet, read_fleet
     from maxwell.config.table_reader import Source
 
-    folder = Path(body.folder)
+    directory = Path(body.folder)
     if body.fleet is not None:
         is_uploaded = body.fleet in files
-        path = files[body.fleet] if is_uploaded else folder / body.fleet
+        path = files[body.fleet] if is_uploaded else directory / body.fleet
         tables, text = read_fleet(path)
         for table in process_tables(tables):
             _replace_files(table, files)
@@ -163,16 +166,16 @@ def _read_processes(body: Submission, files: Mapping[str, Path]) -> Submit:
             keys["name"] = process_name(_program(keys))
         _replace_files(keys, files)
         # The engine checks that the account exists.
-        named = [{"name": keys["account"]}] if isinstance(keys["account"], str) else []
-        data = {"account": named, "process": [keys]}
-        fleet = parse_fleet(data, folder, source=Source("submission"), use="submission")
+        account_tables = [{"name": keys["account"]}] if isinstance(keys["account"], str) else []
+        data = {"account": account_tables, "process": [keys]}
+        fleet = parse_fleet(data, directory, source=Source("submission"), use="submission")
         accounts = ()
         warnings = _funds_warnings(fleet.processes[0]) if "funds" in keys else ()
     if body.attach and len(fleet.processes) != 1:
         raise ConfigError(
-            f"attach: {len(fleet.processes)} processes cannot share one input",
+            f"attach: cannot connect stdin to {len(fleet.processes)} processes",
             code="MX1009",
-            hint="submit them without it, or one alone",
+            hint="omit `attach`, or submit a single process",
         )
     return Submit(
         id=body.id,
@@ -242,14 +245,14 @@ def _program(keys: Mapping[str, object]) -> str:
 def _reject_unsupported_sections(name: str, fleet: FleetConfig) -> None:
     """Rejects fleet sections that submissions do not support, rather than ignoring them."""
     parts = {"[request]": fleet.requests, "[model]": fleet.models, "[heat]": fleet.heat}
-    given = [part for part, records in parts.items() if records]
+    unsupported = [part for part, records in parts.items() if records]
     others = {reward.resolver for reward in fleet.rewards if reward.resolver not in _RESOLVERS}
-    given += [f'[reward] resolver = "{resolver}"' for resolver in sorted(others)]
-    if given:
+    unsupported += [f'[reward] resolver = "{resolver}"' for resolver in sorted(others)]
+    if unsupported:
         raise ConfigError(
-            f"{name}: a node takes no {', '.join(given)}",
-            hint=f"`maxwell run {name}` runs all of it; the node's own file may have it: "
-            "`maxwell up node.toml`",
+            f"{name}: not supported in a submitted fleet file: {', '.join(unsupported)}",
+            hint=f"use `maxwell run {name}`, or move these sections to the node's configuration "
+            "file (`maxwell up node.toml`)",
         )
 
 
@@ -296,7 +299,9 @@ def read_funding(body: Fund, name: str, *, is_account: bool = False) -> Give:
     """Validates a funding request; raises `ConfigError` (MX1004 to MX1006) if invalid."""
     credits = parse_energy_uj(body.energy, what="energy")
     if not credits:
-        raise ConfigError("energy: must be above zero", code="MX1006", hint='such as "5 J"')
+        raise ConfigError(
+            "energy: must be greater than zero", code="MX1006", hint='use a value such as "5 J"'
+        )
     return Give(name, credits, is_account=is_account)
 
 
@@ -304,14 +309,14 @@ def read_bid(body: Bid, name: str) -> Rebid:
     """Validates a bid change; raises `ConfigError` (MX1003 to MX1009) if invalid."""
     if (body.price is None) == (body.urgency is None):
         raise ConfigError(
-            "a bid is either a price or an urgency",
+            "a bid requires exactly one of `price` and `urgency`",
             code="MX1009",
-            hint='such as {"price": 1.5} in credits a microjoule',
+            hint='send a body such as {"price": 1.5}, in credits per microjoule',
         )
     if body.urgency is not None:
-        return Rebid(name, urgency_millis=_scaled("urgency", body.urgency, 1_000, most=1_000))
+        return Rebid(name, urgency_millis=_scaled("urgency", body.urgency, 1_000, maximum=1_000))
     assert body.price is not None
-    return Rebid(name, bid_ppm=_scaled("price", body.price, PPM, most=_BID_PPM_MAX, least=1))
+    return Rebid(name, bid_ppm=_scaled("price", body.price, PPM, maximum=_BID_PPM_MAX, minimum=1))
 
 
 def read_account(body: NewAccount) -> OpenAccount:
@@ -320,9 +325,9 @@ def read_account(body: NewAccount) -> OpenAccount:
 
     if NAME_PATTERN.fullmatch(body.name) is None:
         raise ConfigError(
-            f"name: not a name: {body.name[:80]!r}",
+            f"name: invalid name {body.name[:80]!r}",
             code="MX1006",
-            hint="1 to 64 letters, digits, '.', '_' or '-', first a letter or digit",
+            hint="use 1 to 64 letters, digits, '.', '_' or '-', starting with a letter or digit",
         )
     text = body.share.strip()
     try:
@@ -331,7 +336,9 @@ def read_account(body: NewAccount) -> OpenAccount:
         share = Decimal("nan")
     if not share.is_finite():
         raise ConfigError(
-            f"share: not a share: {text[:80]!r}", code="MX1005", hint='such as "20 %" or "0.2"'
+            f"share: invalid value {text[:80]!r}",
+            code="MX1005",
+            hint='use a value such as "20 %" or "0.2"',
         )
     if text.endswith("%"):
         share /= 100
@@ -339,18 +346,18 @@ def read_account(body: NewAccount) -> OpenAccount:
         AccountConfig(
             name=body.name,
             funds_uj=parse_energy_uj(body.funds, what="funds"),
-            income_share_ppm=_scaled("share", share, PPM, most=PPM),
+            income_share_ppm=_scaled("share", share, PPM, maximum=PPM),
         )
     )
 
 
-def _scaled(key: str, value: float | Decimal, scale: int, *, most: int, least: int = 0) -> int:
-    """Returns `round(value * scale)`; raises `ConfigError` if outside `least` to `most`."""
+def _scaled(key: str, value: float | Decimal, scale: int, *, maximum: int, minimum: int = 0) -> int:
+    """Returns `round(value * scale)`; raises `ConfigError` if outside `minimum` to `maximum`."""
     scaled = round(value * scale)
-    if not least <= scaled <= most:
+    if not minimum <= scaled <= maximum:
         raise ConfigError(
             f"{key}: out of range: {value}",
             code="MX1006",
-            hint=f"from {least / scale:g} to {most / scale:g}",
+            hint=f"use a value from {minimum / scale:g} to {maximum / scale:g}",
         )
     return scaled

@@ -40,10 +40,10 @@ class RpcChannel(Generic[T]):
         self._encoder = msgspec.msgpack.Encoder(enc_hook=str)
         self.reconnect(sock)
 
-    def reconnect(self, ours: socket.socket) -> None:
+    def reconnect(self, sock: socket.socket) -> None:
         """Switches to a new socket and discards all buffered data."""
-        ours.setblocking(False)
-        self._socket = ours
+        sock.setblocking(False)
+        self._socket = sock
         self._incoming = FrameSplitter(FRAME_BYTES_MAX)
         self._outgoing = bytearray()
         self._held = bytearray()

@@ -68,9 +68,9 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
     grant: str = ""
     """The grant token that pays; empty if an account pays."""
     epoch: int = 0
-    """The node's lease epoch, for a cluster job."""
+    """For a cluster job, the generation of the node's cluster lease; see `Lease`."""
     prior: JobUsage = NO_USAGE
-    """The usage of a cluster job's earlier attempts."""
+    """The usage of a cluster job before its latest restart."""
     replicates_usage: bool = False
     """Whether the engine must send `Checkpoint` messages for the process."""
     warnings: tuple[str, ...] = ()
@@ -224,7 +224,7 @@ class RpcRequest(msgspec.Struct, frozen=True):
     """A request from the API process to the engine."""
 
     number: int
-    verb: Operation
+    operation: Operation = msgspec.field(name="verb")
     grant: str = ""
     """The client's grant token; empty for the node's owner."""
 

@@ -30,9 +30,9 @@ CHECK_INTERVAL_S: Final = 60.0
 class AccountManager:
     """Opens and closes accounts and tracks each account's share of the node's income."""
 
-    def __init__(self, engine: AuctionEngine, books: PersistentState) -> None:
+    def __init__(self, engine: AuctionEngine, persistent: PersistentState) -> None:
         self._engine = engine
-        self._rows = books.accounts
+        self._rows = persistent.accounts
         economy = engine.economy
         economy.common_account = DEFAULT_ACCOUNT
         has_income = economy.shares_ppm[DEFAULT_ACCOUNT] > 0
@@ -55,7 +55,7 @@ class AccountManager:
         """Returns `name` if the account exists, or raises `NodeError` (MX2002)."""
         if name not in self._shares:
             raise NodeError(
-                f"no account {name!r}", code="MX2002", hint=choices_hint(name, self._shares)
+                f"account {name!r} not found", code="MX2002", hint=choices_hint(name, self._shares)
             )
         return name
 
@@ -64,8 +64,8 @@ class AccountManager:
         balance = self._engine.economy.ledger.balance(name)
         if balance < credits:
             raise InsufficientEnergy(
-                f"account {name!r} holds {format_energy(balance)}, "
-                f"{format_energy(credits)} are asked for"
+                f"insufficient funds: account {name!r} has {format_energy(balance)}, but "
+                f"{format_energy(credits)} is required"
             )
 
     def records(self) -> list[api.Account]:
@@ -92,14 +92,18 @@ class AccountManager:
         self._engine.economy.ledger.move(DEFAULT_ACCOUNT, self.require(name), credits)
 
     def open(
-        self, accounts: Iterable[AccountConfig], *, escrows_uj: int = 0, is_brought: bool = False
+        self,
+        accounts: Iterable[AccountConfig],
+        *,
+        escrows_uj: int = 0,
+        from_submission: bool = False,
     ) -> None:
         """Atomically opens accounts, taking funds and income from the default account.
 
         Args:
             accounts: the accounts to create.
             escrows_uj: additional balance that the default account needs for sponsor escrows.
-            is_brought: whether a submission created the accounts, so that they expire when idle.
+            from_submission: whether a submission created the accounts, which then expire when idle.
 
         Raises:
             ConfigError: MX1014 if the income shares exceed the unallocated share.
@@ -109,15 +113,15 @@ class AccountManager:
         accounts = list(accounts)
         for account in accounts:
             if account.name in self._shares:
-                raise NodeError(f"an account {account.name!r} exists", code="MX2005")
+                raise NodeError(f"account {account.name!r} already exists", code="MX2005")
         requested_ppm = sum(account.income_share_ppm for account in accounts)
         left_ppm = self._shares[DEFAULT_ACCOUNT] - requested_ppm
         if left_ppm < 0:
             raise ConfigError(
-                f"account {', '.join(repr(account.name) for account in accounts)}: "
-                f"a share of {requested_ppm / PPM:.0%} of the income",
+                f"account {', '.join(repr(account.name) for account in accounts)}: income share "
+                f"of {requested_ppm / PPM:.0%} exceeds the unallocated share",
                 code="MX1014",
-                hint=f"{self._shares[DEFAULT_ACCOUNT] / PPM:.0%} are left",
+                hint=f"request at most {self._shares[DEFAULT_ACCOUNT] / PPM:.0%}",
             )
         economy = self._engine.economy
         self.require_funds(
@@ -128,9 +132,9 @@ class AccountManager:
                 self._free_numbers.pop() if self._free_numbers else secrets.randbits(63) | 1 << 62
             )
             economy.open_account(account.name, number)
-            row = AccountRow(number, account.income_share_ppm, is_brought)
+            row = AccountRow(number, account.income_share_ppm, from_submission)
             self._rows[account.name] = row
-            if is_brought:
+            if from_submission:
                 self._last_used_s[account.name] = time.monotonic()
             economy.ledger.move(DEFAULT_ACCOUNT, account.name, account.funds_uj)
             self._shares[account.name] = account.income_share_ppm
@@ -150,7 +154,7 @@ class AccountManager:
             elif account.name != DEFAULT_ACCOUNT:
                 balance = self._engine.economy.ledger.balance(account.name)
                 shortfalls[account.name] = max(0, account.funds_uj - balance)
-        self.open(new, escrows_uj=escrows_uj + sum(shortfalls.values()), is_brought=True)
+        self.open(new, escrows_uj=escrows_uj + sum(shortfalls.values()), from_submission=True)
         for name, credits in shortfalls.items():
             self.fund(name, credits)
 
@@ -175,10 +179,10 @@ class AccountManager:
         ]:
             self._close(name)
 
-    def close(self, name: str, wanted: Iterable[ProcessConfig]) -> api.Account:
+    def close(self, name: str, processes: Iterable[ProcessConfig]) -> api.Account:
         """Closes an account and moves its balance to the default account.
 
-        Returns the status before closing. `wanted` lists all running, pending and compiling
+        Returns the status before closing. `processes` lists all running, pending and compiling
         processes.
 
         Raises:
@@ -187,13 +191,16 @@ class AccountManager:
         record = self.record(self.require(name))
         why, hint = "", ""
         if name == DEFAULT_ACCOUNT:
-            why, hint = "it pays for whom nobody else does", "close another one"
+            why, hint = "it pays for processes that specify no account", "specify another account"
         elif name in self._engine.economy.payers.values():
-            why, hint = "its grants have not ended", "`maxwell grant ls` lists them"
-        elif users := [process.name for process in wanted if process.account == name]:
-            why, hint = f"{users[0]!r} runs on it", "end what runs on it with `maxwell kill`"
+            why, hint = "it has active grants", "list them with `maxwell grant ls` and revoke them"
+        elif users := [process.name for process in processes if process.account == name]:
+            why, hint = (
+                f"process {users[0]!r} is using it",
+                "stop its processes with `maxwell kill`",
+            )
         if why:
-            raise NodeError(f"account {name!r} stays: {why}", code="MX2005", hint=hint)
+            raise NodeError(f"cannot close account {name!r}: {why}", code="MX2005", hint=hint)
         self._close(name)
         return record
 
@@ -218,9 +225,9 @@ class AccountManager:
         if name in ledger.grants:
             if ledger.balance(name) < process.funds_uj:
                 raise InsufficientEnergy(
-                    f"{format_energy(ledger.balance(name))} of this grant are left, process "
-                    f"{process.name!r} asks for {format_energy(process.funds_uj)}",
-                    hint="lower its --funds, or ask for a larger grant",
+                    f"grant has {format_energy(ledger.balance(name))} left, but process "
+                    f"{process.name!r} requires {format_energy(process.funds_uj)}",
+                    hint="lower --funds, or ask for a larger grant",
                 )
             return
         if name != DEFAULT_ACCOUNT and any(account.name == name for account in new_accounts):
@@ -228,12 +235,12 @@ class AccountManager:
         balance = self._engine.economy.ledger.balance(self.require(name))
         if max(balance, self._income_cap(name)) >= process.funds_uj:
             return
-        detail = f"never holds more than {format_energy(self._income_cap(name))} of income"
+        detail = f"can accumulate at most {format_energy(self._income_cap(name))} of income"
         if self._shares[name] == 0:
-            detail = f"holds {format_energy(balance)}"
+            detail = f"has {format_energy(balance)}"
         raise InsufficientEnergy(
-            f"account {name!r} {detail}, "
-            f"process {process.name!r} asks for {format_energy(process.funds_uj)}",
+            f"account {name!r} {detail}, but process {process.name!r} requires "
+            f"{format_energy(process.funds_uj)}",
             hint="lower its --funds, or fund the account; --energy-max limits a job without "
             "reserving the energy in advance",
         )
@@ -252,7 +259,7 @@ class AccountManager:
 
 
 def credit_supply(engine: AuctionEngine) -> Supply:
-    """Returns the credit totals as of the last settlement."""
+    """Returns the node's credit totals, as of the last charges recorded in the ledger."""
     economy = engine.economy
     ledger, totals = economy.ledger, economy.totals({})
     granted = sum(ledger.balance(name) for name in economy.payers)

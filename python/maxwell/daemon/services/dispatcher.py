@@ -89,45 +89,45 @@ class RequestDispatcher:
         channel: RpcChannel[messages.RpcRequest],
         *,
         state: Path,
-        books: PersistentState,
-        gauges: MetricsCollector,
-        named: ResourceCatalog,
+        persistent: PersistentState,
+        metrics: MetricsCollector,
+        catalog: ResourceCatalog,
     ) -> None:
         self._engine = engine
         self._journal = journal
         self._channel = channel
         self.storage_error: MaxwellError | None = None
         self._state = state
-        self._persistent = books
-        self._metrics = gauges
+        self._persistent = persistent
+        self._metrics = metrics
         self._started_at = _now_text()
-        self._exited: OrderedDict[int, ExitedProcess] = OrderedDict(books.ended.load())
+        self._exited: OrderedDict[int, ExitedProcess] = OrderedDict(persistent.ended.load())
         self._exited_by_name = {
             exited.process.name: number for number, exited in self._exited.items()
         }
         self._restarts = RestartTracker()
-        engine.usage_store = self._checkpoints = Checkpoints(engine, books, channel.put)
+        engine.usage_store = self._checkpoints = Checkpoints(engine, persistent, channel.put)
         self._exit_count = 0
-        self._accounts = AccountManager(engine, books)
-        self._sponsors = SponsorManager(engine.economy, books)
+        self._accounts = AccountManager(engine, persistent)
+        self._sponsors = SponsorManager(engine.economy, persistent)
         self._grants = GrantManager(
             engine,
-            books,
+            persistent,
             self._accounts,
             state=state,
             processes=lambda: self.processes,
-            end=self._kill_without_restart,
+            kill=self._kill_without_restart,
         )
         self._submissions = SubmissionManager(
             engine,
             compile_queue,
-            books,
+            persistent,
             Payers(self._accounts, self._sponsors, self._grants),
-            named=named,
+            catalog=catalog,
             attach=journal.logs.attach,
-            remembered=self._exited_by_name,
-            tell=self._publish_event,
-            answer=self._respond,
+            exited_names=self._exited_by_name,
+            publish=self._publish_event,
+            respond=self._respond,
         )
         self._awaiting_commit: list[int] = []
         """IDs of requests whose responses are waiting for a commit."""
@@ -137,16 +137,16 @@ class RequestDispatcher:
         self._sampled_s = 0.0
         journal.set_process_table(engine.processes)
 
-    def resume(self, waiting: Mapping[int, ProcessRow], successors: Mapping[int, int]) -> None:
+    def resume(self, waiting: Mapping[int, ProcessRow], previous_pids: Mapping[int, int]) -> None:
         """Resubmits the processes recovered from the previous boot.
 
         Args:
             waiting: the processes, by their previous number.
-            successors: the previous ledger IDs of those that were running.
+            previous_pids: the previous ledger IDs of those that were running.
         """
         log_mint_limits(self._engine)
-        self._sponsors.restore(waiting, successors)
-        self._submissions.resume(waiting, successors)
+        self._sponsors.restore(waiting, previous_pids)
+        self._submissions.resume(waiting, previous_pids)
 
     @property
     def processes(self) -> Iterator[ProcessConfig]:
@@ -216,7 +216,7 @@ class RequestDispatcher:
         """Rejects new work and asks running commands to shut down gracefully."""
         self._is_shutting_down = True
         self._shutdown_error = NodeError(
-            "the node is being stopped", hint="submit again when it is back: `maxwell up`"
+            "the node is shutting down", hint="restart it with `maxwell up`, then try again"
         )
         for entry in self._engine.processes.current.values():
             if entry.capabilities.graceful_stop and entry.placed:
@@ -238,11 +238,11 @@ class RequestDispatcher:
         """Handles a request. Returns None if the response is deferred."""
         try:
             refusal = self.storage_error or self._shutdown_error
-            if refusal is not None and not isinstance(request.verb, _READ_ONLY_REQUESTS):
+            if refusal is not None and not isinstance(request.operation, _READ_ONLY_REQUESTS):
                 raise refusal
             if request.grant:
                 return self._grants.handle_holder_request(request, self._find, self._execute)
-            return self._execute(request.number, request.verb)
+            return self._execute(request.number, request.operation)
         except MaxwellError as error:
             return messages.ErrorResult(error.code, error.message, error.hint)
 
@@ -250,8 +250,10 @@ class RequestDispatcher:
         match operation:
             case messages.Submit():
                 return self._submissions.submit(number, operation)
-            case messages.ListProcesses(all=also_gone):
-                exited = [exited.process for exited in self._exited.values()] if also_gone else []
+            case messages.ListProcesses(all=include_exited):
+                exited = (
+                    [exited.process for exited in self._exited.values()] if include_exited else []
+                )
                 active = [
                     process_status(entry) for entry in self._engine.processes.current.values()
                 ]
@@ -294,10 +296,10 @@ class RequestDispatcher:
                 return messages.GrantMade(self._grants.issue(operation))
             case messages.ListGrants():
                 return messages.GrantList(self._grants.records())
-            case messages.Revoke(grant=asked):
-                return messages.GrantList([self._grants.revoke(asked)])
-            case messages.Settle(grant=asked, credits=credits):
-                return messages.GrantList(self._grants.settle(asked, credits))
+            case messages.Revoke(grant=grant):
+                return messages.GrantList([self._grants.revoke(grant)])
+            case messages.Settle(grant=grant, credits=credits):
+                return messages.GrantList(self._grants.settle(grant, credits))
             case messages.GetNode():
                 return messages.NodeInfo(self._node())
             case messages.GetMetrics():
@@ -319,9 +321,11 @@ class RequestDispatcher:
             names = [entry.name for entry in self._engine.processes.current.values()]
             known = name in self._exited_by_name
             raise NodeError(
-                f"{name!r} has ended" if known else f"no process {name!r}",
+                f"process {name!r} has exited" if known else f"process {name!r} not found",
                 code="MX2002",
-                hint=f"`maxwell why {name}` says why" if known else choices_hint(name, names),
+                hint=f"run `maxwell why {name}` for details"
+                if known
+                else choices_hint(name, names),
             )
         return entry
 
@@ -349,13 +353,16 @@ class RequestDispatcher:
         entry = self._require_active(name)
         account = entry.config.account
         if not entry.placed:
-            raise ConfigError(f"{name!r} has no purse yet", hint="it is not placed; try again")
+            raise ConfigError(
+                f"cannot fund process {name!r}: it has not started yet",
+                hint="try again once it has started",
+            )
         room = headroom(self._engine.economy.ledger, entry)
         if room is not None and credits > room:
             raise InsufficientEnergy(
-                f"--energy-max of {name!r} allows {format_energy(max(0, room))} more, "
-                f"not {format_energy(credits)}",
-                hint="give less, or submit the job again with a higher --energy-max",
+                f"cannot add {format_energy(credits)} to process {name!r}: its --energy-max "
+                f"allows only {format_energy(max(0, room))} more",
+                hint="add less energy, or submit the job again with a higher --energy-max",
             )
         self._accounts.require_funds(account, credits)
         self._engine.economy.ledger.lease(entry.pid, account, credits)
@@ -382,13 +389,13 @@ class RequestDispatcher:
 
     def _forward_stdin(self, number: int, operation: messages.WriteStdin) -> messages.Result | None:
         inputs = self._engine.inputs
-        assert inputs is not None, "a node that stays up passes input on"
+        assert inputs is not None, "the daemon requires stdin forwarding"
         entry = self._require_active(operation.name)
         can_continue = inputs.write(
             entry, operation.data, is_last=operation.is_last, question=number
         )
         if can_continue is None:
-            raise ConfigError(f"{operation.name!r} was not submitted with its input open")
+            raise ConfigError(f"process {operation.name!r} was not submitted with stdin attached")
         return messages.Done() if can_continue else None
 
     # Process exits.
@@ -482,7 +489,7 @@ class RequestDispatcher:
 
 def _uncommitted_error(error: MaxwellError) -> messages.ErrorResult:
     """Returns the error for a request that was applied in memory but not committed."""
-    text = f"{error.message}; what was asked is done when there is room again"
+    text = f"{error.message}; the request will take effect once disk space is available"
     return messages.ErrorResult(error.code, text, error.hint)
 
 

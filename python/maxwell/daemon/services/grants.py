@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 
 GRANTS_MAX: Final = 10_000
 SUB_GRANTS_MAX: Final = 10_000
-"""Maximum number of used sub-grants per grant."""
+"""Maximum number of narrowed tokens (sub-grants) that are tracked for one grant."""
 ID_LENGTH_MAX: Final = 64
 """Maximum length of a grant ID; longer strings are parsed as tokens."""
 TOKEN_CACHE_SIZE: Final = 1_000
@@ -67,7 +67,7 @@ class GrantManager:
         accounts: the accounts that fund grants.
         state: the state directory, passed to commands so that they can submit jobs.
         processes: yields all running, pending and compiling processes.
-        end: terminates a process with a reason and prevents its restart.
+        kill: terminates a process with a reason and prevents its restart.
     """
 
     def __init__(
@@ -78,13 +78,13 @@ class GrantManager:
         *,
         state: Path,
         processes: Callable[[], Iterable[ProcessConfig]],
-        end: Callable[[ProcessEntry, str], None],
+        kill: Callable[[ProcessEntry, str], None],
     ) -> None:
         self._engine = engine
         self._accounts = accounts
         self._state = state
         self._processes = processes
-        self._kill = end
+        self._kill = kill
         self._ledger = engine.economy.ledger
         self._rows = persistent.grants
         self._revoked = persistent.revoked
@@ -113,7 +113,7 @@ class GrantManager:
 
     # Operations for the node's owner.
 
-    def issue(self, asked: messages.MakeGrant) -> api.MadeGrant:
+    def issue(self, request: messages.MakeGrant) -> api.MadeGrant:
         """Reserves energy and signs a token. Do not reveal the token before the commit.
 
         Raises:
@@ -121,25 +121,26 @@ class GrantManager:
         """
         if len(self._active) >= GRANTS_MAX:
             raise NodeError(
-                f"{GRANTS_MAX:,} grants are there", hint="`maxwell grant revoke` ends those unused"
+                f"too many active grants (maximum {GRANTS_MAX:,})",
+                hint="revoke unused grants with `maxwell grant revoke`",
             )
-        payer = self._accounts.require(asked.account)
-        self._accounts.require_funds(payer, asked.energy_uj)
-        expires_s = int(self._now_s) + asked.lasts_s
+        payer = self._accounts.require(request.account)
+        self._accounts.require_funds(payer, request.energy_uj)
+        expires_s = int(self._now_s) + request.lasts_s
         terms = Terms(
-            energy_uj=asked.energy_uj,
-            cost_microusd=asked.cost_microusd,
+            energy_uj=request.energy_uj,
+            cost_microusd=request.cost_microusd,
             expires_s=expires_s,
-            modules=asked.modules,
+            modules=request.modules,
         )
         mint = self._own_mint()
-        token = mint.sign(asked.holder, terms)
+        token = mint.sign(request.holder, terms)
         grant = read_grant(token, mint.name)
         name = grant.accounts[0]
         self._ledger.open_grant(name, payer, _allowance(grant, 0))
-        self._active[name] = self._rows[name] = GrantRow(payer, asked.holder)
+        self._active[name] = self._rows[name] = GrantRow(payer, request.holder)
         self._engine.economy.payers[name] = payer
-        self._log_event("granted", name, payer, asked.energy_uj)
+        self._log_event("granted", name, payer, request.energy_uj)
         return api.MadeGrant(token=token, grant=self._record(name))
 
     def records(self) -> list[api.Grant]:
@@ -147,11 +148,11 @@ class GrantManager:
         counts = self._count_processes()
         return [self._record(name, counts) for name in self._active]
 
-    def revoke(self, asked: str, holder: Grant | None = None) -> api.Grant:
+    def revoke(self, id_or_token: str, holder: Grant | None = None) -> api.Grant:
         """Revokes a grant or sub-grant and returns its previous status.
 
         Args:
-            asked: the grant's ID or token.
+            id_or_token: the grant's ID or token.
             holder: the caller's grant, or None for the owner. A holder may revoke only grants
                 derived from its own.
 
@@ -159,17 +160,19 @@ class GrantManager:
             GrantError: MX1620 if this node did not issue the token.
             NodeError: MX2002 if the ID is unknown.
         """
-        if len(asked) > ID_LENGTH_MAX:
-            grant = read_grant(asked, self._own_mint().name)
+        if len(id_or_token) > ID_LENGTH_MAX:
+            grant = read_grant(id_or_token, self._own_mint().name)
             self._register_sub_grants(grant)
             name = grant.accounts[-1]
             if holder is not None and holder.accounts[-1] not in grant.accounts[:-1]:
-                raise GrantError("this grant was not made of yours")
+                raise GrantError("cannot revoke a grant that was not derived from your own")
         else:
-            name = f"{PREFIX}{asked.removeprefix(PREFIX)}"
+            name = f"{PREFIX}{id_or_token.removeprefix(PREFIX)}"
             if name not in self._active or holder is not None:
                 raise NodeError(
-                    f"no grant {asked!r}", code="MX2002", hint="`maxwell grant ls` lists them"
+                    f"grant {id_or_token!r} not found",
+                    code="MX2002",
+                    hint="list grants with `maxwell grant ls`",
                 )
         record = self._record(name)
         self._ledger.grants.revoke(name)
@@ -179,18 +182,18 @@ class GrantManager:
         self._expire()
         return record
 
-    def settle(self, asked: str, credits: int) -> list[api.Grant]:
-        """Closes the grant with ID `asked` and charges its payer for a job run remotely.
+    def settle(self, grant_id: str, credits: int) -> list[api.Grant]:
+        """Closes the grant with ID `grant_id` and charges its payer for a job run remotely.
 
         Returns the grant's previous status. If it has already ended, charges nothing and returns an
         empty list.
         """
-        name = f"{PREFIX}{asked}"
+        name = f"{PREFIX}{grant_id}"
         row = self._active.get(name)
-        if row is None or asked in self._revoked_expiries:
+        if row is None or grant_id in self._revoked_expiries:
             return []
         record = self._record(name)
-        self._revoked_expiries[asked] = self._revoked[asked] = (
+        self._revoked_expiries[grant_id] = self._revoked[grant_id] = (
             self._ledger.grants[name].expires_s or 0
         )
         self._ledger.grants.revoke(name)
@@ -202,40 +205,40 @@ class GrantManager:
 
     def handle_holder_request(
         self,
-        question: messages.RpcRequest,
+        request: messages.RpcRequest,
         find: Callable[[str], api.Process],
-        answer: Callable[[int, messages.Operation], messages.Result | None],
+        execute: Callable[[int, messages.Operation], messages.Result | None],
     ) -> messages.Result | None:
         """Handles a request from a grant holder, who may submit and manage its own jobs.
 
-        `find` looks up a process by name, and `answer` executes an authorized request.
+        `find` looks up a process by name, and `execute` executes an authorized request.
 
         Raises:
             MaxwellError: the grant is invalid or does not permit the request.
         """
-        operation = question.verb
+        operation = request.operation
         # Holders may still inspect their processes after the grant has ended.
         is_read = isinstance(
             operation, messages.ListProcesses | messages.GetProcess | messages.Explain
         )
         holder = (
-            self._verified_token(question.grant).grant
+            self._verified_token(request.grant).grant
             if is_read
-            else self.authenticate(question.grant)
+            else self.authenticate(request.grant)
         )
         match operation:
             case messages.Submit():
-                return answer(question.number, self.bind_submission(operation, question.grant))
+                return execute(request.number, self.bind_submission(operation, request.grant))
             case messages.ListProcesses():
-                found = answer(question.number, operation)
+                found = execute(request.number, operation)
                 assert isinstance(found, messages.ProcessList)
                 return messages.ProcessList(
                     [p for p in found.processes if self.owns(holder, p.account)]
                 )
             case messages.ListGrants():
                 return messages.GrantList([self.record_of(holder)])
-            case messages.Revoke(grant=asked):
-                return messages.GrantList([self.revoke(asked, holder)])
+            case messages.Revoke(grant=id_or_token):
+                return messages.GrantList([self.revoke(id_or_token, holder)])
             case (
                 messages.GetProcess(name=name)
                 | messages.Explain(name=name)
@@ -249,15 +252,15 @@ class GrantManager:
                     account = find(name).account
                 if not self.owns(holder, account):
                     raise NodeError(
-                        f"no process {name!r} runs on this grant",
+                        f"process {name!r} not found for this grant",
                         code="MX2002",
-                        hint="`maxwell ps --all` lists those that do",
+                        hint="list the grant's processes with `maxwell ps --all`",
                     )
-                return answer(question.number, operation)
+                return execute(request.number, operation)
             case _:
                 raise GrantError(
-                    "a grant runs processes, and does nothing else at a node",
-                    hint="the node's owner can, without MAXWELL_GRANT",
+                    "a grant only permits running and managing its own processes",
+                    hint="run this as the node's owner, with MAXWELL_GRANT unset",
                 )
 
     def authenticate(self, text: str) -> Grant:
@@ -265,20 +268,20 @@ class GrantManager:
         token = self._verified_token(text)
         grant = token.grant
         if grant.id in self._revoked_expiries:
-            raise GrantError("this grant was revoked", hint="ask who gave it to you")
+            raise GrantError("grant was revoked", hint="ask the issuer for a new grant")
         if grant.expires_s < self._now_s:
             raise GrantError(
-                f"this grant expired at {_date(grant.expires_s)}", hint="ask for a new one"
+                f"grant expired at {_date(grant.expires_s)}", hint="ask the issuer for a new grant"
             )
         token.check_time(self._now_s)
         if grant.accounts[0] not in self._active:
             raise GrantError(
-                "this node has set no energy apart for this grant",
-                hint="is it of another node? MAXWELL_NODE or --node names one",
+                "grant not found on this node",
+                hint="select the issuing node with --node or MAXWELL_NODE",
             )
         why = self._ledger.grants.invalid_reason(self._nearest(grant), self._now_s)
         if why:
-            raise GrantError(f"this grant {why}", hint="ask who gave it to you")
+            raise GrantError(f"grant {why}", hint="ask the issuer for a new grant")
         return grant
 
     def _verified_token(self, text: str) -> Token:
@@ -315,16 +318,16 @@ class GrantManager:
         """
         if len(work.processes) != 1 or work.accounts or work.sponsors:
             raise ConfigError(
-                "a grant pays for one process, and not for a fleet file",
+                "cannot submit a fleet file with a grant",
                 code="MX1009",
-                hint="submit its processes one by one, or unset MAXWELL_GRANT",
+                hint="submit each process separately, or unset MAXWELL_GRANT",
             )
         (process,) = work.processes
         if process.account != DEFAULT_ACCOUNT:
             raise ConfigError(
-                f"a grant pays, and account {process.account!r} is to",
+                f"cannot pay with both a grant and account {process.account!r}",
                 code="MX1009",
-                hint="leave out --account, or unset MAXWELL_GRANT",
+                hint="omit --account, or unset MAXWELL_GRANT",
             )
         if process.spend_max_microusd is not None:
             # Narrow the token so that the limit also covers jobs that this process submits.
@@ -370,7 +373,7 @@ class GrantManager:
         for parent, name in pairwise(grant.accounts):
             # A signature crafted to collide with another sub-grant's ID would be charged to it.
             if name in grants and grants[name].parent != parent:
-                raise GrantError("a part of this grant has the id of another one")
+                raise GrantError("sub-grant ID conflicts with an existing sub-grant")
         for name, block in zip(grant.accounts, grant.blocks, strict=True):
             # Earlier releases stored no expiry for blocks that third-party tools wrote.
             if name in grants and grants[name].expires_s != block.expires_s:
@@ -380,7 +383,7 @@ class GrantManager:
         if not missing:
             return []
         if missing[0] == 0:
-            raise GrantError("this node has set no energy apart for this grant")
+            raise GrantError("grant not found on this node")
         root = grant.accounts[0]
         if len(grants.subtree(root)) + len(missing) > SUB_GRANTS_MAX:
             used = [process.account for process in self._processes()]
@@ -388,8 +391,8 @@ class GrantManager:
                 grants.drop(name)
         if len(grants.subtree(root)) + len(missing) > SUB_GRANTS_MAX:
             raise GrantError(
-                f"more than {SUB_GRANTS_MAX:,} parts of this grant were used",
-                hint="use one more often",
+                f"grant has too many sub-grants (maximum {SUB_GRANTS_MAX:,})",
+                hint="reuse an existing narrowed token",
             )
         for index in missing:
             grants.open(grant.accounts[index], _allowance(grant, index))

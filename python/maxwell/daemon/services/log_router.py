@@ -27,11 +27,11 @@ class DaemonJournal(Journal):
     """A journal with bounded memory use, for a long-running daemon.
 
     Args:
-        folder: the log directory.
+        directory: the log directory.
         channel: the channel to the API process.
         on_measure: called if startup has to wait for calibration.
         records: the audit log; None discards events and receipts.
-        keep: retention policy for the logs of exited processes.
+        retention: retention policy for the logs of exited processes.
 
     Attributes:
         last_view: the node's state at the end of the last epoch.
@@ -39,15 +39,15 @@ class DaemonJournal(Journal):
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         channel: RpcChannel[RpcRequest],
         *,
         on_measure: Callable[[], None] | None = None,
         records: AuditLog | None = None,
-        keep: RetentionPolicy | None = None,
+        retention: RetentionPolicy | None = None,
     ) -> None:
         super().__init__(None, None, None, on_measure=on_measure)
-        self.logs = LogWriter(folder, keep)
+        self.logs = LogWriter(directory, retention)
         self.receipts = self._audit_log = records
         self.last_view: NodeView | None = None
         self._channel = channel
@@ -61,12 +61,12 @@ class DaemonJournal(Journal):
         if self._audit_log is not None:
             self._audit_log.event(name, fields)
 
-    def set_process_table(self, living: ProcessTable) -> None:
+    def set_process_table(self, process_table: ProcessTable) -> None:
         """Sets the process table used to map process names to log files."""
-        self._process_table = living
+        self._process_table = process_table
 
     def view(self, view: NodeView) -> None:
-        """Stores the latest epoch's snapshot."""
+        """Stores the latest snapshot of the node's state."""
         self.last_view = view
 
     def output(self, t_ns: int, process: str, stream: str, data: bytes) -> None:

@@ -59,7 +59,7 @@ class MetricsCollector:
         self._high_water_uj: dict[str, int] = dict.fromkeys(PARTS, 0)
 
     def sample(self) -> None:
-        """Records the usage of active processes. Call once per epoch."""
+        """Records the usage of active processes. Call once per accounting interval."""
         self._usage.sample(self._engine.processes)
 
     def record_exit(self, number: int, record: ProcessRecord) -> None:
@@ -138,7 +138,7 @@ def _energy_rank(entry: ProcessEntry) -> tuple[int, int]:
 def status_line(engine: AuctionEngine, storage_error: MaxwellError | None = None) -> str:
     """Returns a one-line status for systemd. `storage_error` is the error that blocks new work."""
     if storage_error is not None:
-        return f"takes no work: {storage_error.message}"
+        return f"not accepting work: {storage_error.message}"
     count = len(engine.processes.current)
     power = f"{format_power(engine.stats.power_mw)}"
     if engine.config.power_mw is not None:

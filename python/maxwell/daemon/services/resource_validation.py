@@ -45,9 +45,10 @@ class ResourceCatalog:
             for name in names:
                 if name not in known:
                     raise ConfigError(
-                        f"process {process.name!r}: this node has no {noun} {name!r}",
+                        f"process {process.name!r}: {noun} {name!r} is not configured on this node",
                         code="MX1008",
                         hint=choices_hint(name, known)
                         if known
-                        else "it has what its own file says: `maxwell up node.toml`",
+                        else "define it in the node's configuration file and run `maxwell up "
+                        "node.toml`",
                     )

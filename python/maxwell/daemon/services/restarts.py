@@ -28,7 +28,7 @@ class RestartTracker:
 
     def __init__(self) -> None:
         self._backoffs_ns: dict[int, int] = {}
-        """The delay that preceded each restarted attempt, by process number."""
+        """The delay before each process's latest restart, by process number."""
         self._suppressed: set[int] = set()
 
     def suppress(self, entry: ProcessEntry) -> None:
@@ -50,6 +50,6 @@ class RestartTracker:
             last_ns = 0
         return min(max(BACKOFF_NS_MIN, 2 * last_ns), BACKOFF_NS_MAX)
 
-    def record_attempt(self, entry: ProcessEntry, pause_ns: int) -> None:
-        """Records the backoff delay of a new attempt."""
-        self._backoffs_ns[entry.number] = pause_ns
+    def record_attempt(self, entry: ProcessEntry, delay_ns: int) -> None:
+        """Records the delay before a restart, from which the next delay is computed."""
+        self._backoffs_ns[entry.number] = delay_ns

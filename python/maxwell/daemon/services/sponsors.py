@@ -1,6 +1,6 @@
 """Opens, funds and closes sponsors: the balances that pay rewards for results.
 
-A submission's sponsors are scoped to it, and closed when their last worker exits. Sponsors from the
+A submission's sponsors are closed when no process can earn their rewards. Sponsors from the
 node's configuration file have the prefix `node:`, which submissions cannot use.
 """
 
@@ -45,12 +45,12 @@ class SponsorManager:
         self._sponsors: dict[str, _Sponsor] = {}
         self._rewards: set[str] = set()
 
-    def restore(self, waiting: Mapping[int, ProcessRow], successors: Mapping[int, int]) -> None:
+    def restore(self, waiting: Mapping[int, ProcessRow], previous_pids: Mapping[int, int]) -> None:
         """Restores the previous boot's reward sponsors and closes those that no process uses.
 
         Args:
             waiting: the processes to resume, by their previous number.
-            successors: their previous ledger IDs, by the same key.
+            previous_pids: their previous ledger IDs, by the same key.
         """
         paid: dict[str, dict[str, str]] = {}
         for name, value in self._results.load().items():
@@ -65,7 +65,7 @@ class SponsorManager:
             self._sponsors[name] = _Sponsor(names, workers)
             if not workers:
                 self._close(name)
-        self._economy.restore_payout_history(paid, successors.values())
+        self._economy.restore_payout_history(paid, previous_pids.values())
 
     def open(self, work: Submit, processes: Iterable[ProcessConfig]) -> list[ProcessConfig]:
         """Opens the submitted sponsors whose rewards any of `processes` can earn.
@@ -81,7 +81,7 @@ class SponsorManager:
         """
         processes = list(processes)
         rewards = [replace(o.reward, options=json.loads(o.options)) for o in work.offers]
-        known_as: dict[str, str] = {}
+        unique_names: dict[str, str] = {}
         for sponsor in work.sponsors:
             own = [reward for reward in rewards if reward.sponsor == sponsor.name]
             wanted = {reward.name for reward in own}
@@ -89,7 +89,7 @@ class SponsorManager:
             if not workers:
                 continue
             name = _unique_name(sponsor.name, self._sponsors)
-            renamed = [self._rename(reward, name, known_as) for reward in own]
+            renamed = [self._rename(reward, name, unique_names) for reward in own]
             self._economy.open_sponsor(replace(sponsor, name=name), DEFAULT_ACCOUNT, renamed)
             self._sponsors[name] = _Sponsor(frozenset(r.name for r in renamed), workers)
             options = {offer.reward.name: offer.options for offer in work.offers}
@@ -99,13 +99,16 @@ class SponsorManager:
             ]
         return [
             replace(
-                process, rewards=tuple(known_as.get(n, NODE_PREFIX + n) for n in process.rewards)
+                process,
+                rewards=tuple(unique_names.get(n, NODE_PREFIX + n) for n in process.rewards),
             )
             for process in processes
         ]
 
-    def _rename(self, reward: RewardConfig, sponsor: str, known_as: dict[str, str]) -> RewardConfig:
-        name = known_as[reward.name] = _unique_name(reward.name, self._rewards)
+    def _rename(
+        self, reward: RewardConfig, sponsor: str, unique_names: dict[str, str]
+    ) -> RewardConfig:
+        name = unique_names[reward.name] = _unique_name(reward.name, self._rewards)
         self._rewards.add(name)
         return replace(reward, name=name, sponsor=sponsor)
 
@@ -163,8 +166,8 @@ def fund_configured_sponsors(
     """
     warnings: list[str] = []
     funded = persistent.endowed.load()
-    named = {sponsor.name for sponsor in sponsors}
-    for name in funded.keys() - named:
+    configured = {sponsor.name for sponsor in sponsors}
+    for name in funded.keys() - configured:
         if ledger.has_sponsor(name):
             left = ledger.sponsor_balance(name)
             ledger.endow(DEFAULT_ACCOUNT, name, -left)

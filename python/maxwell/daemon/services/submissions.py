@@ -45,7 +45,7 @@ class _PendingSubmission(NamedTuple):
     request: messages.Submit
     processes: tuple[ProcessConfig, ...]
     previous_number: int | None = None
-    """A recovered process's number in the previous boot."""
+    """For a recovered process, its process number before the daemon restarted."""
 
 
 class Payers(NamedTuple):
@@ -64,11 +64,11 @@ class SubmissionManager:
         compile_queue: the compile queue.
         persistent: the persistent state.
         payers: the funding services.
-        named: the resources that processes may refer to.
+        catalog: the resources that processes may refer to.
         attach: called for each process whose client needs its full output.
-        remembered: names of exited processes.
-        tell: publishes a process event.
-        answer: sends the response to a request.
+        exited_names: names of exited processes.
+        publish: publishes a process event.
+        respond: sends the response to a request.
     """
 
     def __init__(
@@ -78,21 +78,21 @@ class SubmissionManager:
         persistent: PersistentState,
         payers: Payers,
         *,
-        named: ResourceCatalog,
+        catalog: ResourceCatalog,
         attach: Callable[[int], None],
-        remembered: Container[str],
-        tell: Callable[[What, ProcessEntry], None],
-        answer: Callable[[int, messages.Result], None],
+        exited_names: Container[str],
+        publish: Callable[[What, ProcessEntry], None],
+        respond: Callable[[int, messages.Result], None],
     ) -> None:
         self._engine = engine
         self._compile_queue = compile_queue
         self._persistent = persistent
         self._payers = payers
-        self._catalog = named
+        self._catalog = catalog
         self._attach = attach
-        self._exited_names = remembered
-        self._publish = tell
-        self._respond = answer
+        self._exited_names = exited_names
+        self._publish = publish
+        self._respond = respond
         self._pending: dict[int, _PendingSubmission] = {}
         self._reserved: set[str] = set()
         """Names of processes that are being admitted."""
@@ -105,9 +105,9 @@ class SubmissionManager:
         self._recovered: dict[int, ProcessRow] = {}
         self._previous_pids: Mapping[int, int] = {}
 
-    def resume(self, waiting: Mapping[int, ProcessRow], successors: Mapping[int, int]) -> None:
+    def resume(self, waiting: Mapping[int, ProcessRow], previous_pids: Mapping[int, int]) -> None:
         """Resubmits the previous boot's processes; see `RequestDispatcher.resume`."""
-        self._recovered, self._previous_pids = dict(waiting), successors
+        self._recovered, self._previous_pids = dict(waiting), previous_pids
         for number, row in waiting.items():
             wait_ns = max(0, int((row.due_s - time.time()) * 1e9))
             config = replace(row.config, start_after_ns=wait_ns)
@@ -131,41 +131,42 @@ class SubmissionManager:
         for compiled in self._compile_queue.take_results():
             self._complete(compiled)
 
-    def submit(self, number: int, verb: messages.Submit) -> messages.Result | None:
+    def submit(self, number: int, operation: messages.Submit) -> messages.Result | None:
         """Accepts a submission. Returns the response, or None if it is deferred.
 
         Raises:
             MaxwellError: the submission is rejected.
         """
-        if verb.id and verb.id in self._ids:
-            return messages.SubmitResult(self._ids[verb.id])
+        if operation.id and operation.id in self._ids:
+            return messages.SubmitResult(self._ids[operation.id])
         for pending in self._pending.values():
-            if verb.id and verb.id == pending.request.id:
+            if operation.id and operation.id == pending.request.id:
                 pending.request_ids.append(number)
                 return None
         active = self._engine.processes
         processes: list[ProcessConfig] = []
         taken: set[str] = set()
-        for process in verb.processes:
+        for process in operation.processes:
             name = process.name
-            if not verb.is_named:
+            if not operation.is_named:
                 name = self._unique_name(name, taken)
             elif name in active.by_name or name in self._reserved or name in taken:
                 raise NodeError(
-                    f"a living process is named {name!r}",
+                    f"process name {name!r} is already in use",
                     code="MX2005",
-                    hint="choose another name, or none, or wait until that one has ended",
+                    hint="choose another name, omit the name, or wait for that process to exit",
                 )
             taken.add(name)
-            self._catalog.check(process, {offer.reward.name for offer in verb.offers})
-            self._payers.accounts.check_funds(process, verb.accounts)
+            self._catalog.check(process, {offer.reward.name for offer in operation.offers})
+            self._payers.accounts.check_funds(process, operation.accounts)
             processes.append(replace(process, name=name))
         if len(active.current) + len(self._reserved) + len(processes) > active.capacity:
             raise ConfigError(
-                f"{len(active.current):,} processes live here, and {active.capacity:,} may",
-                hint="submit when some have ended",
+                f"too many processes: {len(active.current):,} are active (maximum "
+                f"{active.capacity:,})",
+                hint="try again after some processes have exited",
             )
-        self._admit(_PendingSubmission([number], verb, tuple(processes)))
+        self._admit(_PendingSubmission([number], operation, tuple(processes)))
         return None
 
     def _admit(self, pending: _PendingSubmission) -> None:
@@ -173,8 +174,8 @@ class SubmissionManager:
         self._submitted += 1
         self._reserved.update(process.name for process in pending.processes)
         self._pending[self._submitted] = pending
-        folder = Path(pending.request.folder)
-        compiled = self._compile_queue.submit(self._submitted, pending.processes, folder)
+        directory = Path(pending.request.folder)
+        compiled = self._compile_queue.submit(self._submitted, pending.processes, directory)
         if compiled is not None:
             self._complete(compiled)
 
@@ -255,7 +256,7 @@ class SubmissionManager:
         ]
 
     def _adopt_recovered(self, entry: ProcessEntry, previous_number: int) -> None:
-        """Transfers a recovered process's restart count and reward state to its new entry."""
+        """Restores the restart count and reward state of a process from the previous boot."""
         row = self._recovered.pop(previous_number)
         entry.restarts, entry.registered_s = row.restarts, row.taken_in_s
         del self._persistent.processes[previous_number]
@@ -282,7 +283,7 @@ class SubmissionManager:
             del self._persistent.ids[oldest]
 
     def _open_input(self, entry: ProcessEntry) -> None:
-        assert self._engine.inputs is not None, "a node that stays up passes input on"
+        assert self._engine.inputs is not None, "the daemon requires stdin forwarding"
         self._attach(entry.number)
         try:
             self._engine.inputs.open(entry)

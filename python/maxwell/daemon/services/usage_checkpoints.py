@@ -1,7 +1,7 @@
 """Write-ahead persistence of job usage, so that lifetime limits survive a crash.
 
 A model call is sent only after its reservation is in the node's database and, for a job that
-another node may restart, in the job's row. After a crash the next attempt starts from that usage.
+another node may restart, in the cluster store. After a crash, the job restarts from that usage.
 """
 
 from __future__ import annotations
@@ -44,9 +44,9 @@ class Checkpoints(UsageStore):
     """Persists usage in the node's database and replicates it to the cluster.
 
     Args:
-        engine: the node.
-        persistent: its database.
-        send: passes a checkpoint to the HTTP process, which writes the job's row.
+        engine: the node's engine.
+        persistent: the node's state database.
+        send: passes a checkpoint to the API process, which writes it to the cluster store.
     """
 
     def __init__(
@@ -78,7 +78,7 @@ class Checkpoints(UsageStore):
         return not _is_limited(entry) or self._engine.commit()
 
     def start(self, entry: ProcessEntry) -> None:
-        """Sends the first checkpoint of a process that has started."""
+        """Sends a newly started process's usage to the cluster, if it is replicated."""
         if entry.replicates_usage and entry.exit_status is None:
             self._replicate(entry)
 

@@ -72,13 +72,13 @@ class AuditLog(Accounting):
 
     Args:
         store: the state database.
-        folder: the audit log directory; created on the first write.
+        directory: the audit log directory; created on the first write.
         keep: the retention policy.
         signer: overrides the user's signing key, for tests.
         dates: the wall clock.
         segment_bytes: size at which a segment is rotated.
         backlog_bytes: maximum backlog while segment files are unwritable.
-        files: overrides the files in `folder`, for tests.
+        files: overrides the files in `directory`, for tests.
         executor: runs blocking disk I/O.
 
     Raises:
@@ -88,7 +88,7 @@ class AuditLog(Accounting):
     def __init__(
         self,
         store: Store,
-        folder: Path,
+        directory: Path,
         *,
         keep: RetentionPolicy | None = None,
         signer: Signer | None = None,
@@ -103,15 +103,15 @@ class AuditLog(Accounting):
         if signer is None:
             signer, warning = run_signer()
             self._pending_warnings += [] if warning is None else [warning]
-        self._folder = folder
+        self._directory = directory
         self._retention = keep or RetentionPolicy()
         self._dates = dates or MonotonicWallClock()
         self._segment_bytes = segment_bytes
         self._backlog_bytes = backlog_bytes
         self._positions = store.table("records", LogPosition)
-        lives = store.table("lives", ChainRow)
+        chains = store.table("lives", ChainRow)
         position = self._positions.load().get(0) or LogPosition()
-        self._files = files or SegmentFiles(folder)
+        self._files = files or SegmentFiles(directory)
         self._outbox = Outbox(
             store.table("outbox", LogChunk), self._files, self._warn, executor=executor
         )
@@ -119,8 +119,8 @@ class AuditLog(Accounting):
         self._book = NodeReceiptWriter(
             signer,
             position,
-            lives.load(),
-            lives,
+            chains.load(),
+            chains,
             engine=ENGINE_VERSION,
             price_table=PRICE_TABLE_VERSION,
             version=__version__,
@@ -182,8 +182,8 @@ class AuditLog(Accounting):
         self._settled_ns = now_ns
         for entry in entries:
             self._add(entry, slots[entry.pid], ledger, reading, None)
-        books = msgspec.structs.asdict(ledger.totals({}))
-        self._sign(books | {"income": ledger.income_paid()})
+        totals = msgspec.structs.asdict(ledger.totals({}))
+        self._sign(totals | {"income": ledger.income_paid()})
 
     def end(
         self,
@@ -199,22 +199,30 @@ class AuditLog(Accounting):
         self._add(entry, slot, ledger, reading, ending)
 
     def lost(
-        self, process: int, books: ProcessStatement, slot: Slot | None, *, name: str, reason: str
+        self,
+        process: int,
+        statement: ProcessStatement,
+        slot: Slot | None,
+        *,
+        name: str,
+        reason: str,
     ) -> None:
         """Writes the final receipt and exit event of a process lost in a daemon crash.
 
-        Call in the transaction that closes its lease.
+        Call in the transaction that settles its final charges.
 
         Args:
-            process: the process ID in the lease.
-            books: the ledger statement after the lease was closed.
+            process: the process's ID in the ledger.
+            statement: the process's final ledger statement.
             slot: the last meter reading; None if lost, as after a power failure.
             name: the process name for the exit event.
             reason: the reason for the exit event.
         """
         if self._book.has_chain(process):
             self._add_receipt(
-                process, lost_receipt_values(self._book.last(process), books, slot), "lost"
+                process,
+                lost_receipt_values(self._book.last(process), statement, slot),
+                "lost",
             )
         self.event("died", {"process": name, "outcome": "lost", "reason": reason})
 
@@ -243,7 +251,7 @@ class AuditLog(Accounting):
     # Segments.
 
     def _resume(self, public_key: bytes) -> None:
-        """Starts a new segment and carries over the previous boot's unsigned records."""
+        """Starts a new log segment, including records left unsigned when the daemon stopped."""
         position = self._book.position
         left = [key for key, batch in self._outbox.chunks.items() if not batch.is_signed]
         batches = [self._outbox.chunks[key] for key in left]
@@ -261,7 +269,7 @@ class AuditLog(Accounting):
         self._begin_segment(gap)
         for batch in batches:
             for raw in batch.receipts:
-                receipt = decode_receipt(raw, what="a receipt of the node's store")
+                receipt = decode_receipt(raw, what="a receipt in the state database")
                 ending = receipt.ending
                 self._add_receipt(receipt.identity.process, receipt.figures, ending, receipt.to_ns)
             self._batch.lines += batch.lines
@@ -273,14 +281,14 @@ class AuditLog(Accounting):
         Returns the reason to record for the gap, or an empty string if nothing was skipped.
         """
         position = self._book.position
-        newest = max(list_segments(self._folder), default=0)
-        path = self._folder / f"{position.segment:06}" / "receipts.cbor"
+        newest = max(list_segments(self._directory), default=0)
+        path = self._directory / f"{position.segment:06}" / "receipts.cbor"
         is_longer = path.is_file() and path.stat().st_size > position.receipts_bytes
         if newest <= position.segment and not is_longer:
             return ""
         for key in list(self._outbox.chunks):
             self._outbox.drop(key)
-        position.last = last_statement_hash(self._folder, newest)
+        position.last = last_statement_hash(self._directory, newest)
         position.segment = newest
         return "the node went on from a backup of its books"
 
@@ -298,7 +306,7 @@ class AuditLog(Accounting):
         self._next_batch()
         # Retain segments that the outbox still has to append to.
         first = next(iter(self._outbox.chunks.values())).segment
-        prune_segments(self._folder, self._retention, current=first, now_ns=self._dates.now_ns())
+        prune_segments(self._directory, self._retention, current=first, now_ns=self._dates.now_ns())
 
     def _finish_segment(self) -> None:
         if self._key:
@@ -380,17 +388,17 @@ class AuditLog(Accounting):
         )
         self._key = self._bytes = 0
 
-    def _sign(self, books: dict[str, int] | None = None) -> None:
-        """Signs the current batch, optionally including the ledger totals in `books`."""
+    def _sign(self, totals: dict[str, int] | None = None) -> None:
+        """Signs the current batch, optionally including the ledger totals in `totals`."""
         batch, position = self._batch, self._book.position
         events = "".join(batch.lines).encode()
         self._digest.update(events)
-        standing = BatchState(
+        batch_state = BatchState(
             events_bytes=position.events_bytes + len(events),
             events_hash=self._digest.digest(),
-            books=books,
+            books=totals,
         )
-        statement, receipts = self._book.batch(self._dates.now_ns(), standing)
+        statement, receipts = self._book.batch(self._dates.now_ns(), batch_state)
         batch.item, batch.receipts = encode([statement, receipts]), []
         position.receipts_bytes += len(batch.item)
         self._positions[0] = position

@@ -58,8 +58,8 @@ class RollbackFence:
         NodeError: MX2010 if the database is older than the fence or is a backup.
     """
 
-    def __init__(self, folder: Path, store: Store) -> None:
-        self._path = folder / FENCE_FILE
+    def __init__(self, directory: Path, store: Store) -> None:
+        self._path = directory / FENCE_FILE
         self._rows = store.table(_TABLE, DatabaseVersion)
         rows = self._rows.load()
         self._progress = rows.get(_ROW, DatabaseVersion())
@@ -71,10 +71,10 @@ class RollbackFence:
         ):
             when = _format_time(self._progress.written_s)
             raise NodeError(
-                f"the node's books are of {when}, and it went on until "
-                f"{_format_time(fence.written_s)}",
+                f"the state database is a backup or is out of date: it was written at {when}, and "
+                f"the node last ran at {_format_time(fence.written_s)}",
                 code="MX2010",
-                hint="`maxwell restore` accepts them; what came later is forgotten then",
+                hint="run `maxwell restore` to accept this database and discard later changes",
             )
         self._synced_s = 0.0
 
@@ -83,10 +83,10 @@ class RollbackFence:
         """The highest boot number that the node has used."""
         return self._progress.boot
 
-    def advance(self, life: BootRecord) -> None:
+    def advance(self, boot_record: BootRecord) -> None:
         """Advances the version stored in the database. Call before each transaction."""
         now_s = max(self._progress.written_s, int(time.time()))
-        progress = DatabaseVersion(life.boot, now_s, life.last_pid)
+        progress = DatabaseVersion(boot_record.boot, now_s, boot_record.last_pid)
         if progress != self._progress:
             self._progress = self._rows[_ROW] = progress
 
@@ -100,7 +100,7 @@ class RollbackFence:
             put_file(self._path, msgspec.json.encode(self._progress), mode=0o600)
 
 
-def back_up(folder: Path, target: Path) -> bytes:
+def back_up(directory: Path, target: Path) -> bytes:
     """Copies the state database of a node, which may be running, to a new file with mode 0600.
 
     Returns:
@@ -110,12 +110,16 @@ def back_up(folder: Path, target: Path) -> bytes:
         ConfigError: MX1000 if the directory has no database or the target exists.
         NodeError: MX2008 if the database cannot be read or the backup cannot be written.
     """
-    if not (folder / DATABASE_FILE).is_file():
-        raise ConfigError(f"no state database in {folder}", hint="name its directory with --node")
+    if not (directory / DATABASE_FILE).is_file():
+        raise ConfigError(
+            f"no state database in {directory}", hint="specify the state directory with --node"
+        )
     try:
         if target.exists():
-            raise ConfigError(f"{target} exists already", hint="choose another name, or remove it")
-        with _temporary_copy(folder / DATABASE_FILE, target.parent) as temp_path:
+            raise ConfigError(
+                f"{target} already exists", hint="choose another path, or delete the file"
+            )
+        with _temporary_copy(directory / DATABASE_FILE, target.parent) as temp_path:
             with closing(Store(temp_path)) as copy:
                 rows = copy.table(_TABLE, DatabaseVersion)
                 rows[_BACKUP_KEY] = rows.load().get(_ROW, DatabaseVersion())
@@ -123,7 +127,7 @@ def back_up(folder: Path, target: Path) -> bytes:
             public_key = _public_key(temp_path)
             temp_path.replace(target)
     except OSError as error:
-        raise NodeError(f"cannot write {target}: {error.strerror}", code="MX2008") from error
+        raise NodeError(f"failed to write {target}: {error.strerror}", code="MX2008") from error
     return public_key
 
 
@@ -138,12 +142,12 @@ class RestoreResult(NamedTuple):
 
 
 def restore(
-    folder: Path, source: Path | None, *, key_file: Path | None = None, new_key: bool = False
+    directory: Path, source: Path | None, *, key_file: Path | None = None, new_key: bool = False
 ) -> RestoreResult:
     """Restores a stopped node. The signing key is checked before anything is changed.
 
     Args:
-        folder: the node's state directory; created if missing.
+        directory: the node's state directory; created if missing.
         source: a backup; None accepts the database that is already in the directory.
         key_file: the backup's signing key, to install on this machine.
         new_key: whether to continue with this machine's key if it is not the backup's.
@@ -152,13 +156,13 @@ def restore(
         ConfigError: MX1000 if there is no backup, MX2011 or MX1601 if its key is unavailable.
         NodeError: MX2003 if the node is running, MX2008 if the backup cannot be read or copied.
     """
-    origin = folder / DATABASE_FILE if source is None else source
+    origin = directory / DATABASE_FILE if source is None else source
     try:
         if not origin.is_file():
-            raise ConfigError(f"no such backup: {origin}")
+            raise ConfigError(f"backup not found: {origin}")
         key = check_key(_public_key(origin), key_file, new_key=new_key)
         with (
-            closing(StateDirectory(folder)) as state,
+            closing(StateDirectory(directory)) as state,
             _temporary_copy(origin, state.path) as temp_path,
         ):
             times = _pass_fence(temp_path, _read(state.path / FENCE_FILE))
@@ -171,7 +175,7 @@ def restore(
                 state.database.replace(state.path / REPLACED_DATABASE_FILE)
             temp_path.replace(state.database)
     except OSError as error:
-        raise NodeError(f"cannot restore {origin}: {error}", code="MX2008") from error
+        raise NodeError(f"failed to restore {origin}: {error}", code="MX2008") from error
     return RestoreResult(*times, moved)
 
 
@@ -189,9 +193,9 @@ def _public_key(database: Path) -> bytes:
     """Returns the key that a node last signed with; empty if it never signed anything."""
     with closing(Store(database, is_read=True)) as store:
         if not store.has_table(_TABLE):
-            raise NodeError(f"not a backup of a node: {database} is empty", code="MX2008")
-        places = store.table("records", LogPosition).load() if store.has_table("records") else {}
-        return places.get(0, LogPosition()).public_key
+            raise NodeError(f"invalid backup: {database} is empty", code="MX2008")
+        positions = store.table("records", LogPosition).load() if store.has_table("records") else {}
+        return positions.get(0, LogPosition()).public_key
 
 
 def _move_foreign_records(state: StateDirectory, public_key: bytes) -> Path | None:
@@ -211,13 +215,13 @@ def _restart_audit_trail(database: Path) -> None:
     """
     with closing(Store(database)) as store:
         outbox = store.table("outbox", LogChunk)
-        for number, piece in outbox.load().items():
-            if piece.is_signed:
+        for number, chunk in outbox.load().items():
+            if chunk.is_signed:
                 del outbox[number]
-        places = store.table("records", LogPosition)
-        for number, place in places.load().items():
-            place.is_sealed = True
-            places[number] = place
+        positions = store.table("records", LogPosition)
+        for number, position in positions.load().items():
+            position.is_sealed = True
+            positions[number] = position
         store.commit()
 
 

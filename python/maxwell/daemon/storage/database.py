@@ -83,9 +83,9 @@ class Table(Generic[K, T]):
                 rows[key] = self._decoder.decode(value)
             except msgspec.MsgspecError as error:
                 raise NodeError(
-                    f"the node's books cannot be read: {self._name} {key!r}: {error}",
+                    f"failed to read the state database: {self._name} {key!r}: {error}",
                     code="MX2008",
-                    hint="`maxwell restore` puts a backup in their place",
+                    hint="restore a backup with `maxwell restore`",
                 ) from error
         return rows
 
@@ -185,16 +185,16 @@ class Store:
         is_new = not execute("SELECT 1 FROM sqlite_schema").fetchone() and application_id == 0
         if not is_new and application_id != APPLICATION_ID:
             raise NodeError(
-                f"not the books of a node: {self.path}",
+                f"{self.path} is not a Maxwell state database",
                 code="MX2008",
-                hint="name another folder with --state",
+                hint="choose another directory with --state",
             )
         if version > len(migrations):
             raise NodeError(
-                f"a newer Maxwell has written the node's books: version {version}, this one reads "
-                f"up to {len(migrations)}",
+                f"the state database was written by a newer Maxwell: schema version {version} "
+                f"(maximum supported: {len(migrations)})",
                 code="MX2009",
-                hint="update Maxwell, or name another folder with --state",
+                hint="upgrade Maxwell, or choose another directory with --state",
             )
         if is_read:
             return
@@ -212,16 +212,16 @@ class Store:
 
     def _fatal_error(self, why: str | None) -> NodeError:
         return NodeError(
-            f"the node's books cannot be kept: {self.path}: {why}",
+            f"failed to access the state database {self.path}: {why}",
             code="MX2008",
-            hint="see to the disk, or put a backup in their place with `maxwell restore`",
+            hint="check the disk, or restore a backup with `maxwell restore`",
         )
 
     # Tables.
 
     def table(self, name: str, kind: type[T], *, is_binding: bool = False) -> Table[Any, T]:
         """Returns a table with integer or string keys, creating it if missing."""
-        assert name.isidentifier(), "a name of ours"
+        assert name.isidentifier(), "table names must be identifiers"
         self._connection.execute(
             f"CREATE TABLE IF NOT EXISTS {name} (key PRIMARY KEY NOT NULL, value NOT NULL) "
             "WITHOUT ROWID"
@@ -279,9 +279,9 @@ class Store:
                 execute("ROLLBACK")
             if getattr(error, "sqlite_errorcode", 0) & _PRIMARY_CODE in _FULL:
                 raise NodeError(
-                    f"the node's books cannot be kept: {self.path}: {error}",
+                    f"failed to write the state database {self.path}: {error}",
                     code="MX2007",
-                    hint="free some space there; the node takes work again then",
+                    hint="free some disk space; the node then resumes accepting work",
                 ) from error
             raise self._fatal_error(str(error)) from error
         for table in changed:
@@ -311,7 +311,7 @@ class Store:
                 self._connection.backup(other)
                 other.execute("VACUUM")  # Free pages can hold the secrets of finished jobs.
         except (OSError, sqlite3.Error) as error:
-            raise NodeError(f"cannot copy {self.path}: {error}", code="MX2008") from error
+            raise NodeError(f"failed to copy {self.path}: {error}", code="MX2008") from error
 
     def close(self) -> None:
         """Closes the database and discards uncommitted changes."""

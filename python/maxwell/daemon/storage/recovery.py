@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from maxwell.receipts.receipt import Receipt
     from maxwell.records.ledger_types import ProcessStatement
 
-    Figures = Mapping[int, int | str]
+    ReceiptValues = Mapping[int, int | str]
 CRASH_REASON: Final = "its node ended without settling"
 
 
@@ -155,9 +155,9 @@ def _read_ledger(persistent: PersistentState, leases: dict[int, LeaseRow]) -> Le
         )
     except InternalError as error:
         raise NodeError(
-            f"the node's books do not add up: {error.message}",
+            f"the ledger in the state database does not balance: {error.message}",
             code="MX2008",
-            hint="`maxwell restore` puts a backup in their place",
+            hint="restore a backup with `maxwell restore`",
         ) from error
     return ledger
 
@@ -255,7 +255,7 @@ def lost_receipt_values(
     return values
 
 
-def _latest(field: Field, before: Figures, now: Figures) -> int | str:
+def _latest(field: Field, before: ReceiptValues, now: ReceiptValues) -> int | str:
     """Returns a field's latest known value. Cumulative fields never decrease."""
     if field.kind == "text":
         return before.get(field.key, "modelled")

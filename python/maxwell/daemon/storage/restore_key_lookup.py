@@ -59,7 +59,7 @@ def check_key(required: bytes, key_file: Path | None, *, new_key: bool) -> Resto
             return RestoreKey(local)
         found = "is a different key" if local else "does not exist"
         raise ConfigError(
-            f"the backup needs the signing key {format_public_key(required)}, but {key_path()} "
+            f"the backup requires the signing key {format_public_key(required)}, but {key_path()} "
             f"{found}",
             code="MX2011",
             hint=f"pass the original machine's {KEY_FILE} with --key FILE; if it is lost, "
@@ -69,10 +69,10 @@ def check_key(required: bytes, key_file: Path | None, *, new_key: bool) -> Resto
     public = private.public_key().public_bytes_raw()
     if required not in (b"", public):
         raise ConfigError(
-            f"the backup needs the signing key {format_public_key(required)}, but {key_file} is "
-            f"{format_public_key(public)}",
+            f"the backup requires the signing key {format_public_key(required)}, but {key_file} "
+            f"is {format_public_key(public)}",
             code="MX2011",
-            hint="`maxwell key --json` on the original machine shows the key's path",
+            hint="run `maxwell key --json` on the original machine to find the key's path",
         )
     if local not in (b"", public):
         raise _occupied()

@@ -37,17 +37,17 @@ class MeterFiles:
 
     def __init__(self, state: Path, *, shared: Path = SHARED_MEMORY) -> None:
         mark = hashlib.sha256(os.fsencode(state)).hexdigest()[:24]
-        self._folder = shared / f"{_PREFIX}{os.getuid()}-{mark}"
-        if _ensure_private_directory(self._folder):
+        self._directory = shared / f"{_PREFIX}{os.getuid()}-{mark}"
+        if _ensure_private_directory(self._directory):
             _sweep(shared)
-            (self._folder / _OWNER).write_bytes(os.fsencode(state))
+            (self._directory / _OWNER).write_bytes(os.fsencode(state))
         else:
             # Another user owns that path, or shared memory is unavailable.
-            self._folder = state / "meters"
-            self._folder.mkdir(mode=0o700, exist_ok=True)
+            self._directory = state / "meters"
+            self._directory.mkdir(mode=0o700, exist_ok=True)
 
     def path(self, boot: int) -> Path:
-        return self._folder / f"slots-{boot}"
+        return self._directory / f"slots-{boot}"
 
     def read(self, boot: int) -> Slots | None:
         """Opens the usage counters of an earlier daemon boot, or returns None if they are gone."""
@@ -57,31 +57,31 @@ class MeterFiles:
             return None
 
     def clear(self) -> None:
-        """Deletes the meters of earlier boots. Call before creating new meters."""
-        for path in self._folder.iterdir():
-            if path != self._folder / _OWNER:
+        """Deletes the usage counter files of earlier daemon runs. Call before creating new ones."""
+        for path in self._directory.iterdir():
+            if path != self._directory / _OWNER:
                 path.unlink(missing_ok=True)
 
     def close(self) -> None:
         """Deletes the usage counter directory. Call only after all charges are settled."""
         with suppress(OSError):
-            shutil.rmtree(self._folder)
+            shutil.rmtree(self._directory)
 
 
 def _sweep(shared: Path) -> None:
-    """Deletes the meters of crashed daemons whose state directory no longer exists."""
-    for folder in shared.glob(f"{_PREFIX}{os.getuid()}-*"):
+    """Deletes the usage counters of crashed daemons whose state directory no longer exists."""
+    for directory in shared.glob(f"{_PREFIX}{os.getuid()}-*"):
         with suppress(OSError):
-            owner = folder / _OWNER
+            owner = directory / _OWNER
             is_old = time.time() - owner.stat().st_mtime > ORPHAN_S
             if is_old and not os.path.exists(owner.read_bytes()):
-                shutil.rmtree(folder)
+                shutil.rmtree(directory)
 
 
-def _ensure_private_directory(folder: Path) -> bool:
+def _ensure_private_directory(directory: Path) -> bool:
     try:
-        folder.mkdir(mode=0o700, exist_ok=True)
-        status = folder.lstat()
+        directory.mkdir(mode=0o700, exist_ok=True)
+        status = directory.lstat()
     except OSError:
         return False
     return status.st_uid == os.getuid() and status.st_mode & 0o170077 == 0o040000

@@ -44,7 +44,7 @@ class BootRecord(msgspec.Struct, frozen=True):
     boot: int = 0
     """Incremented on every start, to distinguish state from earlier boots."""
     machine: str = ""
-    """The Linux boot ID. Meters are valid only while it is unchanged."""
+    """The Linux boot ID. Shared-memory usage counters are valid only while it is unchanged."""
     last_pid: int = 0
 
 
@@ -77,11 +77,11 @@ class ProcessRow(msgspec.Struct, frozen=True):
     due_s: float = 0.0
     """Earliest start time, as Unix time."""
     is_attached: bool = False
-    """Whether a client writes its standard input."""
+    """Whether a client writes the process's standard input."""
     prior: JobUsage = NO_USAGE
-    """The usage of the job's finished attempts."""
+    """The job's usage before its latest restart."""
     models: tuple[ModelBill, ...] = ()
-    """The running attempt's model usage; unfinished calls count at their reserved maximum cost."""
+    """Model usage since the latest restart. Unfinished calls count at their maximum cost."""
     replicates_usage: bool = False
 
 
@@ -148,17 +148,17 @@ class PersistentState:
         self._written_s = 0.0
         self._needs_retry = False
 
-    def commit_boot(self, life: BootRecord, ledger: Ledger) -> None:
+    def commit_boot(self, boot_record: BootRecord, ledger: Ledger) -> None:
         """Commits the boot record and the recovered ledger together; see `Store.commit`."""
-        self._boot, self._ledger = life, ledger
-        self.boot_table[SINGLETON_KEY] = life
-        self.fence.advance(life)
+        self._boot, self._ledger = boot_record, ledger
+        self.boot_table[SINGLETON_KEY] = boot_record
+        self.fence.advance(boot_record)
         self._stage_ledger()
         self.store.commit()
 
-    def track(self, living: ProcessTable, paid: PayoutHistorySource) -> None:
+    def track(self, process_table: ProcessTable, paid: PayoutHistorySource) -> None:
         """Starts tracking changes to the process table and to paid results."""
-        self._process_table = living
+        self._process_table = process_table
         self._paid = paid
 
     def save_process(self, entry: ProcessEntry, *, now_ns: int) -> None:
@@ -179,7 +179,7 @@ class PersistentState:
         )
 
     def delete_process(self, entry: ProcessEntry) -> None:
-        """Deletes the row of an exited process."""
+        """Removes an exited process from the database at the next commit."""
         del self.processes[entry.number]
 
     def commit_if_due(self, *, at_once: bool = False) -> None:

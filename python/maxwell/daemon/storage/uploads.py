@@ -44,9 +44,9 @@ FILES_MAX: Final = 10_000
 RETENTION_S: Final = 3_600
 """How long an unused upload is retained after it was last requested."""
 DIGEST: Final = re.compile(r"[0-9a-f]{64}")
-_HOME: Final = re.compile(rf"/{UPLOADS_DIR}/{DIGEST.pattern}$")
+_ENTRY_PATH: Final = re.compile(rf"/{UPLOADS_DIR}/{DIGEST.pattern}$")
 _DATA: Final = "data"
-_GATHERED: Final = "files"
+_LINKS_DIR: Final = "files"
 _PART: Final = ".part"
 NAMES_MAX: Final = 100
 """Maximum number of hard links per upload."""
@@ -80,10 +80,10 @@ class UploadStore:
     """
 
     def __init__(
-        self, folder: Path, *, file_bytes_max: int = FILE_BYTES_MAX, bytes_max: int = BYTES_MAX
+        self, directory: Path, *, file_bytes_max: int = FILE_BYTES_MAX, bytes_max: int = BYTES_MAX
     ) -> None:
-        self.folder: Final = folder
-        self._pins = folder.with_name(f"{folder.name}.pins")
+        self.directory: Final = directory
+        self._pins = directory.with_name(f"{directory.name}.pins")
         self._file_bytes_max = file_bytes_max
         self._bytes_max = bytes_max
 
@@ -91,10 +91,10 @@ class UploadStore:
         """Returns an upload's size and resets its expiry, or returns None if it is missing."""
         if DIGEST.fullmatch(digest) is None:
             return None
-        with _locked(self.folder):
+        with _locked(self.directory):
             try:
-                os.utime(self.folder / digest)
-                return (self.folder / digest / _DATA).stat().st_size
+                os.utime(self.directory / digest)
+                return (self.directory / digest / _DATA).stat().st_size
             except FileNotFoundError:
                 return None
 
@@ -107,10 +107,10 @@ class UploadStore:
         name = os.path.basename(name)
         if self.find(digest) is None:
             raise UploadError(
-                f"no such file was uploaded: {name[:80]!r}, SHA-256 {digest[:64]!r}",
-                hint="send it first, with PUT /v1/uploads/SHA256",
+                f"upload not found: {name[:80]!r}, SHA-256 {digest[:64]!r}",
+                hint="upload the file first with PUT /v1/uploads/SHA256",
             )
-        data = self.folder / digest / _DATA
+        data = self.directory / digest / _DATA
         if name in ("", ".", "..") or data.stat().st_nlink > NAMES_MAX:
             return data
         try:
@@ -128,56 +128,60 @@ class UploadStore:
             UploadError: MX2022 if an upload is missing or a name is invalid.
         """
         listed = "\0".join(f"{name}/{files[name]}" for name in sorted(files))
-        entry_dir = self.folder / hashlib.sha256(listed.encode(errors="replace")).hexdigest()
+        entry_dir = self.directory / hashlib.sha256(listed.encode(errors="replace")).hexdigest()
         data = {name: self.link_as(digest, "") for name, digest in files.items()}
         try:
-            with _locked(self.folder):
-                (entry_dir / _GATHERED).mkdir(mode=0o700, parents=True, exist_ok=True)
+            with _locked(self.directory):
+                (entry_dir / _LINKS_DIR).mkdir(mode=0o700, parents=True, exist_ok=True)
                 os.utime(entry_dir)
             for name, content in data.items():
                 with suppress(FileExistsError):
-                    os.link(content, entry_dir / _GATHERED / name)
-                if not (entry_dir / _GATHERED / name).is_file():
+                    os.link(content, entry_dir / _LINKS_DIR / name)
+                if not (entry_dir / _LINKS_DIR / name).is_file():
                     raise ValueError
         except (OSError, ValueError) as error:
             raise UploadError(
-                f"a guest cannot find files at such paths: {', '.join(files)[:80]!r}",
-                hint="each is an absolute path with a name at its end, such as /data/x.txt",
+                f"invalid guest paths for input files: {', '.join(files)[:80]!r}",
+                hint="use absolute paths that end in a file name, such as /data/x.txt",
             ) from error
-        return entry_dir / _GATHERED
+        return entry_dir / _LINKS_DIR
 
     def receive(self, digest: str, size: int) -> UploadWriter:
         """Starts an upload; raises `UploadError` (MX2022) if the file cannot be stored."""
         self.check(digest, size)
         try:
-            return UploadWriter(self.folder, digest, size)
+            return UploadWriter(self.directory, digest, size)
         except OSError as error:
-            raise _storage_error(self.folder, error) from error
+            raise _storage_error(self.directory, error) from error
 
     def check(self, digest: str, size: int) -> None:
         """Raises `UploadError` (MX2022) if the digest is malformed or the file would not fit."""
         if DIGEST.fullmatch(digest) is None:
-            raise UploadError(f"not a SHA-256: {digest[:80]!r}", hint="64 digits from 0 to f")
+            raise UploadError(
+                f"invalid SHA-256 digest {digest[:80]!r}", hint="use 64 hexadecimal digits"
+            )
         if not 0 <= size <= self._file_bytes_max:
             raise TooLarge(
-                f"a file of {size:,} bytes is too large to be sent: a node takes "
-                f"{size_text(self._file_bytes_max)}",
-                hint="copy it to the node's machine, and name it there",
+                f"file is too large to upload: {size:,} bytes (maximum "
+                f"{size_text(self._file_bytes_max)})",
+                hint="copy the file to the node's machine and use its path there",
             )
         try:
-            self.folder.mkdir(mode=0o700, exist_ok=True)
-            disk = os.statvfs(self.folder)
+            self.directory.mkdir(mode=0o700, exist_ok=True)
+            disk = os.statvfs(self.directory)
             found = (file.stat() for file in self._files())
             sizes = {status.st_ino: status.st_size for status in found}.values()
         except OSError as error:
-            raise _storage_error(self.folder, error) from error
+            raise _storage_error(self.directory, error) from error
         if size > disk.f_bavail * disk.f_frsize:
-            raise _storage_error(self.folder, OSError(errno.ENOSPC, ""))
+            raise _storage_error(self.directory, OSError(errno.ENOSPC, ""))
         if sum(sizes) + size > self._bytes_max or len(sizes) >= FILES_MAX:
             raise InsufficientStorage(
-                f"the node keeps {len(sizes):,} uploaded files with {sum(sizes):,} bytes, and "
-                f"takes {FILES_MAX:,} with {size_text(self._bytes_max)}",
-                hint="those that no process needs go after an hour; `maxwell ps` lists processes",
+                f"upload quota exceeded: the node stores {len(sizes):,} files totalling "
+                f"{sum(sizes):,} bytes (maximum {FILES_MAX:,} files and "
+                f"{size_text(self._bytes_max)})",
+                hint="wait an hour for unused uploads to expire; run `maxwell ps` to see which "
+                "processes still need theirs",
             )
 
     def add_pinned(self, path: Path) -> str:
@@ -200,10 +204,10 @@ class UploadStore:
         """Deletes a stored file whose content no longer matches its SHA-256."""
         if (
             self.find(digest) is not None
-            and digest_and_size(self.folder / digest / _DATA)[0] != digest
+            and digest_and_size(self.directory / digest / _DATA)[0] != digest
         ):
-            with _locked(self.folder):
-                shutil.rmtree(self.folder / digest, ignore_errors=True)
+            with _locked(self.directory):
+                shutil.rmtree(self.directory / digest, ignore_errors=True)
 
     def pin(self, digests: Iterable[str]) -> None:
         """Protects stored files from expiry, across restarts.
@@ -212,29 +216,33 @@ class UploadStore:
             UploadError: MX2022 if the disk is full.
         """
         try:
-            with _locked(self.folder):
+            with _locked(self.directory):
                 self._pins.mkdir(mode=0o700, exist_ok=True)
-                stored = [d for d in digests if DIGEST.fullmatch(d) and (self.folder / d).exists()]
+                stored = [
+                    d for d in digests if DIGEST.fullmatch(d) and (self.directory / d).exists()
+                ]
                 new = [self._pins / d for d in stored if not (self._pins / d).exists()]
                 for marker in new:
                     marker.touch(0o600)
             if new:
                 _sync(self._pins)
         except OSError as error:
-            raise _storage_error(self.folder, error) from error
+            raise _storage_error(self.directory, error) from error
 
     def migrate_pins(self) -> None:
         """Protects all uploads from expiry if the state directory predates the pins directory."""
         if not self._pins.exists():
-            self.pin(folder.name for folder in self._folders())
+            self.pin(directory.name for directory in self._directories())
 
     def unpin_except(self, needed: Collection[str]) -> None:
         """Removes expiry protection from files whose digests are not in `needed`.
 
         Recently used files stay protected, because this node may not have seen their job yet.
         """
-        with _locked(self.folder):
-            recent = {folder.name for folder in self._folders() if not _is_expired(folder)}
+        with _locked(self.directory):
+            recent = {
+                directory.name for directory in self._directories() if not _is_expired(directory)
+            }
             for marker in self._pins.glob("*"):
                 if marker.name not in needed and marker.name not in recent:
                     marker.unlink(missing_ok=True)
@@ -245,15 +253,15 @@ class UploadStore:
         Args:
             digests: the files that local processes need; see `digests_of`.
         """
-        with _locked(self.folder):
-            for folder in self._folders():
-                is_needed = folder.name in digests or (self._pins / folder.name).exists()
-                if not is_needed and _is_expired(folder):
-                    shutil.rmtree(folder.path, ignore_errors=True)
+        with _locked(self.directory):
+            for directory in self._directories():
+                is_needed = directory.name in digests or (self._pins / directory.name).exists()
+                if not is_needed and _is_expired(directory):
+                    shutil.rmtree(directory.path, ignore_errors=True)
 
     def remove_partial(self) -> None:
         """Deletes partial uploads left by a crashed API process."""
-        for part in self.folder.glob(f"*{_PART}"):
+        for part in self.directory.glob(f"*{_PART}"):
             part.unlink(missing_ok=True)
 
     def digests_of(self, processes: Iterable[ProcessConfig]) -> set[str]:
@@ -264,7 +272,7 @@ class UploadStore:
             for file in (process.module, process.stdin, *(entry.host for entry in process.dirs))
             if file
         )
-        start = f"{self.folder}/"
+        start = f"{self.directory}/"
         return {
             os.fspath(file).removeprefix(start).partition("/")[0]
             for file in files
@@ -273,23 +281,23 @@ class UploadStore:
 
     def strip_store_paths(self, text: str) -> str:
         """Replaces upload store paths in a message with the client's file names."""
-        return re.sub(rf"{re.escape(str(self.folder))}/{DIGEST.pattern}/", "", text)
+        return re.sub(rf"{re.escape(str(self.directory))}/{DIGEST.pattern}/", "", text)
 
-    def _folders(self) -> Generator[os.DirEntry[str]]:
-        with suppress(FileNotFoundError), os.scandir(self.folder) as entries:
+    def _directories(self) -> Generator[os.DirEntry[str]]:
+        with suppress(FileNotFoundError), os.scandir(self.directory) as entries:
             yield from (entry for entry in entries if DIGEST.fullmatch(entry.name))
 
     def _files(self) -> Generator[Path]:
         """Yields every file that counts against the storage quota."""
-        for folder in self._folders():
-            entry_dir = Path(folder.path)
+        for directory in self._directories():
+            entry_dir = Path(directory.path)
             # Hard links created by `link_directory` can outlive the original uploads.
             yield from (
                 [entry_dir / _DATA]
                 if (entry_dir / _DATA).exists()
-                else entry_dir.glob(f"{_GATHERED}/*")
+                else entry_dir.glob(f"{_LINKS_DIR}/*")
             )
-        yield from self.folder.glob(f"*{_PART}")
+        yield from self.directory.glob(f"*{_PART}")
 
 
 class UploadWriter:
@@ -299,13 +307,13 @@ class UploadWriter:
         OSError: the temporary file cannot be created.
     """
 
-    def __init__(self, folder: Path, digest: str, size: int) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path, digest: str, size: int) -> None:
+        self._directory = directory
         self._digest = digest
         self._size = size
         self._length = 0
         self._hash = hashlib.sha256()
-        fd, name = tempfile.mkstemp(_PART, dir=folder)
+        fd, name = tempfile.mkstemp(_PART, dir=directory)
         self._file = os.fdopen(fd, "wb", buffering=0)
         self._path = Path(name)
         try:
@@ -333,7 +341,7 @@ class UploadWriter:
             while left:
                 left = left[self._file.write(left) :]
         except OSError as error:
-            raise _storage_error(self._folder, error) from error
+            raise _storage_error(self._directory, error) from error
 
     def finish(self) -> None:
         """Verifies the upload's size and digest and stores it durably.
@@ -344,38 +352,39 @@ class UploadWriter:
         actual_digest = self._hash.hexdigest()
         if self._length != self._size or actual_digest != self._digest:
             raise UploadError(
-                f"not the file that was announced: {self._length:,} bytes, SHA-256 {actual_digest}",
-                hint="it may have changed while it was sent: send it again",
+                f"upload does not match its declared size or digest: received {self._length:,} "
+                f"bytes with SHA-256 {actual_digest}",
+                hint="upload the file again; it may have changed during the transfer",
             )
-        entry_dir = self._folder / self._digest
+        entry_dir = self._directory / self._digest
         try:
             os.fsync(self._file.fileno())
-            with _locked(self._folder):
+            with _locked(self._directory):
                 entry_dir.mkdir(mode=0o700, exist_ok=True)
                 if not (entry_dir / _DATA).exists():
                     self._path.rename(entry_dir / _DATA)
                 os.utime(entry_dir)
-            for folder in (entry_dir, self._folder):
-                _sync(folder)
+            for directory in (entry_dir, self._directory):
+                _sync(directory)
         except OSError as error:
-            raise _storage_error(self._folder, error) from error
+            raise _storage_error(self._directory, error) from error
 
 
 def display_name(module: str) -> str:
     """Returns a module's display name, without the upload store's path."""
-    folder, _, name = module.rpartition("/")
-    return name if _HOME.search(folder) is not None else module
+    directory, _, name = module.rpartition("/")
+    return name if _ENTRY_PATH.search(directory) is not None else module
 
 
-def _is_expired(folder: os.DirEntry[str]) -> bool:
-    return folder.stat().st_mtime < time.time() - RETENTION_S
+def _is_expired(directory: os.DirEntry[str]) -> bool:
+    return directory.stat().st_mtime < time.time() - RETENTION_S
 
 
 @contextmanager
-def _locked(folder: Path) -> Generator[None]:
+def _locked(directory: Path) -> Generator[None]:
     """Holds an exclusive inter-process lock on the directory, if it exists."""
     try:
-        fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     except FileNotFoundError:
         yield
         return
@@ -386,18 +395,18 @@ def _locked(folder: Path) -> Generator[None]:
         os.close(fd)
 
 
-def _sync(folder: Path) -> None:
-    fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+def _sync(directory: Path) -> None:
+    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(fd)
     finally:
         os.close(fd)
 
 
-def _storage_error(folder: Path, error: OSError) -> InsufficientStorage:
+def _storage_error(directory: Path, error: OSError) -> InsufficientStorage:
     """Converts a write error to a user-facing error."""
     what = "the disk is full" if error.errno in _FULL else error.strerror or str(error)
     return InsufficientStorage(
-        f"the node cannot keep files in {folder}: {what}",
-        hint="free some space there, or start it with --state on a larger disk",
+        f"failed to store uploads in {directory}: {what}",
+        hint="free some disk space, or start the node with --state on a larger disk",
     )

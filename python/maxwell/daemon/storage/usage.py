@@ -28,7 +28,7 @@ RETENTION_DAYS: Final = 400
 """Default retention: a year, plus a month for reporting."""
 ROWS_MAX: Final = 100_000
 """Maximum number of (day, account) rows: 20 MB on disk and 10 MB of keys in memory."""
-EVERY_NS: Final = 5_000_000_000
+SAMPLE_INTERVAL_NS: Final = 5_000_000_000
 """Sampling interval. A day's last seconds may be attributed to the next day."""
 _OPEN_TABLE: Final = "usage_open"
 _REFUNDED: Final = frozenset({"energy_uj", "paid_credits", "earned_credits"})
@@ -44,7 +44,7 @@ class UsageTracker:
 
     Args:
         store: the state database.
-        kept_days: days to retain, including today.
+        retention_days: days to retain, including today.
         now_s: returns Unix time in seconds.
 
     Attributes:
@@ -56,11 +56,11 @@ class UsageTracker:
         self,
         store: Store,
         *,
-        kept_days: int = RETENTION_DAYS,
+        retention_days: int = RETENTION_DAYS,
         now_s: Callable[[], float] = time.time,
     ) -> None:
-        assert kept_days > 0
-        self._retention_days = kept_days
+        assert retention_days > 0
+        self._retention_days = retention_days
         self._now_s = now_s
         self._days = store.table(TABLE, Used)
         self._open = store.table(_OPEN_TABLE, Used)
@@ -69,7 +69,7 @@ class UsageTracker:
         self._counted: dict[int, Counters] = {}
         """Usage already counted for each active process, by process number."""
         self._accounts: dict[str, set[str]] = {}
-        """The accounts that have a row, by day."""
+        """The accounts with recorded usage, by day."""
         for key in self._days.load():
             day, account = split_usage_key(key)
             self._accounts.setdefault(day, set()).add(account)
@@ -82,7 +82,7 @@ class UsageTracker:
     def recover(self, lost: Iterable[ProcessRecord]) -> None:
         """Counts the unsampled usage of processes lost in a daemon crash.
 
-        Call in the transaction that closes their leases.
+        Call in the transaction that settles their final charges.
         """
         before: dict[str, Used] = self._open.load()
         last: dict[str, Counters] = dict.fromkeys(before, _ZERO)
@@ -104,15 +104,15 @@ class UsageTracker:
             self._add(account, deltas)
         self.since_start.clear()  # Recovered usage predates this boot.
 
-    def sample(self, living: Iterable[ProcessEntry], *, at_once: bool = False) -> None:
+    def sample(self, processes: Iterable[ProcessEntry], *, at_once: bool = False) -> None:
         """Samples the usage of active processes, if a sample is due or `at_once` is set."""
         now_ns = time.monotonic_ns()
-        if now_ns - self._sampled_ns < EVERY_NS and not at_once:
+        if now_ns - self._sampled_ns < SAMPLE_INTERVAL_NS and not at_once:
             return
         self._sampled_ns = now_ns
         self._roll_over_day()
         deltas: dict[str, Counters] = {}
-        for entry in living:
+        for entry in processes:
             account, counters = reporting_account(entry.config.account), _current_counters(entry)
             before = self._counted.get(entry.number, _ZERO)
             if counters != before:

@@ -44,10 +44,10 @@ def fact_limit(programs: Sequence[Program]) -> int:
     # Rules cannot compute new values, so variables only ever hold these terms or a digest.
     values = [term for fact in (*facts, *(rule.head for rule in rules)) for term in fact.terms]
     size = max([_DIGEST_SIZE, *map(term_size, values)])
-    given = Counter(["time", "module", *(fact.name for fact in facts)])
-    counts, iterations = _count_facts(given, rules)
+    initial = Counter(["time", "module", *(fact.name for fact in facts)])
+    counts, iterations = _count_facts(initial, rules)
     for limit in (FACTS_MAX, FACTS_MAX // 3, FACTS_MAX // 6):
-        total = max(given.total(), min(limit, counts.total()))
+        total = max(initial.total(), min(limit, counts.total()))
         steps = iterations * sum(_rule_steps(rule, counts, total, size) for rule in rules)
         steps += sum(_rule_steps(query, counts, total, size) for query in queries)
         if steps <= STEPS_MAX:
@@ -60,11 +60,11 @@ def term_size(term: Term) -> int:
     return 1 + len(term.text) // _BYTES_PER_STEP + sum(map(term_size, term.items))
 
 
-def _count_facts(given: Counter[str], rules: Sequence[Rule]) -> tuple[Counter[str], int]:
+def _count_facts(initial: Counter[str], rules: Sequence[Rule]) -> tuple[Counter[str], int]:
     """Returns upper bounds on the facts of each name, and on the iterations that derive them."""
-    counts = given
+    counts = initial
     for iteration in range(1, ITERATIONS_MAX + 1):
-        before, counts = counts, given.copy()
+        before, counts = counts, initial.copy()
         for rule in rules:
             counts[rule.head.name] += min(FACTS_MAX, math.prod(before[p.name] for p in rule.body))
         if counts == before:

@@ -99,7 +99,7 @@ class Check(NamedTuple):
 
 
 class Program(NamedTuple):
-    """The statements of one block, and the dates that occur in it or in earlier blocks."""
+    """The Datalog statements of one token block, and all dates used up to that block."""
 
     facts: list[Predicate]
     rules: list[Rule]

@@ -50,7 +50,7 @@ _Bindings: TypeAlias = "dict[str, Term]"
 
 
 class Period(NamedTuple):
-    """The time from the end of the previous period up to and including `until_s`."""
+    """An interval in which a token's check results are constant; ends at `until_s`, inclusive."""
 
     until_s: int
     failed: list[int | None]
@@ -75,7 +75,7 @@ def expiry_s(timeline: Sequence[Period], block: int) -> int | None:
 
 
 class _Evaluator:
-    """Evaluates blocks within a step budget. No block's result depends on later blocks."""
+    """Evaluates a token's blocks in order, within `STEPS_MAX`. Later blocks are not consulted."""
 
     def __init__(self) -> None:
         self._steps = 0
