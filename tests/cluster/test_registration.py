@@ -57,6 +57,13 @@ def test_registration_is_idempotent() -> None:
     assert names(home) == ["rep", "rep-2", "rep-3"]
 
 
+def test_generated_job_name_respects_the_length_limit() -> None:
+    home = FakeMember()
+    for id_ in ("one", "two"):
+        register(home, JobRow(name="a" * 64, id=id_, home="a", work="{}", funds=5), is_named=False)
+    assert names(home) == ["a" * 64, "a" * 62 + "-2"]
+
+
 def test_withdrawn_job_never_runs() -> None:
     home = FakeMember(recovers_at_ms=1_000_000)
     with pytest.raises(NodeError, match="'rep' was not submitted"):

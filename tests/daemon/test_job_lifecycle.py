@@ -181,6 +181,14 @@ def test_unsupported_fleet_resolver_is_rejected(node: SyncNode, tmp_path: Path) 
         node.submit_fleet(file)
 
 
+def test_generated_name_respects_the_length_limit(node: SyncNode, tmp_path: Path) -> None:
+    program = tmp_path / ("a" * 64)
+    program.write_text("#!/bin/sh\n")
+    program.chmod(0o755)
+    names = [node.submit([str(program)], funds="1 J").wait().name for _ in range(2)]
+    assert names == ["a" * 64, "a" * 62 + "-2"]
+
+
 def test_unnamed_processes_get_unique_names(node: SyncNode) -> None:
     done = []
     for number in range(3):

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
 from maxwell.cluster.core.job_status import name_taken_error
+from maxwell.daemon.name_generator import NameGenerator
 from maxwell.errors import MaxwellError, NodeError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
+    from collections.abc import Awaitable, Callable
 
     from maxwell.cluster.core.rows import JobRow
     from maxwell.cluster.member import Member
@@ -22,6 +24,7 @@ REGISTER_TIMEOUT_S: Final = 20.0
 WRITE_RETRY_S: Final = 1.0
 """Delay before retrying an unconfirmed write."""
 NAMES_MAX: Final = 10_000
+"""Maximum number of generated names to try for one job."""
 
 
 def cluster_timeout_error(detail: str) -> NodeError:
@@ -31,12 +34,6 @@ def cluster_timeout_error(detail: str) -> NodeError:
         code="MX2030",
         hint="check that the NATS server is running, then try again",
     )
-
-
-def candidate_names(stem: str) -> Iterator[str]:
-    """Yields candidate names for a job submitted without one."""
-    yield stem
-    yield from (f"{stem}-{number}" for number in range(2, NAMES_MAX))
 
 
 class JobRegistration:
@@ -86,7 +83,7 @@ class JobRegistration:
         registration = _PendingRegistration(self._member, row)
         stored = None
         try:
-            for name in candidate_names(stem):
+            for name in islice(NameGenerator().candidates(stem), NAMES_MAX):
                 existing = reconciler.jobs.get(name)
                 is_free = existing is None or (existing.state == "ended" and is_named)
                 if is_free and not await self._is_live(name):

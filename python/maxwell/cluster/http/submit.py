@@ -21,11 +21,11 @@ from maxwell.cluster.jobs.spec import (
     to_submit_request,
     upload_files,
 )
-from maxwell.config.node import PROCESS_NAME_LENGTH_MAX
+from maxwell.daemon.name_generator import NameGenerator
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
+    from collections.abc import Awaitable, Callable
 
     from maxwell.api import models as api
     from maxwell.cluster.http.locator import JobLocator
@@ -36,8 +36,6 @@ PLACEMENT_TIMEOUT_S: Final = 10.0
 """Maximum time that a submission waits for its job to start before returning."""
 SPEC_BYTES_MAX: Final = 256 << 10
 """Maximum job spec size. Every node caches specs, and each is stored with its job's result."""
-STEMS_MAX: Final = 1_024
-"""Maximum number of base names whose last generated suffix is cached."""
 
 
 class SubmissionRouter:
@@ -61,7 +59,7 @@ class SubmissionRouter:
         self._uploads = uploads
         self._locator = locator
         self._peers = locator.peers
-        self._last_suffix: dict[str, int] = {}
+        self._names = NameGenerator()
         self._submit_local = submit_local
         self._registration = JobRegistration(member, self._is_live)
 
@@ -133,7 +131,7 @@ class SubmissionRouter:
         if process is None:
             return await self._submit_local(submission)
         stem = (await to_submit_request(submission, self._uploads)).processes[0].name
-        for name in (stem,) if "name" in process else self._generate_names(stem):
+        for name in (stem,) if "name" in process else self._names.candidates(stem):
             if "name" not in process and await self._locator.local_process(name) is not None:
                 continue  # Reusing an exited process's name would hide its status and logs.
             is_resubmission = "name" in process and pinned.is_live(name)
@@ -147,16 +145,6 @@ class SubmissionRouter:
             finally:
                 pinned.release(name)
         raise name_taken_error(stem)
-
-    def _generate_names(self, stem: str) -> Iterator[str]:
-        """Yields `stem`, then numbered names that continue from the last one generated."""
-        yield stem
-        while True:
-            suffix = self._last_suffix[stem] = self._last_suffix.pop(stem, 1) + 1
-            if len(self._last_suffix) > STEMS_MAX:
-                del self._last_suffix[next(iter(self._last_suffix))]
-            tail = f"-{suffix}"
-            yield stem[: PROCESS_NAME_LENGTH_MAX - len(tail)] + tail
 
     async def _is_taken(self, name: str) -> bool:
         """Returns whether an unfinished job or a process on a peer has this name."""

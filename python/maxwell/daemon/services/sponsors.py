@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.daemon.name_generator import NameGenerator
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.storage.state import KEY_SEPARATOR, RewardRow
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
     from maxwell.config import FleetConfig, ProcessConfig, RewardConfig, SponsorConfig
     from maxwell.daemon.rpc.messages import Submit
@@ -88,7 +89,7 @@ class SponsorManager:
             workers = sum(not wanted.isdisjoint(process.rewards) for process in processes)
             if not workers:
                 continue
-            name = _unique_name(sponsor.name, self._sponsors)
+            name = NameGenerator().unique(sponsor.name, self._sponsors)
             renamed = [self._rename(reward, name, unique_names) for reward in own]
             self._economy.open_sponsor(replace(sponsor, name=name), DEFAULT_ACCOUNT, renamed)
             self._sponsors[name] = _Sponsor(frozenset(r.name for r in renamed), workers)
@@ -108,7 +109,7 @@ class SponsorManager:
     def _rename(
         self, reward: RewardConfig, sponsor: str, unique_names: dict[str, str]
     ) -> RewardConfig:
-        name = unique_names[reward.name] = _unique_name(reward.name, self._rewards)
+        name = unique_names[reward.name] = NameGenerator().unique(reward.name, self._rewards)
         self._rewards.add(name)
         return replace(reward, name=name, sponsor=sponsor)
 
@@ -133,15 +134,6 @@ class SponsorManager:
         del self._rows[name]
         for reward in rewards:
             self._results.delete_prefix(f"{reward}{KEY_SEPARATOR}")
-
-
-def _unique_name(name: str, taken: Collection[str]) -> str:
-    """Returns `name`, with a numeric suffix if needed to make it unique."""
-    free, count = name, 1
-    while free in taken:
-        count += 1
-        free = f"{name}-{count}"
-    return free
 
 
 def with_node_prefix(fleet: FleetConfig) -> FleetConfig:

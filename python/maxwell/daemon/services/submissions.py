@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
+from maxwell.daemon.name_generator import NameGenerator
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.storage.state import IdempotencyRecord
 from maxwell.engine.core.process import ExitStatus
@@ -100,8 +101,7 @@ class SubmissionManager:
         ids = sorted(persistent.ids.load().items(), key=lambda item: item[1].number)
         self._ids: OrderedDict[str, list[str]] = OrderedDict((key, row.names) for key, row in ids)
         self._last_id = ids[-1][1].number if ids else 0
-        self._counts: OrderedDict[str, int] = OrderedDict()
-        """The last numeric suffix generated for each base name."""
+        self._names = NameGenerator()
         self._recovered: dict[int, ProcessRow] = {}
         self._previous_pids: Mapping[int, int] = {}
 
@@ -149,7 +149,9 @@ class SubmissionManager:
         for process in operation.processes:
             name = process.name
             if not operation.is_named:
-                name = self._unique_name(name, taken)
+                name = self._names.unique(
+                    name, active.by_name, self._reserved, taken, self._exited_names
+                )
             elif name in active.by_name or name in self._reserved or name in taken:
                 raise NodeError(
                     f"process name {name!r} is already in use",
@@ -178,20 +180,6 @@ class SubmissionManager:
         compiled = self._compile_queue.submit(self._submitted, pending.processes, directory)
         if compiled is not None:
             self._complete(compiled)
-
-    def _unique_name(self, name: str, taken: set[str]) -> str:
-        """Returns a name that no active, reserved or recently exited process uses."""
-        active, count = self._engine.processes.by_name, self._counts.pop(name, 1)
-        free = name
-        while (
-            free in active or free in self._reserved or free in taken or free in self._exited_names
-        ):
-            count += 1
-            free = f"{name}-{count}"
-        self._counts[name] = count
-        while len(self._counts) > IDS_MAX:
-            self._counts.popitem(last=False)
-        return free
 
     def _complete(self, compiled: CompileResult) -> None:
         """Schedules the processes of a compiled submission and responds to the client."""
