@@ -28,14 +28,14 @@ def make_controller(
     )
 
 
-def temperature(pilot: ThermalController) -> float:
-    assert pilot.sensor.simulated_cpu is not None
-    return pilot.sensor.simulated_cpu.t_c
+def temperature(controller: ThermalController) -> float:
+    assert controller.sensor.simulated_cpu is not None
+    return controller.sensor.simulated_cpu.t_c
 
 
-def simulate_fan_failure(pilot: ThermalController) -> None:
-    assert pilot.sensor.simulated_cpu is not None
-    pilot.sensor.simulated_cpu.fail_fan()
+def simulate_fan_failure(controller: ThermalController) -> None:
+    assert controller.sensor.simulated_cpu is not None
+    controller.sensor.simulated_cpu.fail_fan()
 
 
 class Cluster:
@@ -44,44 +44,46 @@ class Cluster:
     Sockets are real but time is virtual: loopback datagrams arrive between polls.
     """
 
-    def __init__(self, pilots: list[ThermalController], *, restart_ms: int = 2_000) -> None:
-        self.pilots = pilots
+    def __init__(self, controllers: list[ThermalController], *, restart_ms: int = 2_000) -> None:
+        self.controllers = controllers
         self.now_ms = 0
         self.power_mw: dict[int, int] = {}
         self.locations: dict[int, ThermalController | None] = {}
         self.frozen: set[int] = set()
         self.moves: list[tuple[int, int]] = []
-        self.hottest = [0.0] * len(pilots)
+        self.hottest = [0.0] * len(controllers)
         self._restart_ms = restart_ms
         self._incoming: list[tuple[int, int, ThermalController]] = []
 
     async def __aenter__(self) -> Self:
-        places = [await pilot.serve(("127.0.0.1", 0)) for pilot in self.pilots]
-        for number, pilot in enumerate(self.pilots):
-            pilot.meet(*places[:number], *places[number + 1 :])
+        places = [await controller.serve(("127.0.0.1", 0)) for controller in self.controllers]
+        for number, controller in enumerate(self.controllers):
+            controller.meet(*places[:number], *places[number + 1 :])
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        for pilot in self.pilots:
-            await pilot.close()
+        for controller in self.controllers:
+            await controller.close()
 
-    def start(self, pilot: ThermalController, power_mw: int, *, pinned: bool = False) -> int:
+    def start(self, controller: ThermalController, power_mw: int, *, pinned: bool = False) -> int:
         job = len(self.power_mw) + 1
         self.power_mw[job] = power_mw
-        self.locations[job] = pilot
-        pilot.host(job, power_mw=power_mw, value_ppm=PPM, pinned=pinned)
+        self.locations[job] = controller
+        controller.host(job, power_mw=power_mw, value_ppm=PPM, pinned=pinned)
         return job
 
     def end(self, job: int) -> None:
         """Terminates a job on its current node."""
-        pilot = self.locations.pop(job)
-        assert pilot is not None
-        pilot.drop(job)
+        controller = self.locations.pop(job)
+        assert controller is not None
+        controller.drop(job)
         self.frozen.discard(job)
 
-    def load_mw(self, pilot: ThermalController) -> int:
+    def load_mw(self, controller: ThermalController) -> int:
         """Returns the total power of a node's running jobs."""
-        running = [j for j, at in self.locations.items() if at is pilot and j not in self.frozen]
+        running = [
+            j for j, at in self.locations.items() if at is controller and j not in self.frozen
+        ]
         return sum(self.power_mw[job] for job in running)
 
     async def run(self, seconds: float) -> None:
@@ -91,31 +93,31 @@ class Cluster:
             self.now_ms += TURN_MS
             if self.now_ms % MEASURED_MS == 0:
                 self._measure()
-            for number, pilot in enumerate(self.pilots):
-                for decision in pilot.turn(self.now_ms):
-                    self._apply(pilot, decision)
-                self.hottest[number] = max(self.hottest[number], temperature(pilot))
+            for number, controller in enumerate(self.controllers):
+                for decision in controller.turn(self.now_ms):
+                    self._apply(controller, decision)
+                self.hottest[number] = max(self.hottest[number], temperature(controller))
             self._arrive()
 
     def _measure(self) -> None:
         """Reports job power to each controller, scaled down on oversubscribed nodes."""
-        for pilot in self.pilots:
-            ratio = min(1.0, (FULL_MW - IDLE_MW) / max(1, self.load_mw(pilot)))
+        for controller in self.controllers:
+            ratio = min(1.0, (FULL_MW - IDLE_MW) / max(1, self.load_mw(controller)))
             for job, at in self.locations.items():
-                if at is pilot and job not in self.frozen:
+                if at is controller and job not in self.frozen:
                     power_mw = int(ratio * self.power_mw[job])
-                    pinned = pilot.core.hosted[job].pinned
-                    pilot.host(job, power_mw=power_mw, value_ppm=PPM, pinned=pinned)
+                    pinned = controller.core.hosted[job].pinned
+                    controller.host(job, power_mw=power_mw, value_ppm=PPM, pinned=pinned)
 
-    def _apply(self, pilot: ThermalController, decision: Move | Freeze | Thaw) -> None:
+    def _apply(self, controller: ThermalController, decision: Move | Freeze | Thaw) -> None:
         job = decision.job
-        assert self.locations[job] is pilot, "only who runs a job decides on it"
+        assert self.locations[job] is controller, "decision for another node's job"
         if isinstance(decision, Move):
-            target = next(p for p in self.pilots if p.node == decision.to_node)
+            target = next(p for p in self.controllers if p.node == decision.to_node)
             self.moves.append((job, target.node))
             self.locations[job] = None
             self.frozen.discard(job)
-            pilot.drop(job)
+            controller.drop(job)
             self._incoming.append((self.now_ms + self._restart_ms, job, target))
         elif isinstance(decision, Freeze):
             assert job not in self.frozen

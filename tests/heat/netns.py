@@ -91,7 +91,7 @@ def _await_namespace(pid: int) -> None:
     """Waits until process `pid` has entered its new network namespace."""
     here, there = "$(readlink /proc/self/ns/net)", f"$(readlink /proc/{pid}/ns/net)"
     line = f'until [ "{here}" != "{there}" ]; do :; done'
-    assert _run("timeout", "20", "sh", "-c", line), "the namespace was not made"
+    assert _run("timeout", "20", "sh", "-c", line), "failed to create the namespace"
 
 
 def _run_in_namespace(pid: int, *command: str) -> None:

@@ -145,7 +145,7 @@ def test_fan_failure_is_distinguished_from_load_step() -> None:
             plant.step(0.1)
         assert bool(found) == dead
         if dead:
-            assert found[0] - 600 < 200, "within twenty seconds, long before trip"
+            assert found[0] - 600 < 200, "the failure must be detected within 20 s"
 
 
 @pytest.mark.extended
@@ -166,7 +166,7 @@ def test_guard_limits_rapid_heating(die_c: float) -> None:
             plant.step(0.01)
         hottest = max(hottest, float(plant.t_die_c[0]))
     assert hottest <= model.trip_c + 1
-    assert plant.dynamic_w[0] > 10, "it brakes and does not stop"
+    assert plant.dynamic_w[0] > 10, "throttling must not stop all work"
 
 
 @given(st.lists(st.floats(allow_nan=True, allow_infinity=True), max_size=50))
@@ -211,7 +211,7 @@ def test_reservations_never_exceed_headroom(steps: list[tuple[str, int, int]]) -
                 promised.append((other, number, float(watts)))
         elif what == "a" and promised:
             holder, number, size = promised.pop(0)
-            assert not gate.redeem(holder + 100, number, size), "only its holder can redeem it"
+            assert not gate.redeem(holder + 100, number, size), "redeemed by the wrong node"
             if gate.redeem(holder, number, size):
                 assert not gate.redeem(holder, number, size), "once"
         elif what == "q" and promised:
@@ -272,17 +272,17 @@ def test_derated_feed_drains_only_excess_load() -> None:
 def test_quarantine_requires_local_evidence() -> None:
     q = Quarantine()
     assert not q.accuse(0, 1, 9)
-    assert not q.accuse(1, 1, 9), "one witness is one witness"
+    assert not q.accuse(1, 1, 9), "repeated accusations count once"
     assert not q.accuse(2, 2, 9)
-    assert not q.accuse(190_000, 3, 9), "accusations age"
+    assert not q.accuse(190_000, 3, 9), "accusations expire"
     assert not q.accuse(190_001, 4, 9)
     assert q.accuse(190_002, 5, 9)
     assert q.is_distrusted(190_003, 9)
     assert not q.is_distrusted(800_003, 9)
-    assert not q.accuse(0, 8, 8), "nobody accuses itself"
+    assert not q.accuse(0, 8, 8), "self-accusations are ignored"
     for accuser in range(100, 400):
         q.accuse(900_000, accuser, 9)
-    assert not q.is_quarantined(900_001, 9), "hearsay removes nobody"
+    assert not q.is_quarantined(900_001, 9), "accusations must not cause quarantine"
     assert q.add(900_000, 7)
     assert not q.add(900_001, 7)
     assert q.is_quarantined(900_001, 7)
@@ -305,7 +305,7 @@ def test_distrusted_peer_price_is_floored_at_average() -> None:
     assert node.counters.doubted == 1
     assert node.counters.quarantined == 0
     price = node._price_at(2, process, slandered)  # pyright: ignore[reportPrivateUsage]
-    assert price == 0.0, "the price of a node of mean heat"
+    assert price == 0.0, "expected the price at the mean temperature"
     assert node._choose(2, process) is not None  # pyright: ignore[reportPrivateUsage]
 
 
@@ -319,9 +319,9 @@ def test_accusation_traffic_is_rate_limited() -> None:
         node._queue_accusation(WITNESS.pack(40 + turn, 100))  # pyright: ignore[reportPrivateUsage]
         node._spread_accusation()  # pyright: ignore[reportPrivateUsage]
         sent_counts.append(node.counters.packets_out - before)
-    assert sent_counts[19] == 40, "a few are told to two nodes each"
+    assert sent_counts[19] == 40, "each early accusation goes to two peers"
     assert sent_counts[-1] <= 32 + turns
-    assert sent_counts[-1] - sent_counts[299] == 300, "a flood leaves none unheard"
+    assert sent_counts[-1] - sent_counts[299] == 300, "one accusation is sent per second"
 
 
 def test_outlet_check_detects_underreported_power() -> None:

@@ -73,22 +73,24 @@ def test_fan_failure_migrates_load_to_peers(jobs: int, load_mw: int) -> None:
     # node whose fan fails must be evacuated before it overheats.
     async def scene() -> None:
         async with Cluster([make_controller(n, nodes=3) for n in (1, 2, 3)]) as cluster:
-            for pilot in cluster.pilots:
+            for controller in cluster.controllers:
                 for _ in range(jobs):
-                    cluster.start(pilot, load_mw // jobs)
+                    cluster.start(controller, load_mw // jobs)
             await cluster.run(30)
             assert not cluster.moves, "cool nodes move nothing"
             assert not cluster.frozen
-            heated = cluster.pilots[0]
+            heated = cluster.controllers[0]
             simulate_fan_failure(heated)
             await cluster.run(45)
             assert cluster.load_mw(heated) <= load_mw // 10
             await cluster.run(60)
             assert max(cluster.hottest) < HEAT.trip_c
-            assert not cluster.frozen, "there was room for all"
+            assert not cluster.frozen, "peers have capacity for all jobs"
             assert Counter(cluster.locations.values())[heated] == 0
-            assert len(cluster.moves) == jobs, "each once"
-            assert sum(cluster.load_mw(p) for p in cluster.pilots) == 3 * jobs * (load_mw // jobs)
+            assert len(cluster.moves) == jobs, "each job migrates once"
+            assert sum(cluster.load_mw(p) for p in cluster.controllers) == 3 * jobs * (
+                load_mw // jobs
+            )
 
     asyncio.run(scene())
 
@@ -98,15 +100,15 @@ def test_oversubscribed_nodes_accept_evacuated_jobs() -> None:
     async def scene() -> None:
         heat = HeatConfig(sensor="simulated", peak_c=75)
         async with Cluster([make_controller(n, nodes=3, heat=heat) for n in (1, 2, 3)]) as cluster:
-            for pilot in cluster.pilots:
+            for controller in cluster.controllers:
                 for _ in range(4):
-                    cluster.start(pilot, 5_000)
+                    cluster.start(controller, 5_000)
             await cluster.run(120)
             assert not cluster.moves
             assert not cluster.frozen
-            simulate_fan_failure(cluster.pilots[0])
+            simulate_fan_failure(cluster.controllers[0])
             await cluster.run(45)
-            assert cluster.load_mw(cluster.pilots[0]) == 0
+            assert cluster.load_mw(cluster.controllers[0]) == 0
             await cluster.run(60)
             assert len(cluster.moves) == 4
             assert not cluster.frozen
@@ -131,7 +133,7 @@ def test_warm_idle_cpu_keeps_headroom(tmp_path: Path) -> None:
 def test_drain_evacuates_and_resume_reopens_node() -> None:
     async def scene() -> None:
         async with Cluster([make_controller(n, nodes=3) for n in (1, 2, 3)]) as cluster:
-            drained = cluster.pilots[0]
+            drained = cluster.controllers[0]
             idle, pinned = cluster.start(drained, 0), cluster.start(drained, 500, pinned=True)
             cluster.start(drained, 2_000)
             await cluster.run(10)
@@ -153,21 +155,21 @@ def test_drain_evacuates_and_resume_reopens_node() -> None:
 
 def test_stalled_migration_times_out_and_is_retried() -> None:
     async def scene() -> None:
-        pilots = [make_controller(n, nodes=2) for n in (1, 2)]
-        async with Cluster(pilots):
-            pilots[0].host(7, power_mw=1_000, value_ppm=PPM)
+        controllers = [make_controller(n, nodes=2) for n in (1, 2)]
+        async with Cluster(controllers):
+            controllers[0].host(7, power_mw=1_000, value_ppm=PPM)
             decided: list[Decision] = []
             for turn in range(1_300):
                 if turn == 100:
-                    pilots[0].drain()
+                    controllers[0].drain()
                 await asyncio.sleep(0)
-                for pilot in pilots:
-                    decided += pilot.turn(turn * TURN_MS)
+                for controller in controllers:
+                    decided += controller.turn(turn * TURN_MS)
                 if turn == 400:
                     assert len(decided) == 1
-                    assert 7 in pilots[1].core.hosted, "it counts where it is expected"
-            assert len(decided) >= 2, "it is sent again"
-            assert 7 in pilots[0].core.hosted
+                    assert 7 in controllers[1].core.hosted, "the target must count the job"
+            assert len(decided) >= 2, "the migration must be retried"
+            assert 7 in controllers[0].core.hosted
 
     asyncio.run(scene())
 
@@ -176,18 +178,18 @@ def test_stalled_migrations_freeze_before_overheating() -> None:
     # Ignore all Move decisions, like a caller that can only freeze and thaw jobs.
     async def scene() -> None:
         heat = HeatConfig(sensor="simulated", peak_c=100)
-        pilots = [make_controller(n, nodes=2, heat=heat) for n in (1, 2)]
-        async with Cluster(pilots):
+        controllers = [make_controller(n, nodes=2, heat=heat) for n in (1, 2)]
+        async with Cluster(controllers):
             for job in range(6):
-                pilots[0].host(job, power_mw=1_000, value_ppm=PPM)
+                controllers[0].host(job, power_mw=1_000, value_ppm=PPM)
             decided: list[Decision] = []
             hottest = 0.0
             for turn in range(2_000):
                 if turn == 300:
-                    simulate_fan_failure(pilots[0])
-                for pilot in pilots:
-                    decided += pilot.turn(turn * TURN_MS)
-                hottest = max(hottest, temperature(pilots[0]))
+                    simulate_fan_failure(controllers[0])
+                for controller in controllers:
+                    decided += controller.turn(turn * TURN_MS)
+                hottest = max(hottest, temperature(controllers[0]))
             assert {type(decision) for decision in decided} >= {Move, Freeze}
             assert hottest < HEAT.trip_c
 
@@ -223,48 +225,48 @@ def test_job_state_stays_consistent_under_random_events(seed: int) -> None:
             restart_ms=rng.choice([0, 500, 2_000, 15_000]),
         ) as cluster:
             loss = rng.choice([0.0, 0.1, 0.4])
-            for pilot in cluster.pilots:
-                lose_packets(pilot, loss, rng)
+            for controller in cluster.controllers:
+                lose_packets(controller, loss, rng)
             for _ in range(60):
-                apply_random_event(cluster, rng.choice(cluster.pilots), rng)
+                apply_random_event(cluster, rng.choice(cluster.controllers), rng)
                 await cluster.run(rng.choice([0.1, 1, 5, 10]))
-                for pilot in cluster.pilots:
-                    here = {job for job, at in cluster.locations.items() if at is pilot}
-                    assert here <= set(pilot.core.hosted)
+                for controller in cluster.controllers:
+                    here = {job for job, at in cluster.locations.items() if at is controller}
+                    assert here <= set(controller.core.hosted)
                     for job in here:
-                        hosted = pilot.core.hosted[job]
+                        hosted = controller.core.hosted[job]
                         assert hosted.moving or hosted.frozen == (job in cluster.frozen)
             assert max(cluster.hottest) < HEAT.trip_c + 1
 
     asyncio.run(scene())
 
 
-def lose_packets(pilot: ThermalController, loss: float, rng: Random) -> None:
-    send = pilot.link.send
+def lose_packets(controller: ThermalController, loss: float, rng: Random) -> None:
+    send = controller.link.send
     assert send is not None
 
     def lossy(data: bytes, address: tuple[str, int]) -> None:
         if rng.random() >= loss:
             send(data, address)
 
-    pilot.link.send = lossy
+    controller.link.send = lossy
 
 
-def apply_random_event(cluster: Cluster, pilot: ThermalController, rng: Random) -> None:
+def apply_random_event(cluster: Cluster, controller: ThermalController, rng: Random) -> None:
     """Applies one random job, operator or hardware event."""
     what = rng.random()
     running = [job for job, at in cluster.locations.items() if at is not None]
     if what < 0.5:
         for _ in range(rng.randint(1, 5)):
-            cluster.start(pilot, rng.randint(0, 1_500), pinned=rng.random() < 0.1)
+            cluster.start(controller, rng.randint(0, 1_500), pinned=rng.random() < 0.1)
     elif what < 0.7 and running:
         cluster.end(rng.choice(running))
     elif what < 0.75:
-        pilot.drain()
+        controller.drain()
     elif what < 0.85:
-        pilot.resume()
+        controller.resume()
     elif what < 0.87:
-        simulate_fan_failure(pilot)
+        simulate_fan_failure(controller)
 
 
 def test_address_in_use_is_an_error() -> None:

@@ -69,7 +69,7 @@ def test_real_jobs_migrate_after_fan_failure() -> None:
         nodes: list[Process] = []
         for number in range(1, NODES + 1):
             process = await asyncio.create_subprocess_exec(
-                sys.executable, "-m", "heat.pilot_process", str(number), str(NODES),
+                sys.executable, "-m", "heat.controller_process", str(number), str(NODES),
                 stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, env=environment,
             )  # fmt: skip
             nodes.append(Process(process))

@@ -46,7 +46,7 @@ def test_views_are_bounded_and_messages_are_of_constant_size() -> None:
     messages = node.plane.messages(10, signed(1))
     assert [m[2] for m in messages] == [ENTRIES_PER_MESSAGE] * FAN_OUT + [1] * HEARTBEATS_PER_ROUND
     assert [HEADER_BYTES + len(m[1]) for m in messages] == [744] * 3 + [144] * 3
-    assert len({m[0] for m in messages}) == FAN_OUT + HEARTBEATS_PER_ROUND, "nobody is told twice"
+    assert len({m[0] for m in messages}) == FAN_OUT + HEARTBEATS_PER_ROUND, "duplicate recipient"
 
 
 def test_silent_neighbour_receives_few_messages() -> None:
@@ -54,9 +54,9 @@ def test_silent_neighbour_receives_few_messages() -> None:
     node = stand_in_node(1, near=tuple(range(2, 8)))
     to_the_dead = to_the_living = 0
     for second in range(1, 401):
-        heard = [2, 3, 4, *range(20, 60)]
-        for start in range(0, len(heard), 8):
-            part = heard[start : start + 8]
+        received = [2, 3, 4, *range(20, 60)]
+        for start in range(0, len(received), 8):
+            part = received[start : start + 8]
             data = bytes(HEADER_BYTES) + b"".join(signed(n, second) + b"\0\0" for n in part)
             node.plane.receive(1_000 * second, data, len(part))
         targets = {m[0] for m in node.plane.messages(1_000 * second, signed(1, second))}
@@ -142,10 +142,10 @@ def test_a_distress_stops_after_four_hops() -> None:
 
 def test_distress_is_rate_limited_per_node() -> None:
     p = plane(7)
-    for seq, at, heard in ((1, 0, 1), (2, 30_000, 0), (3, 61_000, 1)):
+    for seq, at, received in ((1, 0, 1), (2, 30_000, 0), (3, 61_000, 1)):
         wire = signed(1, seq, state=State.DISTRESS)
         data = bytes(HEADER_BYTES) + wire + bytes(RUMOUR_BYTES - len(wire))
-        assert len(p.receive(at, data, 1)) == heard, seq
+        assert len(p.receive(at, data, 1)) == received, seq
 
 
 def test_the_queue_keeps_the_sixteen_most_urgent() -> None:
@@ -235,7 +235,7 @@ def time_declared_dead(*reports: tuple[int, int]) -> int:
 def test_only_independent_confirmations_shorten_suspicion() -> None:
     """Neither the original report nor a relayed copy counts as a confirmation."""
     alone = time_declared_dead()
-    assert time_declared_dead((2, 1)) == alone, "its own word, come back"
+    assert time_declared_dead((2, 1)) == alone, "an echo is not a confirmation"
     assert time_declared_dead((2, 1), (3, 1), (4, 1)) == alone
     one = time_declared_dead((2, 2))
     assert one < alone
@@ -244,15 +244,15 @@ def test_only_independent_confirmations_shorten_suspicion() -> None:
     ), "one witness, relayed"
     two = time_declared_dead((2, 2), (3, 3))
     assert two < one
-    assert time_declared_dead((4, 2), (4, 3)) == two, "two witnesses, told by a third node"
-    assert time_declared_dead((2, 2), (3, 3), (4, 4)) == two, "two are enough"
+    assert time_declared_dead((4, 2), (4, 3)) == two, "relayed confirmations count"
+    assert time_declared_dead((2, 2), (3, 3), (4, 4)) == two, "two confirmations suffice"
 
 
 def test_relayed_suspicion_identifies_witness() -> None:
     swim = Swim(2, Random(2))
     swim.watch([1, 9])
-    heard = PROBE.pack(2, 0) + UPDATE.pack(9, 0, SUSPECT)
-    (_, _, answer), *_ = swim.receive(0, Kind.PING, 1, bytes(HEADER_BYTES) + heard) or []
+    received = PROBE.pack(2, 0) + UPDATE.pack(9, 0, SUSPECT)
+    (_, _, answer), *_ = swim.receive(0, Kind.PING, 1, bytes(HEADER_BYTES) + received) or []
     assert updates(answer) == [(9, 0, SUSPECT), (1, 0, ALIVE)]
 
 

@@ -76,14 +76,14 @@ TREES: dict[str, tuple[dict[str, Chip], str, float]] = {
 
 def write(classes: Path, chips: dict[str, Chip]) -> Path:
     for number, (chip, inputs) in enumerate(chips.items()):
-        folder = classes / f"hwmon/hwmon{number}"
-        folder.mkdir(parents=True)
-        (folder / "name").write_text(chip.partition("/")[0] + "\n")
+        directory = classes / f"hwmon/hwmon{number}"
+        directory.mkdir(parents=True)
+        (directory / "name").write_text(chip.partition("/")[0] + "\n")
         for at, (label, t_c) in enumerate(inputs.items(), start=1):
-            (folder / f"temp{at}_input").write_text(f"{round(t_c * 1_000)}\n")
+            (directory / f"temp{at}_input").write_text(f"{round(t_c * 1_000)}\n")
             if label:
-                (folder / f"temp{at}_label").write_text(label.removeprefix("!") + "\n")
-                (folder / f"temp{at}_fault").write_text(f"{int(label.startswith('!'))}\n")
+                (directory / f"temp{at}_label").write_text(label.removeprefix("!") + "\n")
+                (directory / f"temp{at}_fault").write_text(f"{int(label.startswith('!'))}\n")
     return classes
 
 
@@ -95,10 +95,10 @@ def test_cpu_sensor_is_selected(tmp_path: Path, machine: str) -> None:
 
 
 def zone(classes: Path, number: int, kind: str, t_c: float) -> None:
-    folder = classes / f"thermal/thermal_zone{number}"
-    folder.mkdir(parents=True)
-    (folder / "type").write_text(kind + "\n")
-    (folder / "temp").write_text(f"{round(t_c * 1_000)}\n")
+    directory = classes / f"thermal/thermal_zone{number}"
+    directory.mkdir(parents=True)
+    (directory / "type").write_text(kind + "\n")
+    (directory / "temp").write_text(f"{round(t_c * 1_000)}\n")
 
 
 def test_thermal_zones_are_used_as_fallback(tmp_path: Path) -> None:

@@ -70,7 +70,7 @@ def test_invalid_readings_trigger_fail_safe_and_warning(reading: float) -> None:
     epochs(20)
     sensor.t_c = reading
     epochs(10)
-    assert not warnings, "a second without a reading is no reason"
+    assert not warnings, "a one-second gap must not cause a warning"
     epochs(100)
     assert len(warnings) == 1
     assert caps[-1] == BLIND_CAP_PPM
@@ -85,7 +85,7 @@ def test_invalid_readings_trigger_fail_safe_and_warning(reading: float) -> None:
 def test_stuck_sensor_is_detected_under_varying_power() -> None:
     heat, _, clock = node_heat()
     steady = [heat.epoch(next(clock), 8_000).warning for _ in range(1_000)]
-    assert not any(steady), "an even load may well hold a temperature"
+    assert not any(steady), "a constant reading is valid under constant load"
     changing = [heat.epoch(next(clock), 4_000 + 500 * (i % 20)).warning for i in range(700)]
     assert [w for w in changing if w]
     assert heat.blind
@@ -115,15 +115,15 @@ def test_the_mint_never_exceeds_the_capped_power(steps: list[tuple[int, int]]) -
     assert ledger.balance("a") == granted_pj // 1_000_000
 
 
-def tree(folder: Path, t_c: float) -> Path:
+def tree(directory: Path, t_c: float) -> Path:
     """Writes a fake `/sys/class` tree with one sensor at `t_c` and one at 30 °C."""
     for name, value in (("temp1_input", t_c), ("temp2_input", 30.0)):
-        file = folder / "hwmon" / "hwmon0" / name
+        file = directory / "hwmon" / "hwmon0" / name
         file.parent.mkdir(parents=True, exist_ok=True)
         draft = file.with_suffix(".new")
         draft.write_text(str(int(value * 1_000)))
         draft.replace(file)
-    return folder
+    return directory
 
 
 def test_missing_sensor_is_an_error(tmp_path: Path) -> None:
@@ -173,16 +173,16 @@ def test_hot_fleet_raises_price_and_pauses_low_bidders(tmp_path: Path) -> None:
     # Real cells run while a fake sensor reads cool, hot, broken and cool again. Heat must raise the
     # price, pause the low bidder and reduce minting, and all must then recover. Each phase is
     # checked near its end.
-    folder = tree(tmp_path / "class", 50.0)
+    directory = tree(tmp_path / "class", 50.0)
     phases = [(3.0, 50.0), (6.0, 88.5), (8.5, None), (40.0, 50.0)]
 
     def follow(view: NodeView) -> None:
         at_s = view.elapsed_ns / 1e9
         t_c = next(t for end, t in phases if at_s < end or end == phases[-1][0])
         if t_c is None:
-            shutil.rmtree(folder / "hwmon", ignore_errors=True)
+            shutil.rmtree(directory / "hwmon", ignore_errors=True)
         else:
-            tree(folder, t_c)
+            tree(directory, t_c)
 
     result = run(
         [
@@ -190,7 +190,7 @@ def test_hot_fleet_raises_price_and_pauses_low_bidders(tmp_path: Path) -> None:
             process("poor", "samples:spin.wasm", account="b", funds="200 J", bid_ppm=1_050_000),
         ],
         accounts=[{"name": "a", "income_share": 1.0}, {"name": "b"}],
-        heat={"sensor": str(folder)},
+        heat={"sensor": str(directory)},
         on_view=follow,
         out=tmp_path / "run",
         deterministic=False,

@@ -81,7 +81,7 @@ def test_forged_truncated_and_wrong_key_packets_are_rejected() -> None:
     for size in range(len(sealed)):
         assert b.open(bytes(sealed[:size])) is None
     assert b.open(stranger.seal(b"hello")) is None
-    assert b.open(bytes(sealed)) is not None, "refusals change nothing"
+    assert b.open(bytes(sealed)) is not None, "rejected packets must not change state"
 
 
 def test_a_forged_entry_is_counted_and_ignored() -> None:

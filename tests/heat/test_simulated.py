@@ -116,7 +116,7 @@ def test_simulated_heating_is_deterministic(tmp_path: Path) -> None:
     # in virtual time must produce identical events.
     first, second = fleet(tmp_path / "one"), fleet(tmp_path / "two")
     heats = first.events("heat")
-    assert max(e.integer("reserve_ppm") for e in heats) > 3 * PPM // 2, "dearer than poor bids"
+    assert max(e.integer("reserve_ppm") for e in heats) > 3 * PPM // 2, "must exceed the low bid"
     assert min(e.integer("cap_ppm") for e in heats) < PPM // 2
     assert all(e.fields["simulated"] is True for e in heats)
     last = first.views[-1]
@@ -132,9 +132,9 @@ def test_simulated_heating_is_deterministic(tmp_path: Path) -> None:
     ]
 
 
-def parsed(folder: Path, **heat: object) -> FleetConfig:
+def parsed(directory: Path, **heat: object) -> FleetConfig:
     data = {"heat": heat, "process": [{"name": "a", "module": "samples:hello.wasm"}]}
-    return parse_fleet(data, folder)
+    return parse_fleet(data, directory)
 
 
 def test_fleet_file_validates_simulated_sensor(tmp_path: Path) -> None:

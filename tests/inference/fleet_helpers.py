@@ -80,7 +80,7 @@ def run_inference_fleet(
     batch: int = 4,
     rows: int = 8,
     reward: Mapping[str, object] | None = None,
-    folder: Path,
+    directory: Path,
     escrow: str = "30 J",
     other: bool = False,
     model: Mapping[str, object] | None = None,
@@ -91,12 +91,12 @@ def run_inference_fleet(
 
     `other` adds a second model named `other`. `model` overrides the definition of `digits`.
     """
-    np.save(folder / "x.npy", inputs(rows))
+    np.save(directory / "x.npy", inputs(rows))
     keys: dict[str, Any] = {"duration": "10 s", **node}
     return run(
         processes,
-        base=folder,
-        out=folder / "run",
+        base=directory,
+        out=directory / "run",
         models=[
             model or {"name": "digits", "onnx": os.fspath(MLP)},
             *([{"name": "other", "onnx": os.fspath(CNN)}] if other else []),
@@ -124,5 +124,5 @@ def inference_process(
     name: str, module: str = "samples:thinker.wasm", **keys: object
 ) -> dict[str, object]:
     """Returns the fleet-file table for a process that serves the `digits` reward."""
-    given = {"args": ["digits"], "rewards": ["digits"], "funds": "4 J", "memory_max": "2 MiB"}
-    return process(name, module, **{**given, **keys})
+    defaults = {"args": ["digits"], "rewards": ["digits"], "funds": "4 J", "memory_max": "2 MiB"}
+    return process(name, module, **{**defaults, **keys})

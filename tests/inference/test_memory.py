@@ -158,13 +158,13 @@ def test_run_rejects_model_exceeding_host_memory(
         "maxwell.engine.subsystems.inference_jobs.memory_bytes_max", lambda: BASE_BYTES
     )
     with pytest.raises(ConfigError) as caught:
-        run_inference_fleet([inference_process("t")], folder=tmp_path)
+        run_inference_fleet([inference_process("t")], directory=tmp_path)
     assert caught.value.code == "MX1732"
 
 
 @contextmanager
-def prover(folder: Path, digest: str, bytes_max: int) -> Generator[Prover]:
-    made = Prover(folder, [digest], dict(os.environ), memory_bytes=bytes_max)
+def prover(directory: Path, digest: str, bytes_max: int) -> Generator[Prover]:
+    made = Prover(directory, [digest], dict(os.environ), memory_bytes=bytes_max)
     try:
         yield made
     finally:

@@ -76,9 +76,9 @@ class Market:
     """An order book with one reward, plus a ledger and a claim signer."""
 
     def __init__(
-        self, folder: Path, *, rows: int = 8, escrow: int = 10**9, rounds: int = 1
+        self, directory: Path, *, rows: int = 8, escrow: int = 10**9, rounds: int = 1
     ) -> None:
-        np.save(folder / "x.npy", inputs(rows))
+        np.save(directory / "x.npy", inputs(rows))
         self.ledger = Ledger()
         self.ledger.mint(escrow + 1_000, line="budget")
         self.ledger.open_sponsor("school")
@@ -100,7 +100,7 @@ class Market:
             ],
             self.ledger,
             {"digits": model()},
-            base_dir=folder,
+            base_dir=directory,
             cluster_id=self.signer.cluster_id,
             node_key=self.signer.node_key,
             entropy=entropy,
@@ -157,7 +157,7 @@ def test_order_is_paid_once_at_shape_derived_price(market: Market) -> None:
     assert issued.input == to_bytes(inputs(2))
     assert issued.price_credits == PRICE
     signed = market.claim(1, issued, fuel=10**9, energy_uj=10**9)
-    assert market.pay(1, signed) == PRICE, "never what the claim says"
+    assert market.pay(1, signed) == PRICE, "the price must not come from the claim"
     with pytest.raises(ProofError) as caught:
         market.pay(1, signed)
     assert caught.value.code == "MX1714"
@@ -186,7 +186,7 @@ def test_mismatched_claim_is_not_paid(
         market.pay(1, market.claim(1, issued, **changes), epoch=5)
     assert caught.value.code == code
     assert market.ledger.sponsor_balance("school") == 10**9
-    assert market.pay(1, market.claim(1, issued), epoch=5) == PRICE, "the honest one still counts"
+    assert market.pay(1, market.claim(1, issued), epoch=5) == PRICE, "a valid claim is still paid"
 
 
 def test_claim_from_other_process_is_not_paid(market: Market) -> None:
@@ -224,7 +224,7 @@ def test_order_does_not_expire_during_verification(market: Market) -> None:
     late.is_checked = True
     late.is_checked = False
     market.book.expire(22)
-    assert market.book.assigned_order(1) is None, "what was found wrong expires as before"
+    assert market.book.assigned_order(1) is None, "a rejected order must still expire"
 
 
 def is_not_reissued(market: Market, pid: int, issued: IssuedOrder) -> bool:
@@ -240,7 +240,7 @@ def test_reserved_escrow_is_unavailable_to_other_rewards(tmp_path: Path) -> None
     market.join(2)
     first, second = market.take(1), market.take(2)
     assert market.ledger.free_balance("school") == 7
-    assert market.ledger.reward(2, "school", 10**9) == 7, "what is free, and no more"
+    assert market.ledger.reward(2, "school", 10**9) == 7, "only unreserved escrow is paid"
     assert market.ledger.reward(2, "school", 10**9) == 0
     market.ledger.check({})
     assert market.pay(1, market.claim(1, first)) == PRICE
@@ -274,7 +274,7 @@ def test_failing_process_cannot_starve_others(market: Market) -> None:
     assert set(taken.values()) == {ATTEMPTS_MAX}
     with pytest.raises(NoOrder) as caught:
         market.take(1)
-    assert caught.value.is_final, "there is nothing for this process any more"
+    assert caught.value.is_final, "the process has no attempts left"
     assert market.take(2).place in taken
 
 
@@ -289,7 +289,7 @@ def test_exhausted_attempts_are_reported_as_final(market: Market) -> None:
         market.take(1)
     market.book.release(1)
     held = market.take(2)
-    assert no_order(market, 1) == (True, False), "what comes back is not for this process"
+    assert no_order(market, 1) == (True, False), "requeued orders must skip this process"
     assert market.pay(2, market.claim(2, held)) == PRICE
     market.join(3)
     for _ in range(3):
@@ -306,7 +306,7 @@ def test_process_that_never_delivers_is_excluded(tmp_path: Path) -> None:
         market.take(1)
     assert no_order(market, 1) == (True, False)
     for _ in range(200):
-        assert market.pay(2, market.claim(2, market.take(2))) == PRICE, "all are for others"
+        assert market.pay(2, market.claim(2, market.take(2))) == PRICE, "others are still paid"
     assert no_order(market, 2) == (True, False)
 
 
@@ -333,8 +333,8 @@ def test_requeue_scan_is_bounded_and_resumes(tmp_path: Path) -> None:
             assert market.pay(1, market.claim(1, issued)) == PRICE
             paid.add(issued.place)
     assert len(taken) == 200
-    assert all(taken[place] == ATTEMPTS_MAX for place in set(taken) - paid), "none was passed over"
-    assert 0 < max_waits <= 200 // SCAN_MAX, "one call looks at so many, and the next at others"
+    assert all(taken[place] == ATTEMPTS_MAX for place in set(taken) - paid), "no order is skipped"
+    assert 0 < max_waits <= 200 // SCAN_MAX, "each call must resume the bounded scan"
     for _ in range(200 - len(paid)):
         assert market.pay(2, market.claim(2, market.take(2))) == PRICE
 
@@ -344,13 +344,13 @@ def test_assigned_order_reserves_its_price(tmp_path: Path) -> None:
     market.join(1)
     market.join(2)
     market.take(1)
-    assert no_order(market, 2) == (False, False), "the first may come back"
+    assert no_order(market, 2) == (False, False), "the first order may be requeued"
     market.book.expire(11)
     second = market.take(2, epoch=11)
     assert no_order(market, 1, epoch=11) == (False, False)
     market.book.release(2)
     second = market.take(2, epoch=11)
-    assert market.pay(2, market.claim(2, second), epoch=12) == PRICE, "whole, for its output"
+    assert market.pay(2, market.claim(2, second), epoch=12) == PRICE, "expected the full price"
     assert no_order(market, 1) == no_order(market, 2) == (True, True)
     assert market.ledger.sponsor_balance("school") == PRICE - 1
 
@@ -391,7 +391,7 @@ class OrderBookMachine(RuleBasedStateMachine):
             issued = self.market.take(pid, self.epoch)
         except NoOrder:
             return
-        assert self.paid[issued.place] == 0, "a paid order is handed out again"
+        assert self.paid[issued.place] == 0, "a paid order was reissued"
         self.old.append((pid, self.market.claim(pid, issued)))
 
     @rule(pid=st.integers(1, 3), which=st.integers(0, 100))
@@ -409,7 +409,7 @@ class OrderBookMachine(RuleBasedStateMachine):
             assert not mine or late or issued.place in self.paid
             return
         assert mine
-        assert credits == PRICE, "somebody worked for less than was promised"
+        assert credits == PRICE, "the payment differs from the order's price"
         self.paid[issued.place] += 1
         self.credits += credits
 
@@ -439,9 +439,9 @@ TestOrders.settings = settings(
 @pytest.mark.parametrize("cut", [0, 1, 15, 16, 17, 30, 40])
 def test_delivery_round_trips_and_rejects_wrong_length(cut: int) -> None:
     payload = pack_response(output=b"o" * 10, claim=b"c" * 8, proof=b"p" * 7)
-    given = parse_delivery(payload)
-    assert given is not None
-    assert (given.output, given.claim, given.proof) == (b"o" * 10, b"c" * 8, b"p" * 7)
+    parsed = parse_delivery(payload)
+    assert parsed is not None
+    assert (parsed.output, parsed.claim, parsed.proof) == (b"o" * 10, b"c" * 8, b"p" * 7)
     assert parse_delivery(payload[:cut]) is None
     assert parse_delivery(payload + b"x") is None
     assert parse_delivery(b"\xff" * 64) is None
@@ -490,7 +490,7 @@ def test_failed_audit_regenerates_secret_in_same_job(
     ].digest
     worker = Worker(ModelStore(tmp_path), [digest])
     worker.warm_up()
-    assert len(made) == 1, "no guest pays for the first"
+    assert len(made) == 1, "the first secret is created at start-up"
     x = inputs(2)
     parts = sums_of(network().proof_model, x)
     right = b"".join(part.astype("<i8").tobytes() for part in parts)

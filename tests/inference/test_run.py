@@ -55,7 +55,7 @@ def spent(record: ProcessRecord) -> int:
 
 @pytest.mark.parametrize("tier", ["T0", "T3"])
 def test_honest_guest_is_paid_shape_derived_price(tmp_path: Path, tier: str) -> None:
-    result = run_inference_fleet([inference_process("t")], tier=tier, folder=tmp_path)
+    result = run_inference_fleet([inference_process("t")], tier=tier, directory=tmp_path)
     record = result["t"]
     assert (record.outcome, record.exit_code) == ("finished", 0)
     assert (record.claims_paid, record.results, record.claims_refused) == (2, 2, 0)
@@ -70,14 +70,14 @@ def test_honest_guest_is_paid_shape_derived_price(tmp_path: Path, tier: str) -> 
     y = semantics.run(network().proof_model, inputs(8))
     for number, event in enumerate(events):
         output = np.frombuffer(base64.b64decode(event.text("output")), "<i2").reshape(4, -1)
-        assert np.array_equal(output, y[4 * number : 4 * number + 4]), "the buyer's answers"
+        assert np.array_equal(output, y[4 * number : 4 * number + 4]), "wrong model output"
         assert event.integer("paid_credits") == price(4)
     charged = sum(event.integer("charged_credits") for event in result.events("inference"))
     metered = sum(
         event.integer("run_uj") + event.integer("proof_uj") for event in result.events("inference")
     )
     assert metered == record.inference_uj + record.proof_uj
-    assert charged >= metered, "no joule below cost price"
+    assert charged >= metered, "the charge must cover the metered energy"
 
 
 def test_hiding_model_uses_shared_counter_and_auto_refreshes(
@@ -94,7 +94,7 @@ def test_hiding_model_uses_shared_counter_and_auto_refreshes(
         tier="T4",
         batch=2,
         model=table,
-        folder=tmp_path,
+        directory=tmp_path,
         deterministic=False,
         duration="200 s",
     )
@@ -114,11 +114,11 @@ def test_replay_and_model_substitution_are_rejected_and_logged(tmp_path: Path) -
         ),
     ]
     result = run_inference_fleet(
-        fleet, tier="T3", rows=16, folder=tmp_path, reward={"rounds": 2}, other=True
+        fleet, tier="T3", rows=16, directory=tmp_path, reward={"rounds": 2}, other=True
     )
     honest, replayer, cheat = (result[name] for name in ("honest", "replayer", "substituter"))
     assert honest.claims_refused == 0
-    assert replayer.claims_paid == 1, "its own first answer"
+    assert replayer.claims_paid == 1, "only the first claim is valid"
     assert replayer.claims_refused > 0
     assert (cheat.claims_paid, cheat.earned_credits) == (0, 0)
     assert cheat.claims_refused > 0
@@ -133,9 +133,9 @@ def test_replay_and_model_substitution_are_rejected_and_logged(tmp_path: Path) -
 
 
 def test_runs_with_inferences_replay_byte_by_byte(tmp_path: Path) -> None:
-    folders = [tmp_path / "a", tmp_path / "b"]
-    for folder in folders:
-        folder.mkdir()
+    directories = [tmp_path / "a", tmp_path / "b"]
+    for directory in directories:
+        directory.mkdir()
         run_inference_fleet(
             [
                 inference_process("t", count=2),
@@ -146,11 +146,11 @@ def test_runs_with_inferences_replay_byte_by_byte(tmp_path: Path) -> None:
             rows=32,
             cells=2,
             duration="900 ms",
-            folder=folder,
+            directory=directory,
         )
     first, second = (
-        {path.name: path.read_bytes() for path in (folder / "run").iterdir() if path.is_file()}
-        for folder in folders
+        {path.name: path.read_bytes() for path in (directory / "run").iterdir() if path.is_file()}
+        for directory in directories
     )
     assert first.keys() == second.keys()
     assert [name for name in first if first[name] != second[name]] == []
@@ -171,7 +171,7 @@ def test_at_tier_1_the_guest_computes_and_the_host_checks(tmp_path: Path) -> Non
         f"(call $deliver (i32.load (i32.const 4096)) (i32.const 131072) (i32.const {length})"
         " (i32.const 65536) (i32.const 1000))"
     )
-    tell = (
+    deliver_and_print = (
         f"{TAKE_ORDER} (local.set $n {give}) (call $check (local.get $n))"
         " (i32.store (i32.const 100) (i32.const 65536)) (i32.store (i32.const 104) (local.get $n))"
         " (drop (call $write (i32.const 1) (i32.const 100) (i32.const 1) (i32.const 108)))"
@@ -180,24 +180,26 @@ def test_at_tier_1_the_guest_computes_and_the_host_checks(tmp_path: Path) -> Non
     # A failed audit replaces the secret, so the next honest delivery is still paid.
     result = run_inference_fleet(
         [
-            inference_process("liar", write(tmp_path, "liar", guest(tell, sums_data(wrong=1)))),
+            inference_process(
+                "liar", write(tmp_path, "liar", guest(deliver_and_print, sums_data(wrong=1)))
+            ),
             inference_process(
                 "honest",
-                write(tmp_path, "honest", guest(tell, sums_data())),
+                write(tmp_path, "honest", guest(deliver_and_print, sums_data())),
                 start_after="400 ms",
             ),
         ],
         tier="T1",
         batch=2,
         rows=2,
-        folder=tmp_path,
+        directory=tmp_path,
     )
     assert result["liar"].exit_code == EBADMSG
     assert result["liar"].earned_credits == 0
     honest = result["honest"]
     assert (honest.earned_credits, honest.claims_paid) == (price(2), 1)
     assert honest.exit_code == EALREADY, "the same sums are not paid twice"
-    assert (honest.inferences, honest.inference_uj) == (0, 0), "it ran on its own fuel"
+    assert (honest.inferences, honest.inference_uj) == (0, 0), "the guest ran the model itself"
     assert honest.proof_uj > 0
     stdout = result.output["honest", "stdout"]
     assert int.from_bytes(stdout[:8], "little") == price(2)
@@ -266,14 +268,14 @@ def test_invalid_calls_return_errno_without_trapping(tmp_path: Path) -> None:
             funds="30 mJ",
         ),
     ]
-    result = run_inference_fleet(fleet, tier="T3", rows=32, folder=tmp_path, other=True)
+    result = run_inference_fleet(fleet, tier="T3", rows=32, directory=tmp_path, other=True)
     expected = {name: errno for name, (_, errno) in HOSTILE.items()}
     expected |= {"no-claim": EINVAL, "stranger": EACCES, "poor": EDQUOT}
     codes = {name: record.exit_code for name, record in result.report.processes.items()}
     assert {name: code for name, code in codes.items() if code != expected[name]} == {}
     assert {record.outcome for record in result.report.processes.values()} == {"finished"}
-    assert result["poor"].proof_uj == 0, "nothing was done that its purse could not cover"
-    assert result["input-out-of-range"].inference_uj > 0, "looking at it had its cost"
+    assert result["poor"].proof_uj == 0, "an unaffordable job must not run"
+    assert result["input-out-of-range"].inference_uj > 0, "input validation is billed"
 
 
 def test_inference_flood_ends_in_bankruptcy(tmp_path: Path) -> None:
@@ -283,7 +285,7 @@ def test_inference_flood_ends_in_bankruptcy(tmp_path: Path) -> None:
     )
     flood = write(tmp_path, "flood", guest(free))
     result = run_inference_fleet(
-        [inference_process("flood", flood, funds="30 mJ")], folder=tmp_path, duration="60 s"
+        [inference_process("flood", flood, funds="30 mJ")], directory=tmp_path, duration="60 s"
     )
     record = result["flood"]
     assert record.outcome == "bankrupt"
@@ -300,7 +302,7 @@ def test_process_exiting_mid_job_is_billed(tmp_path: Path) -> None:
             inference_process("other", rewards=[], models=["digits"]),
         ],
         tier="T3",
-        folder=tmp_path,
+        directory=tmp_path,
         duration="1 s",
     )
     record = result["t"]
@@ -344,7 +346,7 @@ def test_nothing_is_paid_twice_after_a_cell_was_killed(tmp_path: Path) -> None:
         [inference_process("first"), inference_process("second", start_after="2 s")],
         tier="T3",
         rows=16,
-        folder=tmp_path,
+        directory=tmp_path,
         deterministic=False,
         cells=1,
         duration="200 s",
@@ -355,7 +357,7 @@ def test_nothing_is_paid_twice_after_a_cell_was_killed(tmp_path: Path) -> None:
     assert spent(result["first"]) == 4_000_000 + result["first"].earned_credits
     assert result["second"].outcome == "finished"
     nullifiers = paid(result)
-    assert len(nullifiers) == len(set(nullifiers)) == 4, "each order once, whoever delivered it"
+    assert len(nullifiers) == len(set(nullifiers)) == 4, "each order is paid exactly once"
 
 
 def test_killed_prover_is_restarted(tmp_path: Path) -> None:
@@ -372,7 +374,7 @@ def test_killed_prover_is_restarted(tmp_path: Path) -> None:
         [inference_process("t", write(tmp_path, "t", stubborn), count=2)],
         tier="T3",
         rows=16,
-        folder=tmp_path,
+        directory=tmp_path,
         deterministic=False,
         cells=1,
         duration="200 s",
@@ -388,12 +390,12 @@ def test_killed_prover_is_restarted(tmp_path: Path) -> None:
 
 def test_orders_are_limited_by_escrow(tmp_path: Path) -> None:
     result = run_inference_fleet(
-        [inference_process("t")], rows=16, escrow=f"{price(4) + 5} uJ", folder=tmp_path
+        [inference_process("t")], rows=16, escrow=f"{price(4) + 5} uJ", directory=tmp_path
     )
     assert result["t"].earned_credits == price(4)
     credits = [event.integer("paid_credits") for event in result.events("inference_paid")]
     assert credits == [price(4)]
-    assert len(result.events("order")) == 1, "nobody is asked for outputs that are not paid"
+    assert len(result.events("order")) == 1, "unfunded orders must not be issued"
 
 
 @pytest.mark.extended
@@ -413,7 +415,7 @@ def test_the_example_runs_audits_and_explains(tmp_path: Path) -> None:
     assert (seen.claims_paid, seen.results) == (21, 21)
     assert seen.proof_uj > 5 * seen.inference_uj > 0
     paid_to = {p["name"]: p["claims_paid"] for p in report_of(tmp_path / "out")["processes"]}
-    assert paid_to == {"thinker": 21, "replayer": 1}, "of 22 orders"
+    assert paid_to == {"thinker": 21, "replayer": 1}, "expected 22 paid orders"
     assert "21 claims of them were paid" in " ".join(done.out.decode().split())
     lines = (tmp_path / "x.prom").read_text().splitlines()
     metrics = dict(line.rsplit(" ", 1) for line in lines if not line.startswith("#"))
@@ -441,7 +443,7 @@ def test_abandoned_job_is_billed_at_estimate(tmp_path: Path) -> None:
     result = run_inference_fleet(
         [inference_process("t", deadline="2 s")],
         tier="T3",
-        folder=tmp_path,
+        directory=tmp_path,
         deterministic=False,
         cells=1,
         duration="10 s",

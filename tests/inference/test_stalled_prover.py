@@ -138,13 +138,13 @@ class ProverPauser:
         self.stopped: int | None = None
         self.until_ns: int | None = None
         self.has_resumed = False
-        ask = Prover.submit
+        submit = Prover.submit
 
-        def held(prover: Prover, key: Any, job: Job, **named: Any) -> None:
+        def held(prover: Prover, key: Any, job: Job, **kwargs: Any) -> None:
             if job.kind == kind and self.stopped is None:
                 self.stopped = provers()[0]
                 os.kill(self.stopped, signal.SIGSTOP)
-            ask(prover, key, job, **named)
+            submit(prover, key, job, **kwargs)
 
         monkeypatch.setattr(Prover, "submit", held)
 
@@ -173,7 +173,7 @@ def test_timely_delivery_is_paid_despite_slow_verification(
         tier=tier,
         rows=4,
         reward={"expires": "3 s"},
-        folder=tmp_path,
+        directory=tmp_path,
         deterministic=False,
         duration="200 s",
         cells=1,
@@ -183,7 +183,7 @@ def test_timely_delivery_is_paid_despite_slow_verification(
     record = result["t"]
     assert (record.claims_paid, record.claims_refused) == (1, 0)
     assert record.earned_credits == price(4)
-    assert len(result.events("order")) == 1, "it was handed to nobody else meanwhile"
+    assert len(result.events("order")) == 1, "the order must not be reassigned"
 
 
 def correct_sums() -> bytes:
@@ -203,10 +203,10 @@ def sums_guest(sums: bytes) -> bytes:
 
 
 def audit_ns(tmp_path: Path, sums: bytes, name: str) -> list[int]:
-    folder = tmp_path / name
-    folder.mkdir()
-    fleet = [inference_process("t", write(folder, "t", sums_guest(sums)))]
-    result = run_inference_fleet(fleet, tier="T1", rows=4, folder=folder)
+    directory = tmp_path / name
+    directory.mkdir()
+    fleet = [inference_process("t", write(directory, "t", sums_guest(sums)))]
+    result = run_inference_fleet(fleet, tier="T1", rows=4, directory=directory)
     return [event.integer("cpu_ns") for event in result.events("inference")]
 
 
@@ -235,7 +235,7 @@ def test_unassigned_deliveries_are_billed_and_log_is_throttled(
         " (i32.const 65536) (i32.const 8)))"
     )
     result = run_inference_fleet(
-        [inference_process("t", write(tmp_path, "t", flood))], folder=tmp_path, duration="60 s"
+        [inference_process("t", write(tmp_path, "t", flood))], directory=tmp_path, duration="60 s"
     )
     record = result["t"]
     assert (record.outcome, record.exit_code) == ("finished", ENOENT)
@@ -246,7 +246,7 @@ def test_unassigned_deliveries_are_billed_and_log_is_throttled(
     # Each rejection costs at least the energy of 0.1 ms of node CPU time.
     model = result.report.record.model
     assert charged >= 101 * model.cpu_energy_uj(100_000) > 0
-    assert record.premium_credits >= charged, "it goes to the commons"
+    assert record.premium_credits >= charged, "the fee goes to the commons"
     assert spent(record) == 4_000_000
     assert unfinished_process(tmp_path / "run/events.jsonl", "t").claims_refused == 101
 
@@ -258,7 +258,7 @@ def test_malformed_delivery_incurs_fee(tmp_path: Path) -> None:
         " (i32.const 65536) (i32.const 8)))"
     )
     result = run_inference_fleet(
-        [inference_process("t", write(tmp_path, "t", code))], folder=tmp_path
+        [inference_process("t", write(tmp_path, "t", code))], directory=tmp_path
     )
     (event,) = result.events("inference")
     model = result.report.record.model

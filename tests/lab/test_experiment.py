@@ -129,7 +129,7 @@ def test_unexpected_guest_exit_is_an_error(
     with pytest.raises(LabError) as caught:
         run_side("metered", plan, model, pays_credits=0)
     assert caught.value.code == "MX1951"
-    assert "scientist-1 ended by itself" in str(caught.value)
+    assert "scientist-1 exited unexpectedly" in str(caught.value)
 
 
 @pytest.mark.parametrize(

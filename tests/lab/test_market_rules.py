@@ -87,7 +87,7 @@ def test_economy_command_writes_results_and_limitations(tmp_path: Path) -> None:
     for _ in range(2):  # The second run overwrites the first run's output.
         done = maxwell(*line, cwd=tmp_path)
         assert done.code == 0, done.err
-    assert b"limit: a simulated plant" in done.out
+    assert b"limit: a simulation of 12 accounts" in done.out
     data = json.loads((out / "figures.json").read_text())
     assert set(data["rows"]) >= {"equal incomes", "always urgent"}
     assert (out / "figure.svg").read_bytes().startswith(b"<?xml")
@@ -98,3 +98,12 @@ def test_economy_command_writes_results_and_limitations(tmp_path: Path) -> None:
 def test_plot_is_reproducible() -> None:
     found = economy([1], turns=1_000)
     assert figure_svg(found) == figure_svg(found)
+
+
+def test_json_keeps_released_wording() -> None:
+    found = economy([1], turns=1_000)
+    data = json.loads(json.dumps(found.to_json()))
+    assert data["columns"][:3] == ["least share", "wait, 99 %", "longest wait"]
+    assert data["says"][0].startswith("in the market, overstating urgency and splitting bring")
+    assert data["limits"][0].startswith("a simulated plant of 12 accounts")
+    assert found.markdown().startswith("|  | smallest share | p99 wait | longest wait |")

@@ -107,14 +107,17 @@ def test_guessing_guest_is_blocked(tmp_path: Path) -> None:
     """Guessing odd numbers would be profitable without the wrong-answer limit."""
     guesses = range(PLAN.first | 1, PLAN.first + 2_000, 2)
     lucky = [n for n in guesses if is_prime(n)]
-    with Sponsor(PLAN, tmp_path) as patient, Sponsor(PLAN, tmp_path, patience=None) as endless:
+    with (
+        Sponsor(PLAN, tmp_path) as limited,
+        Sponsor(PLAN, tmp_path, wrong_answers_max=None) as unlimited,
+    ):
         for guess in guesses:
-            patient.judge("guesser", str(guess))
-            endless.judge("guesser", str(guess))
-        assert endless.results == len(lucky)
-        assert patient.wrong["guesser"] == WRONG_ANSWERS_MAX + 1 + patient.results
-        assert patient.results < len(lucky) / 5
+            limited.judge("guesser", str(guess))
+            unlimited.judge("guesser", str(guess))
+        assert unlimited.results == len(lucky)
+        assert limited.wrong["guesser"] == WRONG_ANSWERS_MAX + 1 + limited.results
+        assert limited.results < len(lucky) / 5
         # Once a guest is blocked, even its correct answers are ignored.
         last = primes_from(PLAN.first + 2_001, 1)[0]
-        assert not patient.judge("guesser", str(last)).accepted
-        assert patient.judge("scientist", str(last)).accepted
+        assert not limited.judge("guesser", str(last)).accepted
+        assert limited.judge("scientist", str(last)).accepted

@@ -32,7 +32,7 @@ def test_only_honest_inference_is_profitable(found: ThinkerVsMiner) -> None:
         thinker = guests["thinker"]
         assert thinker.outcome == "survived"
         assert thinker.claims_refused == 0
-        assert thinker.earned_credits > thinker.energy_uj, "it earns more than it burns"
+        assert thinker.earned_credits > thinker.energy_uj, "the thinker must make a profit"
         assert thinker.returned_credits > thinker.funds_credits
         assert (guests["replayer"].claims_paid, guests["substituter"].claims_paid) == (1, 0)
         assert guests["substituter"].earned_credits == 0

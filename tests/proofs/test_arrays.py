@@ -98,10 +98,10 @@ def test_oversized_array_is_rejected_before_reading(tmp_path: Path) -> None:
     sparse(tmp_path / "x.npy", ARRAY_BYTES_MAX // 8 + 1)
     with pytest.raises(ProofError) as caught:
         load_array(tmp_path / "x.npy")
-    assert "more than 134,217,728" in caught.value.message
+    assert "maximum 134,217,728" in caught.value.message
     zeros = np.zeros(4 << 20, np.int8)
     np.savez_compressed(tmp_path / "x.npz", x=zeros)
-    assert (tmp_path / "x.npz").stat().st_size < 10_000, "a thousandfold"
+    assert (tmp_path / "x.npz").stat().st_size < 10_000, "the archive must be highly compressed"
     with pytest.raises(ProofError) as caught:
         load_npz_array(tmp_path / "x.npz", "x", bytes_max=(4 << 20) - 1)
     assert caught.value.code == "MX1705"

@@ -62,7 +62,7 @@ def test_claim_with_matching_proof_is_paid_once(model: Model) -> None:
     payments = Payments()
     signed = SignedClaim.sign(made, PROCESS)
     assert payments.accept(signed, order, epoch=5, verify=proof.verify_claim) == made
-    with pytest.raises(ProofError, match="paid already"):
+    with pytest.raises(ProofError, match="inference already paid"):
         payments.accept(signed, order, epoch=5, verify=proof.verify_claim)
 
 
@@ -82,9 +82,9 @@ def test_valid_proof_of_other_inference_is_rejected(model: Model) -> None:
         "one that pretends to hide": (made, replace(proof, header=_hidden(proof.header))),
         "a changed output": (made, replace(proof, output=swapped.output)),
     }
-    for what, (asked, given) in cases.items():
+    for what, (case_claim, case_proof) in cases.items():
         with pytest.raises(ProofError) as caught:
-            given.verify_claim(asked)
+            case_proof.verify_claim(case_claim)
         assert caught.value.code in {"MX1706", "MX1712"}, what
     proof.verify_claim(made)
 

@@ -111,7 +111,7 @@ def test_a_good_claim_is_paid_once() -> None:
     signed = SignedClaim.sign(claim(), PROCESS)
     again = SignedClaim.decode(signed.encode())
     assert payments.accept(again, ORDER, epoch=5) == claim()
-    with pytest.raises(ProofError, match="paid already") as caught:
+    with pytest.raises(ProofError, match="inference already paid") as caught:
         payments.accept(signed, ORDER, epoch=5)
     assert caught.value.code == "MX1714"
     assert len(payments) == 1
@@ -187,11 +187,11 @@ def test_a_statement_cannot_be_used_as_a_claim() -> None:
     assert_rejected(SignedClaim(claim=data, signature=signature), "MX1711")
 
 
-def test_a_claim_signed_by_another_key_is_refused() -> None:
+def test_a_claim_signed_by_another_key_is_rejected() -> None:
     signed = SignedClaim.sign(claim(), PROCESS)
     forged = OTHER.sign(b"maxwell claim v1\0" + signed.claim)
     assert_rejected(replace(signed, signature=forged), "MX1711")
-    with pytest.raises(ProofError, match="another process's key"):
+    with pytest.raises(ProofError, match="does not match the claim's process key"):
         SignedClaim.sign(claim(), OTHER)
 
 
@@ -214,7 +214,7 @@ def test_proof_tiers_require_valid_proof(tier: Tier) -> None:
     assert [made.digest() for made in seen] == [claim(tier=tier.value).digest()] * 2
 
 
-def test_every_changed_byte_of_a_signed_claim_is_refused() -> None:
+def test_every_changed_byte_of_a_signed_claim_is_rejected() -> None:
     data = SignedClaim.sign(claim(), PROCESS).encode()
     assert len(data) < CLAIM_BYTES_MAX
     for position in range(len(data)):
@@ -270,7 +270,7 @@ MALFORMED: dict[str, Callable[[bytes], bytes]] = {
 
 
 @pytest.mark.parametrize("case", MALFORMED)
-def test_malformed_claims_are_refused_even_when_signed(case: str) -> None:
+def test_malformed_claims_are_rejected_even_when_signed(case: str) -> None:
     data = MALFORMED[case](claim().encode())
     assert data != claim().encode()
     signature = PROCESS.sign(b"maxwell claim v1\0" + data)
@@ -320,5 +320,5 @@ def test_payments_are_bounded() -> None:
     commitment = commit_tensor(b"in", X, nonce)
     second = claim(buyer_nonce=nonce, input_commitment=commitment)
     order = replace(ORDER, buyer_nonce=nonce, input_commitment=commitment)
-    with pytest.raises(ProofError, match="no room"):
+    with pytest.raises(ProofError, match="payment record is full"):
         payments.accept(SignedClaim.sign(second, PROCESS), order, epoch=5)

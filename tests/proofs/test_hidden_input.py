@@ -79,9 +79,9 @@ def opening_of(proof: Proof) -> InputOpening:
     return proof.opening
 
 
-def assert_rejected(code: str, attempt: Any, *arguments: Any, **named: Any) -> ProofError:
+def assert_rejected(code: str, attempt: Any, *arguments: Any, **kwargs: Any) -> ProofError:
     with pytest.raises(ProofError) as caught:
-        attempt(*arguments, **named)
+        attempt(*arguments, **kwargs)
     assert caught.value.code == code
     return caught.value
 
@@ -140,7 +140,7 @@ def test_file_does_not_contain_input(model: Model, network: Network, tmp_path: P
                 found[True] += window in hidden
                 found[False] += window in shown
     assert found[True] == 0
-    assert found[False] > 0, f"a control that sees an input of shape {shape}"
+    assert found[False] > 0, f"the public-input control must contain the {shape} input"
     assert opening_of(proof).seed not in hidden
 
 
@@ -267,7 +267,7 @@ def test_an_input_range_without_zero_cannot_be_hidden(network: Network) -> None:
     left = model.proofs_left
     ones = np.ones((1, *tensor.input_shape), np.int16)
     assert "zero" in assert_rejected("MX1717", model.prove_ints, ones, hide_input=True).message
-    assert model.proofs_left == left, "a refusal costs nothing"
+    assert model.proofs_left == left, "a rejected call must not use an opening"
     model.prove_ints(ones).verify(model)
 
 

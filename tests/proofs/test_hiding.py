@@ -200,7 +200,7 @@ def test_refresh_respects_lineage_entry_limit(
     model.refresh()
     left = model.proofs_left
     assert "register the model again" in str(assert_rejected("MX1716", model.refresh).hint)
-    assert model.proofs_left == left, "a refusal costs nothing"
+    assert model.proofs_left == left, "a rejected call must not use an opening"
     proof = model.prove(inputs(network))
     assert len(decode_lineage(proof.lineage)) == 2
     proof.verify(model.digest)
@@ -221,7 +221,7 @@ def test_refresh_respects_lineage_size_limit(
     left = model.proofs_left
     assert "register the model again" in str(assert_rejected("MX1716", model.refresh).hint)
     assert 2 <= refreshes <= 4
-    assert model.proofs_left == left, "a refusal costs nothing"
+    assert model.proofs_left == left, "a rejected call must not use an opening"
     # The longest lineage the prover creates is accepted, but one over the limit is rejected.
     proof = model.prove(inputs(network))
     proof.save(tmp_path / "p.bin")
@@ -240,19 +240,19 @@ def test_maximum_lineage_fits_in_proof_file() -> None:
 def test_secrets_have_owner_only_permissions(network: Network, tmp_path: Path) -> None:
     model = Model(network, hiding=True)
     model_dir = model.save(ModelStore(tmp_path))
-    assert stat.S_IMODE(model_dir.stat().st_mode) == 0o700, "its weights are no secret otherwise"
-    folder = model_dir / "hiding"
-    files = sorted(folder.rglob("*"))
+    assert stat.S_IMODE(model_dir.stat().st_mode) == 0o700, "the weights must be private"
+    directory = model_dir / "hiding"
+    files = sorted(directory.rglob("*"))
     assert [path.name for path in files] == ["0", "header.bin", "openings", "seed", "total"]
-    for path in [folder, *files]:
+    for path in [directory, *files]:
         assert stat.S_IMODE(path.stat().st_mode) & 0o077 == 0
-    seed = (folder / "0/seed").read_bytes()
+    seed = (directory / "0/seed").read_bytes()
     proof = model.prove(inputs(network))
     proof.save(tmp_path / "p.bin")
     assert seed not in (tmp_path / "p.bin").read_bytes()
-    (folder / "0/seed").write_bytes(bytes(32))
+    (directory / "0/seed").write_bytes(bytes(32))
     assert_rejected("MX1715", Model.stored, model.digest, ModelStore(tmp_path))
-    (folder / "0/seed").unlink()
+    (directory / "0/seed").unlink()
     assert_rejected("MX1715", Model.stored, model.digest, ModelStore(tmp_path))
 
 

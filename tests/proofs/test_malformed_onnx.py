@@ -71,7 +71,7 @@ def test_bit_flips_raise_only_proof_error(seed: int) -> None:
     assert len(outcomes) > 1
 
 
-def test_external_data_is_refused_without_touching_the_path(tmp_path: Path) -> None:
+def test_external_data_is_rejected_without_touching_the_path(tmp_path: Path) -> None:
     for location in ("../../etc/passwd", "/etc/passwd", "weights.bin"):
         model = plain().model()
         tensor = weight(model)
@@ -90,13 +90,13 @@ def test_external_data_is_refused_without_touching_the_path(tmp_path: Path) -> N
 @pytest.mark.parametrize(
     ("dims", "what"),
     [
-        ([2**31, 2**31], "beyond 8 axes"),
-        ([-1, 3], "beyond 8 axes"),
-        ([1] * 9, "beyond 8 axes"),
-        ([4, 4], "the file holds 48 bytes"),
-        ([4_000, 4_000], "the file holds 48 bytes"),
-        ([0], "the file holds 48 bytes"),
-        ([], "the file holds 48 bytes"),
+        ([2**31, 2**31], "at most 8 axes"),
+        ([-1, 3], "at most 8 axes"),
+        ([1] * 9, "at most 8 axes"),
+        ([4, 4], "the file contains 48 bytes"),
+        ([4_000, 4_000], "the file contains 48 bytes"),
+        ([0], "the file contains 48 bytes"),
+        ([], "the file contains 48 bytes"),
     ],
     ids=str,
 )
@@ -110,17 +110,17 @@ def test_forged_shapes_are_rejected_before_allocation(dims: list[int], what: str
     assert error.code == "MX1703"
 
 
-def test_a_tensor_without_bytes_is_refused() -> None:
+def test_a_tensor_without_bytes_is_rejected() -> None:
     """The tensor declares a large shape but contains no data."""
     model = plain().model()
     weight(model).ClearField("raw_data")
     weight(model).dims[0] = 2**20
-    assert "the file holds 0 cells" in assert_rejected(model.SerializeToString()).message
+    assert "the file contains 0 elements" in assert_rejected(model.SerializeToString()).message
 
 
 def test_oversized_input_shape_is_rejected() -> None:
     assert (
-        "beyond"
+        "at most 67,108,864 elements"
         in assert_rejected(OnnxModelBuilder(["N", 2**40]).node("Relu", "x").bytes()).message
     )
 
@@ -141,16 +141,16 @@ def test_element_outside_dtype_range_is_rejected() -> None:
     tensor = weight(model)
     tensor.ClearField("raw_data")
     tensor.int32_data.extend([1, 2, 3, 300])
-    assert "beyond its type int8" in assert_rejected(model.SerializeToString()).message
+    assert "out of range for int8" in assert_rejected(model.SerializeToString()).message
 
 
-def test_cycles_and_wrong_order_are_refused() -> None:
+def test_cycles_and_wrong_order_are_rejected() -> None:
     cycle = OnnxModelBuilder(["N", 4]).node("Add", "x", "b", to="a").node("Relu", "a", to="b")
     order = OnnxModelBuilder(["N", 4]).node("Relu", "a", to="y").node("Relu", "x", to="a")
     itself = OnnxModelBuilder(["N", 4]).node("Relu", "y", to="y")
     for recipe in (cycle, order, itself):
         error = assert_rejected(recipe.bytes())
-        assert "is not made by any earlier node" in error.message
+        assert "is not produced by any earlier node" in error.message
         assert error.hint
         assert "cycle" in error.hint
 
@@ -159,12 +159,12 @@ def test_duplicate_tensor_names_are_rejected() -> None:
     twice = OnnxModelBuilder(["N", 4]).node("Relu", "x").node("Tanh", "x")
     over = plain().node("Relu", "x", to="w")
     source = OnnxModelBuilder(["N", 4]).node("Relu", "y", to="x")
-    assert "made twice" in assert_rejected(twice.bytes()).message
-    assert "made twice" in assert_rejected(over.bytes()).message
+    assert "defined twice" in assert_rejected(twice.bytes()).message
+    assert "defined twice" in assert_rejected(over.bytes()).message
     assert assert_rejected(source.bytes()).code == "MX1703"
 
 
-def test_too_many_nodes_are_refused() -> None:
+def test_too_many_nodes_are_rejected() -> None:
     recipe = OnnxModelBuilder(["N", 4])
     name = "x"
     for index in range(5_000):
@@ -173,7 +173,7 @@ def test_too_many_nodes_are_refused() -> None:
     assert "5000 nodes" in assert_rejected(recipe.bytes(name)).message
 
 
-def test_many_operations_are_refused() -> None:
+def test_many_operations_are_rejected() -> None:
     recipe = OnnxModelBuilder(["N", 4]).constant("w", np.eye(4, dtype=np.float32))
     name = "x"
     for index in range(70):

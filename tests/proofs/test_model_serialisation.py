@@ -139,7 +139,7 @@ def _at(value: Any, path: tuple[Any, ...]) -> Any:
     "text", ["", "[]", "1", '{"format": "maxwell-model/1"}', "[" * 100_000, '{"format": 1e999}']
 )
 def test_invalid_json_model_is_rejected(text: str) -> None:
-    with pytest.raises(ProofError, match="not a proof model"):
+    with pytest.raises(ProofError, match="invalid proof model"):
         ProofModel.from_json(text, b"")
 
 

@@ -67,7 +67,7 @@ def test_layers_agree_with_numpy(count: int) -> None:
     assert len(kinds) == 5
 
 
-def test_models_without_weights_are_proved_or_refused() -> None:
+def test_models_without_weights_are_proved_or_rejected() -> None:
     """A model with no weights to commit to must not crash the prover."""
     model = next(m for m in map(random_model, range(100)) if all(w is None for w in m.weights))
     x = random_input(model, np.random.default_rng(0), 2)

@@ -106,7 +106,7 @@ def test_different_weights_change_digest(model: native.ProofModel) -> None:
     "changes",
     [{"shift": 12}, {"multipliers": [1 << 20]}, {"table": 3}, {"input": 1}, {"extra": 0}],
 )
-def test_models_are_refused_with_a_reason(changes: dict[str, Any]) -> None:
+def test_models_are_rejected_with_a_reason(changes: dict[str, Any]) -> None:
     with pytest.raises(native.ProofFailure) as caught:
         native.ProofModel(model_json(**changes), ints(*WEIGHTS))
     assert caught.value.args[0] == "invalid_model"

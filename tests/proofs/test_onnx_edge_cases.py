@@ -120,15 +120,15 @@ def test_omitted_zero_point_uses_input_dtype(dtype: str) -> None:
     assert_matches_oracle(recipe, real(30, 8))
 
 
-@pytest.mark.parametrize("asked", [None, 0, TensorProto.INT8, TensorProto.UINT8])
-def test_an_output_type_without_a_zero_point(asked: int | None) -> None:
+@pytest.mark.parametrize("output_dtype", [None, 0, TensorProto.INT8, TensorProto.UINT8])
+def test_an_output_type_without_a_zero_point(output_dtype: int | None) -> None:
     recipe = OnnxModelBuilder(["N", 8], opset=21).constant("s", np.float32(STEP))
-    given = {} if asked is None else {"output_dtype": asked}
-    recipe.node("QuantizeLinear", "x", "s", to="q", **given).node("DequantizeLinear", "q", "s")
+    attributes = {} if output_dtype is None else {"output_dtype": output_dtype}
+    recipe.node("QuantizeLinear", "x", "s", to="q", **attributes).node("DequantizeLinear", "q", "s")
     assert_matches_oracle(recipe, real(30, 8))
 
 
-def test_an_output_type_that_contradicts_its_zero_point_is_refused() -> None:
+def test_an_output_type_that_contradicts_its_zero_point_is_rejected() -> None:
     recipe = OnnxModelBuilder(["N", 8], opset=21).grid("g", STEP, 0)
     recipe.node("QuantizeLinear", "x", "g_s", "g_z", output_dtype=TensorProto.UINT8)
     with pytest.raises(ProofError, match="output_dtype is uint8") as caught:
@@ -166,7 +166,7 @@ def test_stored_integers_are_clamped_as_integers(zero: int) -> None:
 
 
 @pytest.mark.parametrize("op", ["Add", "Sigmoid", "Gemm"])
-def test_arithmetic_with_stored_integers_is_refused(op: str) -> None:
+def test_arithmetic_with_stored_integers_is_rejected(op: str) -> None:
     recipe = (
         OnnxModelBuilder(["N", 3], opset=21)
         .grid("g", STEP, 5)
@@ -175,7 +175,7 @@ def test_arithmetic_with_stored_integers_is_refused(op: str) -> None:
     recipe.node("QuantizeLinear", "x", "g_s", "g_z", to="q")
     recipe.node(op, "q", *{"Add": ["q"], "Sigmoid": [], "Gemm": ["w"]}[op], to="a")
     recipe.node("DequantizeLinear", "a", "g_s", "g_z")
-    with pytest.raises(ProofError, match="must be real numbers") as caught:
+    with pytest.raises(ProofError, match="must be floating point") as caught:
         recipe.network()
     assert caught.value.code == "MX1702"
 
@@ -194,7 +194,7 @@ def test_clip_with_infinite_or_inverted_bounds(lo: float, hi: float) -> None:
     assert_matches_oracle(recipe, real(20, 32))
 
 
-def test_a_clip_that_leaves_nothing_finite_is_refused() -> None:
+def test_a_clip_that_leaves_nothing_finite_is_rejected() -> None:
     for lo, hi in ((np.inf, np.inf), (-np.inf, -np.inf), (np.nan, 1.0)):
         recipe = (
             OnnxModelBuilder(["N", 4]).constant("lo", np.float32(lo)).constant("hi", np.float32(hi))
@@ -264,5 +264,5 @@ def test_a_batch_of_one_may_be_flattened_from_its_first_axis() -> None:
 def test_reshape_with_allowzero_batch_is_rejected() -> None:
     recipe = OnnxModelBuilder(["N", 4]).constant("to", np.asarray([0, 4], np.int64))
     recipe.node("Reshape", "x", "to", allowzero=1)
-    with pytest.raises(ProofError, match="reshapes"):
+    with pytest.raises(ProofError, match="cannot reshape"):
         recipe.network()

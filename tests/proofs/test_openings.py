@@ -46,13 +46,15 @@ def test_opening_beyond_limit_is_rejected(kind: str, tmp_path: Path) -> None:
     assert (openings.used(), proofs_left(openings)) == (0, 2)
     for _ in range(3):
         openings.spend(reserve=1)
-    with pytest.raises(ProofError, match="opened 3 times of 4, and the rest is kept") as caught:
+    with pytest.raises(
+        ProofError, match="used 3 of its 4 openings; the rest are reserved"
+    ) as caught:
         openings.spend(reserve=1)
     assert caught.value.code == "MX1716"
     assert "model refresh" in str(caught.value.hint)
     openings.spend(reserve=0)
     assert (openings.used(), proofs_left(openings)) == (4, 0)
-    with pytest.raises(ProofError, match=r"opened 4 times of 4$") as caught:
+    with pytest.raises(ProofError, match=r"used 4 of its 4 openings$") as caught:
         openings.spend(reserve=0)
     assert "register the model again" in str(caught.value.hint)
     assert "model refresh" not in str(caught.value.hint)
@@ -103,5 +105,5 @@ def test_count_is_file_length(tmp_path: Path) -> None:
     openings.spend(reserve=1)
     path.write_bytes(b"." * 100)
     assert proofs_left(openings) == 0
-    with pytest.raises(ProofError, match="opened 100 times of 5"):
+    with pytest.raises(ProofError, match="used 100 of its 5 openings"):
         openings.spend(reserve=0)

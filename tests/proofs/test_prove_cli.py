@@ -69,7 +69,7 @@ def test_an_empty_store_is_listed(maxwell: Maxwell) -> None:
         (("prove", INT8, "pickle.npy", "-o", "p"), "MX1705", "cannot read pickle.npy"),
         (("prove", INT8, "short.npy", "-o", "p"), "MX1705", "cannot read short.npy"),
         (("verify", "none.bin", "--model", "ab" * 32), "MX1706", "cannot read none.bin"),
-        (("verify", INT8, "--model", "ab" * 32), "MX1706", "is no proof"),
+        (("verify", INT8, "--model", "ab" * 32), "MX1706", "invalid proof file"),
     ],
 )
 def test_errors_have_codes(

@@ -37,5 +37,5 @@ def test_missing_dependency_error_has_install_hint(
     assert caught.value.code == "MX1710"
     assert package in caught.value.message
     assert caught.value.hint is not None
-    assert caught.value.hint.startswith(f"`{sys.executable} -m pip install ")
+    assert caught.value.hint.startswith(f"run `{sys.executable} -m pip install ")
     assert f"'{package}>=" in caught.value.hint

@@ -60,7 +60,7 @@ def test_one_wrong_element_is_rejected(wide: bool, step: int) -> None:
         # p does not fit in int64, but the value is still wrong after wrapping modulo 2^64.
         wrong = (int(block.flat[cell]) + step + 2**63) % 2**64 - 2**63
         block.flat[cell] = np.int64(wrong)
-        with pytest.raises(ProofError, match="not the product") as caught:
+        with pytest.raises(ProofError, match="do not match the matrix product") as caught:
             auditor(model, seed).audit(x, sums)
         assert caught.value.code == "MX1706"
 
@@ -84,14 +84,14 @@ def test_failed_audit_invalidates_secret() -> None:
     true = sums_of(model, x)
     secret.audit(x, true)
     wrong = [block + 1 for block in true]
-    with pytest.raises(ProofError, match="not the product"):
+    with pytest.raises(ProofError, match="do not match the matrix product"):
         secret.audit(x, wrong)
-    with pytest.raises(ProofError, match="used in a refusal") as caught:
+    with pytest.raises(ProofError, match="cannot be reused after a failed audit") as caught:
         secret.audit(x, true)
     assert caught.value.hint
 
 
-def test_malformed_sums_are_refused() -> None:
+def test_malformed_sums_are_rejected() -> None:
     model, x = cases(False)[0]
     true = sums_of(model, x)
     malformed: tuple[list[Any], ...] = (
@@ -133,8 +133,8 @@ def test_the_native_check_agrees_with_the_oracle(magnitude: int) -> None:
         oracle = Oracle(weights.astype(np.int64), bias, seed)
         wrong = sums.copy()
         wrong.flat[seed % sums.size] += int(rng.choice([1, -1, 2**32, -(2**50)]))
-        for given, expected in ((sums, True), (wrong, False)):
-            assert native.holds(to_bytes(x), given.tobytes()) is expected
-            assert oracle.holds(x.astype(np.int64), given) is expected
+        for submitted, expected in ((sums, True), (wrong, False)):
+            assert native.holds(to_bytes(x), submitted.tobytes()) is expected
+            assert oracle.holds(x.astype(np.int64), submitted) is expected
         for short in (sums.tobytes()[:-8], sums.tobytes() + bytes(8), b""):
             assert not native.holds(to_bytes(x), short)

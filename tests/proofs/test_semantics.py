@@ -55,7 +55,7 @@ def test_int8_minimum_does_not_saturate_accumulator() -> None:
         (2,), (-128, 127), (table,), (Dense(0, 0, 1, (0,), Requant((256,), 8, 0)),), (w,)
     )
     # The sum is exactly 2^15. It fits in the accumulator and is clamped only at the end.
-    with pytest.raises(ProofError, match=r"q can reach -32,768 to 32,768") as caught:
+    with pytest.raises(ProofError, match=r"rescaled values can reach -32,768 to 32,768") as caught:
         semantics.run(model, np.full((1, 2), -128))
     assert caught.value.code == "MX1704"
     covered = replace(model, ops=(Dense(0, 0, 1, (0,), Requant((128,), 8, 0)),))
@@ -79,7 +79,7 @@ def test_sums_beyond_double_precision_are_exact() -> None:
     assert semantics.run(big, x).tolist() == [[(acc + 2**39) // 2**40]]
 
 
-def test_a_product_at_the_bound_is_refused_and_below_it_is_not() -> None:
+def test_a_product_at_the_bound_is_rejected_and_below_it_is_not() -> None:
     def at(m_a: int, m: int) -> ProofModel:
         op = Add(0, 0, (m_a, m_a), Requant((m,), 40, 0))
         reach = (2 * 100 * m_a * m + 2**39) >> 40
@@ -87,7 +87,7 @@ def test_a_product_at_the_bound_is_refused_and_below_it_is_not() -> None:
         return ProofModel((1,), (-100, 100), (table,), (op,), (None,))
 
     m_a, m = 2**31 - 1, 2**24
-    with pytest.raises(ProofError, match=r"not below 2\^62") as caught:
+    with pytest.raises(ProofError, match=r"must be below 2\^62") as caught:
         check(at(m_a, m))
     assert caught.value.code == "MX1704"
     (bound,) = check(at(m_a // 150_000, m))
@@ -95,11 +95,11 @@ def test_a_product_at_the_bound_is_refused_and_below_it_is_not() -> None:
 
 
 @pytest.mark.parametrize("side", ["low", "high"])
-def test_a_table_that_misses_one_reachable_value_is_refused(side: str) -> None:
+def test_a_table_that_misses_one_reachable_value_is_rejected(side: str) -> None:
     full = Table(-100, tuple(range(-100, 101)))
     check(lookup(256, 8, full))
     short = Table(-99, full.values[1:]) if side == "low" else Table(-100, full.values[:-1])
-    with pytest.raises(ProofError, match="its table covers") as caught:
+    with pytest.raises(ProofError, match="the lookup table covers") as caught:
         check(lookup(256, 8, short), ["node 'relu1' (Relu)"])
     assert "node 'relu1' (Relu)" in caught.value.message
     assert caught.value.code == "MX1704"
@@ -110,11 +110,11 @@ def test_a_table_that_misses_one_reachable_value_is_refused(side: str) -> None:
     [
         (np.zeros((1, 2), np.int64), "shape"),
         (np.zeros(1, np.int64), "shape"),
-        (np.zeros((0, 1), np.int64), "batch of 0"),
-        (np.zeros((4_097, 1), np.int64), "batch of 4097"),
-        (np.asarray([[101]]), "reaches from 101"),
-        (np.asarray([[-101]]), "reaches from -101"),
-        (np.asarray([[1.0]]), "integers are proved"),
+        (np.zeros((0, 1), np.int64), "batch size 0"),
+        (np.zeros((4_097, 1), np.int64), "batch size 4097"),
+        (np.asarray([[101]]), "ranges from 101"),
+        (np.asarray([[-101]]), "ranges from -101"),
+        (np.asarray([[1.0]]), "expected integers"),
     ],
 )
 def test_invalid_inputs_are_rejected(x: np.ndarray, what: str) -> None:
@@ -123,26 +123,26 @@ def test_invalid_inputs_are_rejected(x: np.ndarray, what: str) -> None:
     assert caught.value.code == "MX1705"
 
 
-def test_malformed_models_are_refused() -> None:
+def test_malformed_models_are_rejected() -> None:
     good = lookup(256, 8)
     op = good.ops[0]
     broken = {
         "no operation": replace(good, ops=(), weights=()),
-        "shift 12 is none": lookup(256, 12),
+        "invalid shift 12": lookup(256, 12),
         "multipliers must be": lookup(0, 8),
-        "no table 3": replace(good, ops=(replace(op, requant=Requant((256,), 8, 3)),)),
-        "no tensor 1 yet": replace(good, ops=(replace(op, input=1),)),
+        "table 3 not found": replace(good, ops=(replace(op, requant=Requant((256,), 8, 3)),)),
+        "tensor 1 is not yet defined": replace(good, ops=(replace(op, input=1),)),
         "1 to 4 positive": replace(good, input_shape=(0,)),
         "not within int16": replace(good, input_range=(-40_000, 5)),
-        "bias is not 2 values": ProofModel(
+        "bias must be 2 values": ProofModel(
             (1,),
             (0, 1),
             (IDENTITY,),
             (Dense(0, 0, 2, (0,), Requant((1,), 8, 0)),),
             (np.ones((1, 2), np.int16),),
         ),
-        "read by no operation": replace(good, ops=(op, op), weights=(None, None)),
-        "at most 64": replace(
+        "not used by any operation": replace(good, ops=(op, op), weights=(None, None)),
+        "maximum 64": replace(
             good, ops=tuple(replace(op, input=i) for i in range(65)), weights=(None,) * 65
         ),
     }

@@ -57,7 +57,7 @@ def test_find_by_digest_prefix_or_name(store: ModelStore, network: Network) -> N
             store.find(word)
         assert caught.value.code == "MX1707"
     store.add(network, header(network), OTHER, hiding=True)
-    with pytest.raises(ProofError, match="2 models fit") as caught:
+    with pytest.raises(ProofError, match="2 models match") as caught:
         store.find("digits_mlp_int8")
     assert caught.value.hint is not None
     assert OTHER[:16] in caught.value.hint
@@ -84,7 +84,7 @@ def test_digest_lookup_ignores_names(tmp_path: Path, network: Network) -> None:
 def test_empty_store_error_has_register_hint(tmp_path: Path) -> None:
     with pytest.raises(ProofError) as caught:
         ModelStore(tmp_path / "none").find("x")
-    assert caught.value.hint == "`maxwell model register m.onnx` adds one"
+    assert caught.value.hint == "add a model with `maxwell model register m.onnx`"
 
 
 @pytest.mark.parametrize(
@@ -92,7 +92,7 @@ def test_empty_store_error_has_register_hint(tmp_path: Path) -> None:
     [
         (name, how)
         for name in ("model.json", "weights.bin", "header.bin", "about.json")
-        for how in ("cut", "flipped", "gone")
+        for how in ("cut", "flipped", "deleted")
         # Altered weights are detected on re-registration; see `test_prove_cli`.
         if (name, how) != ("weights.bin", "flipped")
     ],
@@ -100,7 +100,7 @@ def test_empty_store_error_has_register_hint(tmp_path: Path) -> None:
 def test_a_damaged_model_is_an_error(store: ModelStore, name: str, how: str) -> None:
     path = store.folder / DIGEST / name
     data = path.read_bytes()
-    if how == "gone":
+    if how == "deleted":
         path.unlink()
     elif how == "cut":
         path.write_bytes(data[: len(data) // 2 * 2 - 3])
@@ -113,7 +113,7 @@ def test_a_damaged_model_is_an_error(store: ModelStore, name: str, how: str) -> 
 
 def test_unwritable_store_is_reported(tmp_path: Path, network: Network) -> None:
     (tmp_path / "file").write_text("")
-    with pytest.raises(ProofError, match="cannot write") as caught:
+    with pytest.raises(ProofError, match="failed to write") as caught:
         ModelStore(tmp_path / "file").add(network, header(network), DIGEST, hiding=False)
     assert caught.value.code == "MX1715"
 
@@ -162,12 +162,12 @@ def test_proof_file_round_trips(tmp_path: Path) -> None:
         ("more", 1),
     ],
 )
-def test_a_malformed_proof_file_is_refused(tmp_path: Path, field: str, value: Any) -> None:
+def test_a_malformed_proof_file_is_rejected(tmp_path: Path, field: str, value: Any) -> None:
     path = tmp_path / "p.bin"
     proof().save(path)
     fields = cbor2.loads(path.read_bytes()) | {field: value}
     path.write_bytes(cbor2.dumps(fields, canonical=True))
-    with pytest.raises(ProofError, match="is no proof") as caught:
+    with pytest.raises(ProofError, match="invalid proof file") as caught:
         Proof.load(path, ModelStore(tmp_path))
     assert caught.value.code == "MX1706"
 

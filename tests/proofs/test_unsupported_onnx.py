@@ -77,7 +77,7 @@ CASES: dict[str, tuple[Callable[[], OnnxModelBuilder], str]] = {
         lambda: (
             OnnxModelBuilder(["N", 2, 6]).constant("k", weights(4, 2, 3)).node("Conv", "x", "k")
         ),
-        "weights of 3 axes",
+        "weights have 3 axes",
     ),
     "a kernel larger than the image": (
         lambda: (
@@ -93,7 +93,7 @@ CASES: dict[str, tuple[Callable[[], OnnxModelBuilder], str]] = {
             .constant("k", weights(4, 2, 3, 3))
             .node("Conv", "x", "k")
         ),
-        "2 channels in the weights, 3 in the input",
+        "channel count mismatch: 2 in the weights, 3 in the input",
     ),
     "transA": (
         lambda: (
@@ -111,7 +111,7 @@ CASES: dict[str, tuple[Callable[[], OnnxModelBuilder], str]] = {
     ),
     "a matrix that does not fit": (
         lambda: OnnxModelBuilder(["N", 4]).constant("w", weights(5, 3)).node("Gemm", "x", "w"),
-        "weights 5×3 do not fit",
+        "weight shape 5×3 does not match",
     ),
     "a bias that does not fit": (
         lambda: (
@@ -124,7 +124,7 @@ CASES: dict[str, tuple[Callable[[], OnnxModelBuilder], str]] = {
     ),
     "a constant added to an activation": (
         lambda: OnnxModelBuilder(["N", 4]).constant("c", weights(4)).node("Add", "x", "c"),
-        "adds a constant",
+        "a constant can only be added",
     ),
     "broadcasting": (
         lambda: (
@@ -133,7 +133,7 @@ CASES: dict[str, tuple[Callable[[], OnnxModelBuilder], str]] = {
             .node("MatMul", "x", "w", to="m")
             .node("Add", "x", "m")
         ),
-        "adds (4, 1) to (4, 4)",
+        "cannot add shape (4, 1) to (4, 4)",
     ),
     "a reshape of the batch": (
         lambda: (
@@ -141,7 +141,7 @@ CASES: dict[str, tuple[Callable[[], OnnxModelBuilder], str]] = {
             .constant("to", np.asarray([8], np.int64))
             .node("Reshape", "x", "to", to="y")
         ),
-        "reshapes [N, 4] to [8]",
+        "cannot reshape [N, 4] to [8]",
     ),
     "a flatten of the batch": (
         lambda: OnnxModelBuilder([2, 4]).node("Flatten", "x", axis=0),
@@ -191,9 +191,9 @@ CASES: dict[str, tuple[Callable[[], OnnxModelBuilder], str]] = {
     ),
     "uint16 around zero": (
         lambda: OnnxModelBuilder(["N", 4], opset=21).grid("x", 0.1, 0, "uint16").qdq("x", "x", "y"),
-        "beyond int16",
+        "exceeds int16",
     ),
-    "another grid than the one it was rounded to": (
+    "mismatched quantisation parameters": (
         lambda: (
             OnnxModelBuilder(["N", 4])
             .grid("a", 0.1, 0)
@@ -201,7 +201,7 @@ CASES: dict[str, tuple[Callable[[], OnnxModelBuilder], str]] = {
             .node("QuantizeLinear", "x", "a_s", "a_z", to="q")
             .node("DequantizeLinear", "q", "b_s", "b_z")
         ),
-        "what was not rounded so",
+        "differ from those used to quantise the input",
     ),
     "a dead node": (
         lambda: (
@@ -213,7 +213,10 @@ CASES: dict[str, tuple[Callable[[], OnnxModelBuilder], str]] = {
         "not used by the output",
     ),
     "no batch axis": (lambda: OnnxModelBuilder([4]).node("Relu", "x"), "no batch axis"),
-    "an open size": (lambda: OnnxModelBuilder(["N", "M"]).node("Relu", "x"), "only the first axis"),
+    "a dynamic axis": (
+        lambda: OnnxModelBuilder(["N", "M"]).node("Relu", "x"),
+        "only the first axis",
+    ),
     "old operators": (
         lambda: OnnxModelBuilder(["N", 4], opset=6).node("Relu", "x"),
         "operator set",
@@ -230,13 +233,13 @@ CASES: dict[str, tuple[Callable[[], OnnxModelBuilder], str]] = {
             .node("MatMul", "xr", "wr", to="m")
             .qdq("m", "y", "y")
         ),
-        "q can reach",
+        "rescaled values can reach",
     ),
 }
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_options_and_shapes_are_refused(case: str) -> None:
+def test_options_and_shapes_are_rejected(case: str) -> None:
     make, what = CASES[case]
     recipe = make()
     error = assert_rejected(
@@ -267,7 +270,7 @@ def test_custom_domain_is_rejected() -> None:
     assert "com.example" in error.message
 
 
-def test_two_outputs_are_refused() -> None:
+def test_two_outputs_are_rejected() -> None:
     recipe = OnnxModelBuilder(["N", 4]).node("Relu", "x")
     model = recipe.model()
     model.graph.output.append(model.graph.output[0])

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     )
     from maxwell.heat.throttle import Guard
 
-_HOMES: Final = {
+_LAZY_EXPORTS: Final = {
     "maxwell.heat.counters": (
         "HeatCounters",
         "prometheus_lines",
@@ -88,7 +88,7 @@ _HOMES: Final = {
         "Verifier",
     ),
 }
-__getattr__, __dir__ = lazy_names(__name__, _HOMES)
+__getattr__, __dir__ = lazy_names(__name__, _LAZY_EXPORTS)
 
 __all__ = [
     "Alarm",

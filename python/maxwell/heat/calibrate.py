@@ -39,17 +39,18 @@ def fit_rc(
         EnergyError: MX1401 if the samples do not determine the constants.
     """
     if not len(t_s) == len(t_c) == len(power_w) == len(inlet_c):
-        raise EnergyError("readings of different lengths", code="MX1401")
+        raise EnergyError("sensor series have different lengths", code="MX1401")
     t, temperature = np.asarray(t_s, dtype=float), np.asarray(t_c, dtype=float)
     if len(t) < SAMPLES_MIN or float(np.ptp(temperature)) < SPREAD_K_MIN:
         raise EnergyError(
-            f"the temperature hardly moved in {len(t)} readings",
+            f"too few readings or too little temperature variation to calibrate ({len(t)} "
+            "readings)",
             code="MX1401",
-            hint="let the load change for some minutes while readings are taken",
+            hint="vary the load for several minutes during calibration",
         )
     steps = np.diff(t)
     if float(steps.min()) <= 0:
-        raise EnergyError("times of readings do not rise", code="MX1401")
+        raise EnergyError("reading timestamps are not increasing", code="MX1401")
     slope = np.diff(temperature) / steps
     rise = (temperature - np.asarray(inlet_c, dtype=float))[:-1]
     columns = np.stack([np.asarray(power_w, dtype=float)[:-1], rise], axis=1)
@@ -57,9 +58,9 @@ def fit_rc(
     a, b = float(solution[0]), float(solution[1])
     if a <= 0 or b >= 0:
         raise EnergyError(
-            "the readings contradict a thermal resistance",
+            "the readings do not fit the thermal model",
             code="MX1401",
-            hint="power and temperature must be of the same part",
+            hint="measure the power and temperature of the same component",
         )
     residual = float(np.sqrt(np.mean((columns @ solution - slope) ** 2)))
     return ThermalFit(

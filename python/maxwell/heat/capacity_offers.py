@@ -37,7 +37,7 @@ class Offer:
 
 
 class OfferBook:
-    """The offers that a node in distress has received."""
+    """The capacity offers that an overheating node has received from its peers."""
 
     __slots__ = ("discount_w", "offers")
 
@@ -47,7 +47,7 @@ class OfferBook:
         """Total power placed through offers, to which the evacuation discount applies."""
 
     def add(self, offer: Offer) -> bool:
-        """Stores an offer; returns False if it is a duplicate or the book is full."""
+        """Stores a capacity offer; returns False for a duplicate or if `OFFERS_MAX` is reached."""
         if len(self.offers) >= OFFERS_MAX:
             return False
         if any(o.node == offer.node and o.deal == offer.deal for o in self.offers):
@@ -72,7 +72,7 @@ class OfferBook:
                 continue
             offer.left_w -= process.watts
             self.discount_w += process.watts
-            assert offer.left_w >= 0, "accepted more than was offered"
+            assert offer.left_w >= 0, "assigned more power than the peer offered"
             return offer
         return None
 
@@ -87,7 +87,7 @@ def _price_key(offer: Offer) -> float:
 
 
 def offered_w(settings: HeatSettings, free_w: float) -> int:
-    """Returns how much of its free capacity a node offers to a peer in distress."""
+    """Returns how many watts of spare capacity a node offers to an overheating peer."""
     return int(min(settings.offer_headroom_ratio * free_w, settings.offer_w_max))
 
 

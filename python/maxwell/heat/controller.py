@@ -49,7 +49,7 @@ MIGRATION_TIMEOUT_MS: Final = 60_000
 DATAGRAM_BYTES_MAX: Final = PACKET_BYTES_MAX + SEAL_BYTES + 1
 """Receive buffer size. Longer datagrams are truncated and fail authentication."""
 LN_VALUE_MIN: Final = 0.5
-"""Minimum log value of a job, equal to 1.65 times the cost price.
+"""Lower limit on a job's maximum bid, as ln(price / cost); equal to 1.65 times the cost.
 
 Prices among cool nodes differ by less than this. Jobs that cannot afford a hot node wait in its
 auctions.
@@ -268,7 +268,7 @@ class ThermalController:
                     self._decisions.append(Freeze(hosted.process))
 
     def _flush_outputs(self) -> None:
-        """Processes the core's packets, timers and decisions until none remain."""
+        """Processes the `HeatNode`'s pending packets, timers and decisions until none remain."""
         out = self.core.out
         while out.packets or out.timers or out.decisions:
             packets, timers, decisions = list(out.packets), list(out.timers), list(out.decisions)
@@ -354,7 +354,7 @@ class ThermalController:
         Raises:
             HeatError: MX1801 if the address cannot be bound.
         """
-        assert self._socket is None, "a pilot has one socket"
+        assert self._socket is None, "the gossip socket is already open"
         family = socket.AF_INET6 if ":" in bind[0] else socket.AF_INET
         sock = socket.socket(family, socket.SOCK_DGRAM)
         try:
@@ -362,9 +362,9 @@ class ThermalController:
         except OSError as error:
             sock.close()
             raise HeatError(
-                f"cannot listen on {bind[0]}:{bind[1]}: {error.strerror}",
+                f"failed to listen on {bind[0]}:{bind[1]}: {error.strerror}",
                 code="MX1801",
-                hint="another node may have the port; port 0 takes a free one",
+                hint="check whether another node uses the port, or use port 0 to pick a free port",
             ) from error
         sock.setblocking(False)
         self._socket = sock

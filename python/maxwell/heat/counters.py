@@ -22,14 +22,14 @@ class HeatCounters(msgspec.Struct):
     """Signatures that do not verify."""
     unknown_key: int = 0
     stale: int = 0
-    """Duplicate or outdated entries and distress messages, including replays."""
+    """Duplicate or outdated thermal reports and overheating alerts, including replays."""
     expired: int = 0
-    """Entries older than their time to live."""
+    """Thermal reports older than their time to live."""
     accepted: int = 0
     equivocations: int = 0
     """Proofs that a node signed two different entries with the same sequence number."""
     banned: int = 0
-    """Packets and entries of banned nodes."""
+    """Packets and thermal reports from banned nodes."""
     rumours: int = 0
     rumours_dropped: int = 0
     """Distress messages dropped by the rate limit (one per node per minute) or a full queue."""
@@ -46,37 +46,38 @@ class HeatCounters(msgspec.Struct):
 
 
 _COUNTERS: Final = {
-    "packets_in": "Packets that arrived",
-    "packets_out": "Packets that were sent",
-    "bytes_out": "Bytes of packets that were sent, before sealing",
-    "malformed": "Packets that do not parse",
-    "forged": "Signatures that do not verify",
-    "unknown_key": "Entries of nodes whose key is not known",
-    "stale": "Entries and rumours that were known already",
-    "expired": "Entries older than their time to live",
-    "accepted": "Entries that were new",
-    "equivocations": "Proofs that a node signed two bodies under one number",
-    "banned": "Packets and entries of banned nodes",
-    "rumours": "Rumours of distress that were new",
-    "rumours_dropped": "Rumours of distress that were refused",
-    "offers_made": "Offers to take work",
-    "offers_taken": "Offers that were reserved",
-    "reserves": "Reservations that were asked for",
-    "refusals": "Reservations that were refused",
-    "clock_jumps": "Jumps of this machine's clock",
-    "readings_bad": "Readings of the sensor that were not believed",
-    "quarantined": "Neighbours at odds with their metered outlet",
-    "doubted": "Nodes that three others accused",
+    "packets_in": "Gossip packets received",
+    "packets_out": "Gossip packets sent",
+    "bytes_out": "Gossip bytes sent, excluding encryption overhead",
+    "malformed": "Malformed packets received",
+    "forged": "Invalid signatures received",
+    "unknown_key": "Messages from nodes with an unknown public key",
+    "stale": "Duplicate or outdated thermal reports and alerts received",
+    "expired": "Thermal reports received after their time to live",
+    "accepted": "New thermal reports accepted",
+    "equivocations": "Cases of a node signing two different reports with the same sequence number",
+    "banned": "Packets and thermal reports received from banned nodes",
+    "rumours": "New overheating alerts received",
+    "rumours_dropped": "Overheating alerts dropped by the rate limit or a full queue",
+    "offers_made": "Capacity offers sent to overheating peers",
+    "offers_taken": "Incoming processes admitted against a reservation",
+    "reserves": "Capacity reservations requested from peers",
+    "refusals": "Capacity reservations rejected by peers",
+    "clock_jumps": "Local clock jumps detected",
+    "readings_bad": "Sensor readings rejected as invalid or stuck",
+    "quarantined": "Neighbours quarantined because their reported power differed from their "
+    "outlet meter",
+    "doubted": "Nodes distrusted after three peers accused them of false reports",
 }
 _GAUGES: Final = {
     **HEAT_HELP,
-    "inlet_celsius": "Estimated temperature of the air that the node takes in",
-    "power_watts": "Estimated power that heats the node",
-    "headroom_watts": "Power that the node could take on",
-    "load_watts": "Power of the work on the node",
-    "cap_watts": "Power that the node allows itself",
-    "ln_price": "Natural logarithm of the price of a joule",
-    "view_entries": "Nodes in view",
+    "inlet_celsius": "Estimated inlet air temperature",
+    "power_watts": "Estimated power draw of the node",
+    "headroom_watts": "Additional power that the node can accept",
+    "load_watts": "Unthrottled power of the running processes",
+    "cap_watts": "Current dynamic power cap",
+    "ln_price": "Natural logarithm of the energy price relative to cost",
+    "view_entries": "Peers in the gossip view",
     "state": "State of the node: 0 ok, 1 warm, 2 distress, 3 draining, 4 asleep",
 }
 
@@ -94,6 +95,6 @@ def prometheus_lines(counters: HeatCounters, gauges: dict[str, float]) -> list[s
         lines += metric_lines(metric, "counter", _COUNTERS[name], [({}, str(value))])
     for name, number in gauges.items():
         # A status file written by another version may contain unknown gauges.
-        text = _GAUGES.get(name, "A figure of the heat node")
+        text = _GAUGES.get(name, "Thermal controller metric")
         lines += metric_lines(f"maxwell_heat_{name}", "gauge", text, [({}, f"{number:.6g}")])
     return lines

@@ -65,26 +65,30 @@ def read_secret(path: Path, what: str) -> bytes:
     Raises:
         HeatError: MX1802 if the file is unreadable or malformed.
     """
-    hint = "64 hexadecimal digits; make one with `openssl rand -hex 32`"
+    hint = "generate a key of 64 hexadecimal digits with `openssl rand -hex 32`"
     try:
         text = decode_text(read_file(path, SECRET_FILE_BYTES_MAX), name=str(path))
     except OSError as error:
         why = error.strerror or str(error)
         raise HeatError(
-            f"cannot read the {what}: {path}: {why}", code="MX1802", hint=hint
+            f"failed to read the {what} from {path}: {why}", code="MX1802", hint=hint
         ) from error
     except ConfigError as error:
-        raise HeatError(f"the {what}: {error.message}", code="MX1802", hint=error.hint) from error
+        raise HeatError(
+            f"invalid {what}: {error.message}", code="MX1802", hint=error.hint
+        ) from error
     try:
         secret = bytes.fromhex(text)
     except ValueError as error:
         # Never echo the contents: even a mistyped key is sensitive.
         raise HeatError(
-            f"the {what} is not hexadecimal: {path}", code="MX1802", hint=hint
+            f"invalid {what} in {path}: expected hexadecimal digits", code="MX1802", hint=hint
         ) from error
     if len(secret) != 32:
         raise HeatError(
-            f"the {what} has {len(secret)} bytes, not 32: {path}", code="MX1802", hint=hint
+            f"invalid {what} in {path}: expected 32 bytes, got {len(secret)}",
+            code="MX1802",
+            hint=hint,
         )
     return secret
 
@@ -149,9 +153,10 @@ class LiveNode:
             )
         except OSError as error:
             raise HeatError(
-                f"cannot listen on {self.config.bind[0]}:{self.config.bind[1]}: {error.strerror}",
+                f"failed to listen on {self.config.bind[0]}:{self.config.bind[1]}: "
+                f"{error.strerror}",
                 code="MX1801",
-                hint="another node may have the port; choose another with --bind",
+                hint="check whether another node uses the port, or choose another port with --bind",
             ) from error
         try:
             await self._serve(duration_s)
@@ -170,8 +175,8 @@ class LiveNode:
     def _tick(self, tick: int) -> None:
         """Advances the thermal model and controller by one 100 ms tick."""
         plant, node, now = self.plant, self.node, self.udp.now_ms()
-        dies = self.config.fan_dies_after_s
-        if dies is not None and now >= dies * 1_000 and not plant.fan_dead[0]:
+        failure_s = self.config.fan_dies_after_s
+        if failure_s is not None and now >= failure_s * 1_000 and not plant.fan_dead[0]:
             plant.fan_dead[0] = True
             self._log("the fan died")
         plant.load_w[0] = node.load_w()
@@ -228,7 +233,7 @@ class LiveNode:
     # Status reporting.
 
     def status(self, now_ms: int) -> dict[str, object]:
-        """Returns the node's metrics, counters and peer entries with their ages."""
+        """Returns the node's metrics and counters, and each peer's latest report and its age."""
         node = self.node
         rows = [
             {

@@ -25,7 +25,7 @@ SENDERS_MAX: Final = 1_024
 """Maximum number of senders with a cached key and 64-bit replay window."""
 WINDOW_BITS: Final = 64
 
-assert SEAL_BYTES == 40, "the sealing is part of the wire contract"
+assert SEAL_BYTES == 40, "the wire format requires 40 bytes of encryption overhead"
 
 
 class DecryptedPacket(NamedTuple):
@@ -71,7 +71,7 @@ class PacketCipher:
     """
 
     def __init__(self, cluster_key: bytes, node: int, boot: int, *, key_id: int = 1) -> None:
-        assert len(cluster_key) == 32, "a cluster key has 32 bytes"
+        assert len(cluster_key) == 32, "the cluster key must be 32 bytes"
         self._cluster_key = cluster_key
         self._node = node
         self._boot = boot

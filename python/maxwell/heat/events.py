@@ -108,7 +108,7 @@ class Suspend(NamedTuple):
 
 
 class Wake(NamedTuple):
-    """Decision: wake the host."""
+    """Decision to wake the suspended host."""
 
 
 class Distress(NamedTuple):

@@ -1,16 +1,18 @@
-"""Sans-I/O gossip of fixed-size, signed thermal entries over partial views.
+"""Spreads signed thermal reports (entries) by gossip, without doing I/O.
 
-Each second a node sends three full messages and three *calls*, which carry only its own entry. A
+Each node stores the reports of only some of its peers. That set is the node's view.
+
+Each second a node sends three full messages and three heartbeats, which carry only its own entry. A
 full message has six entries: the sender's, then the newest and least often relayed ones. One
 message also includes the two hottest nodes of the zone. A view keeps the freshest entries of 48
 nodes, up to 16 of them thermal neighbours.
 
 The number of views that contain a node is a branching process with immigration. Relaying causes its
 variance, so more direct copies and fewer relays even it out (see docs/design/heat.md). With 1,000
-nodes at 30 % loss, the minimum was six views with eight-entry messages and no calls, and eighteen
-with calls.
+nodes at 30 % loss, the minimum was six views with eight-entry messages and no heartbeats, and
+eighteen with heartbeats.
 
-A message is 24 + 6 · 120 = 744 bytes and a call 144, totalling 3.1 kB/s with encryption and UDP at
+A message is 24 + 6 · 120 = 744 bytes and a heartbeat 144: 3.1 kB/s with encryption and UDP at
 any cluster size. Memory is bounded to 48 entries, 1,024 sequence numbers and 256 bans.
 """
 
@@ -66,7 +68,7 @@ SENT_PER_MS: Final = 1 / 1_000
 
 
 class PeerEntry:
-    """A peer's latest entry, with its wire bytes and creation time on the local clock."""
+    """A peer's latest thermal report, with its wire bytes and creation time on the local clock."""
 
     __slots__ = ("birth_ms", "boot", "entry", "node", "sent", "seq", "wire")
 
@@ -81,17 +83,17 @@ class PeerEntry:
 
 
 SUBJECT: Final = Struct("<4xQII")
-"""The node ID, boot count and sequence number of an entry, used to detect duplicates."""
+"""The node ID, boot count and sequence number of a thermal report, used to detect duplicates."""
 _subject = SUBJECT.unpack_from
 _age = AGE.unpack_from
 _birth = attrgetter("birth_ms")
 
 
 class GossipView:
-    """Maintains a node's partial view of the cluster and builds its gossip messages.
+    """Stores the latest thermal reports of a subset of peers and builds gossip messages.
 
     Args:
-        near: up to 16 thermal neighbours, which have reserved slots in the view.
+        near: up to 16 physically adjacent nodes, whose reports are never evicted for space.
     """
 
     __slots__ = (
@@ -137,16 +139,16 @@ class GossipView:
         self._deck: list[int] = []
         self._floor_ms = -ENTRY_TTL_MS
         self._oldest_ms = 0
-        """Lower bound on the creation time of the entries in the view."""
+        """Lower bound on the creation time of the stored thermal reports."""
         self.good: dict[bytes, tuple[bytes, Entry]] | None = None
-        """Optional cache of verified entries, shared by simulated nodes in one process."""
+        """Optional cache of verified reports, shared by simulated nodes in one process."""
         self.proofs: list[bytes] = []
-        """Equivocation proofs waiting to be sent, 236 bytes each."""
+        """Unsent proofs that a node signed conflicting reports, 236 bytes each."""
         self.unknown: list[int] = []
         """Nodes whose public keys need to be requested."""
 
     def ban(self, node: int) -> None:
-        """Removes a node from the view and rejects its future entries."""
+        """Discards a node's thermal report and rejects its future reports."""
         self._bans[node] = None
         self.table.pop(node, None)
         if len(self._bans) > BANS_MAX:
@@ -156,7 +158,7 @@ class GossipView:
         return node in self._bans
 
     def receive(self, now_ms: int, data: bytes, count: int, offset: int = HEADER_BYTES) -> int:
-        """Merges a message into the view and returns the number of new entries."""
+        """Stores the thermal reports in a gossip message and returns how many were new."""
         counters = self._counters
         if len(data) != offset + count * ENTRY_BYTES or not 0 < count <= ENTRIES_MAX:
             counters.malformed += 1
@@ -218,7 +220,7 @@ class GossipView:
         return accepted
 
     def _verified(self, node: int, wire: bytes) -> Entry | None:
-        """Parses and verifies an entry. On failure, counts the cause and returns None."""
+        """Parses and verifies a thermal report. On failure, counts the cause and returns None."""
         counters = self._counters
         entry = Entry._make(BODY.unpack_from(wire))
         if not plausible(entry) or entry.state == State.ALARM:
@@ -236,7 +238,7 @@ class GossipView:
         return None
 
     def upsert(self, birth_ms: int, wire: bytes, entry: Entry, known: PeerEntry | None) -> None:
-        """Inserts or updates a peer's entry in the view."""
+        """Inserts or updates a peer's thermal report."""
         if birth_ms < self._oldest_ms:
             self._oldest_ms = birth_ms
         if known is None:
@@ -250,7 +252,7 @@ class GossipView:
         known.sent = 0
 
     def _shrink(self) -> None:
-        """Evicts the oldest entries from an overfull view, except thermal neighbours."""
+        """Evicts the oldest thermal reports from a full table, except those of adjacent nodes."""
         table = self.table
         near = self._near_set
         others = sorted([k for k in table.values() if k.node not in near], key=_birth)
@@ -269,12 +271,12 @@ class GossipView:
             seen.popitem(last=False)
 
     def _check_conflict(self, first: bytes, second: bytes) -> None:
-        """Checks two entries with the same sequence number for conflicting bodies."""
+        """Checks whether two thermal reports with the same sequence number conflict."""
         if first[:BODY_BYTES] != second[:BODY_BYTES]:
             self._equivocation(first, second)
 
     def _equivocation(self, first: bytes, second: bytes) -> None:
-        """Bans the author of two conflicting entries if both signatures are valid."""
+        """Bans the author of two conflicting thermal reports if both signatures are valid."""
         node = IDENTITY.unpack_from(first)[3]
         for signed in (first, second):
             verdict = self._verifier.verify(node, signed[:BODY_BYTES], signed[BODY_BYTES:])
@@ -287,7 +289,7 @@ class GossipView:
             self.proofs.append(first + second)
 
     def receive_proof(self, data: bytes) -> None:
-        """Bans a node given proof that it signed two different entries with one sequence number.
+        """Bans a node given proof that it signed two different reports with one sequence number.
 
         Ignores invalid proofs.
         """
@@ -303,7 +305,7 @@ class GossipView:
             self._equivocation(first, second)
 
     def expire(self, now_ms: int) -> None:
-        """Evicts expired entries."""
+        """Evicts expired thermal reports."""
         limit = now_ms - FRESH_MS
         if self._oldest_ms >= limit:
             return
@@ -380,7 +382,7 @@ class GossipView:
         return targets
 
     def values(self) -> Iterable[PeerEntry]:
-        """The entries in view, in no particular order."""
+        """Returns the latest thermal report of each known peer, in no particular order."""
         return self.table.values()
 
 

@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 VERSION: Final = 1
 BODY: Final = Struct("<BBHQIIIHhhhHHHhHHHQ")
 IDENTITY: Final = Struct("<BBHQII")
-"""The first 20 bytes of an entry, enough to detect duplicates."""
+"""The first 20 bytes of a thermal report, enough to detect duplicates."""
 AGE: Final = Struct("<H")
 BODY_BYTES: Final = 54
 SIGNATURE_BYTES: Final = 64
@@ -35,7 +35,7 @@ CENTI_C_MAX: Final = 20_000
 AGE_UNIT_MS: Final = 10
 AGE_MAX: Final = 65_535
 
-assert BODY.size == BODY_BYTES, "the body is part of the wire contract"
+assert BODY.size == BODY_BYTES, "report size does not match the wire format"
 
 
 class State(IntEnum):
@@ -104,7 +104,7 @@ def make_entry(
     offer_w: float,
     prev: int,
 ) -> Entry:
-    """Builds an entry, rounding and clamping each metric to its wire field."""
+    """Builds a thermal report, rounding and clamping each metric to its wire field."""
     closed = ln_price >= LN_PRICE_CLOSED / 1_000
     return Entry(
         VERSION,
@@ -134,7 +134,7 @@ def _clamp(value: float, low: int, high: int) -> int:
 
 
 def plausible(entry: Entry) -> bool:
-    """Returns whether the entry's version, state and temperatures are valid."""
+    """Returns whether a thermal report's version, state and temperatures are valid."""
     return (
         entry.version == VERSION
         and entry.state <= State.ALARM
@@ -145,5 +145,5 @@ def plausible(entry: Entry) -> bool:
 
 
 def entry_hash(body: bytes) -> int:
-    """Returns the 64-bit BLAKE2b hash that chains an entry to its successor."""
+    """Returns the 64-bit BLAKE2b hash that chains a thermal report to its successor."""
     return int.from_bytes(hashlib.blake2b(body, digest_size=8).digest(), "little")

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 SYS_CLASS: Final = Path("/sys/class")
 SENSORS_MAX: Final = 4_096
-"""64 sockets with 64 inputs each."""
+"""Maximum number of sensors considered: 64 sockets with 64 inputs each."""
 PROCESSOR_C_MAX: Final = 125.0
 """Plausibility limit. CPUs shut down below it; unconnected inputs read 127, 127.5 or 255 °C."""
 
@@ -150,8 +150,8 @@ def sensor_reader(sensor: str) -> Thermometer:
         read = Thermometer((HostSensor(sensor, path),))
     if not usable(read()):
         raise EnergyError(
-            f"no temperature to read: {sensor}",
+            f"failed to read a temperature from sensor {sensor!r}",
             code="MX1402",
-            hint="`maxwell doctor` shows what this host has; virtual machines often have none",
+            hint="run `maxwell doctor` to check for sensors; virtual machines often have none",
         )
     return read

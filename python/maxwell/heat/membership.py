@@ -133,7 +133,7 @@ class Swim:
         return member is not None and member.status == DEAD
 
     def suspected(self) -> list[int]:
-        """Returns the nodes under suspicion."""
+        """Returns the nodes that are suspected of having failed."""
         return [node for node, member in self._members.items() if member.status == SUSPECT]
 
     def next_ms(self, now_ms: int) -> int:
@@ -191,7 +191,7 @@ class Swim:
             self._suspect(now_ms, target, member, self._node)
 
     def _suspect(self, now_ms: int, node: int, member: _Member, by: int) -> None:
-        """Records that `by` suspects `node`. Duplicate reports are ignored."""
+        """Records that node `by` suspects that `node` has failed. Ignores duplicate reports."""
         if member.status == ALIVE:
             member.status = SUSPECT
             self._ill[node] = None

@@ -45,7 +45,7 @@ class AdmissionControl:
         self.deals: dict[int, Reservation] = {}
         self.closed = False
         self.ramp = 1.0
-        """Fraction of the headroom available while recovering from distress, 0 to 1."""
+        """Fraction of the spare power available while recovering from overheating, 0 to 1."""
 
     def reserved_w(self) -> float:
         """Returns the power reserved for processes that have not arrived yet."""

@@ -143,12 +143,12 @@ class HeatNode(EvacuationLayer):
                 self._on_rumour(now_ms, rumour)
             self._schedule_distress_tick(now_ms)
         elif Kind.PING <= kind <= Kind.ACK:
-            answers = self.membership.receive(now_ms, kind, sender, data)
-            if answers is None:
+            responses = self.membership.receive(now_ms, kind, sender, data)
+            if responses is None:
                 counters.malformed += 1
             else:
-                for to, answer, payload in answers:
-                    self._send(to, Kind(answer), payload)
+                for to, response_kind, payload in responses:
+                    self._send(to, Kind(response_kind), payload)
         elif kind in SIGNED_KINDS:
             self._on_signed(now_ms, header, data)
         elif kind == Kind.PROOF:

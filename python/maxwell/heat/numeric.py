@@ -22,7 +22,7 @@ BoolLike: TypeAlias = "bool | NDArray[np.bool_]"
 def at_least(value: Number, limit: Number | float) -> Number:
     """Clamps `value` to a lower bound. A scalar NaN becomes the bound."""
     if isinstance(value, (float, int)):
-        return max(limit, value)  # pyright: ignore[reportReturnType] a number's limit is one
+        return max(limit, value)  # pyright: ignore[reportReturnType] the limit is also a scalar
     return value.clip(min=limit)
 
 

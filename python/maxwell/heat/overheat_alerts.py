@@ -56,7 +56,7 @@ HOPS_MAX: Final = 64
 
 
 class Rumour:
-    """A distress message or zone alarm with its remaining transmission count."""
+    """An alert about an overheating node or failing zone, with its remaining transmissions."""
 
     __slots__ = ("birth_ms", "copies", "entry", "hops", "time_to_trip_ds", "wire")
 
@@ -86,7 +86,7 @@ def alarm_copies(nodes: int) -> int:
 
 
 class DistressGossip:
-    """Queues, deduplicates and relays distress messages and zone alarms for one node.
+    """Queues, deduplicates and relays alerts about overheating nodes and failing zones.
 
     Args:
         interval_ms: minimum time between distress messages from the same node.
@@ -169,7 +169,7 @@ class DistressGossip:
             self._counters.rumours_dropped += 1
 
     def receive(self, now_ms: int, data: bytes, count: int) -> list[Rumour]:
-        """Processes a distress packet and returns the messages not seen before."""
+        """Processes a packet of overheating alerts and returns the alerts not seen before."""
         counters = self._counters
         if not 0 < count <= PER_PACKET_MAX or len(data) != HEADER_BYTES + count * RUMOUR_BYTES:
             counters.malformed += 1
@@ -196,7 +196,7 @@ class DistressGossip:
         return new_rumours
 
     def _on_duplicate(self, key: tuple[int, int, int]) -> None:
-        """Sends a queued distress message one time fewer after receiving a duplicate of it.
+        """Cancels one retransmission of a queued overheating alert when a duplicate arrives.
 
         Zone alarms keep all their retransmissions.
         """
@@ -297,4 +297,4 @@ def _urgency(rumour: Rumour) -> tuple[bool, int, int]:
     return (not rumour.alarm, rumour.time_to_trip_ds, rumour.entry.node)
 
 
-assert AGE.size == 2, "the tail repeats the age field"
+assert AGE.size == 2, "the age field must have the same size in AGE and TAIL"

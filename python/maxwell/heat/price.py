@@ -92,7 +92,7 @@ def reserve_ppm(base_ppm: int, ln_price: float) -> int:
     >>> reserve_ppm(1_000_000, 0.0), reserve_ppm(1_000_000, 0.5), reserve_ppm(1_000_000, -1.0)
     (1000000, 1648721, 1000000)
     """
-    assert base_ppm >= PPM, "a reserve is at least the cost price"
+    assert base_ppm >= PPM, "the reserve price must be at least the cost price"
     bounded = min(max(ln_price, 0.0), LN_PRICE_MAX)
     return max(base_ppm, int(base_ppm * exp(bounded)))
 
@@ -100,7 +100,7 @@ def reserve_ppm(base_ppm: int, ln_price: float) -> int:
 def redecide_s(settings: HeatSettings, movable_w: Number, delay_s: float) -> Number:
     """Returns T_re, the mean interval between a process's migration decisions.
 
-    The loop gain is K = 2·L·κ·(R/ΔT)/(T_re·s); `maxwell.heat.price_loop_stability.loop_gain_per_s` defines the
+    The loop gain is K = 2·L·κ·(R/ΔT)/(T_re·s); `price_loop_stability.loop_gain_per_s` defines the
     symbols. T_re is chosen so that K·D equals `loop_gain` for the measured load L and delay D (0.5
     gives a phase margin of 61° and a gain margin of 3.1).
     """

@@ -15,20 +15,20 @@ VIEW_NEIGHBOURS_MAX: Final = 16
 FAN_OUT: Final = 3
 ENTRIES_PER_MESSAGE: Final = 6
 ENTRIES_MAX: Final = 8
-"""Maximum entries in a valid gossip message."""
+"""Maximum thermal reports in a valid gossip message."""
 HEARTBEATS_PER_ROUND: Final = 3
-"""Messages per second that carry only the sender's entry, in addition to the full ones."""
+"""Messages per second that carry only the sender's report, in addition to full gossip messages."""
 HEAT_PERIOD_MS: Final = 1_000
 HEAT_JITTER: Final = 0.2
 DISTRESS_TICK_MS: Final = 200
 HOP_LIMIT: Final = 4
 ENTRY_TTL_MS: Final = 10_000
 FRESH_MS: Final = 5_750
-"""Age at which entries are evicted, provided that `FRESH_MIN` newer ones remain."""
+"""Age at which thermal reports are evicted, provided that `FRESH_MIN` newer reports remain."""
 FRESH_MIN: Final = 12
 VIEW_MAX: Final = VIEW_RANDOM_MAX + VIEW_NEIGHBOURS_MAX
 VIEW_SLACK: Final = 4
-"""Extra entries evicted when the view overflows, to batch evictions."""
+"""Extra thermal reports evicted when the peer table overflows, to batch evictions."""
 READING_PERIOD_MS: Final = 500
 GUARD_PERIOD_MS: Final = 100
 """Interval of the local thermal throttle, equal to one epoch."""
@@ -44,7 +44,7 @@ class HeatSettings(msgspec.Struct, frozen=True, kw_only=True):
     trip_c: float = 90.0
     """Thermal trip point, which the controller must stay below."""
     reference_c: float = 45.0
-    """Temperature at which the relative heat h is zero."""
+    """Temperature at which the normalised temperature used for pricing is zero."""
     absorber_margin_k: float = 8.0
     """Margin below the trip point that a node must keep when it accepts load."""
     filter_s: float = 2.0
@@ -129,4 +129,4 @@ class HeatSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
     suspend_w: float = 10.0
     alarm_members: int = 3
-    """Number of distressed nodes in a zone that triggers a zone alarm."""
+    """Number of evacuating nodes in a cooling or power zone that triggers a zone alarm."""

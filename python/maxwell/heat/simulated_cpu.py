@@ -36,8 +36,8 @@ class SimulatedCpu:
     __slots__ = ("_at_ms", "_c_die", "_c_sink", "_inlet_c", "_r_die", "_r_sink", "_sink_c", "t_c")
 
     def __init__(self, *, inlet_c: float, peak_c: float, full_w: float, start_w: float) -> None:
-        assert peak_c > inlet_c, "power heats"
-        assert full_w > 0, "a node draws power"
+        assert peak_c > inlet_c, "the peak temperature must exceed the inlet temperature"
+        assert full_w > 0, "full power must be positive"
         resistance = (peak_c - inlet_c) / full_w
         self._r_die = DIE_SHARE * resistance
         self._r_sink = resistance - self._r_die

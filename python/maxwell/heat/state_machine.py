@@ -51,7 +51,7 @@ class DistressStateMachine:
         self._ramp_from_ms: int | None = None
 
     def distress_reason(self, estimate: ThermalEstimate) -> str:
-        """Returns the reason to enter distress, or an empty string if there is none."""
+        """Returns why the node must be evacuated, or an empty string if it is healthy."""
         settings = self._settings
         if not estimate.ready:
             return ""

@@ -48,5 +48,5 @@ class TemperatureSource:
         """
         if self.simulated_cpu is not None:
             return self.simulated_cpu.advance(now_ms, power_w)
-        assert self._read is not None, "a real part has a sensor"
+        assert self._read is not None, "expected a sensor when the CPU is not simulated"
         return self._read()

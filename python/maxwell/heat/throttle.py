@@ -1,6 +1,6 @@
 """Local thermal throttle that lowers the power cap within one 100 ms epoch.
 
-A die can overheat faster than gossip can react. The guard extrapolates its own filtered temperature
+A CPU can overheat faster than gossip can react. `Guard` extrapolates the filtered temperature
 three seconds ahead. Above the throttle threshold, the cap falls by up to 30 % per epoch; it
 recovers slowly. The guard needs no network and trades throughput for safety. The cap limits how
 many credits are minted and, where the host allows, the CPU quota.
@@ -44,7 +44,7 @@ class Guard:
 
     @property
     def braking(self) -> bool:
-        """Whether the cap is below the maximum."""
+        """Whether the node is throttled, meaning that its power cap is below the maximum."""
         return self.cap_w < self._dynamic_w_max
 
     def step(self, now_ms: int, t_c: float, load_w: float) -> float:

@@ -1,7 +1,7 @@
 """Detects false power reports and tracks quarantined and distrusted peers.
 
 Neighbours check a node's reported power against its metered outlet (PDU). Inlet temperature is too
-weak a signal; see `maxwell docs 0013-what-the-price-adds`.
+weak a signal; see docs/design/heat.md.
 
 First-hand evidence *quarantines* a peer for ten minutes: it receives no work and its offers are
 rejected. Accusations cannot be verified, so they never cause quarantine. Three accusers within
@@ -20,11 +20,11 @@ ACCUSED_MAX: Final = 256
 OUTLET_W: Final = 30.0
 OUTLET_RATIO: Final = 0.2
 OUTLET_CONFIRM: Final = 6
-"""Consecutive entries that must contradict the outlet before an accusation."""
+"""Consecutive power reports that must contradict the outlet meter before a node is accused."""
 OUTLET_RECENT: Final = 8
 """Number of recent outlet readings (one per second) to compare a report against."""
 OUTLET_PAUSE: Final = 120
-"""Entries to wait before accusing the same node again."""
+"""Number of power reports to wait before accusing the same node again."""
 
 
 class Quarantine:

@@ -18,7 +18,7 @@ PACKET_BYTES_MAX: Final = 1_124
 """Keeps datagrams under 1,200 bytes with encryption (40) and UDP/IPv4 headers (28)."""
 SIGNATURE_BYTES: Final = 64
 
-assert HEADER.size == HEADER_BYTES, "the header is part of the wire contract"
+assert HEADER.size == HEADER_BYTES, "header size does not match the wire format"
 
 
 class Kind(IntEnum):
@@ -38,7 +38,7 @@ class Kind(IntEnum):
     SHARE = 12
     """A push-sum share, used only by the simulator's comparison policy."""
     PROOF = 13
-    """Proof of equivocation: two different entries with the same sequence number."""
+    """Proof that a node signed two different thermal reports with the same sequence number."""
     WITNESS = 14
     HANDOVER = 15
     """A request to accept a process against an existing reservation."""

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from maxwell.proofs.verification_tiers import Tier
 
 NO_BUYER: Final = bytes(32)
-"""Buyer nonce used for claims that do not belong to an order."""
+"""Buyer nonce used in claims for inferences that no sponsor requested."""
 
 
 class ClaimSigner:

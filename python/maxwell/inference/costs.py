@@ -39,7 +39,7 @@ _SECRET_FIXED_NS: Final = 2_000_000
 _SECRET_NS_PER_WEIGHT: Final = 20
 """Time per weight to regenerate the secret vectors, paid by the job that failed its audit."""
 REJECTION_NS: Final = 100_000
-"""CPU time for the node to parse, reject and report a delivery without using the prover."""
+"""CPU time for the node to parse, reject and log a submitted result without using the prover."""
 
 
 class ModelDimensions(msgspec.Struct, frozen=True, kw_only=True):

@@ -30,9 +30,9 @@ _PLAIN_WEIGHT: Final = 64
 _HIDING_WEIGHT: Final = 96
 _OPENING_FIXED: Final = 256 << 10
 _OPENING_ROW: Final = 2 << 10
-"""Bytes per opening for longer codewords, multiplied by the square root of the weight count."""
+"""Bytes per allowed use of a weight commitment, multiplied by the weight count's square root."""
 _FRACTION: Final = {False: 128, True: 224}
-"""Bytes of fraction tree per padded lookup, keyed by whether the proof is hiding."""
+"""Bytes of prover memory per padded table lookup, keyed by whether the weights are hidden."""
 _COLUMN: Final = {False: 64, True: 128}
 """Bytes per committed element, covering its value, codeword and hashes."""
 _ELEMENT_BYTES: Final = 32
@@ -75,9 +75,9 @@ def job_bytes(model: ProofModel, batch: int, *, openings: int, security: int = 1
     lookups = sum(_next_power_of_two(len(table.values)) for table in model.tables) + 256
     columns = lookups
     for op, shape in zip(model.ops, shapes[1:], strict=True):
-        cells, limbs = _padded(shape, batch), op.requant.shift // 8
-        lookups += (1 + limbs) * cells
-        columns += (2 + limbs) * cells
+        elements, limbs = _padded(shape, batch), op.requant.shift // 8
+        lookups += (1 + limbs) * elements
+        columns += (2 + limbs) * elements
     hides = openings > 0
     tensors = _ELEMENT_BYTES * sum(_padded(shape, batch) for shape in shapes)
     variable_bytes = openings * _OPENING_FIXED + _FRACTION[hides] * _next_power_of_two(lookups)

@@ -76,11 +76,11 @@ def load_models(
         available_bytes -= used_bytes
         if config.digest and config.digest != model.digest:
             raise ConfigError(
-                f"model {config.name!r}: {config.onnx or 'what was found'} has digest "
-                f"{model.digest}, not {config.digest}",
+                f"model {config.name!r}: {config.onnx or 'the stored model'} has digest "
+                f"{model.digest}, expected {config.digest}",
                 code="MX1731",
-                hint="the file has changed, or the digest is another model's; `maxwell model "
-                "register` prints it",
+                hint="check that the file has not changed; `maxwell model register` prints its "
+                "digest",
             )
         if config.onnx:
             model.save(store)
@@ -138,8 +138,8 @@ def _check_memory(
     needed = used_bytes + job_bytes(model, 1, openings=openings, security=security)
     if needed > available_bytes:
         raise ConfigError(
-            f"model {config.name!r}: it takes up to {needed >> 20:,} MiB of memory, and "
-            f"{max(0, available_bytes) >> 20:,} MiB of the prover's are left",
+            f"model {config.name!r} requires up to {needed >> 20:,} MiB of memory, but the prover "
+            f"has {max(0, available_bytes) >> 20:,} MiB available",
             code="MX1732",
             hint="use a smaller model, fewer openings, or a machine with more memory",
         )

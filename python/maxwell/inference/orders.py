@@ -1,4 +1,4 @@
-"""Issues inference orders and pays for verified results from the sponsor's escrow.
+"""Assigns inference requests (orders) to processes and pays for verified results from escrow.
 
 The sponsor determines an order's model, input, buyer nonce and tier. A process holds one order at a
 time. The node adds its own nonce when it issues the order, before the inference runs. The price is
@@ -45,17 +45,17 @@ if TYPE_CHECKING:
 MACS_PER_PAYMENT: Final = 1_000_000
 """Number of multiplications that a reward's `pays` amount buys."""
 ATTEMPTS_MAX: Final = 3
-"""Maximum attempts by one process at the same order."""
+"""Maximum number of times that one process is assigned the same inference request."""
 SCAN_MAX: Final = 32
-"""Maximum requeued orders scanned per call; the next call continues the scan."""
+"""Maximum requeued inference requests scanned per call; the next call continues the scan."""
 UNDELIVERED_MAX: Final = SCAN_MAX * ATTEMPTS_MAX
-"""Consecutive undelivered orders after which a process is excluded from a reward."""
+"""Consecutive unfinished inference requests after which a process is excluded from a reward."""
 INPUT_BYTES_MAX: Final = 64 << 20
 """Size limit for all inputs of one reward."""
 
 
 class NoOrder(Exception):
-    """No order is available for the process. Handled within the node.
+    """Raised and handled inside the node when no inference request is available for a process.
 
     Attributes:
         is_final: The process will receive no more orders, even if some are requeued.
@@ -63,13 +63,13 @@ class NoOrder(Exception):
     """
 
     def __init__(self, *, is_final: bool, is_unpaid: bool = False) -> None:
-        super().__init__("no order")
+        super().__init__("no inference order is available")
         self.is_final = is_final
         self.is_unpaid = is_unpaid
 
 
 class IssuedOrder(msgspec.Struct, kw_only=True):
-    """An order assigned to a process."""
+    """A sponsor's inference request (order) that has been assigned to a process."""
 
     number: int
     reward: str
@@ -99,7 +99,7 @@ class Payment(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _RewardQueue(ResolverState):
-    """Queue of unassigned orders and attempt counts for one reward."""
+    """Queues one reward's unassigned inference requests (orders) and counts failed attempts."""
 
     def __init__(self, config: RewardConfig, options: ProofOptions, model: RunModel) -> None:
         super().__init__()
@@ -127,7 +127,7 @@ class _RewardQueue(ResolverState):
         """Indices of orders paid before the node restarted."""
 
     def recall(self, known: Mapping[str, str]) -> None:
-        """Restores the set of paid orders from persisted state."""
+        """Restores from persisted state which inference requests have already been paid."""
         counts: Counter[bytes] = Counter()
         for data in self.batches:
             digest = hashlib.sha256(bytes.fromhex(self.model.digest) + data).digest()
@@ -156,7 +156,7 @@ class _RewardQueue(ResolverState):
         return len(self.batches) * self.options.rounds
 
     def take(self, pid: int) -> int | None:
-        """Assigns an order and returns its index, or None if a bounded scan finds none."""
+        """Assigns an inference request; returns its index, or None if a bounded scan finds none."""
         if self.undelivered[pid] >= UNDELIVERED_MAX:
             return None
         index = self._take_requeued(pid)
@@ -182,17 +182,17 @@ class _RewardQueue(ResolverState):
         return None
 
     def is_exhausted(self, pid: int) -> bool:
-        """Returns whether an idle process can receive no more orders from this reward."""
+        """Returns whether this reward has no more inference requests for an idle process."""
         left = self.count - self.paid - self.exhausted[pid]
         return left == 0 or self.undelivered[pid] >= UNDELIVERED_MAX
 
     def requeue(self, pid: int, place: int) -> None:
-        """Requeues an order that the process did not deliver."""
+        """Requeues an inference request that the process did not complete."""
         self.requeued.append(place)
         self.undelivered[pid] += 1
 
     def mark_paid(self, pid: int, place: int) -> None:
-        """Marks an order as paid to the given process."""
+        """Records that process `pid` was paid for the inference request at index `place`."""
         self.paid += 1
         self.undelivered.pop(pid, None)
         self.commitments.pop(place, None)
@@ -209,7 +209,7 @@ class _RewardQueue(ResolverState):
 
 
 class OrderBook:
-    """Tracks a fleet's inference orders, their assignments and their payments.
+    """Tracks a fleet's inference requests (orders), their assignments and their payments.
 
     Args:
         rewards: The fleet's rewards. Those that do not pay for inferences are ignored.
@@ -261,7 +261,7 @@ class OrderBook:
         return self._rewards[reward].options
 
     def memories(self) -> Iterator[tuple[str, ResolverState]]:
-        """Yields each reward's name and its record of paid orders."""
+        """Yields each reward's name and its record of paid inference requests."""
         yield from self._rewards.items()
 
     def forget(self, pid: int) -> None:
@@ -270,13 +270,13 @@ class OrderBook:
             reward.forget(pid)
 
     def assigned_order(self, pid: int) -> IssuedOrder | None:
-        """Returns the order assigned to a process, whether or not it has been paid."""
+        """Returns the inference request assigned to a process, whether paid or unpaid."""
         return self._assigned.get(pid)
 
     def issue(
         self, pid: int, process_id: bytes, reward: str, *, payee: bytes, epoch: int, epochs: int
     ) -> IssuedOrder:
-        """Assigns a process its next order, requeueing any order it has not delivered.
+        """Assigns a process its next inference request, requeueing any unfinished request.
 
         Args:
             pid: Requesting process.
@@ -338,10 +338,10 @@ class OrderBook:
         return issued
 
     def pay(self, pid: int, signed: SignedClaim, *, verified: bytes, epoch: int) -> Payment:
-        """Validates a claim against the process's order and pays it.
+        """Pays a claim after checking that it matches the process's inference request.
 
         Args:
-            pid: Process holding the order. Its lease must be open.
+            pid: Process assigned to the request. It must still be funded in the ledger.
             signed: The submitted claim.
             verified: Digest of the only claim whose proof counts as verified.
             epoch: Epoch in which the claim was submitted.
@@ -362,13 +362,13 @@ class OrderBook:
         paid = self._ledger.reward(pid, issued.sponsor, issued.price_credits, promised=True)
         if paid != issued.price_credits:
             raise InternalError(
-                f"order {issued.number} pays {issued.price_credits} credits, {paid} were paid",
+                f"paid {paid} credits for order {issued.number}, expected {issued.price_credits}",
                 code="MX1302",
             )
         return Payment(claim=claim, credits=paid)
 
     def release(self, pid: int) -> None:
-        """Unassigns the process's order and requeues it if it is unpaid."""
+        """Unassigns the process's inference request, and requeues the request if unpaid."""
         issued = self._assigned.pop(pid, None)
         if issued is None:
             return
@@ -380,7 +380,7 @@ class OrderBook:
             self._rewards[issued.reward].requeue(pid, issued.place)
 
     def expire(self, epoch: int) -> None:
-        """Requeues orders that were not delivered by their deadline."""
+        """Requeues inference requests that were not completed by their deadline."""
         late = [
             pid
             for pid, issued in self._assigned.items()
@@ -404,24 +404,25 @@ def _load_reward(
     reward = _RewardQueue(config, options, model)
     if (reward.tier is Tier.ZERO_KNOWLEDGE) != model.hiding and reward.tier.has_proof:
         raise ConfigError(
-            f"{label}: tier {options.tier} with model {model.name!r}, which "
+            f"{label}: tier {options.tier} is incompatible with model {model.name!r}, which "
             f"{'hides' if model.hiding else 'does not hide'} its weights",
             code="MX1731",
-            hint="tier T4 goes with hiding = true of the [[model]], tier T3 without",
+            hint="set `hiding = true` in [[model]] for tier T4, or `hiding = false` for tier T3",
         )
     if options.batch > model.batch_max:
         raise ConfigError(
-            f"{label}: batch {options.batch}, model {model.name!r} takes {model.batch_max}",
+            f"{label}: batch size {options.batch} exceeds the maximum of {model.batch_max} for "
+            f"model {model.name!r}",
             code="MX1731",
-            hint="lower batch, or raise batch_max of the [[model]]",
+            hint="lower `batch`, or raise `batch_max` in [[model]]",
         )
     ints = model.network.to_ints(read_inputs(base_dir / options.inputs, options.array, label))
     batch_count = len(ints) // options.batch
     if batch_count == 0:
         raise ProofError(
-            f"{label}: {len(ints)} inputs are no batch of {options.batch}",
+            f"{label}: {len(ints)} inputs are too few for a batch of {options.batch}",
             code="MX1705",
-            hint="lower batch, or give more inputs",
+            hint="lower `batch`, or provide more inputs",
         )
     parts = np.split(ints[: batch_count * options.batch], batch_count)
     reward.batches = [to_bytes(part) for part in parts]

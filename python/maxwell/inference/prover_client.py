@@ -44,7 +44,7 @@ class Prover:
     """Runs jobs in a subprocess. `fileno` becomes readable when `take_results` has results.
 
     Args:
-        folder: Model store directory.
+        directory: Model store directory.
         digests: Digests of the models to load.
         environ: Environment of the subprocess.
         memory_bytes: Memory limit of the subprocess. Exceeding it does not affect the node.
@@ -52,13 +52,13 @@ class Prover:
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         digests: Sequence[str],
         environ: Mapping[str, str],
         *,
         memory_bytes: int,
     ) -> None:
-        self._arguments = [str(memory_bytes), str(folder), *digests]
+        self._arguments = [str(memory_bytes), str(directory), *digests]
         self._environ = dict(environ)
         self._priority_jobs: deque[tuple[JobKey, Job]] = deque()
         self._lanes: dict[str, deque[tuple[JobKey, Job]]] = {}
@@ -189,7 +189,7 @@ class Prover:
         return bool(self._priority_jobs) or any(self._lanes.values())
 
     def _next(self) -> tuple[JobKey, Job]:
-        """Pops the next job and moves its lane to the back of the rotation."""
+        """Pops the next job: priority jobs first, then the other queues in round-robin order."""
         if self._priority_jobs:
             return self._priority_jobs.popleft()
         lane = next(name for name, jobs in self._lanes.items() if jobs)

@@ -38,7 +38,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     """Encoded signed claim, for a `check` job."""
     proof: bytes = b""
     order: Order | None = None
-    """Order that the claim must match. A `check` job tests this before any expensive work."""
+    """The buyer's terms. A `check` job compares the claim with them before any expensive work."""
     sums: bytes = b""
     """Accumulators as little-endian int64, for an `audit` job."""
 

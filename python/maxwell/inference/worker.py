@@ -1,4 +1,4 @@
-"""Prover subprocess: `python -m maxwell.inference.worker FD BYTES FOLDER DIGEST...`.
+"""Prover subprocess: `python -m maxwell.inference.worker FD BYTES DIRECTORY DIGEST...`.
 
 Each node has one prover, which runs models and creates and verifies proofs outside the cells' time
 slices. Using a separate process makes its CPU time a direct measure of cost and isolates the node
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from maxwell.proofs.proof import Proof
 
 RECENT_HEADERS_MAX: Final = 4
-"""Number of recent commitments accepted for a hiding model. Orders expire well within this."""
+"""Number of recent weight commitments that a proof may use. Inference requests expire sooner."""
 
 
 class _LoadedModel:
@@ -203,8 +203,8 @@ def _check(job: Job, loaded: _LoadedModel) -> None:
     claim: Claim = SignedClaim.decode(job.claim).check()
     assert job.order is not None
     check_order(claim, job.order)
-    cells = prod(loaded.network.proof_model.output_shape)
-    if len(job.output) != 2 * job.batch * cells:
+    elements = prod(loaded.network.proof_model.output_shape)
+    if len(job.output) != 2 * job.batch * elements:
         raise ProofError("an output of another size than the model's", code="MX1712")
     y = np.frombuffer(job.output, "<i2").reshape(job.batch, -1)
     if commit_tensor(b"out", y, claim.buyer_nonce) != claim.output_commitment:

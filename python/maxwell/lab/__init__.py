@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from maxwell.lab.result import Experiment, GuestResult, Side
     from maxwell.lab.sweep import Sweep, leech_sweep
 
-_HOMES: Final = {
+_LAZY_EXPORTS: Final = {
     "scientist_vs_leech": "maxwell.lab.experiment",
     "Kind": "maxwell.lab.experiment_workload",
     "Plan": "maxwell.lab.experiment_workload",
@@ -41,7 +41,7 @@ __all__ = [
 
 def __getattr__(name: str) -> object:
     """Imports a public name lazily."""
-    home = _HOMES.get(name)
-    if home is None:
+    module = _LAZY_EXPORTS.get(name)
+    if module is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(home), name)
+    return getattr(import_module(module), name)

@@ -87,19 +87,29 @@ def information(
     return Finding(
         experiment="information",
         columns=(
-            Column("bits/J, mean", ".0f", drawn=True),
-            Column("least", ".0f"),
-            Column("most", ".0f"),
-            Column("least share of an agent", drawn=True),
-            Column("share of the best"),
+            Column("mean bits/J", ".0f", drawn=True, json_title="bits/J, mean"),
+            Column("min bits/J", ".0f", json_title="least"),
+            Column("max bits/J", ".0f", json_title="most"),
+            Column("smallest agent share", drawn=True, json_title="least share of an agent"),
+            Column("best agent's share", json_title="share of the best"),
         ),
         rows=rows,
         says=(
+            f"quality weighting changes verified bits per joule by {min(gains):+.0%} to "
+            f"{max(gains):+.0%}; the least-served agent gets {least:.2f} of an equal share",
+            f"credits earned per credit of energy used in the market: {earned}",
+        ),
+        limits=(
+            f"five agents ran one kind of task on one core for one second, with {len(seeds)} seeds",
+            "energy is modelled as fuel times a constant and does not represent a specific machine",
+            f"funding comes from {money}; {BITS_PER_JOULE} bits/J earns a quality weight of 1",
+        ),
+        json_says=(
             f"weighing bids changes verified bits per joule by {min(gains):+.0%} to "
             f"{max(gains):+.0%}, and leaves the agent served least {least:.2f} of an equal share",
             f"earned in the market for each credit burned: {earned}",
         ),
-        limits=(
+        json_limits=(
             f"five agents, one kind of task, one core for a second, {len(seeds)} seeds",
             "joules are fuel times a constant, on no machine in particular",
             f"money comes from {money}; a weight of one is {BITS_PER_JOULE} bits/J",

@@ -25,8 +25,8 @@ if TYPE_CHECKING:
 
 ACCOUNTS: Final = 12
 HORIZON: Final = 60.0
-"""Number of slices over which an account plans to spend its purse."""
-OPENING: Final = 4 * HORIZON
+"""Number of time slices over which an account plans to spend its balance."""
+INITIAL_BALANCE: Final = 4 * HORIZON
 REFUND_FRACTION: Final = 0.3
 """Fraction of the auction premium that is refunded."""
 BID_UPDATE_SLICES: Final = 10
@@ -81,7 +81,7 @@ def economy(
         on_run: called with the case name and seed before each run.
     """
 
-    def tell(name: str, seed: int) -> None:
+    def report_progress(name: str, seed: int) -> None:
         if on_run is not None:
             on_run(name, seed)
 
@@ -93,7 +93,7 @@ def economy(
         least: list[float] = []
         waits: list[int] = []
         for seed in seeds:
-            tell(name, seed)
+            report_progress(name, seed)
             out = market(seed, incomes, turns=turns)
             least.append(min(out.served) * ACCOUNTS / sum(out.served))
             waits += out.waits
@@ -109,12 +109,12 @@ def economy(
         found: dict[str, list[float]] = {"market": [], "stride": [], "others": []}
         declares, parts = STRATEGIES.get(name, HONEST), PARTS if name == SPLIT else 1
         for seed in seeds:
-            tell(name, seed)
-            for plant, run in (("market", market), ("stride", stride)):
+            report_progress(name, seed)
+            for scheduler, run in (("market", market), ("stride", stride)):
                 out = run(seed, equal, turns=turns, declares=declares, parts=parts)
-                before = honest[plant, seed]
-                found[plant].append(out.value[0] / before.value[0])
-                if plant == "market":
+                before = honest[scheduler, seed]
+                found[scheduler].append(out.value[0] / before.value[0])
+                if scheduler == "market":
                     found["others"].append(sum(out.value[1:]) / sum(before.value[1:]))
         gains[name] = mean(found["market"]), mean(found["stride"])
         rows.append(
@@ -122,7 +122,7 @@ def economy(
         )
     unweighted: list[tuple[float, float]] = []
     for seed in seeds:
-        tell("the calm race like others", seed)
+        report_progress("unweighted low-urgency bids", seed)
         plain = market(seed, equal, turns=turns, is_weighted=False)
         silent = market(seed, equal, turns=turns, declares=STRATEGIES[SILENT], is_weighted=False)
         unweighted.append(
@@ -134,7 +134,7 @@ def economy(
     all_value, silence = (mean(list(figures)) for figures in zip(*unweighted, strict=True))
     searched: dict[Strategy, float] = {}
     for pair in SEARCHED:
-        tell(f"declares {pair[0]:g} when urgent and {pair[1]:g} when calm", seeds[0])
+        report_progress(f"declares {pair[0]:g} when urgent and {pair[1]:g} when calm", seeds[0])
         out = market(seeds[0], equal, turns=turns, declares=pair)
         searched[pair] = out.value[0] / honest["market", seeds[0]].value[0]
     found_best = max(searched, key=searched.__getitem__)
@@ -144,15 +144,36 @@ def economy(
     return Finding(
         experiment="economy",
         columns=(
-            Column("least share"),
-            Column("wait, 99 %", ".0f"),
+            Column("smallest share", json_title="least share"),
+            Column("p99 wait", ".0f", json_title="wait, 99 %"),
             Column("longest wait", ".0f"),
             Column("value in the market", drawn=True),
-            Column("of the others"),
+            Column("others' value", json_title="of the others"),
             Column("value under stride", drawn=True),
         ),
         rows=tuple(rows),
         says=(
+            f"in the market, overstating urgency or splitting an account yields at most {lies:.2f} "
+            "times the value of honest bidding",
+            f"the best of {len(gains)} strategies, {best!r}, yields {gains[best][0]:.2f} times the "
+            "honest value",
+            f"the best of {len(searched)} other urgency pairs ({found_best[0]:g} when urgent, "
+            f"{found_best[1]:g} otherwise) yields {searched[found_best]:.2f} times the honest "
+            "value",
+            f"if low-urgency bids had full weight, {SILENT!r} would yield {silence:.2f} times the "
+            f"honest value; reducing their weight multiplies the total value by {all_value:.2f}",
+            f"under stride scheduling, {gamed!r} yields {gains[gamed][1]:.2f} times the honest "
+            "value",
+        ),
+        limits=(
+            f"a simulation of {ACCOUNTS} accounts that are always runnable, with {turns:,} slices "
+            f"and {len(seeds)} seeds",
+            "only the listed strategies were tested, by one account at a time; colluding accounts "
+            "can gain more",
+            f"{SPLIT!r} divides one income among {PARTS} accounts; splitting is profitable if each "
+            "new account receives its own basic income",
+        ),
+        json_says=(
             f"in the market, overstating urgency and splitting bring {lies:.2f} times what honesty "
             "does, or less",
             f"the best of {len(gains)} deviations, {best!r}, brings {gains[best][0]:.2f} times",
@@ -163,7 +184,7 @@ def economy(
             f"{all_value:.2f} times the value",
             f"under stride {gamed!r} brings {gains[gamed][1]:.2f} times",
         ),
-        limits=(
+        json_limits=(
             f"a simulated plant of {ACCOUNTS} accounts that want every slice; "
             f"{turns:,} slices, {len(seeds)} seeds",
             "only the listed strategies were tried, one deviating account at a time; accounts that "
@@ -203,7 +224,7 @@ def market(
     shares = [income / sum(incomes) for income in incomes]
     shares[0] /= parts
     shares += [shares[0]] * (parts - 1)
-    purses = [OPENING * ACCOUNTS * share for share in shares]
+    purses = [INITIAL_BALANCE * ACCOUNTS * share for share in shares]
     auction = Auction(draw=lambda _account, _wins: clocks.expovariate(1.0))
     for bidder in range(len(owners)):
         auction.enter(bidder)

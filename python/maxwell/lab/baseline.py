@@ -59,7 +59,7 @@ class BaselineRunner:
         model: converts CPU time to energy.
         sponsor: verifies results.
         metered: whether Wasmtime counts fuel.
-        folder: directory containing the list of paid results.
+        directory: directory containing the list of paid results.
     """
 
     def __init__(
@@ -71,7 +71,7 @@ class BaselineRunner:
         sponsor: Sponsor,
         scheduler: Scheduler,
         metered: bool,
-        folder: Path,
+        directory: Path,
     ) -> None:
         self._name: SideName = name
         self._plan = plan
@@ -79,7 +79,7 @@ class BaselineRunner:
         self._sponsor = sponsor
         self._scheduler = scheduler
         self._metered = metered
-        self._directory = folder
+        self._directory = directory
         self._stack = ExitStack()
         self._workers: list[Worker] = []
         self._joiners: dict[int, LineSplitter] = {}
@@ -153,7 +153,7 @@ class BaselineRunner:
         for guest, pid, (read_fd, _) in zip(guests, pids, pipes, strict=True):
             self._workers.append(Worker(guest, pid, read_fd))
             self._joiners[pid] = LineSplitter()
-        self._await_stopped("is not ready in time")
+        self._await_stopped("timed out during start-up")
         for worker in self._workers:
             worker.reset_clock()
 
@@ -164,7 +164,9 @@ class BaselineRunner:
             args=guest.args,
             core=core,
             report_fd=write_fd,
-            folders=((PUBLISHED_DIR, str(self._directory)),) if guest.kind == "imitator" else (),
+            directories=((PUBLISHED_DIR, str(self._directory)),)
+            if guest.kind == "imitator"
+            else (),
         )
 
     def _await_pids(self) -> tuple[int, ...]:
@@ -174,12 +176,12 @@ class BaselineRunner:
             while not data.endswith(b"\n"):
                 piece = self._control.recv(_READ_BYTES)
                 if not piece:
-                    raise self._failed("the engine did not start")
+                    raise self._failed("Wasmtime failed to start")
                 data += piece
         except TimeoutError:
-            raise self._failed("the engine is not ready in time") from None
+            raise self._failed("timed out waiting for Wasmtime to start") from None
         except ConnectionResetError:
-            raise self._failed("the engine did not start") from None
+            raise self._failed("Wasmtime failed to start") from None
         return msgspec.json.decode(data, type=LaunchResponse).pids
 
     # Main loop.
@@ -205,7 +207,7 @@ class BaselineRunner:
             if burned_uj > best_uj:
                 best_uj, moved_s = burned_uj, time.monotonic()
             elif time.monotonic() - moved_s > STALL_S:
-                raise self._failed(f"no process got any time for {STALL_S:.0f} s")
+                raise self._failed(f"no process received CPU time for {STALL_S:.0f} s")
             if now >= next_read:
                 next_read = now + READ_NS
                 self._read()
@@ -217,11 +219,11 @@ class BaselineRunner:
                 self._check_alive(self._workers)
 
     def _flush(self) -> None:
-        """Collects final results and stops all workloads, counting the CPU time as theirs."""
+        """Collects final results and stops all workloads, which are charged for that CPU time."""
         for worker in self._workers:
             if worker.outcome == "survived":
                 worker.flush()
-        self._await_stopped("does not stop")
+        self._await_stopped("did not stop before the timeout")
         while self._read():
             pass
 
@@ -241,7 +243,7 @@ class BaselineRunner:
     def _check_alive(self, workers: list[Worker]) -> None:
         for worker in workers:
             if worker.state() in {"Z", "X"}:
-                raise self._failed(f"{worker.spec.name} ended by itself")
+                raise self._failed(f"{worker.spec.name} exited unexpectedly")
 
     def _read(self) -> bool:
         """Verifies up to 64 KiB of results per guest; returns whether any data was read.
@@ -278,9 +280,9 @@ class BaselineRunner:
         stderr_text = self._zygote.stderr.read(_STDERR_BYTES).decode("utf-8", "replace").strip()
         last = stderr_text.rpartition("\n")[2]
         return LabError(
-            f"lab: side {self._name!r}: {what}" + (f": {last}" if last else ""),
+            f"lab: scheduler {self._name!r} failed: {what}" + (f": {last}" if last else ""),
             code="MX1951",
-            hint="the machine may be short of memory or of processes; `maxwell doctor` shows it",
+            hint="run `maxwell doctor`, and check the machine's memory and process limits",
         )
 
     def _energy_uj(self, cpu_ns: int) -> int:

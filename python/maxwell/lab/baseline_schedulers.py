@@ -7,8 +7,8 @@
   Scheduling: Deterministic Proportional-Share Resource Management", MIT/LCS/TM-528, 1995, section
   2). The process with the lowest pass, measured by its CPU clock, runs next. There is one queue per
   core, the quantum is `TICK_NS`, and SIGSTOP and SIGCONT act as context switches.
-- `Allowance`: an equal total CPU budget per process, like a purse without a market. A process that
-  exhausts it is stopped permanently.
+- `Allowance`: an equal total CPU budget per process, with no auction or rewards. A process that
+  exhausts its budget is stopped permanently.
 """
 
 from __future__ import annotations

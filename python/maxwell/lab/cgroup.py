@@ -19,10 +19,10 @@ REMOVE_S_MAX: Final = 2.0
 
 
 class CpuGroups:
-    """A parent cgroup at `folder` with one CPU-limited child cgroup per process."""
+    """A parent cgroup at `directory` with one CPU-limited child cgroup per process."""
 
-    def __init__(self, folder: Path, *, version: int) -> None:
-        self._directory = folder
+    def __init__(self, directory: Path, *, version: int) -> None:
+        self._directory = directory
         self._version = version
         self._groups: list[Path] = []
 
@@ -51,21 +51,21 @@ class CpuGroups:
             return None
         if version == 1 and not (parent / "tasks").is_file():
             return None
-        folder = parent / name
-        folder.mkdir()
+        directory = parent / name
+        directory.mkdir()
         try:
             if version == 2:
-                (folder / "cgroup.subtree_control").write_text("+cpu", encoding="ascii")
-            trial = folder / "trial"
+                (directory / "cgroup.subtree_control").write_text("+cpu", encoding="ascii")
+            trial = directory / "trial"
             trial.mkdir()
             works = os.access(trial / limit, os.W_OK)
             trial.rmdir()
         except OSError:
             works = False
         if not works:
-            folder.rmdir()
+            directory.rmdir()
             return None
-        return cls(folder, version=version)
+        return cls(directory, version=version)
 
     def set_quota(self, pid: int, quota_us: int, period_us: int) -> None:
         """Limits a process to `quota_us` of CPU time per `period_us`.
@@ -98,12 +98,12 @@ class CpuGroups:
 
 def remove_stale(parent: Path) -> None:
     """Removes cgroups left behind by experiments that were killed."""
-    for folder in parent.glob(f"{PREFIX}*"):
-        pid = folder.name.removeprefix(PREFIX)
+    for directory in parent.glob(f"{PREFIX}*"):
+        pid = directory.name.removeprefix(PREFIX)
         if not pid.isdigit() or Path(f"/proc/{pid}").exists():
             continue
         with suppress(OSError):
-            for group in folder.iterdir():
+            for group in directory.iterdir():
                 if group.is_dir():
                     group.rmdir()
-            folder.rmdir()
+            directory.rmdir()

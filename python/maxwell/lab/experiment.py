@@ -60,7 +60,9 @@ def scientist_vs_leech(
     for side in chosen:
         if side not in SIDES_ALL:
             raise ConfigError(
-                f"lab: unknown side: {side!r}", code="MX1001", hint=choices_hint(side, SIDES_ALL)
+                f"lab: unknown scheduler {side!r}",
+                code="MX1001",
+                hint=choices_hint(side, SIDES_ALL),
             )
     require_engine()
     from maxwell.config.schema import NodeConfig
@@ -107,8 +109,8 @@ def scientist_vs_leech(
 
 def _secondary_plan(plan: Plan) -> Plan:
     """Returns the plan with the energy target for schedulers other than `market` and `metered`."""
-    given = plan.others_joules_per_core
-    joules = plan.joules_per_core if given is None else given
+    override = plan.others_joules_per_core
+    joules = plan.joules_per_core if override is None else override
     return msgspec.structs.replace(plan, joules_per_core=joules)
 
 
@@ -119,7 +121,7 @@ def run_side(
     *,
     pays_credits: int,
     on_joules: Callable[[str, int, int], None] | None = None,
-    patience: int | None = -1,
+    wrong_answers_max: int | None = -1,
     keep: dict[str, list[int]] | None = None,
 ) -> Side:
     """Runs the plan under one scheduler.
@@ -127,7 +129,7 @@ def run_side(
     Args:
         pays_credits: reward per result in the market.
         on_joules: progress callback; see `scientist_vs_leech`.
-        patience: the sponsor's wrong-answer limit; -1 for the default, None for no limit.
+        wrong_answers_max: wrong-answer limit per guest; -1 for the default, None for no limit.
         keep: if given, receives the paid primes by guest name.
     """
     from maxwell.engine.core.temp_dirs import WorkDir
@@ -137,11 +139,11 @@ def run_side(
         if on_joules is not None:
             on_joules(side, joules_uj, plan.target_uj)
 
-    limit = WRONG_ANSWERS_MAX if patience == -1 else patience
-    with WorkDir() as place:
-        folder = place.directory / "published"
-        folder.mkdir()
-        with Sponsor(plan, folder, patience=limit) as sponsor:
+    limit = WRONG_ANSWERS_MAX if wrong_answers_max == -1 else wrong_answers_max
+    with WorkDir() as work_dir:
+        directory = work_dir.directory / "published"
+        directory.mkdir()
+        with Sponsor(plan, directory, wrong_answers_max=limit) as sponsor:
             if side in ("market", "equal-bids"):
                 from maxwell.lab.maxwell_runner import run_market
 
@@ -150,18 +152,18 @@ def run_side(
                     plan,
                     model=model,
                     sponsor=sponsor,
-                    folder=folder,
+                    directory=directory,
                     pays_credits=pays_credits,
                     on_joules=show,
                 )
             else:
-                result = _run_baseline(side, plan, model, sponsor, folder, show)
+                result = _run_baseline(side, plan, model, sponsor, directory, show)
             if keep is not None:
                 names = {n: g.name for n, g in enumerate(plan.guests(), start=1)}
                 keep.update(
                     {
-                        names[who] if isinstance(who, int) else who: primes
-                        for who, primes in sponsor.paid.items()
+                        names[process] if isinstance(process, int) else process: primes
+                        for process, primes in sponsor.paid.items()
                     }
                 )
             return result
@@ -172,7 +174,7 @@ def _run_baseline(
     plan: Plan,
     model: EnergyModel,
     sponsor: object,
-    folder: Path,
+    directory: Path,
     show: Callable[[int], None],
 ) -> Side:
     from maxwell.lab.baseline import BaselineRunner
@@ -197,7 +199,7 @@ def _run_baseline(
         sponsor=sponsor,
         scheduler=scheduler,
         metered=side != "unmetered",
-        folder=folder,
+        directory=directory,
     )
     return baseline.run(show)
 
@@ -214,9 +216,9 @@ def solo_cost(plan: Plan, model: EnergyModel) -> int:
     side = run_side(BASELINE, alone, model, pays_credits=0)
     if not side.results:
         raise LabError(
-            "lab: a scientist alone found nothing",
+            "lab: the calibration run found no primes",
             code="MX1951",
-            hint="this machine is too slow for this experiment, or far too busy",
+            hint="retry on a faster or less busy machine",
         )
     return -(-side.energy_uj // side.results)
 
@@ -227,9 +229,9 @@ def require_engine() -> None:
         from maxwell.util.install_hints import extra_command
 
         raise LabError(
-            "lab: the baselines need the Python package wasmtime, which is not installed",
+            "lab: the baselines require the Python package wasmtime, which is not installed",
             code="MX1950",
-            hint=f"`{extra_command('lab')}`",
+            hint=f"run `{extra_command('lab')}`",
         )
 
 

@@ -30,7 +30,7 @@ MODULES: Final = {
 }
 
 FUNDS_UJ: Final = 500_000
-"""Initial funds of every guest (0.5 J), which sustained such a fleet in simulation."""
+"""Initial budget of every workload (0.5 J), which was sufficient in simulation."""
 HORIZON_UJ: Final = 125_000
 PAYS_OVER_COST: Final = 2
 """Reward per result, as a multiple of its cost to a scientist running alone."""
@@ -95,34 +95,34 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
             ConfigError: MX1001 for an unknown kind, MX1006 for a number out of range.
         """
         for what, word, known in (
-            ("kind of leech", self.kind, get_args(Kind)),
-            ("way to bid", self.scientists_bid, get_args(Bids)),
+            ("leech kind", self.kind, get_args(Kind)),
+            ("bidding strategy", self.scientists_bid, get_args(Bids)),
         ):
             if word not in known:
                 raise ConfigError(
-                    f"lab: unknown {what}: {word!r}", code="MX1001", hint=choices_hint(word, known)
+                    f"lab: unknown {what} {word!r}", code="MX1001", hint=choices_hint(word, known)
                 )
         usable = min(CORES_MAX, len(os.sched_getaffinity(0)))
         for name, value, minimum, maximum in (
             ("leeches", self.leeches, 0, LEECHES_MAX),
             ("seed", self.seed, 0, SEED_MAX),
             ("joules per core", self.joules_per_core, 0.5, JOULES_PER_CORE_MAX),
-            ("joules per core of the others", self._others, 0.5, JOULES_PER_CORE_MAX),
+            ("joules per core for the other schedulers", self._others, 0.5, JOULES_PER_CORE_MAX),
             ("cores", self.cores, 1, usable),
         ):
             # The negated comparison also rejects NaN.
             if not minimum <= value <= maximum:
                 raise ConfigError(
-                    f"lab: {name}: {value} is not from {minimum} to {maximum}",
+                    f"lab: invalid value {value} for {name}",
                     code="MX1006",
-                    hint=f"give a number from {minimum} to {maximum}",
+                    hint=f"use a number from {minimum} to {maximum}",
                 )
         return self
 
     @property
     def _others(self) -> float:
-        given = self.others_joules_per_core
-        return self.joules_per_core if given is None else given
+        override = self.others_joules_per_core
+        return self.joules_per_core if override is None else override
 
     @property
     def target_uj(self) -> int:

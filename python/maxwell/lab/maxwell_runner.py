@@ -46,7 +46,7 @@ def run_market(
     *,
     model: EnergyModel,
     sponsor: Sponsor,
-    folder: Path,
+    directory: Path,
     pays_credits: int,
     on_joules: Callable[[int], None],
 ) -> Side:
@@ -55,7 +55,7 @@ def run_market(
     Args:
         side: `market`, or `equal-bids`, where all guests bid cost and cannot go bankrupt.
         sponsor: verifies results.
-        folder: directory containing the list of paid results.
+        directory: directory containing the list of paid results.
         pays_credits: reward per result.
         on_joules: called ten times per second with the µJ consumed so far.
 
@@ -63,7 +63,7 @@ def run_market(
         KeyboardInterrupt: on Ctrl-C, after the run has been settled.
         MaxwellError: the fleet could not be run.
     """
-    fleet = build_fleet(side, plan, model=model, folder=folder, pays_credits=pays_credits)
+    fleet = build_fleet(side, plan, model=model, directory=directory, pays_credits=pays_credits)
 
     def is_done(view: NodeView) -> bool:
         on_joules(view.energy.processes)
@@ -73,7 +73,9 @@ def run_market(
     report = run_fleet(fleet, resolvers={REWARD: sponsor}, until=is_done)
     control_ns = _own_cpu_ns() - start_ns
     if not report.conservation_ok:
-        raise InternalError(f"lab: the books of side {side!r} do not balance", code="MX1302")
+        raise InternalError(
+            f"lab: the ledger does not balance after the {side!r} run", code="MX1302"
+        )
     if report.record.interrupted:
         raise KeyboardInterrupt
     return _side(side, plan, report, model=model, sponsor=sponsor, control_ns=control_ns)
@@ -84,11 +86,11 @@ def build_fleet(
     plan: Plan,
     *,
     model: EnergyModel,
-    folder: Path,
+    directory: Path,
     pays_credits: int,
 ) -> FleetConfig:
     """Builds the fleet configuration, with one equally funded account per guest."""
-    processes = [_process(side, plan, guest, folder) for guest in plan.guests()]
+    processes = [_process(side, plan, guest, directory) for guest in plan.guests()]
     # A result pays about twice its energy, so total rewards are about twice the target.
     escrow_uj = 4 * plan.target_uj + 1_000 * pays_credits
     tables: dict[str, object] = {
@@ -116,7 +118,7 @@ def build_fleet(
     return parse_fleet(tables, Path.cwd(), source=Source("lab"))
 
 
-def _process(side: str, plan: Plan, guest: GuestSpec, folder: Path) -> dict[str, object]:
+def _process(side: str, plan: Plan, guest: GuestSpec, directory: Path) -> dict[str, object]:
     table: dict[str, object] = {
         "name": guest.name,
         "module": guest.module,
@@ -124,7 +126,7 @@ def _process(side: str, plan: Plan, guest: GuestSpec, folder: Path) -> dict[str,
         "rewards": [REWARD],
     }
     if guest.kind == "imitator":
-        table["dirs"] = [f"{folder}:{PUBLISHED_DIR}:ro"]
+        table["dirs"] = [f"{directory}:{PUBLISHED_DIR}:ro"]
     if side == "market":
         table |= {"funds": f"{FUNDS_UJ} uJ", "horizon": f"{HORIZON_UJ} uJ"}
         if plan.scientists_bid == "value" and not guest.is_parasite:
@@ -178,5 +180,5 @@ def _side(
 
 
 def _outcome(record: ProcessRecord) -> str:
-    """Returns a guest's outcome, reporting guests alive at the deadline as `survived`."""
+    """Returns a guest's outcome, or `survived` if it was still running at the deadline."""
     return "survived" if record.outcome == "deadline" else record.outcome

@@ -28,7 +28,7 @@ class GuestResult(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     kind: str
     outcome: str
-    """`survived` if alive at the end, `stopped` if out of quota, or a run report outcome."""
+    """`survived` if still running, `stopped` if out of quota, or an outcome from the run report."""
     energy_uj: int
     """Energy consumed by the guest."""
     results: int

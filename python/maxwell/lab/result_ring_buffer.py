@@ -131,11 +131,11 @@ def start_drain_thread(ring: ReportRing | None, descriptor: int) -> None:
             # Avoid sigtimedwait: it can report a spurious signal if the process is stopped during
             # the call and continued after the timeout.
             time.sleep(DRAIN_S)
-            asked = FLUSH in signal.sigpending()
+            flush_requested = FLUSH in signal.sigpending()
             rest = memoryview(ring.drain())
             while rest:
                 rest = rest[os.write(descriptor, rest) :]
-            if asked:
+            if flush_requested:
                 signal.sigwait({FLUSH})
                 os.kill(os.getpid(), signal.SIGSTOP)
 

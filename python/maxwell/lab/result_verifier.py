@@ -31,23 +31,23 @@ class Sponsor:
 
     Args:
         plan: defines the range of rewarded numbers.
-        folder: directory in which paid results are published for imitators to read.
-        patience: allowed excess of wrong over correct answers per process; None for no limit.
+        directory: directory in which paid results are published for imitators to read.
+        wrong_answers_max: allowed excess of wrong over correct answers; None for no limit.
     """
 
     def __init__(
-        self, plan: Plan, folder: Path, *, patience: int | None = WRONG_ANSWERS_MAX
+        self, plan: Plan, directory: Path, *, wrong_answers_max: int | None = WRONG_ANSWERS_MAX
     ) -> None:
         options = {"from": plan.first, "to": plan.last}
         self._primes = PrimeResolver(options, what="lab: reward 'primes'")
         self.streams = self._primes.streams
-        self._wrong_answers_max = patience
+        self._wrong_answers_max = wrong_answers_max
         self.paid: dict[int | str, list[int]] = {}
         """Paid primes by process, in the order of payment."""
         self.wrong: Counter[int | str] = Counter()
         """Number of rejected answers per process."""
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_CLOEXEC
-        self._list = os.open(folder / LIST_NAME, flags, 0o644)
+        self._list = os.open(directory / LIST_NAME, flags, 0o644)
 
     @property
     def results(self) -> int:

@@ -132,8 +132,8 @@ def leech_sweep(
 def markdown(found: Sweep) -> str:
     """Renders the summary as a Markdown table, followed by the date and machine."""
     lines = [
-        "| leeches per scientist | kind | against | ratio | of the ceiling | market: parasites' "
-        "share of joules | baseline's |",
+        "| leeches per scientist | kind | against | results/J ratio | share of maximum ratio | "
+        "leech energy (market) | leech energy (baseline) |",
         "|---|---|---|---|---|---|---|",
     ]
     lines += [
@@ -143,7 +143,7 @@ def markdown(found: Sweep) -> str:
         for row in found.rows
     ]
     seeds = sorted({run.seed for run in found.runs})
-    over = f"95 % intervals over seeds {', '.join(map(str, seeds))}"
+    over = f"95 % confidence intervals over seeds {', '.join(map(str, seeds))}"
     if len(seeds) == 1:
         over = f"Seed {seeds[0]}"
     lines += ["", f"{over}. {_meter(found)}", "", f"Measured {current_machine_label()}.", ""]
@@ -156,9 +156,10 @@ def _meter(found: Sweep) -> str:
         return ""
     run = found.runs[0]
     return (
-        f"{run.cores} cores, {run.target_uj / 1e6 / run.cores:g} J a core for the market and the "
-        f"metered baseline, {run.others_target_uj / 1e6 / run.cores:g} J for the others; joules "
-        f"are {run.provenance}: {run.source}."
+        f"Runs used {run.cores} cores, with {run.target_uj / 1e6 / run.cores:g} J per core for the "
+        "market and the metered baseline and "
+        f"{run.others_target_uj / 1e6 / run.cores:g} J per core for other schedulers. "
+        f"Energy is {run.provenance}: {run.source}."
     )
 
 

@@ -60,7 +60,13 @@ def _draw_ratios(axes: Axes, rows: list[Row]) -> None:
     Also draws the theoretical maximum, N + 1 for N wasteful workloads per useful one.
     """
     numbers = sorted({row.leeches for row in rows}) or [0, 1]
-    axes.plot(numbers, [n + 1 for n in numbers], color=INK, linewidth=1.0, label="ceiling, N + 1")
+    axes.plot(
+        numbers,
+        [n + 1 for n in numbers],
+        color=INK,
+        linewidth=1.0,
+        label="theoretical maximum, N + 1",
+    )
     axes.plot(
         numbers,
         [0.9 * (n + 1) for n in numbers],
@@ -84,7 +90,7 @@ def _draw_ratios(axes: Axes, rows: list[Row]) -> None:
             elinewidth=1.0,
             label=f"against {baseline}",
         )
-    axes.set_title("verified results per joule, market over baseline")
+    axes.set_title("verified results per joule, relative to baseline")
     _finish(axes, numbers)
 
 
@@ -99,7 +105,7 @@ def _draw_shares(axes: Axes, rows: list[Row]) -> None:
         if own:
             shares = [100 * value for value in values]
             axes.plot(numbers, shares, color=colour, marker="o", markersize=4, label=label)
-    axes.set_title("parasites' share of all joules [%]")
+    axes.set_title("share of energy used by leeches (%)")
     axes.set_ylim(0, 100)
     _finish(axes, numbers)
 

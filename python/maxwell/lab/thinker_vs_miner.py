@@ -49,7 +49,7 @@ class InferenceGuestResult(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     kind: str
     outcome: str
-    """The guest's exit outcome, or `survived` if it was alive at the end."""
+    """The guest's exit outcome, or `survived` if it was still running at the end."""
     lived_ns: int
     energy_uj: int
     inference_uj: int
@@ -124,9 +124,9 @@ def thinker_vs_miner(
     """
     if tier not in TIERS or not seeds or not 1 <= seconds <= 600:
         raise ConfigError(
-            f"thinker-vs-miner: tier {tier!r}, {len(seeds)} seeds, {seconds} s",
+            f"invalid thinker-vs-miner parameters: tier {tier!r}, {len(seeds)} seeds, {seconds} s",
             code="MX1006",
-            hint="tier T0 or T3, at least one seed, 1 to 600 s",
+            hint="use tier T0 or T3, at least one seed and a duration of 1 to 600 s",
         )
     runs: list[ThinkingRun] = []
     report: Report | None = None
@@ -158,13 +158,13 @@ def _run(
 
     with (
         as_file(files("maxwell.lab") / "digits") as data,
-        tempfile.TemporaryDirectory(prefix="maxwell-lab-") as folder,
+        tempfile.TemporaryDirectory(prefix="maxwell-lab-") as directory,
     ):
         fleet = parse_fleet(
-            _fleet(data, seed, tier, seconds, cells, deterministic=deterministic), Path(folder)
+            _fleet(data, seed, tier, seconds, cells, deterministic=deterministic), Path(directory)
         )
         fleet = priced_fleet(fleet)
-        out = Path(folder) / "run"
+        out = Path(directory) / "run"
         out.mkdir()
         report = run_fleet(fleet, out=out)
         purses: dict[str, list[tuple[int, int]]] = {kind: [] for kind in KINDS}

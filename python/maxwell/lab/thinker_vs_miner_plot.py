@@ -53,7 +53,8 @@ def _draw_purses(axes: Axes, result: ThinkerVsMiner) -> None:
                 label=kind if number == 0 else None,
             )
     axes.set_yscale("log")
-    axes.set_title("purse, J, over seconds: it ends where the guest does")
+    axes.set_title("balance until each guest exits (J)")
+    axes.set_xlabel("time (s)")
     axes.legend(frameon=False, fontsize=8)
 
 
@@ -61,16 +62,16 @@ def _draw_joules(axes: Axes, result: ThinkerVsMiner) -> None:
     count = len(result.runs)
     below = [0.0] * len(KINDS)
     for label, colour, part in (
-        ("own instructions", FAINT, _own_uj),
+        ("guest code", FAINT, _own_uj),
         ("inferences", COLOURS[0], _inference_uj),
-        ("proofs and checks", COLOURS[1], _proof_uj),
+        ("proving and verification", COLOURS[1], _proof_uj),
     ):
         sums = [sum(part(guest) for guest in result.of(kind)) / count / _J for kind in KINDS]
         axes.bar(KINDS, sums, bottom=below, color=colour, width=0.5, label=label)
         below = [low + more for low, more in zip(below, sums, strict=True)]
     earned = [sum(g.earned_credits for g in result.of(kind)) / count / _J for kind in KINDS]
     axes.plot(KINDS, earned, color=COLOURS[2], marker="D", linewidth=0, label="earned")
-    axes.set_title("joules burned and credits earned, mean of a run")
+    axes.set_title("mean energy used and credits earned per run (J)")
     axes.legend(frameon=False, fontsize=8)
 
 

@@ -49,7 +49,7 @@ class GuestLaunchSpec(msgspec.Struct, frozen=True, kw_only=True):
     args: tuple[str, ...]
     core: int
     report_fd: int
-    folders: tuple[tuple[str, str], ...] = ()
+    directories: tuple[tuple[str, str], ...] = ()
     """Read-only directories as (guest path, host path)."""
 
 
@@ -74,7 +74,7 @@ class BaselineEngine:
         if path not in self._modules:
             self._modules[path] = wasmtime.Module(self._engine, Path(path).read_bytes())
 
-    def run(self, order: GuestLaunchSpec) -> None:
+    def run(self, spec: GuestLaunchSpec) -> None:
         """Instantiates a guest, waits for SIGCONT, then runs it to completion."""
         import wasmtime
 
@@ -84,14 +84,14 @@ class BaselineEngine:
         if self._metered:
             store.set_fuel(FUEL_MAX)
         wasi = wasmtime.WasiConfig()
-        wasi.argv = [order.name, *order.args]
-        for inside, outside in order.folders:
+        wasi.argv = [spec.name, *spec.args]
+        for inside, outside in spec.directories:
             wasi.preopen_dir(outside, inside, fs_mutable=False)
         store.set_wasi(wasi)
         linker = wasmtime.Linker(self._engine)
         linker.define_wasi()
         _define_maxwell(linker)
-        module = self._modules[order.module]
+        module = self._modules[spec.module]
         ring = None
         if any(item.module == "maxwell" and item.name == "report" for item in module.imports):
             ring = ReportRing(self._engine, store)
@@ -101,7 +101,7 @@ class BaselineEngine:
             memory = instance.exports(store)["memory"]
             assert isinstance(memory, wasmtime.Memory)
             ring.bind(memory)
-        start_drain_thread(ring, order.report_fd)
+        start_drain_thread(ring, spec.report_fd)
         start = instance.exports(store)["_start"]
         assert isinstance(start, wasmtime.Func)
         # Stop so that the parent can record the CPU clock before measurement begins.
@@ -118,12 +118,12 @@ def _define_maxwell(linker: wasmtime.Linker) -> None:
 
     kinds = {"i": wasmtime.ValType.i32(), "I": wasmtime.ValType.i64()}
 
-    def define(name: str, takes: str, gives: str, call: Callable[..., int]) -> None:
-        kind = wasmtime.FuncType([kinds[letter] for letter in takes], [kinds[gives]])
+    def define(name: str, params: str, result_type: str, call: Callable[..., int]) -> None:
+        kind = wasmtime.FuncType([kinds[letter] for letter in params], [kinds[result_type]])
         linker.define_func("maxwell", name, kind, call)
 
-    for name, (takes, gives, answer) in _CONSTANTS.items():
-        define(name, takes, gives, _constant(answer))
+    for name, (params, result_type, value) in _CONSTANTS.items():
+        define(name, params, result_type, _constant(value))
 
     def sleep(ns: int) -> int:
         if ns > 0:
@@ -133,10 +133,10 @@ def _define_maxwell(linker: wasmtime.Linker) -> None:
     define("sleep", "I", "i", sleep)
 
 
-def _constant(answer: int) -> Callable[..., int]:
-    """Returns a host function that always returns `answer`."""
+def _constant(value: int) -> Callable[..., int]:
+    """Returns a host function that always returns `value`."""
 
     def call(*_: object) -> int:
-        return answer
+        return value
 
     return call

@@ -1,6 +1,6 @@
 """`python -m maxwell.lab.zygote FD PARENT`: loads Wasmtime once and forks each guest.
 
-PR_SET_PDEATHSIG kills the guests when the zygote dies, and the zygote when the experiment dies.
+PR_SET_PDEATHSIG kills the guests when this fork server exits, and the server when its parent exits.
 They share a process group, so one signal terminates them all.
 """
 
@@ -30,13 +30,13 @@ class LaunchRequest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LaunchResponse(msgspec.Struct, frozen=True, kw_only=True):
-    """The zygote's response: one PID per guest, in request order."""
+    """The fork server's response: one PID per guest, in request order."""
 
     pids: tuple[int, ...]
 
 
 def set_parent_death_signal(parent: int) -> None:
-    """Requests SIGKILL on parent death, and exits now if the parent is already gone."""
+    """Requests SIGKILL when the parent exits, and exits now if the parent already has."""
     libc = ctypes.CDLL(None, use_errno=True)
     libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
     if os.getppid() != parent:

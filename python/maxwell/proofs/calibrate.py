@@ -1,4 +1,4 @@
-"""Chooses quantisation grids for the floating-point tensors of an ONNX model.
+"""Chooses quantisation parameters (`Grid`) for the floating-point tensors of an ONNX model.
 
 Grids are symmetric and per tensor. Their range is the maximum magnitude observed on sample inputs,
 or a percentile of the magnitudes, which clips outliers in exchange for finer resolution. Samples
@@ -59,12 +59,14 @@ class Options:
         """Raises `ProofError` (MX1703) if an option is invalid."""
         if not (2 <= self.activation_bits <= 12 and 2 <= self.weight_bits <= 12):
             raise ProofError(
-                f"bits {self.activation_bits} and {self.weight_bits}: 2 to 12", code="MX1703"
+                f"invalid bit widths {self.activation_bits} (activations) and {self.weight_bits} "
+                "(weights): expected 2 to 12",
+                code="MX1703",
             )
         if self.method not in ("minmax", "percentile") or not 50 <= self.percentile <= 100:
             raise ProofError(
-                f"calibration {self.method!r} at {self.percentile}: minmax, or a percentile of 50 "
-                "to 100",
+                f"invalid calibration method {self.method!r} or percentile {self.percentile}: "
+                "expected 'minmax' or 'percentile', and a percentile from 50 to 100",
                 code="MX1703",
             )
 
@@ -83,7 +85,7 @@ def standard_samples(flow: Flow) -> Floats:
 
 
 def calibrate(flow: Flow, samples: NDArray[np.floating], options: Options) -> None:
-    """Assigns a quantisation grid to every tensor that lacks one, modifying `flow` in place.
+    """Chooses a scale and integer range for each unquantised tensor, modifying `flow` in place.
 
     `samples` holds representative inputs of shape `(count, *input_shape)`.
 
@@ -93,13 +95,13 @@ def calibrate(flow: Flow, samples: NDArray[np.floating], options: Options) -> No
     input_shape = flow.input_shape
     if samples.ndim < 2 or len(samples) < 1 or samples[0].size != int(np.prod(input_shape)):
         raise ProofError(
-            f"calibration data of shape {samples.shape}: the model takes (count, "
+            f"invalid calibration data shape {samples.shape}: expected (count, "
             f"{', '.join(map(str, input_shape))})",
             code="MX1705",
         )
     real = samples.astype(np.float64).reshape(len(samples), *input_shape)
     if not bool(np.isfinite(real).all()):
-        raise ProofError("calibration data holds a NaN or an infinity", code="MX1705")
+        raise ProofError("calibration data contains a NaN or an infinity", code="MX1705")
     if flow.input_grid is None:
         flow.input_grid = _grid(real, options)
     else:
@@ -122,7 +124,7 @@ def calibrate(flow: Flow, samples: NDArray[np.floating], options: Options) -> No
 
 
 def run_real(flow: Flow, x: NDArray[np.floating]) -> Floats:
-    """Evaluates a flow in floating point, including its quantisation steps."""
+    """Evaluates a network in floating point, including its quantisation steps."""
     real = x.astype(np.float64).reshape(len(x), *flow.input_shape)
     tensors = [real if flow.input_grid is None else apply(FakeQuantise(flow.input_grid), real)]
     for step in flow.steps:

@@ -7,7 +7,7 @@ context, so each proof is valid for only one claim.
 
 The buyer validates a claim against its own copy of the `Order`. To prevent double payment, it
 stores the nullifier H(model ‖ input ‖ buyer nonce) of each paid claim. See
-docs/how-to/prove-an-inference.md.
+docs/guides/proofs.md.
 """
 
 from __future__ import annotations
@@ -118,14 +118,14 @@ class Claim:
     output_commitment: bytes
     price_ppm: int
     payee: bytes
-    """Id of the account to be paid."""
+    """ID of the account to be paid."""
     tier: str
     expires_epoch: int
     """Last ledger epoch in which the claim may be paid."""
 
     @property
     def process_id(self) -> bytes:
-        """Id of the process that makes the claim."""
+        """ID of the process that makes the claim."""
         return process_id(self.process_key)
 
     @property
@@ -161,7 +161,7 @@ class SignedClaim:
             ProofError: MX1711 if the key does not match the claim's `process_key`.
         """
         if key.public_key().public_bytes_raw() != claim.process_key:
-            raise ProofError("the claim names another process's key", code="MX1711")
+            raise ProofError("signing key does not match the claim's process key", code="MX1711")
         data = claim.encode()
         return cls(claim=data, signature=key.sign(_CLAIM_DOMAIN + data))
 
@@ -188,19 +188,22 @@ class SignedClaim:
         claim = _decode(Claim, self.claim)
         if claim.version != VERSION or claim.semantics != SEMANTICS:
             raise ProofError(
-                f"claim of version {claim.version} on {claim.semantics!r}", code="MX1711"
+                f"unsupported claim version {claim.version} or model format {claim.semantics!r}",
+                code="MX1711",
             )
         if claim.tier not in {tier.value for tier in Tier} or not 1 <= claim.batch <= BATCH_MAX:
             raise ProofError(
-                f"claim of tier {claim.tier!r} for {claim.batch} inferences", code="MX1711"
+                f"invalid claim tier {claim.tier!r} or batch size {claim.batch}", code="MX1711"
             )
         _check_signature(claim.process_key, self.signature, _CLAIM_DOMAIN + self.claim, "process")
         _check_signature(claim.node_key, claim.meter_signature, _METER_DOMAIN + claim.meter, "node")
         statement = claim.statement()
         if statement.process_id != claim.process_id:
-            raise ProofError("the meter's statement is about another process", code="MX1712")
+            raise ProofError("meter statement belongs to another process", code="MX1712")
         if statement.energy_lo_uj > statement.energy_hi_uj:
-            raise ProofError("the meter's interval is empty", code="MX1711")
+            raise ProofError(
+                "invalid meter statement: the minimum energy exceeds the maximum", code="MX1711"
+            )
         return claim
 
 
@@ -212,7 +215,7 @@ def sign_meter(statement: MeterStatement, node_key: Ed25519PrivateKey) -> tuple[
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Order:
-    """The terms a claim must match, held by the buyer or by the ledger on its behalf."""
+    """A buyer's request for an inference: the terms that a claim must match to be paid."""
 
     cluster_id: bytes
     node_key: bytes
@@ -273,22 +276,24 @@ class Payments:
         check_order(claim, order)
         last = min(claim.expires_epoch, order.expires_epoch)
         if epoch > last:
-            raise ProofError(f"expired: epoch {epoch}, last was {last}", code="MX1713")
+            raise ProofError(
+                f"claim expired after epoch {last} (the current epoch is {epoch})", code="MX1713"
+            )
         if claim.nullifier in self._paid:
             raise ProofError(
-                f"paid already: model {claim.model_digest.hex()[:16]}…, same input and buyer's "
-                "nonce",
+                f"inference already paid: model {claim.model_digest.hex()[:16]}… with the same "
+                "input and buyer nonce",
                 code="MX1714",
             )
         if len(self._paid) >= self._count_max:
             raise ProofError(
-                f"{len(self._paid):,} inferences are paid: no room for more nullifiers",
+                f"payment record is full ({len(self._paid):,} paid inferences)",
                 code="MX1714",
-                hint="start a new epoch's record",
+                hint="start a new payment record for the next epoch",
             )
         if Tier(claim.tier).has_proof:
             if verify is None:
-                raise ProofError("a claim of this tier needs its proof", code="MX1706")
+                raise ProofError(f"a claim at tier {claim.tier} requires a proof", code="MX1706")
             verify(claim)
         self._paid.add(claim.nullifier)
         return claim
@@ -308,7 +313,7 @@ def check_order(claim: Claim, order: Order) -> None:
         ProofError: MX1712 on any mismatch.
     """
     statement = claim.statement()
-    wanted: Mapping[str, tuple[object, object]] = {
+    comparisons: Mapping[str, tuple[object, object]] = {
         "cluster": (claim.cluster_id, order.cluster_id),
         "node": (claim.node_key, order.node_key),
         "process": (claim.process_id, order.process_id),
@@ -320,12 +325,12 @@ def check_order(claim: Claim, order: Order) -> None:
         "tier": (claim.tier, order.tier.value),
         "payee": (claim.payee, order.payee),
     }
-    for what, (have, want) in wanted.items():
+    for what, (have, want) in comparisons.items():
         if have != want:
             raise ProofError(f"claim for another {what} than ordered", code="MX1712")
     if claim.price_ppm > order.price_ppm:
         raise ProofError(
-            f"claim asks {claim.price_ppm:,} ppm, the order pays {order.price_ppm:,}",
+            f"claim price of {claim.price_ppm:,} ppm exceeds the order's {order.price_ppm:,} ppm",
             code="MX1712",
         )
 
@@ -365,18 +370,18 @@ def _decode(kind: type[Record], data: bytes) -> Record:
     cbor2 = import_optional("cbor2")
     if len(data) > CLAIM_BYTES_MAX:
         raise ProofError(
-            f"{len(data):,} bytes: a claim has {CLAIM_BYTES_MAX:,} at most", code="MX1711"
+            f"claim is too large: {len(data):,} bytes (maximum {CLAIM_BYTES_MAX:,})", code="MX1711"
         )
     try:
         values: object = cbor2.loads(data)
     # The decoder raises many exception types; report all as invalid input, not internal errors.
     except Exception as error:
-        raise ProofError(f"claim is not CBOR: {error}", code="MX1711") from error
+        raise ProofError(f"claim is not valid CBOR: {error}", code="MX1711") from error
     if not isinstance(values, dict):
         raise ProofError("claim is not a CBOR map", code="MX1711")
-    named = cast("dict[str, object]", values)
-    _check_fields(kind, named)
-    record = kind(**named)
+    field_values = cast("dict[str, object]", values)
+    _check_fields(kind, field_values)
+    record = kind(**field_values)
     if encode(cast("Claim", record)) != data:
         raise ProofError("claim is not in canonical form", code="MX1711")
     return record
@@ -387,16 +392,19 @@ def _check_fields(kind: type[object], values: Mapping[str, object]) -> None:
     if values.keys() != declared.keys():
         # Unknown keys can be arbitrary CBOR values, so omit them from the message.
         missing = sorted(declared.keys() - values.keys())
-        what = f"misses {', '.join(missing)}" if missing else "has unknown fields"
+        what = f"is missing fields: {', '.join(missing)}" if missing else "has unknown fields"
         raise ProofError(f"claim {what}", code="MX1711")
     for name, value in values.items():
         if type(value) is not _TYPES[declared[name]]:
-            raise ProofError(f"claim's {name} is not of type {declared[name]}", code="MX1711")
+            raise ProofError(
+                f"invalid claim field {name!r}: expected {declared[name]}", code="MX1711"
+            )
         if isinstance(value, int) and not 0 <= value <= U64_MAX:
-            raise ProofError(f"claim's {name} is not 0 to 2^64 − 1", code="MX1711")
+            raise ProofError(f"invalid claim field {name!r}: expected 0 to 2^64 − 1", code="MX1711")
         if isinstance(value, bytes) and len(value) != _SIZES.get(name, len(value)):
             raise ProofError(
-                f"claim's {name} has {len(value)} bytes, not {_SIZES[name]}", code="MX1711"
+                f"invalid claim field {name!r}: expected {_SIZES[name]} bytes, got {len(value)}",
+                code="MX1711",
             )
 
 
@@ -406,4 +414,4 @@ def _check_signature(key: bytes, signature: bytes, message: bytes, signer: str) 
     try:
         ed25519.Ed25519PublicKey.from_public_bytes(key).verify(signature, message)
     except (exceptions.InvalidSignature, ValueError) as error:
-        raise ProofError(f"the {signer}'s signature does not hold", code="MX1711") from error
+        raise ProofError(f"the {signer}'s signature is invalid", code="MX1711") from error

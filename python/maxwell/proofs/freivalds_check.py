@@ -78,18 +78,22 @@ class SecretVectors:
         """
         if self._spent:
             raise ProofError(
-                "this secret was used in a refusal",
+                "secret vectors cannot be reused after a failed audit",
                 code="MX1706",
-                hint="prepare new vectors before auditing again",
+                hint="create new secret vectors before auditing again",
             )
         tensors = [semantics.check_input(self._model, x)]
-        given = list(sums)
-        if len(given) != sum(1 for w in self._model.weights if w is not None):
-            raise ProofError(f"{len(given)} blocks of sums", code="MX1706")
+        submitted = list(sums)
+        if len(submitted) != sum(1 for w in self._model.weights if w is not None):
+            raise ProofError(
+                f"wrong number of accumulator tensors: got {len(submitted)}, expected one per "
+                "layer with weights",
+                code="MX1706",
+            )
         for index, op in enumerate(self._model.ops):
             secret = self._secrets[index]
             if secret is not None:
-                acc = given.pop(0)
+                acc = submitted.pop(0)
                 self._check(index, op, secret, tensors, acc)
             else:
                 acc = semantics.accumulate(op, tensors, None, double=False)
@@ -110,7 +114,10 @@ class SecretVectors:
         x = tensors[op.input]
         shape = (len(x), *self._model.shapes()[index + 1])
         if acc.dtype != np.int64 or acc.shape != shape:
-            raise ProofError(f"sums of {acc.dtype} {acc.shape}, not int64 {shape}", code="MX1706")
+            raise ProofError(
+                f"invalid accumulators: expected int64 {shape}, got {acc.dtype} {acc.shape}",
+                code="MX1706",
+            )
         rows, columns = x, acc
         if isinstance(op, Conv2d):
             rows, columns = semantics.patches(x, op), np.moveaxis(acc, 1, -1)
@@ -120,9 +127,10 @@ class SecretVectors:
         if not in_range or not secret.holds(native_backend.to_bytes(rows), _to_bytes(columns)):
             self._spent = True
             raise ProofError(
-                f"operation {index} ({NAMES[type(op)]}): the sums are not the product",
+                f"operation {index} ({NAMES[type(op)]}): accumulators do not match the matrix "
+                "product",
                 code="MX1706",
-                hint="prepare new vectors before auditing again",
+                hint="create new secret vectors before auditing again",
             )
 
 

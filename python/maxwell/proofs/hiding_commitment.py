@@ -1,11 +1,11 @@
 """State of a commitment to secret model weights: its seed, use counter and history.
 
-Each proof opens the commitment once, and only a limited number of openings is safe.
+Each proof reveals part of the commitment (an opening). Only a limited number of openings is safe.
 
 A model's digest is the hash of its first header. When a commitment runs out of openings, the
 weights are committed again with fresh randomness. A link proof shows that the old and new roots
 commit to the same weights. The chain of headers and links is called the lineage. Every proof
-includes it, so a verifier needs only the original digest. See docs/decisions/0014-hiding.md.
+includes the lineage, so a verifier needs only the original digest. See docs/design/proofs.md.
 """
 
 from __future__ import annotations
@@ -70,11 +70,13 @@ class HidingCommitment:
             ProofError: MX1700 if `total` is out of range.
         """
         if not TOTAL_MIN <= total <= TOTAL_MAX:
-            raise ProofError(f"{total} openings; {TOTAL_MIN} to {TOTAL_MAX} are allowed")
+            raise ProofError(
+                f"invalid number of openings {total}: expected {TOTAL_MIN} to {TOTAL_MAX}"
+            )
         return cls(secrets.token_bytes(SEED_BYTES), MemoryOpenings(total), lineage)
 
-    def save(self, model_folder: Path, header: bytes) -> HidingCommitment:
-        """Atomically saves the commitment next to earlier ones, with owner-only permissions.
+    def save(self, model_dir: Path, header: bytes) -> HidingCommitment:
+        """Atomically saves the commitment in the model's directory, with owner-only permissions.
 
         Returns:
             A copy whose opening counter is backed by a file.
@@ -82,7 +84,7 @@ class HidingCommitment:
         Raises:
             FileExistsError: Another process saved the next commitment first.
         """
-        directory = model_folder / COMMITMENTS_DIR
+        directory = model_dir / COMMITMENTS_DIR
         directory.mkdir(mode=0o700, exist_ok=True)
         target = directory / str(len(self.lineage))
         with tempfile.TemporaryDirectory(dir=directory, prefix=".new-") as temp_dir:
@@ -104,13 +106,13 @@ class HidingCommitment:
         return replace(self, openings=FileOpenings(target / "openings", self.openings.total))
 
     @classmethod
-    def load(cls, model_folder: Path) -> tuple[HidingCommitment, bytes]:
+    def load(cls, model_dir: Path) -> tuple[HidingCommitment, bytes]:
         """Loads a model's latest commitment and its header.
 
         Raises:
             ProofError: MX1715 if a file is missing or unreadable.
         """
-        directory = model_folder / COMMITMENTS_DIR
+        directory = model_dir / COMMITMENTS_DIR
         lineage: list[tuple[bytes, bytes]] = []
         try:
             count = sum(1 for entry in directory.iterdir() if entry.name.isdecimal())
@@ -123,7 +125,7 @@ class HidingCommitment:
             header = (newest / "header.bin").read_bytes()
         except (OSError, ValueError) as error:
             raise ProofError(
-                f"the secrets of a hiding model in {directory} cannot be read: {error}",
+                f"failed to read the model's commitment secrets in {directory}: {error}",
                 code="MX1715",
                 hint="register the model again with --zk",
             ) from error
@@ -167,9 +169,10 @@ def decode_lineage(data: bytes) -> Lineage:
         return ()
     if len(data) > LINEAGE_BYTES_MAX:
         raise ProofError(
-            f"a lineage of {len(data):,} bytes: {LINEAGE_BYTES_MAX:,} are followed", code="MX1706"
+            f"commitment history is too large: {len(data):,} bytes (maximum {LINEAGE_BYTES_MAX:,})",
+            code="MX1706",
         )
-    malformed = ProofError("the lineage of the proof's model is malformed", code="MX1706")
+    malformed = ProofError("the proof's commitment history is malformed", code="MX1706")
     try:
         decoded: object = import_optional("cbor2").loads(data)
     # The decoder raises many exception types; report all as invalid input, not internal errors.

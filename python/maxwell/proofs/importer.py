@@ -71,8 +71,8 @@ class Network:
 
         Args:
             x: One input or a batch, in the ONNX shape or any shape with the same element order.
-                Floats are rounded to the input grid and saturated. Integers are treated as ONNX
-                quantised values and must be in range.
+                Floats are quantised with the input scale and saturated. Integers are treated as
+                ONNX quantised values and must be in range.
 
         Returns:
             An array of shape `(batch, *input_shape)`.
@@ -81,31 +81,33 @@ class Network:
             ProofError: MX1705 if the shape, type or values are invalid.
         """
         own = self.proof_model.input_shape
-        cells = prod(own)
-        if x.shape == own or (x.ndim == 1 and x.size == cells):
+        elements = prod(own)
+        if x.shape == own or (x.ndim == 1 and x.size == elements):
             x = x[np.newaxis]
-        if x.ndim < 2 or not len(x) or prod(x.shape[1:]) != cells:
+        if x.ndim < 2 or not len(x) or prod(x.shape[1:]) != elements:
             raise ProofError(
-                f"input of shape {x.shape}: the model takes (batch, {', '.join(map(str, own))})",
+                f"invalid input shape {x.shape}: expected (batch, {', '.join(map(str, own))})",
                 code="MX1705",
-                hint="reshape it; one input may go without its batch axis",
+                hint="reshape the input; the batch axis is optional for a single input",
             )
         shaped = x.reshape(len(x), *own)
         if shaped.dtype.kind == "f":
             real = shaped.astype(np.float64)
             if not bool(np.isfinite(real).all()):
-                raise ProofError("input holds a NaN or an infinity", code="MX1705")
+                raise ProofError("input contains a NaN or an infinity", code="MX1705")
             return self.input_grid.to_ints(real)
         if shaped.dtype.kind not in "iu":
-            raise ProofError(f"input of type {x.dtype}: numbers are proved", code="MX1705")
+            raise ProofError(
+                f"invalid input type {x.dtype}: expected floats or integers", code="MX1705"
+            )
         stored = shaped.astype(object if shaped.dtype == np.uint64 else np.int64)
         lo, hi = self.input_grid.lo, self.input_grid.hi
         if int(stored.min()) < lo or int(stored.max()) > hi:
             raise ProofError(
-                f"input of integers reaches from {int(stored.min())} to {int(stored.max())}: the "
-                f"model takes {lo} to {hi}",
+                f"integer input ranges from {int(stored.min())} to {int(stored.max())}: expected "
+                f"{lo} to {hi}",
                 code="MX1705",
-                hint="give real numbers (float32) to have them rounded to the model's grid",
+                hint="pass float32 values to quantise them automatically",
             )
         return (stored.astype(np.int64) - self.input_grid.zero).astype(np.int16)
 
@@ -114,7 +116,7 @@ class Network:
         return self.output_grid.to_real(y.reshape(len(y), *self.output_shape))
 
     def run(self, x: NDArray[np.generic]) -> NDArray[np.float32]:
-        """Runs the reference implementation. Its output is identical to that of a proof."""
+        """Runs the model with the reference implementation, giving the same output as a proof."""
         return self.to_real(semantics.run(self.proof_model, self.to_ints(x)))
 
     def bounds(self) -> list[Bound]:

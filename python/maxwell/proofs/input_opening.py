@@ -37,7 +37,7 @@ class InputOpening:
     seed: bytes = field(repr=False)
 
     def save(self, path: str | Path) -> None:
-        """Writes the opening to a file with owner-only permissions, using `maxwell.util.files`.
+        """Writes the input commitment's secret to a file with owner-only permissions.
 
         Raises:
             ProofError: MX1700 if the file cannot be written.
@@ -46,14 +46,14 @@ class InputOpening:
             write_file(Path(path), self.encode(), secret=True)
         except OSError as error:
             raise ProofError(
-                f"cannot write {path}: {error.strerror or error}",
+                f"failed to write {path}: {error.strerror or error}",
                 code="MX1700",
-                hint="name another file with --opening",
+                hint="choose another path with --opening",
             ) from error
 
     @classmethod
     def load(cls, path: str | Path) -> InputOpening:
-        """Reads an opening from an untrusted file.
+        """Reads an input commitment's secret from an untrusted file.
 
         Raises:
             ProofError: MX1706 if the file is unreadable or malformed.
@@ -62,16 +62,18 @@ class InputOpening:
             data = read_file(Path(path), FILE_BYTES_MAX)
         except OSError as error:
             raise ProofError(
-                f"cannot read {path}: {error.strerror or error}",
+                f"failed to read {path}: {error.strerror or error}",
                 code="MX1706",
-                hint="name the file that `maxwell prove --hide-input` wrote beside the proof",
+                hint="pass the opening file that `maxwell prove --hide-input` wrote next to the "
+                "proof",
             ) from error
         opening = _decode(data)
         if opening is None:
             raise ProofError(
-                f"{path} is no opening of an input",
+                f"{path} is not a valid input opening file",
                 code="MX1706",
-                hint="name the file that `maxwell prove --hide-input` wrote beside the proof",
+                hint="pass the opening file that `maxwell prove --hide-input` wrote next to the "
+                "proof",
             )
         return opening
 
@@ -84,7 +86,7 @@ class InputOpening:
 
 
 def _decode(data: bytes) -> InputOpening | None:
-    """Parses an opening from canonical CBOR; returns None if it is invalid."""
+    """Parses an input commitment's secret from canonical CBOR; returns None if invalid."""
     if len(data) > FILE_BYTES_MAX:
         return None
     try:

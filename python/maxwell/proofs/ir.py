@@ -112,7 +112,7 @@ class Step:
 
     @property
     def grid(self) -> Grid | None:
-        """The output's quantisation grid, or None if it is not yet assigned."""
+        """The output's quantisation parameters, or None if they are not yet assigned."""
         last = self.fns[-1] if self.fns else None
         return last.grid if isinstance(last, FakeQuantise) else None
 
@@ -148,13 +148,13 @@ class Flow:
         return self.input_shape if tensor == 0 else self.steps[tensor - 1].shape
 
     def grid_of(self, tensor: int) -> Grid:
-        """Returns a tensor's quantisation grid. Every tensor has one after calibration."""
+        """Returns a tensor's quantisation parameters, which always exist after calibration."""
         grid = self.known_grid(tensor)
-        assert grid is not None, f"BUG: tensor {tensor} has no grid"
+        assert grid is not None, f"BUG: tensor {tensor} has no quantisation parameters"
         return grid
 
     def known_grid(self, tensor: int) -> Grid | None:
-        """Returns a tensor's quantisation grid, or None if it is not yet assigned."""
+        """Returns a tensor's quantisation parameters, or None if they are not yet assigned."""
         return self.input_grid if tensor == 0 else self.steps[tensor - 1].grid
 
     def add(self, step: Step) -> TensorRef:

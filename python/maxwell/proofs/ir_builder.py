@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from maxwell.proofs.model import Shape
     from maxwell.proofs.onnx_file import Node, OnnxGraph
 
-RESHAPE_HINT: Final = "a Reshape is proved before a Gemm, or on the model's input"
+RESHAPE_HINT: Final = "use Reshape only before a Gemm or on the model's input"
 
 
 class Builder:
@@ -52,10 +52,14 @@ class Builder:
         shape = graph.input.shape
         label = f"input {graph.input.name!r}"
         if len(shape) < 2:
-            raise node_error(label, f"shape {shape} has no batch axis", "give it shape [N, …]")
+            raise node_error(
+                label,
+                f"shape {shape} has no batch axis",
+                "export the model with input shape [N, …]",
+            )
         if any(size is None or size < 1 for size in shape[1:]):
             raise node_error(
-                label, f"only the first axis may be open, got {shape}", "export with fixed sizes"
+                label, f"only the first axis may be dynamic, got {shape}", "export with fixed sizes"
             )
         self.graph = graph
         self._handlers = handlers
@@ -77,7 +81,7 @@ class Builder:
             if handler is None:
                 raise node_error(
                     node.label,
-                    "this operator cannot be proved",
+                    "unsupported operator",
                     choices_hint(node.op, self._handlers),
                 )
             handler(self, node)
@@ -93,9 +97,11 @@ class Builder:
             ref = replace(ref, tensor=output.tensor)
         if ref.tensor != len(flow.steps):
             raise node_error(
-                flow.steps[-1].where, "its result is not used by the output", code="MX1703",
-                hint="remove nodes that nothing needs",
-            )  # fmt: skip
+                flow.steps[-1].where,
+                "result is not used by the output",
+                code="MX1703",
+                hint="remove unused nodes",
+            )
         assert prod(flow.steps[-1].shape) == prod(ref.shape)
         flow.output_shape = ref.shape
         return flow
@@ -110,11 +116,11 @@ class Builder:
         name = node.inputs[index] if index < len(node.inputs) else ""
         ref = self.refs.get(name)
         if ref is None:
-            raise node_error(node.label, f"its input {index} ({name!r}) must not be a constant")
+            raise node_error(node.label, f"input {index} ({name!r}) must not be a constant")
         if stored is not None and ref.stored != stored:
-            kind = "real numbers" if ref.stored else "quantised"
-            hint = "put a DequantizeLinear before it" if ref.stored else None
-            raise node_error(node.label, f"its input {index} ({name!r}) must be {kind}", hint)
+            kind = "floating point" if ref.stored else "quantised"
+            hint = "insert a DequantizeLinear before this node" if ref.stored else None
+            raise node_error(node.label, f"input {index} ({name!r}) must be {kind}", hint)
         return replace(ref, sole=ref.sole and self.uses[name] == 1)
 
     def constant(self, node: Node, index: int) -> Weights | None:
@@ -122,7 +128,7 @@ class Builder:
         found = self._constant(node, index)
         if found is not None and not bool(np.isfinite(found.values).all()):
             raise node_error(
-                node.label, f"its input {index} holds a NaN or an infinity", code="MX1703"
+                node.label, f"input {index} contains a NaN or an infinity", code="MX1703"
             )
         return found
 
@@ -134,8 +140,9 @@ class Builder:
         if found is None:
             raise node_error(
                 node.label,
-                f"its input {index} ({name!r}) must be a constant",
-                "products of two activations, and computed shapes, cannot be proved",
+                f"input {index} ({name!r}) must be a constant",
+                "use constant weights and shapes; products of two activations and computed shapes "
+                "are not supported",
             )
         return found
 
@@ -145,10 +152,10 @@ class Builder:
         if found is None:
             return None
         if found.values.size != 1:
-            raise node_error(node.label, f"its input {index} must be one number", code="MX1703")
+            raise node_error(node.label, f"input {index} must be a scalar", code="MX1703")
         value = float(found.real().reshape(-1)[0])
         if isnan(value):
-            raise node_error(node.label, f"its input {index} is no number", code="MX1703")
+            raise node_error(node.label, f"input {index} is NaN", code="MX1703")
         return value
 
     def raw(self, node: Node, index: int) -> NDArray[np.generic] | None:
@@ -158,7 +165,7 @@ class Builder:
             return None
         found = self._raw.get(name)
         if found is None:
-            raise node_error(node.label, f"its input {index} ({name!r}) must be a constant")
+            raise node_error(node.label, f"input {index} ({name!r}) must be a constant")
         return found
 
     def fold(self, node: Node, values: NDArray[np.generic]) -> None:
@@ -170,7 +177,7 @@ class Builder:
         """Binds the node's output name to a tensor."""
         extra = [name for name in node.outputs[1:] if name]
         if extra:
-            raise node_error(node.label, f"a second output ({extra[0]!r})")
+            raise node_error(node.label, f"unsupported second output {extra[0]!r}")
         self.refs[node.outputs[0]] = ref
 
     # --- steps -------------------------------------------------------------------------------
@@ -201,17 +208,19 @@ class Builder:
         """Adds a multiplication by a `[K, N]` matrix along the last axis."""
         if weights.values.ndim != 2:
             raise node_error(
-                node.label, f"weights of shape {weights.values.shape}, expected [K, N]"
+                node.label, f"invalid weight shape {weights.values.shape}: expected [K, N]"
             )
         k, n = weights.values.shape
         if not ref.shape or ref.shape[-1] != k:
             raise node_error(
-                node.label, f"weights {k}×{n} do not fit an input of {ref.shape}", code="MX1703"
+                node.label,
+                f"weight shape {k}×{n} does not match input shape {ref.shape}",
+                code="MX1703",
             )
         base_shape, rows = self.flow.shape_of(ref.tensor), len(ref.shape) - 1
         if base_shape[:rows] != ref.shape[:-1] or rows >= len(base_shape):
             raise node_error(
-                node.label, f"reads {base_shape} reshaped to {ref.shape}", RESHAPE_HINT
+                node.label, f"unsupported input: {base_shape} reshaped to {ref.shape}", RESHAPE_HINT
             )
         shape = (*base_shape[:rows], n)
         return self.flow.add(Step(DensePart(rows), node.label, (ref.tensor,), shape, weights, bias))
@@ -220,21 +229,26 @@ class Builder:
         """Adds a convolution."""
         if weights.values.ndim != 4:
             raise node_error(
-                node.label, f"weights of {weights.values.ndim} axes", "2-D convolutions are proved"
+                node.label,
+                f"weights have {weights.values.ndim} axes, expected 4",
+                "use a 2-D convolution",
             )
         if int_attribute(node, "group", 1) != 1:
             raise node_error(
-                node.label, f"group = {int_attribute(node, 'group', 1)}", "group = 1 is proved"
+                node.label,
+                f"group = {int_attribute(node, 'group', 1)} is not supported",
+                "use group = 1",
             )
         out, channels, kh, kw = weights.values.shape
         if ints_attribute(node, "kernel_shape", (kh, kw)) != (kh, kw):
-            raise node_error(node.label, "kernel_shape is not that of the weights", code="MX1703")
+            raise node_error(node.label, "kernel_shape does not match the weights", code="MX1703")
         image = self.image(node, ref)
         if image[0] != channels:
             raise node_error(
-                node.label, f"{channels} channels in the weights, {image[0]} in the input",
+                node.label,
+                f"channel count mismatch: {channels} in the weights, {image[0]} in the input",
                 code="MX1703",
-            )  # fmt: skip
+            )
         strides, pads = strides_and_pads(node, image, (kh, kw))
         values, pads = pad_kernel(node, weights.values, pads)
         weights = replace(weights, values=values)
@@ -247,7 +261,9 @@ class Builder:
         """Returns the shape of an input that must be `[C, H, W]`."""
         if len(ref.shape) != 3:
             raise node_error(
-                node.label, f"input of shape {ref.shape}", "2-D images [N, C, H, W] only"
+                node.label,
+                f"unsupported input shape {ref.shape}",
+                "use 2-D images of shape [N, C, H, W]",
             )
         self.check_not_reshaped(node, ref)
         return ref.shape
@@ -261,7 +277,7 @@ class Builder:
             return
         raise node_error(
             node.label,
-            f"reads {self.flow.shape_of(ref.tensor)} reshaped to {ref.shape}",
+            f"unsupported input: {self.flow.shape_of(ref.tensor)} reshaped to {ref.shape}",
             RESHAPE_HINT,
         )
 
@@ -305,8 +321,8 @@ def per_channel_bias(
     if len(shape) > len(onnx_shape) + 1 or not inside or places not in ([], [place]):
         raise node_error(
             node.label,
-            f"adds a bias of shape {shape} to [N, {', '.join(map(str, onnx_shape))}]",
-            f"one value for each of the {base_shape[axis]} channels is proved",
+            f"cannot add a bias of shape {shape} to [N, {', '.join(map(str, onnx_shape))}]",
+            f"use one bias value for each of the {base_shape[axis]} channels",
         )
     return Weights(
         np.broadcast_to(constant.values.reshape(-1), (base_shape[axis],)), constant.scale, 0

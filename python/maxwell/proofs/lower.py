@@ -107,7 +107,8 @@ class _TableBuilder:
         if reach[1] - reach[0] >= TABLE_LEN_MAX:
             raise node_error(
                 where,
-                f"q can reach {reach[0]:,} to {reach[1]:,}, more than {TABLE_LEN_MAX:,} values",
+                f"rescaled values can reach {reach[0]:,} to {reach[1]:,}, but a lookup table holds "
+                f"at most {TABLE_LEN_MAX:,} values",
                 "use int8 activations, or a larger output scale",
                 code="MX1704",
             )
@@ -137,7 +138,12 @@ class _TableBuilder:
         have = self.q[number]
         self.q[number] = min(have[0], reach[0]), max(have[1], reach[1])
         if self.q[number][1] - self.q[number][0] >= TABLE_LEN_MAX:
-            raise node_error(where, f"q can reach {reach[0]:,} to {reach[1]:,}", code="MX1704")
+            raise node_error(
+                where,
+                f"rescaled values can reach {reach[0]:,} to {reach[1]:,}, which makes the shared "
+                "lookup table too large",
+                code="MX1704",
+            )
         return number
 
     def build(self) -> tuple[Table, ...]:
@@ -154,7 +160,7 @@ class _TableBuilder:
 def lower(
     flow: Flow, options: Options, *, multiplier_bits: int | None = MULTIPLIER_BITS
 ) -> Lowered:
-    """Converts a calibrated flow to a proof model.
+    """Converts a calibrated network to an integer model that can be proved.
 
     If `multiplier_bits` is None, multipliers are chosen to match the rounding of ONNX's quantised
     operators wherever possible (`rounding.fit`).
@@ -214,7 +220,7 @@ def _lower_step(
         reach = _q_range(op, ranges, None)
         return _with_table(op, tables.get_or_add(step.fns, unit, reach, step.where)), None, 0
     unit = leading_scale(step.fns) or step.fine_step
-    assert unit is not None, "BUG: a step without a unit after calibration"
+    assert unit is not None, "BUG: step has no scale after calibration"
     free = leading_scale(step.fns) is None
     if isinstance(step.part, AddPart):
         return (
@@ -320,11 +326,11 @@ def _weights(
     """Returns integer weights and their scales, quantising floating-point weights."""
     if weights.scale is not None:
         if weights.scale.size > 1 and weights.axis != axis:
-            raise node_error(where, "scales of weights along an axis that is summed over")
+            raise node_error(where, "per-channel weight scales must be along the output axis")
         values = weights.values.astype(np.int64)
         if values.size and (int(values.min()) < VALUE_MIN or int(values.max()) > VALUE_MAX):
             raise node_error(
-                where, "a weight without its zero point is beyond int16", code="MX1704"
+                where, "a weight exceeds int16 after subtracting its zero point", code="MX1704"
             )
         return values.astype(np.int16), weights.scale
     top = 2 ** (options.weight_bits - 1) - 1
@@ -333,7 +339,9 @@ def _weights(
     peaks: NDArray[np.float64] = np.abs(real).max(axis=others if options.per_channel else None)
     peaks = np.where(peaks > 0, peaks, np.float64(top)).reshape(-1)
     if float(peaks.max()) / top > GRID_MAX:
-        raise node_error(where, f"weights reach ±{float(peaks.max()):.3g}", code="MX1704")
+        raise node_error(
+            where, f"weights of ±{float(peaks.max()):.3g} are too large to quantise", code="MX1704"
+        )
     scales = np.maximum(peaks / top, GRID_MIN).astype(np.float32).astype(np.float64)
     shape = [1] * real.ndim
     shape[axis] = scales.size
@@ -355,7 +363,7 @@ def _bias(
         with np.errstate(all="ignore"):
             ints = np.where(real == 0, 0.0, np.rint(real / np.asarray(sums)))
     if not float(np.abs(ints).max()) <= BIAS_MAX:
-        raise node_error(step.where, "a bias is beyond 2^53 units of its sum", code="MX1704")
+        raise node_error(step.where, "a quantised bias exceeds 2^53", code="MX1704")
     return tuple(int(value) for value in ints)
 
 
@@ -385,9 +393,11 @@ def _lower_add(
             break
     if best is None:
         raise node_error(
-            step.where, f"adds tensors of scales {scales[0]:.3g} and {scales[1]:.3g}",
-            "scales that far apart have no common multiplier", code="MX1704",
-        )  # fmt: skip
+            step.where,
+            f"cannot add tensors with scales {scales[0]:.3g} and {scales[1]:.3g}",
+            "quantise both tensors with similar scales",
+            code="MX1704",
+        )
     table = tables.get_or_add(step.fns, unit, _q_range(best, ranges, None), step.where)
     return replace(best, requant=replace(best.requant, table=table))
 

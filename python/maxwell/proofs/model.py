@@ -170,7 +170,9 @@ class ProofModel:
         for index, (op, weights) in enumerate(zip(self.ops, self.weights, strict=True)):
             for read in input_tensors(op):
                 if not 0 <= read <= index:
-                    raise ProofError(f"operation {index}: no tensor {read} yet", code="MX1703")
+                    raise ProofError(
+                        f"operation {index}: tensor {read} is not yet defined", code="MX1703"
+                    )
             try:
                 shapes.append(_output_shape(op, shapes, weights))
             except ValueError as error:
@@ -226,7 +228,7 @@ class ProofModel:
             return _from_json(cls, text, weight_bytes)
         except (ValueError, KeyError, TypeError, RecursionError) as error:
             raise ProofError(
-                f"not a proof model: {type(error).__name__}: {error}", code="MX1703"
+                f"invalid proof model: {type(error).__name__}: {error}", code="MX1703"
             ) from error
 
     def architecture(self) -> bytes:
@@ -257,9 +259,9 @@ def op_macs(model: ProofModel, index: int) -> int:
     op, weights = model.ops[index], model.weights[index]
     if weights is None:
         return 0
-    cells = prod(model.shapes()[index + 1])
+    elements = prod(model.shapes()[index + 1])
     channels = weights.shape[1] if isinstance(op, Dense) else weights.shape[0]
-    return cells * (weights.size // channels)
+    return elements * (weights.size // channels)
 
 
 def _output_shape(op: Op, shapes: list[Shape], weights: NDArray[np.int16] | None) -> Shape:
@@ -268,18 +270,23 @@ def _output_shape(op: Op, shapes: list[Shape], weights: NDArray[np.int16] | None
         k = prod(shape[op.row_axes :])
         if not 0 <= op.row_axes < len(shape) or weights is None or weights.shape != (k, op.n):
             have = None if weights is None else weights.shape
-            raise ValueError(f"weights {have} do not fit {shape} with {op.row_axes} row axes")
+            raise ValueError(
+                f"weight shape {have} does not match input shape {shape} with {op.row_axes} row "
+                "axes"
+            )
         return (*shape[: op.row_axes], op.n)
     if isinstance(op, Conv2d):
         if len(shape) != 3 or weights is None or weights.shape != (op.o, shape[0], *op.kernel):
             have = None if weights is None else weights.shape
-            raise ValueError(f"weights {have} and kernel {op.kernel} do not fit {shape}")
+            raise ValueError(
+                f"weight shape {have} and kernel {op.kernel} do not match input shape {shape}"
+            )
         return (op.o, *windows(shape, op.kernel, op.strides, op.pads))
     if weights is not None:
-        raise ValueError("has no weights")
+        raise ValueError("this operation does not take weights")
     if isinstance(op, AvgPool):
         if len(shape) != 3:
-            raise ValueError(f"needs [C, H, W], got {shape}")
+            raise ValueError(f"expected input shape [C, H, W], got {shape}")
         return (shape[0], *windows(shape, op.kernel, op.strides, op.pads))
     if isinstance(op, Add) and shapes[op.other] != shape:
         raise ValueError(f"cannot add {shapes[op.other]} to {shape}")
@@ -352,9 +359,9 @@ def _from_json(cls: type[ProofModel], text: str, weight_bytes: bytes) -> ProofMo
     top = _fields(json.loads(text), {"format", "input", "tables", "ops"})
     if top["format"] != FORMAT:
         raise ValueError(f"format {top['format']!r}, expected {FORMAT!r}")
-    given = _fields(top["input"], {"shape", "lo", "hi"})
+    input_fields = _fields(top["input"], {"shape", "lo", "hi"})
     flat = np.frombuffer(weight_bytes, "<i2")
-    shapes: list[Shape] = [_ints(given["shape"])]
+    shapes: list[Shape] = [_ints(input_fields["shape"])]
     tables = [_fields(entry, {"q_lo", "values"}) for entry in _list(top["tables"])]
     ops: list[Op] = []
     blocks: list[NDArray[np.int16] | None] = []
@@ -365,17 +372,17 @@ def _from_json(cls: type[ProofModel], text: str, weight_bytes: bytes) -> ProofMo
         if isinstance(op, Dense | Conv2d):
             size = _weight_shape(op, shapes)
             if weight_offset != offset or offset + prod(size) > flat.size:
-                raise ValueError(f"weights of operation {len(ops)} are not where it says")
+                raise ValueError(f"invalid weight offset or size in operation {len(ops)}")
             block = flat[offset : offset + prod(size)].reshape(size)
             offset += prod(size)
         shapes.append(_output_shape(op, shapes, block))
         ops.append(op)
         blocks.append(block)
     if offset != flat.size:
-        raise ValueError(f"{flat.size - offset} weights are left over")
+        raise ValueError(f"{flat.size - offset} weights are unused")
     return cls(
         shapes[0],
-        (_int(given["lo"]), _int(given["hi"])),
+        (_int(input_fields["lo"]), _int(input_fields["hi"])),
         tuple(Table(_int(entry["q_lo"]), _ints(entry["values"])) for entry in tables),
         tuple(ops),
         tuple(blocks),
@@ -384,7 +391,7 @@ def _from_json(cls: type[ProofModel], text: str, weight_bytes: bytes) -> ProofMo
 
 def _weight_shape(op: Dense | Conv2d, shapes: list[Shape]) -> Shape:
     if not 0 <= op.input < len(shapes):
-        raise ValueError(f"no tensor {op.input} yet")
+        raise ValueError(f"tensor {op.input} is not yet defined")
     shape = shapes[op.input]
     if isinstance(op, Dense):
         return prod(shape[op.row_axes :]), op.n
@@ -410,7 +417,7 @@ def _has_op(entry: object) -> bool:
 def _op_from_json(entry: object) -> tuple[Op, int]:
     kind = cast("dict[str, object]", entry)["op"] if _has_op(entry) else None
     if not isinstance(kind, str) or kind not in _KEYS:
-        raise ValueError(f"no operation {kind!r}")
+        raise ValueError(f"unknown operation {kind!r}")
     op_fields = _fields(entry, _KEYS[kind])
     requant = Requant(
         _ints(op_fields["multipliers"]), _int(op_fields["shift"]), _int(op_fields["table"])

@@ -31,13 +31,14 @@ CODES: Final = {
 
 
 HINTS: Final = {
-    "MX1706": "do not use its output; ask for the proof again",
-    "MX1716": "nothing is left to make new randomness with; register the model again with --zk",
+    "MX1706": "do not trust the output; request a new proof",
+    "MX1716": "register the model again with --zk; its commitment has no openings left for a "
+    "refresh",
 }
 
 
 class HiddenProof(NamedTuple):
-    """A proof that hides its input, as the native module returns it."""
+    """The native prover's result for a proof that hides its input."""
 
     proof: bytes
     output: bytes
@@ -69,7 +70,7 @@ def register(
     Args:
         model: Model to register.
         seed: 32 fresh secret bytes for a hiding commitment, or None.
-        openings: Number of openings allowed for a hiding commitment.
+        openings: How many proofs and refreshes a commitment to secret weights allows.
         opened: Number of openings already used with this seed.
         security: Security level, 100 or 128 bits.
 
@@ -133,7 +134,7 @@ def prove(
 ) -> tuple[NDArray[np.int16], bytes]:
     """Runs a model on an integer input and proves the result.
 
-    For a hiding model, the caller must record the opening before this call.
+    For a model with secret weights, call `Openings.spend` first to record the commitment's use.
 
     Args:
         model: Result of `register`.

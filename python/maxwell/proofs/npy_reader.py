@@ -38,14 +38,14 @@ def load_array(path: Path, *, bytes_max: int = ARRAY_BYTES_MAX) -> NDArray[np.ge
     """
     try:
         if path.exists() and not path.is_file():
-            raise ValueError("it is no regular file")
+            raise ValueError("not a regular file")
         with path.open("rb") as file:
             return _load(file, path.stat().st_size, bytes_max)
     except (OSError, ValueError, EOFError, MemoryError, OverflowError) as error:
         raise ProofError(
-            f"cannot read {path}: {error}",
+            f"failed to read {path}: {error}",
             code="MX1705",
-            hint='save it with numpy.save("x.npy", x)',
+            hint='save the array with numpy.save("x.npy", x)',
         ) from error
 
 
@@ -68,9 +68,9 @@ def load_npz_array(
         NotImplementedError, zipfile.BadZipFile, zlib.error,
     ) as error:  # fmt: skip
         raise ProofError(
-            f"cannot read {name!r} of {path}: {error}",
+            f"failed to read array {name!r} from {path}: {error}",
             code="MX1705",
-            hint="name an array of an .npz file, or leave `array` out for an .npy file",
+            hint="set `array` to an array in the .npz file, or omit it for an .npy file",
         ) from error
 
 
@@ -87,25 +87,27 @@ def _load(file: _Readable, file_bytes: int, bytes_max: int) -> NDArray[np.generi
         (2, 0): npy.read_array_header_2_0,
     }
     if version not in readers:
-        raise ValueError(f"version {version} of the format")
+        raise ValueError(f"unsupported .npy format version {version}")
     # numpy limits the header length.
     shape, fortran_order, dtype = cast(
         "tuple[tuple[int, ...], bool, np.dtype[Any]]", readers[version](stream)
     )
     if dtype.kind not in _KINDS or dtype.subdtype is not None:
-        raise ValueError(f"cells of type {dtype}: numbers are inputs")
+        raise ValueError(f"invalid element type {dtype}: expected booleans, integers or floats")
     if any(type(size) is not int or size < 0 for size in shape):
-        raise ValueError(f"a shape of {shape}")
+        raise ValueError(f"invalid shape {shape}")
     size = prod(shape) * dtype.itemsize
     if size > bytes_max:
-        raise ValueError(f"{size:,} bytes of cells, more than {bytes_max:,}")
+        raise ValueError(f"array is too large: {size:,} bytes (maximum {bytes_max:,})")
     if counted.count + size != file_bytes:
-        raise ValueError(f"{file_bytes:,} bytes, where its header says {counted.count + size:,}")
+        raise ValueError(
+            f"file has {file_bytes:,} bytes, but its header declares {counted.count + size:,}"
+        )
     data = bytearray()
     while len(data) < size:
         part = file.read(min(1 << 20, size - len(data)))
         if not part:
-            raise EOFError(f"it ends after {len(data):,} of {size:,} bytes of cells")
+            raise EOFError(f"array data is truncated after {len(data):,} of {size:,} bytes")
         data += part
     elements = np.frombuffer(data, dtype)
     return elements.reshape(shape[::-1]).T if fortran_order else elements.reshape(shape)

@@ -31,7 +31,7 @@ def float_attribute(node: Node, key: str, default: float) -> float:
     if not isinstance(value, int | float):
         raise node_error(node.label, f"the attribute {key!r} must be a number", code="MX1703")
     if isnan(value) or (isfinite(default) and not isfinite(value)):
-        raise node_error(node.label, f"{key} = {value}", code="MX1703")
+        raise node_error(node.label, f"invalid attribute {key} = {value}", code="MX1703")
     return float(value)
 
 
@@ -39,7 +39,7 @@ def string_attribute(node: Node, key: str, default: str) -> str:
     """Returns a string attribute, or its default."""
     value = node.attributes.get(key, default)
     if not isinstance(value, str):
-        raise node_error(node.label, f"the attribute {key!r} must be a text", code="MX1703")
+        raise node_error(node.label, f"the attribute {key!r} must be a string", code="MX1703")
     return value
 
 
@@ -55,18 +55,20 @@ def strides_and_pads(node: Node, image: Shape, kernel: Pair) -> tuple[Pair, Quad
     """Returns strides (default 1) and pads (default 0), resolving `auto_pad`."""
     if ints_attribute(node, "dilations", (1, 1)) != (1, 1):
         raise node_error(
-            node.label, f"dilations = {node.attributes['dilations']}", "only 1 is proved"
+            node.label,
+            f"dilations = {node.attributes['dilations']} is not supported",
+            "use a dilation of 1",
         )
     strides = cast("Pair", ints_attribute(node, "strides", (1, 1)))
     if min(strides) < 1:
-        raise node_error(node.label, f"strides = {strides}", code="MX1703")
+        raise node_error(node.label, f"invalid attribute strides = {strides}", code="MX1703")
     mode = string_attribute(node, "auto_pad", "NOTSET")
     if mode == "NOTSET":
         return strides, cast("Quad", ints_attribute(node, "pads", (0, 0, 0, 0)))
     if mode == "VALID":
         return strides, (0, 0, 0, 0)
     if mode not in ("SAME_UPPER", "SAME_LOWER"):
-        raise node_error(node.label, f"auto_pad = {mode!r}", code="MX1703")
+        raise node_error(node.label, f"invalid attribute auto_pad = {mode!r}", code="MX1703")
     before: list[int] = []
     after: list[int] = []
     for size, k, stride in zip(image[1:], kernel, strides, strict=True):
@@ -92,7 +94,9 @@ def pad_kernel(
         return values, pads
     size = kh + above + below, kw + before + after
     if max(size) > KERNEL_MAX or prod(values.shape[:2]) * prod(size) > WEIGHTS_MAX:
-        raise node_error(node.label, f"pads {pads} make a kernel of {size[0]}×{size[1]}")
+        raise node_error(
+            node.label, f"pads {pads} require a {size[0]}×{size[1]} kernel, which is too large"
+        )
     wide = np.pad(values, ((0, 0), (0, 0), (above, below), (before, after)))
     return wide, (top + above, left + before, bottom + below, right + after)
 

@@ -115,16 +115,16 @@ def read_bytes(path: Path) -> bytes:
             raise ProofError(f"not a file: {path}", code="MX1701")
         if size > FILE_BYTES_MAX:
             raise ProofError(
-                f"{path}: {size:,} bytes, more than {FILE_BYTES_MAX:,}",
+                f"{path} is too large: {size:,} bytes (maximum {FILE_BYTES_MAX:,})",
                 code="MX1701",
                 hint="split the model, or quantise its weights to int8 in the file",
             )
         return path.read_bytes()
     except OSError as error:
         raise ProofError(
-            f"cannot read {path}: {error.strerror or error}",
+            f"failed to read {path}: {error.strerror or error}",
             code="MX1701",
-            hint="name an .onnx file that exists",
+            hint="pass the path of a readable .onnx file",
         ) from error
 
 
@@ -136,12 +136,16 @@ def parse_onnx(data: bytes, *, name: str = "model") -> OnnxGraph:
     # Exception types vary between protobuf implementations; report all as invalid input.
     except Exception as error:
         raise ProofError(
-            f"{name}: not an ONNX file, or one that was cut short: {error}",
+            f"{name}: invalid or truncated ONNX file: {error}",
             code="MX1701",
-            hint="export the model again; `onnx.checker` says more about a damaged one",
+            hint="export the model again, or inspect the file with `onnx.checker`",
         ) from error
     if not model.HasField("graph") or not model.graph.node:
-        raise ProofError(f"{name}: no graph in the file", code="MX1701", hint="is it ONNX?")
+        raise ProofError(
+            f"{name}: file contains no graph",
+            code="MX1701",
+            hint="check that the file is an ONNX model",
+        )
     _reject_unsupported(model, name)
     return _graph(model.graph, _opset(model, name), name)
 
@@ -151,7 +155,8 @@ def _opset(model: ModelProto, name: str) -> int:
     versions = [entry.version for entry in model.opset_import if entry.domain in ("", "ai.onnx")]
     if len(versions) != 1 or not OPSET_MIN <= versions[0] <= OPSET_MAX:
         raise ProofError(
-            f"{name}: operator set {versions or 'missing'}, known are {OPSET_MIN} to {OPSET_MAX}",
+            f"{name}: invalid operator set ({versions or 'missing'}): expected one version from "
+            f"{OPSET_MIN} to {OPSET_MAX}",
             code="MX1703",
             hint="export with opset 13 or later",
         )
@@ -162,21 +167,23 @@ def _reject_unsupported(model: ModelProto, name: str) -> None:
     """Rejects local functions, sparse initializers and graphs with too many nodes."""
     if model.functions:
         raise ProofError(
-            f"{name}: the file defines functions of its own: {model.functions[0].name!r}",
+            f"{name}: local functions are not supported: {model.functions[0].name!r}",
             code="MX1702",
-            hint="inline them with onnx.inliner before importing",
+            hint="inline the functions with `onnx.inliner` before importing",
         )
     graph = model.graph
     if graph.sparse_initializer:
         raise ProofError(f"{name}: sparse initializers are not supported", code="MX1702")
     if len(graph.node) > NODES_MAX:
-        raise ProofError(f"{name}: {len(graph.node)} nodes, at most {NODES_MAX}", code="MX1703")
+        raise ProofError(
+            f"{name}: graph has {len(graph.node)} nodes (maximum {NODES_MAX})", code="MX1703"
+        )
 
 
 def _graph(graph: GraphProto, opset: int, name: str) -> OnnxGraph:
     constants = {tensor.name: _tensor(tensor, "initializer") for tensor in graph.initializer}
     if len(constants) != len(graph.initializer):
-        raise ProofError(f"{name}: two initializers bear one name", code="MX1703")
+        raise ProofError(f"{name}: duplicate initializer name", code="MX1703")
     nodes: list[Node] = []
     for index, proto in enumerate(graph.node):
         node = _node(proto, index)
@@ -187,9 +194,10 @@ def _graph(graph: GraphProto, opset: int, name: str) -> OnnxGraph:
     inputs = [_port(entry) for entry in graph.input if entry.name not in constants]
     if len(inputs) != 1 or len(graph.output) != 1:
         raise ProofError(
-            f"{name}: {len(inputs)} inputs and {len(graph.output)} outputs, one of each is proved",
+            f"{name}: graph has {len(inputs)} inputs and {len(graph.output)} outputs, expected one "
+            "of each",
             code="MX1703",
-            hint="cut the model so that it has one input and one output",
+            hint="export the model with one input and one output",
         )
     _check_order(nodes, constants, inputs[0].name, graph.output[0].name, name)
     return OnnxGraph(name, opset, tuple(nodes), constants, inputs[0], _port(graph.output[0]))
@@ -201,21 +209,21 @@ def _check_order(
     """Checks that every tensor is defined once and before use, which rules out cycles."""
     defined = {source, *constants}
     if source in constants:
-        raise ProofError(f"{name}: the input {source!r} is a constant too", code="MX1703")
+        raise ProofError(f"{name}: input {source!r} is also defined as a constant", code="MX1703")
     for node in nodes:
         for used in node.inputs:
             if used and used not in defined:
                 raise ProofError(
-                    f"{node.label}: its input {used!r} is not made by any earlier node",
+                    f"{node.label}: input {used!r} is not produced by any earlier node",
                     code="MX1703",
-                    hint="the graph has a cycle or is not in topological order",
+                    hint="sort the graph topologically and remove any cycle",
                 )
         for output in filter(None, node.outputs):
             if output in defined:
-                raise ProofError(f"{node.label}: {output!r} is made twice", code="MX1703")
+                raise ProofError(f"{node.label}: tensor {output!r} is defined twice", code="MX1703")
             defined.add(output)
     if sink not in defined:
-        raise ProofError(f"{name}: no node makes the output {sink!r}", code="MX1703")
+        raise ProofError(f"{name}: no node produces the output {sink!r}", code="MX1703")
 
 
 def _node(proto: NodeProto, index: int) -> Node:
@@ -224,15 +232,15 @@ def _node(proto: NodeProto, index: int) -> Node:
     node = Node(proto.op_type, name, tuple(proto.input), outputs)
     if proto.domain not in ("", "ai.onnx"):
         raise ProofError(
-            f"{node.label}: operator of the domain {proto.domain!r} is not supported",
+            f"{node.label}: unsupported operator domain {proto.domain!r}",
             code="MX1702",
-            hint="only ONNX's own operators can be proved",
+            hint="use only standard ONNX operators",
         )
     if not outputs or not outputs[0]:
-        raise ProofError(f"{node.label}: makes no output", code="MX1703")
+        raise ProofError(f"{node.label}: missing output", code="MX1703")
     attributes = {entry.name: _attribute(entry, node) for entry in proto.attribute}
     if len(attributes) != len(proto.attribute):
-        raise ProofError(f"{node.label}: an attribute is given twice", code="MX1703")
+        raise ProofError(f"{node.label}: duplicate attribute", code="MX1703")
     return Node(node.op, name, node.inputs, outputs, attributes)
 
 
@@ -252,9 +260,9 @@ def _attribute(proto: AttributeProto, node: Node) -> object:
     if kind == proto.INTS:
         return tuple(int(value) for value in proto.ints)
     raise ProofError(
-        f"{node.label}: the attribute {proto.name!r} is of a kind that is not supported",
+        f"{node.label}: attribute {proto.name!r} has an unsupported type",
         code="MX1702",
-        hint="control flow (If, Loop, Scan) cannot be proved",
+        hint="remove control flow (If, Loop, Scan) from the model",
     )
 
 
@@ -267,7 +275,7 @@ def _constant(node: Node) -> NDArray[np.generic]:
             return np.asarray(value, np.float32)
         if key in ("value_int", "value_ints"):
             return np.asarray(value, np.int64)
-    raise ProofError(f"{node.label}: a constant without numbers", code="MX1702")
+    raise ProofError(f"{node.label}: constant has no numeric value", code="MX1702")
 
 
 def _port(info: ValueInfoProto) -> Port:
@@ -277,7 +285,7 @@ def _port(info: ValueInfoProto) -> Port:
         raise ProofError(
             f"{info.name!r}: element type {kind.elem_type} is not supported",
             code="MX1702",
-            hint="float32, int8, uint8, int16 and uint16 are",
+            hint="use float32, int8, uint8, int16 or uint16",
         )
     dims = kind.shape.dim
     sizes = tuple(int(dim.dim_value) if dim.HasField("dim_value") else None for dim in dims)
@@ -290,8 +298,8 @@ def _check_shape(shape: tuple[int, ...], what: str) -> int:
     elements = prod(shape)
     if len(shape) > DIMS_MAX or any(size < 0 for size in shape) or elements > ELEMENTS_MAX:
         raise ProofError(
-            f"{what}: shape {_format_shape(shape)} is beyond {DIMS_MAX} axes or "
-            f"{ELEMENTS_MAX:,} cells",
+            f"{what}: invalid shape {_format_shape(shape)}: expected non-negative sizes, at most "
+            f"{DIMS_MAX} axes and at most {ELEMENTS_MAX:,} elements",
             code="MX1703",
         )
     return elements
@@ -307,16 +315,16 @@ def _tensor(proto: TensorProto, what: str) -> NDArray[np.generic]:
     if proto.data_location == proto.EXTERNAL or proto.external_data:
         where = next((e.value for e in proto.external_data if e.key == "location"), "elsewhere")
         raise ProofError(
-            f"{label}: its data is in another file: {where!r}",
+            f"{label}: external data is not supported: {where!r}",
             code="MX1709",
-            hint="save the model with its weights inside: onnx.save(m, path)",
+            hint="embed the weights in the model file with `onnx.save(m, path)`",
         )
     dtype = _DTYPES.get(proto.data_type)
     if dtype is None:
         raise ProofError(
             f"{label}: element type {proto.data_type} is not supported",
             code="MX1702",
-            hint="float32, double, int8, uint8, int16, uint16, int32 and int64 are",
+            hint="use float32, double, int8, uint8, int16, uint16, int32 or int64",
         )
     shape = tuple(int(size) for size in proto.dims)
     elements = _check_shape(shape, label)
@@ -328,13 +336,13 @@ def _tensor(proto: TensorProto, what: str) -> NDArray[np.generic]:
     else:
         values = _typed_values(proto)
         if len(values) != elements:
-            raise _wrong_size(label, shape, f"{len(values):,} cells")
+            raise _wrong_size(label, shape, f"{len(values):,} elements")
         # Avoid an intermediate Python list, which would take 32 bytes per element.
         flat = np.fromiter(values, np.float64 if dtype.kind == "f" else np.int64, elements)
         if dtype.kind != "f" and elements:
             limits = np.iinfo(dtype.name)
             if int(flat.min()) < limits.min or int(flat.max()) > limits.max:
-                raise ProofError(f"{label}: a cell is beyond its type {dtype}", code="MX1703")
+                raise ProofError(f"{label}: an element is out of range for {dtype}", code="MX1703")
         flat = flat.astype(dtype)
     return flat.reshape(shape)
 
@@ -349,7 +357,8 @@ def _typed_values(proto: TensorProto) -> Sequence[int] | Sequence[float]:
 
 def _wrong_size(label: str, shape: tuple[int, ...], have: str) -> ProofError:
     return ProofError(
-        f"{label}: names {_format_shape(shape) or 'one'} cells, and the file holds {have}",
+        f"{label}: declared shape is {_format_shape(shape) or 'scalar'}, but the file contains "
+        f"{have}",
         code="MX1703",
-        hint="the file is damaged or made to mislead",
+        hint="export the model again; the file is corrupt or has been tampered with",
     )

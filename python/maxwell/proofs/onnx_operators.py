@@ -54,10 +54,14 @@ def build(graph: OnnxGraph) -> Flow:
 
 def _gemm(b: Builder, node: Node) -> None:
     if int_attribute(node, "transA", 0):
-        raise node_error(node.label, "transA = 1", "only the second factor may be transposed")
+        raise node_error(
+            node.label, "transA = 1 is not supported", "transpose only the second operand"
+        )
     ref, weights = b.ref(node, 0), b.constant(node, 1)
     if weights is None or len(ref.shape) != 1:
-        raise node_error(node.label, f"input of shape {ref.shape}, expected [N, K]", code="MX1703")
+        raise node_error(
+            node.label, f"invalid input shape {ref.shape}: expected [N, K]", code="MX1703"
+        )
     if int_attribute(node, "transB", 0) and weights.values.ndim == 2:
         weights = weights.transposed()
     bias = b.constant(node, 2)
@@ -76,19 +80,21 @@ def _gemm(b: Builder, node: Node) -> None:
 def _matmul(b: Builder, node: Node) -> None:
     if len(node.inputs) == 2 and node.inputs[0] in b.refs and node.inputs[1] in b.refs:
         raise node_error(
-            node.label, "a product of two activations", "one factor must be a constant"
+            node.label,
+            "a product of two activations is not supported",
+            "make the second operand a constant",
         )
     weights = b.constant(node, 1)
     assert weights is not None or len(node.inputs) < 2
     if weights is None:
-        raise node_error(node.label, "has no second factor", code="MX1703")
+        raise node_error(node.label, "missing second operand", code="MX1703")
     b.bind(node, b.dense(node, b.ref(node, 0), weights, None))
 
 
 def _conv(b: Builder, node: Node) -> None:
     weights, bias = b.constant(node, 1), b.constant(node, 2)
     if weights is None:
-        raise node_error(node.label, "has no weights", code="MX1703")
+        raise node_error(node.label, "missing weights", code="MX1703")
     if bias is not None:
         bias = per_channel_bias(node, bias, weights.values.shape[:1])
     b.bind(node, b.conv(node, b.ref(node, 0), weights, bias))
@@ -96,7 +102,7 @@ def _conv(b: Builder, node: Node) -> None:
 
 def _add(b: Builder, node: Node) -> None:
     if len(node.inputs) != 2:
-        raise node_error(node.label, f"{len(node.inputs)} inputs", code="MX1703")
+        raise node_error(node.label, f"expected 2 inputs, got {len(node.inputs)}", code="MX1703")
     constant = [name for name in node.inputs if name in b.constants]
     if constant:
         index = 1 - node.inputs.index(constant[0])
@@ -106,9 +112,10 @@ def _add(b: Builder, node: Node) -> None:
     shapes = [b.flow.shape_of(ref.tensor) for ref in refs]
     if refs[0].shape != refs[1].shape or shapes[0] != shapes[1]:
         raise node_error(
-            node.label, f"adds {refs[1].shape} to {refs[0].shape}",
-            "tensors of one shape are added; broadcasting is not proved",
-        )  # fmt: skip
+            node.label,
+            f"cannot add shape {refs[1].shape} to {refs[0].shape}",
+            "add tensors of the same shape; broadcasting is not supported",
+        )
     reads = refs[0].tensor, refs[1].tensor
     output = b.flow.add(Step(AddPart(), node.label, reads, shapes[0]))
     b.bind(node, TensorRef(output.tensor, refs[0].shape))
@@ -119,9 +126,11 @@ def _add_constant(b: Builder, node: Node, ref: TensorRef, constant: Weights) -> 
     step = b.flow.steps[ref.tensor - 1] if ref.tensor else None
     if step is None or not ref.sole or step.fns or not isinstance(step.part, DensePart | ConvPart):
         raise node_error(
-            node.label, "adds a constant to something else than a fresh product",
-            "make it the bias of the Gemm or Conv before it",
-        )  # fmt: skip
+            node.label,
+            "a constant can only be added directly to a Gemm, MatMul or Conv result that has no "
+            "other use",
+            "fold the constant into the bias of the preceding Gemm or Conv",
+        )
     axis = 0 if isinstance(step.part, ConvPart) else -1
     bias = per_channel_bias(node, constant, ref.shape, step.shape, axis)
     if step.bias is None:
@@ -144,7 +153,9 @@ def _clip(b: Builder, node: Node) -> None:
     # ONNX applies the maximum last, so every value becomes `hi` if `lo > hi`.
     lo = min(lo, hi)
     if lo > FLOAT_MAX or hi < -FLOAT_MAX:
-        raise node_error(node.label, f"clips to {lo} … {hi}: nothing finite is left", code="MX1703")
+        raise node_error(
+            node.label, f"clip range {lo} to {hi} contains no finite value", code="MX1703"
+        )
     _clamp(b, node, lo, hi)
 
 
@@ -157,9 +168,10 @@ def _clamp(b: Builder, node: Node, lo: float, hi: float) -> None:
     grid = b.flow.known_grid(ref.tensor)
     if grid is None:
         raise node_error(
-            node.label, "reads stored integers whose scale is not known yet",
-            "put a DequantizeLinear before it",
-        )  # fmt: skip
+            node.label,
+            "the scale of the quantised input is unknown",
+            "insert a DequantizeLinear before this node",
+        )
     real = Clamp((lo - grid.zero) * grid.scale, (hi - grid.zero) * grid.scale)
     b.append_elementwise(node, ref, real, FakeQuantise(grid))
 
@@ -169,7 +181,7 @@ def _curve(b: Builder, node: Node) -> None:
     if name == "Gelu":
         mode = string_attribute(node, "approximate", "none")
         if mode not in ("none", "tanh"):
-            raise node_error(node.label, f"approximate = {mode!r}", code="MX1703")
+            raise node_error(node.label, f"invalid attribute approximate = {mode!r}", code="MX1703")
         name = "Gelu" if mode == "none" else "Gelu(tanh)"
     b.append_elementwise(node, b.ref(node, 0), SmoothActivation(name))
 
@@ -190,7 +202,7 @@ def _flatten(b: Builder, node: Node) -> None:
 def _reshape(b: Builder, node: Node) -> None:
     ref, target = b.ref(node, 0, stored=None), b.raw(node, 1)
     if target is None or target.ndim != 1 or target.dtype.kind != "i" or not target.size:
-        raise node_error(node.label, "its shape must be a constant list", code="MX1703")
+        raise node_error(node.label, "target shape must be a constant list", code="MX1703")
     copy_zero = not int_attribute(node, "allowzero", 0)
     sizes = [int(size) for size in target.tolist()]
     for index, size in enumerate(sizes):
@@ -198,16 +210,17 @@ def _reshape(b: Builder, node: Node) -> None:
             sizes[index] = ref.shape[index - 1]
     first, rest = sizes[0], sizes[1:]
     batch = b.flow.file_batch
-    cells = prod(ref.shape)
+    elements = prod(ref.shape)
     if -1 in rest and rest.count(-1) == 1 and first != -1:
         known = prod(size for size in rest if size != -1)
-        rest = [cells // max(1, known) if size == -1 else size for size in rest]
+        rest = [elements // max(1, known) if size == -1 else size for size in rest]
     keeps_batch = first == -1 or (first == 0 and copy_zero) or first == batch
-    if not keeps_batch or any(size < 1 for size in rest) or prod(rest) != cells or not rest:
+    if not keeps_batch or any(size < 1 for size in rest) or prod(rest) != elements or not rest:
         raise node_error(
-            node.label, f"reshapes [N, {_format_shape(ref.shape)}] to {[int(s) for s in target]}",
-            "the first axis, the batch, must stay as it is",
-        )  # fmt: skip
+            node.label,
+            f"cannot reshape [N, {_format_shape(ref.shape)}] to {[int(s) for s in target]}",
+            "leave the first (batch) axis unchanged",
+        )
     b.bind(node, replace(ref, shape=tuple(rest)))
 
 
@@ -230,13 +243,16 @@ def _pool(b: Builder, node: Node) -> None:
             )
         ):
             raise node_error(
-                node.label, "ceil_mode = 1", "windows that reach outside are not proved"
+                node.label,
+                "ceil_mode = 1 is not supported when a window extends past the input",
+                "use ceil_mode = 0",
             )
         if any(pads) and not int_attribute(node, "count_include_pad", 0):
             raise node_error(
-                node.label, f"pads {pads} with count_include_pad = 0",
-                "set count_include_pad = 1: every window then has one divisor",
-            )  # fmt: skip
+                node.label,
+                f"pads {pads} with count_include_pad = 0 are not supported",
+                "set count_include_pad = 1 so that all windows have the same divisor",
+            )
     shape = (image[0], *window_count(node, image, kernel, strides, pads))
     part = PoolPart(kernel, strides, pads)
     b.bind(node, b.flow.add(Step(part, node.label, (ref.tensor,), shape)))

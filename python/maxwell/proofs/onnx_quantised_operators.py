@@ -26,12 +26,12 @@ if TYPE_CHECKING:
 
 
 def _grid(b: Builder, node: Node, scale_index: int) -> Grid:
-    """Builds a quantisation grid from a node's scale and zero-point inputs."""
+    """Reads quantisation parameters from an ONNX node's scale and zero-point inputs."""
     scale, zero = b.raw(node, scale_index), _zero_point(b, node, scale_index + 1)
     if scale is None or scale.dtype.kind != "f":
-        raise node_error(node.label, "has no scale", code="MX1703")
+        raise node_error(node.label, "missing floating-point scale", code="MX1703")
     if zero.size != 1:
-        raise node_error(node.label, f"{zero.size} zero points for an activation")
+        raise node_error(node.label, f"activation has {zero.size} zero points, expected 1")
     return grid_of(zero.dtype, scale, int(zero.reshape(-1)[0]), node.label)
 
 
@@ -43,12 +43,16 @@ def _zero_point(b: Builder, node: Node, index: int) -> NDArray[np.generic]:
     zero, output_dtype = b.raw(node, index), int_attribute(node, "output_dtype", 0)
     dtype = element_type(output_dtype) if output_dtype else None
     if output_dtype and (dtype is None or dtype.kind not in "iu"):
-        raise node_error(node.label, f"output_dtype = {output_dtype}", "use int8 or int16")
+        raise node_error(
+            node.label, f"output_dtype = {output_dtype} is not supported", "use int8 or int16"
+        )
     if zero is None:
         return np.zeros(1, np.uint8 if dtype is None else dtype)
     if dtype is not None and zero.dtype != dtype:
         raise node_error(
-            node.label, f"output_dtype is {dtype}, its zero point {zero.dtype}", code="MX1703"
+            node.label,
+            f"output_dtype is {dtype}, but the zero point is {zero.dtype}",
+            code="MX1703",
         )
     return zero
 
@@ -56,7 +60,11 @@ def _zero_point(b: Builder, node: Node, index: int) -> NDArray[np.generic]:
 def quantize(b: Builder, node: Node) -> None:
     """Converts a QuantizeLinear node, folding it if its input is a constant."""
     if int_attribute(node, "block_size", 0):
-        raise node_error(node.label, "block quantisation", "per tensor, or per channel of weights")
+        raise node_error(
+            node.label,
+            "block quantisation is not supported",
+            "quantise per tensor, or per channel for weights",
+        )
     if node.inputs and node.inputs[0] in b.constants:
         b.fold(node, _quantise_constant(b, node))
         return
@@ -67,7 +75,7 @@ def _quantise_constant(b: Builder, node: Node) -> NDArray[np.generic]:
     """Quantises a constant like QuantizeLinear: in float32, rounding half to even."""
     constant, scale, zero = b.constant(node, 0), b.raw(node, 1), _zero_point(b, node, 2)
     if constant is None or scale is None or scale.dtype.kind != "f" or not _positive(scale):
-        raise node_error(node.label, "has no scale, or one that is not positive", code="MX1703")
+        raise node_error(node.label, "scale is missing or not positive", code="MX1703")
     values, axis = constant.real().astype(np.float32), int_attribute(node, "axis", 1)
     scales, zeros = (_broadcast_along(node, values, parameter, axis) for parameter in (scale, zero))
     limits = np.iinfo(zero.dtype.name)
@@ -89,14 +97,22 @@ def _broadcast_along(
     if parameter.size == 1:
         return parameter.reshape(())
     if not 0 <= axis < values.ndim or parameter.size != values.shape[axis]:
-        raise node_error(node.label, f"{parameter.size} scales for {values.shape}", code="MX1703")
+        raise node_error(
+            node.label,
+            f"{parameter.size} scales or zero points do not match shape {values.shape}",
+            code="MX1703",
+        )
     return parameter.reshape([-1 if at == axis else 1 for at in range(values.ndim)])
 
 
 def dequantize(b: Builder, node: Node) -> None:
     """Converts a DequantizeLinear node applied to a constant or a quantised activation."""
     if int_attribute(node, "block_size", 0):
-        raise node_error(node.label, "block quantisation", "per tensor, or per channel of weights")
+        raise node_error(
+            node.label,
+            "block quantisation is not supported",
+            "quantise per tensor, or per channel for weights",
+        )
     if node.inputs and node.inputs[0] in b.constants:
         b.constants[node.outputs[0]] = _quantised_constant(
             b, node, 0, int_attribute(node, "axis", 1)
@@ -110,7 +126,8 @@ def _check_grid(b: Builder, node: Node, ref: TensorRef, grid: Grid) -> None:
     if b.flow.known_grid(ref.tensor) != grid:
         raise node_error(
             node.label,
-            f"reads with scale {grid.scale:.6g} and zero point {grid.zero} what was not rounded so",
+            f"scale {grid.scale:.6g} and zero point {grid.zero} differ from those used to quantise "
+            "the input",
             code="MX1703",
         )
 
@@ -119,9 +136,9 @@ def _quantised_constant(b: Builder, node: Node, index: int, axis: int) -> Weight
     """Returns a quantised constant and its scales, with the zero point subtracted."""
     values, scale, zero = b.raw(node, index), b.raw(node, index + 1), b.raw(node, index + 2)
     if values is None or scale is None or values.dtype.kind not in "iu":
-        raise node_error(node.label, f"its input {index} must be quantised", code="MX1703")
+        raise node_error(node.label, f"input {index} must be quantised", code="MX1703")
     if not _positive(scale):
-        raise node_error(node.label, "a scale is not positive", code="MX1703")
+        raise node_error(node.label, "scales must be positive", code="MX1703")
     _broadcast_along(node, values, scale, axis)
     zeros = _broadcast_along(node, values, np.zeros(1, np.int64) if zero is None else zero, axis)
     axis += values.ndim if axis < 0 else 0
@@ -134,14 +151,14 @@ def _quantised_input(b: Builder, node: Node) -> TensorRef:
     ref = b.ref(node, 0, stored=True)
     scale, zero = b.raw(node, 1), b.raw(node, 2)
     if scale is None or scale.dtype.kind != "f":
-        raise node_error(node.label, "has no scale", code="MX1703")
+        raise node_error(node.label, "missing floating-point scale", code="MX1703")
     if zero is None:
         # An omitted zero point is 0, with the input's dtype.
         known = b.flow.known_grid(ref.tensor)
         dtype = b.graph.input.dtype if known is None else known.dtype
         zero = np.zeros(1, dtype)
     if zero.size != 1:
-        raise node_error(node.label, f"{zero.size} zero points for an activation")
+        raise node_error(node.label, f"activation has {zero.size} zero points, expected 1")
     grid = grid_of(zero.dtype, scale, int(zero.reshape(-1)[0]), node.label)
     if ref.tensor == 0 and b.flow.input_grid is None:
         b.flow.input_grid = grid
@@ -152,10 +169,12 @@ def _quantised_input(b: Builder, node: Node) -> TensorRef:
 def qlinear_matmul(b: Builder, node: Node) -> None:
     """Converts a QLinearMatMul node to a dense step followed by quantisation."""
     if len(node.inputs) != 8:
-        raise node_error(node.label, f"{len(node.inputs)} inputs, expected 8", code="MX1703")
+        raise node_error(node.label, f"expected 8 inputs, got {len(node.inputs)}", code="MX1703")
     if node.inputs[3] in b.refs:
         raise node_error(
-            node.label, "a product of two activations", "one factor must be a constant"
+            node.label,
+            "a product of two activations is not supported",
+            "make the second operand a constant",
         )
     ref = _quantised_input(b, node)
     output = b.dense(node, ref, _quantised_constant(b, node, 3, 1), None)
@@ -165,7 +184,9 @@ def qlinear_matmul(b: Builder, node: Node) -> None:
 def qlinear_conv(b: Builder, node: Node) -> None:
     """Converts a QLinearConv node to a convolution step followed by quantisation."""
     if len(node.inputs) not in (8, 9):
-        raise node_error(node.label, f"{len(node.inputs)} inputs, expected 8 or 9", code="MX1703")
+        raise node_error(
+            node.label, f"expected 8 or 9 inputs, got {len(node.inputs)}", code="MX1703"
+        )
     ref = _quantised_input(b, node)
     weights, bias = _quantised_constant(b, node, 3, 0), b.constant(node, 8)
     if bias is not None:

@@ -1,4 +1,4 @@
-"""Counters that limit how often a hiding weight commitment is opened.
+"""Counters that limit how often a commitment to secret weights is used (opened).
 
 Each proof reveals some positions of the weights' codewords. Random masking protects the weights for
 only `total` openings. An opening is therefore recorded before it happens, so a crash wastes an
@@ -23,17 +23,17 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 TOTAL_DEFAULT: Final = 16
-"""Default openings per commitment: 14 proofs, one refresh and one retry of the refresh."""
+"""Default uses of a weight commitment: 14 proofs, one refresh and one retry of the refresh."""
 
 TOTAL_MIN: Final = 3
-"""Minimum openings: one to link to the previous commitment, one to prove and one to refresh."""
+"""Minimum uses of a weight commitment: a link to its predecessor, a proof and a refresh."""
 
 TOTAL_MAX: Final = 256
-"""Maximum openings supported by the native prover."""
+"""Maximum uses of a weight commitment that the native prover supports."""
 
 
 class Openings(Protocol):
-    """Counts the uses (openings) of a commitment to secret weights, since too many leak them."""
+    """Counts the uses (openings) of a weight commitment. Too many uses would leak the weights."""
 
     @property
     def total(self) -> int:
@@ -149,19 +149,19 @@ class FileOpenings:
                 os.close(descriptor)
         except OSError as error:
             raise ProofError(
-                f"the count of openings {self.path} cannot be kept: {error.strerror or error}",
+                f"failed to access the opening counter {self.path}: {error.strerror or error}",
                 code="MX1715",
-                hint="without it no proof can be made; register the model again with --zk",
+                hint="register the model again with --zk; proving requires the counter",
             ) from error
 
 
 def _check(used: int, total: int, reserve: int) -> None:
     if used + 1 + reserve > total:
         raise ProofError(
-            f"the weights were opened {used} times of {total}"
-            + (", and the rest is kept for a refresh" if used < total else ""),
+            f"the weight commitment has used {used} of its {total} openings"
+            + ("; the rest are reserved for a refresh" if used < total else ""),
             code="MX1716",
-            hint="`maxwell model refresh DIGEST` makes new randomness under the same digest"
+            hint="run `maxwell model refresh DIGEST` to renew the commitment and keep the digest"
             if used < total
-            else "nothing is left to make new randomness with; register the model again with --zk",
+            else "register the model again with --zk; no openings are left for a refresh",
         )

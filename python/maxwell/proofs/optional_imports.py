@@ -22,5 +22,5 @@ def import_optional(name: str) -> Any:  # noqa: ANN401 - dynamically imported mo
         raise ProofError(
             f"the package {name.partition('.')[0]} is not installed",
             code="MX1710",
-            hint=f"`{extra_command('proofs')}`",
+            hint=f"run `{extra_command('proofs')}`",
         ) from error

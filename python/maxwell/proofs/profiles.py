@@ -47,7 +47,7 @@ def profile_of(header: bytes) -> Profile:
     """
     profile = _PROFILES.get(next(iter(header[PROFILE_OFFSET : PROFILE_OFFSET + 1]), 0))
     if profile is None:
-        raise ProofError("the header names no security profile that is known here", code="MX1706")
+        raise ProofError("unknown security profile in the model header", code="MX1706")
     return profile
 
 
@@ -62,7 +62,7 @@ def check_security(security: int) -> None:
     if security not in SECURITY_LEVELS:
         offered = " or ".join(map(str, SECURITY_LEVELS))
         raise ProofError(
-            f"{security!r} bits of security are not offered",
+            f"unsupported security level: {security!r} bits",
             code="MX1703",
-            hint=f"choose {offered}; more bits make longer proofs",
+            hint=f"choose {offered}; a higher level produces larger proofs",
         )

@@ -106,9 +106,10 @@ class Proof:
         """
         if self.hides_input:
             raise ProofError(
-                "the proof does not have its input, which it hides",
+                "the proof's input is hidden",
                 code="MX1717",
-                hint="`check_input` compares it with an input, given the opening",
+                hint="call `check_input` with the input and its opening to compare them with the "
+                "proof",
             )
         return np.frombuffer(self.input, "<i2").reshape(self.batch, -1)
 
@@ -126,7 +127,7 @@ class Proof:
         """
         if self.network is None:
             raise ProofError(
-                "the scales of this proof's model are not known here",
+                "cannot dequantise the output: the proof's model is not in the local store",
                 code="MX1707",
                 hint="register the model, or use `output_ints`",
             )
@@ -145,11 +146,11 @@ class Proof:
         expected = model.lower() if isinstance(model, str) else model.digest
         if expected != self.digest:
             raise ProofError(
-                f"the proof is about model {self.digest[:16]}…, not {expected[:16]}…",
+                f"the proof is for model {self.digest[:16]}…, expected {expected[:16]}…",
                 code="MX1706",
             )
         if context != self.context:
-            raise ProofError("the proof is bound to another context", code="MX1706")
+            raise ProofError("the proof is bound to a different context", code="MX1706")
         check_lineage(decode_lineage(self.lineage), self.header)
         if self.hides_input:
             native_backend.verify_hidden_input(
@@ -189,31 +190,33 @@ class Proof:
         fits = x.dtype.kind in "iu" and x.size > 0 and x.size % self.batch == 0
         if not fits or int(x.min()) < VALUE_MIN or int(x.max()) > VALUE_MAX:
             raise ProofError(
-                f"input of {x.dtype}, {x.shape}: the scales of this proof's model are not known "
-                "here, and these are no integers of it",
+                f"invalid input of type {x.dtype} and shape {x.shape}: expected quantised "
+                "integers, because the proof's model is not in the local store",
                 code="MX1705",
-                hint="register the model, or give the integers that are proved",
+                hint="register the model, or pass the quantised input",
             )
         return x.reshape(self.batch, -1).astype(np.int16)
 
     def _check_ints(self, ints: NDArray[np.int16], opening: InputOpening | None) -> None:
-        given = native_backend.to_bytes(ints)
+        input_bytes = native_backend.to_bytes(ints)
         if not self.hides_input:
-            if given != self.input:
-                raise ProofError("the proof is about another input", code="MX1706")
+            if input_bytes != self.input:
+                raise ProofError("the proof is for a different input", code="MX1706")
             return
         if opening is None:
             raise ProofError(
-                "the proof hides its input: its opening is needed to compare it with one",
+                "checking a hidden input requires its opening",
                 code="MX1717",
-                hint="whoever made the proof has it; `maxwell prove --hide-input` wrote it to a "
-                "file beside the proof",
+                hint="ask the prover for the opening file that `maxwell prove --hide-input` wrote "
+                "next to the proof",
             )
         if (opening.commitment, opening.batch) != (self.input_commitment, self.batch):
-            raise ProofError("the opening belongs to another proof", code="MX1706")
-        found = native_backend.commit_input(self.header, given, batch=self.batch, seed=opening.seed)
+            raise ProofError("the opening belongs to a different proof", code="MX1706")
+        found = native_backend.commit_input(
+            self.header, input_bytes, batch=self.batch, seed=opening.seed
+        )
         if found != self.input_commitment:
-            raise ProofError("the proof is about another input", code="MX1706")
+            raise ProofError("the proof is for a different input", code="MX1706")
 
     def verify_claim(
         self,
@@ -244,24 +247,24 @@ class Proof:
         if self.hides_input:
             if x is None or opening is None:
                 raise ProofError(
-                    "the proof hides its input: that it is the claim's input is not to be seen",
+                    "cannot compare the proof's hidden input with the claim's input",
                     code="MX1717",
-                    hint="give the input and its opening, or ask for a proof that shows the input",
+                    hint="pass the input and its opening, or request a proof with a public input",
                 )
             ints = self._to_ints(x)
             self._check_ints(ints, opening)
         else:
             ints = self.input_ints
-        wanted = {
+        comparisons = {
             "model": (bytes.fromhex(self.digest), claim.model_digest),
             "batch": (self.batch, claim.batch),
             "input": (commit_tensor(b"in", ints, nonce), claim.input_commitment),
             "output": (commit_tensor(b"out", self.output_ints, nonce), claim.output_commitment),
             "tier": (tier.value, claim.tier),
         }
-        for what, (have, want) in wanted.items():
+        for what, (have, want) in comparisons.items():
             if have != want:
-                raise ProofError(f"proof of another {what} than the claim's", code="MX1712")
+                raise ProofError(f"the proof's {what} does not match the claim", code="MX1712")
         self.verify(self.digest, context=claim.digest())
 
     def save(self, path: str | Path) -> None:
@@ -271,9 +274,9 @@ class Proof:
             write_file(Path(path), data)
         except OSError as error:
             raise ProofError(
-                f"cannot write {path}: {error.strerror or error}",
+                f"failed to write {path}: {error.strerror or error}",
                 code="MX1700",
-                hint="name another file with -o",
+                hint="choose another path with -o",
             ) from error
 
     @classmethod
@@ -290,7 +293,7 @@ class Proof:
         values = proof_file.read(Path(path))
         proof = cls(**(cast("dict[str, Any]", {"input": b""} | values)))
         if proof.hides_input and not proof.hiding:
-            why = "a hidden input of a model that hides nothing"
+            why = "a hidden input requires a model with hidden weights"
             raise proof_file.malformed(Path(path), why)
         model_store = ModelStore() if store is None else store
         if proof.digest in model_store.digests():
@@ -306,7 +309,7 @@ class Proof:
             ("proof", f"{len(self.proof):,} bytes"),
             ("weights hidden", "yes" if self.hiding else "no"),
             ("security", f"{self.security} bits"),
-            ("input", f"hidden: {self.input_commitment.hex()}" if self.hides_input else "shown"),
+            ("input", f"hidden: {self.input_commitment.hex()}" if self.hides_input else "public"),
             ("output", np.array2string(self.output_ints, threshold=20)),
         ]
         return html_table(rows)

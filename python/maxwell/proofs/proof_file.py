@@ -61,24 +61,24 @@ def read(path: Path) -> dict[str, object]:
         raise
     # The decoder raises many exception types; report all as invalid input, not internal errors.
     except Exception as error:
-        raise malformed(path, "not CBOR, or cut short") from error
+        raise malformed(path, "invalid or truncated CBOR") from error
     if not isinstance(decoded, dict):
-        raise malformed(path, "not a map")
+        raise malformed(path, "expected a CBOR map")
     values = cast("dict[str, object]", decoded)
     file_format = values.pop("format", None)
     known = _FIELD_TYPES.get(file_format) if isinstance(file_format, str) else None
     if not isinstance(file_format, str) or known is None:
-        raise malformed(path, f"not of format {FORMAT} or {HIDDEN_INPUT_FORMAT}")
+        raise malformed(path, f"expected format {FORMAT} or {HIDDEN_INPUT_FORMAT}")
     kinds = {n: kind for n, kind in known.items() if n != "lineage" or "lineage" in values}
     if values.keys() != kinds.keys():
-        raise malformed(path, f"not of format {file_format}")
+        raise malformed(path, f"fields do not match format {file_format}")
     for name, kind in kinds.items():
         if type(values[name]) is not kind:
             raise malformed(path, f"{name} is not of type {kind.__name__}")
     if _dumps(values, file_format) != data:
         raise malformed(path, "not in canonical form")
     if values.get("lineage") == b"":
-        raise malformed(path, "an empty lineage")
+        raise malformed(path, "the commitment history is empty")
     _check_sizes(path, values)
     return values
 
@@ -87,10 +87,12 @@ def _check_sizes(path: Path, values: Mapping[str, object]) -> None:
     batch = cast("int", values["batch"])
     tensors = [cast("bytes", values[name]) for name in ("input", "output") if name in values]
     if batch < 1 or any(not data or len(data) % (2 * batch) for data in tensors):
-        raise malformed(path, f"sizes do not fit a batch of {batch}")
+        raise malformed(path, f"tensor sizes do not match batch size {batch}")
     commitment = cast("bytes", values.get("input_commitment", bytes(COMMITMENT_BYTES)))
     if len(commitment) != COMMITMENT_BYTES:
-        raise malformed(path, f"a commitment of {len(commitment)} bytes")
+        raise malformed(
+            path, f"input commitment has {len(commitment)} bytes, expected {COMMITMENT_BYTES}"
+        )
 
 
 def _read_bytes(path: Path) -> bytes:
@@ -98,9 +100,9 @@ def _read_bytes(path: Path) -> bytes:
         return read_file(path, FILE_BYTES_MAX)
     except OSError as error:
         raise ProofError(
-            f"cannot read {path}: {error.strerror or error}",
+            f"failed to read {path}: {error.strerror or error}",
             code="MX1706",
-            hint="name a file that `maxwell prove` wrote",
+            hint="pass a file created by `maxwell prove`",
         ) from error
 
 
@@ -113,5 +115,7 @@ def _dumps(values: Mapping[str, object], file_format: str) -> bytes:
 def malformed(path: Path, reason: str) -> ProofError:
     """Builds the error for a malformed proof file."""
     return ProofError(
-        f"{path} is no proof: {reason}", code="MX1706", hint="it may be damaged or made to mislead"
+        f"invalid proof file {path}: {reason}",
+        code="MX1706",
+        hint="request a new proof; the file may be corrupt or tampered with",
     )

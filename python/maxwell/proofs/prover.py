@@ -39,7 +39,7 @@ class Model:
         network: Network to register.
         hiding: Whether proofs hide weights and activations (tier T4). A hiding model has a secret
             seed and a limited number of proofs; `save` persists the seed and the count.
-        openings: Openings allowed per hiding commitment. Two are reserved for refreshes.
+        openings: Allowed uses of each commitment to secret weights. Two are reserved for refreshes.
         security: 100 or 128 bits. A false statement is accepted with probability at most
             2^-security. Each level produces a different digest.
 
@@ -95,7 +95,7 @@ class Model:
 
     @classmethod
     def stored(cls, digest: str, store: ModelStore | None = None) -> Model:
-        """Loads a stored model, including the seed and opening counter of a hiding model.
+        """Loads a stored model, including the seed and use counter if its weights are secret.
 
         Raises:
             ProofError: MX1707 if the model is not found; MX1715 if it does not match its digest.
@@ -110,9 +110,9 @@ class Model:
         model._store = model_store
         if model.digest != digest or (hides and model.header != header):
             raise ProofError(
-                f"model {digest[:16]}… of the store has other weights than its digest says",
+                f"the weights of stored model {digest[:16]}… do not match its digest",
                 code="MX1715",
-                hint="remove its folder and register the model again",
+                hint="remove the model's directory and register the model again",
             )
         return model
 
@@ -164,24 +164,25 @@ class Model:
                     and self._store.folder.resolve() != model_store.folder.resolve()
                 ):
                     raise ProofError(
-                        f"the model is in {self._store.folder}, and a second count of its openings "
-                        "could give its weights away",
+                        f"the model is already stored in {self._store.folder}; a copy with a "
+                        "separate opening counter could leak its weights",
                         code="MX1715",
-                        hint="register the ONNX file there, which makes another digest",
+                        hint="register the ONNX file in the other store, where it will get a "
+                        "different digest",
                     )
                 if self._store is None and self._hidden.lineage:
                     raise ProofError(
                         "the model was refreshed before it was saved",
                         code="MX1715",
-                        hint="save a hiding model first",
+                        hint="save the model before refreshing it",
                     )
-            folder = model_store.add(
+            directory = model_store.add(
                 self.network, self.header, self.digest, hiding=self.hiding, hidden=self._hidden
             )
             if self._hidden is not None and self._store is None:
-                self._hidden, _ = HidingCommitment.load(folder)
+                self._hidden, _ = HidingCommitment.load(directory)
                 self._store = model_store
-            return folder
+            return directory
 
     def refresh(self, *, keep_last: bool = False) -> None:
         """Commits to the weights again with fresh randomness, keeping the same digest.
@@ -204,14 +205,15 @@ class Model:
     def _refresh(self, *, keep_last: bool) -> None:
         old = self._hidden
         if old is None:
-            raise ProofError("a model that hides nothing needs no refresh")
+            raise ProofError("only a model with hidden weights can be refreshed")
         if not can_extend_lineage(old.lineage, self.header):
             raise ProofError(
-                f"the weights were committed to {len(old.lineage) + 1:,} times, with "
-                f"{len(encode_lineage(old.lineage)):,} bytes of proof of it, and no verifier "
-                "follows more",
+                f"refresh limit reached: the model has {len(old.lineage) + 1:,} commitments and "
+                f"{len(encode_lineage(old.lineage)):,} bytes of history, and verifiers accept no "
+                "more",
                 code="MX1716",
-                hint="register the model again with --zk; --openings N makes refreshes rarer",
+                hint="register the model again with --zk, and raise --openings to refresh less "
+                "often",
             )
         total = old.openings.total
         new = HidingCommitment.new(total)
@@ -223,15 +225,15 @@ class Model:
         link = native_backend.link(self._registered, registered)
         new = replace(new, lineage=(*old.lineage, (self.header, link)))
         if self._store is not None:
-            folder = self._store.folder / self.digest
+            directory = self._store.folder / self.digest
             try:
-                new = new.save(folder, registered.header)
+                new = new.save(directory, registered.header)
             except OSError as error:
                 raise ProofError(
-                    f"cannot write the refreshed commitment into {folder}: "
+                    f"failed to write the refreshed commitment to {directory}: "
                     f"{error.strerror or error}",
                     code="MX1715",
-                    hint="if another process has refreshed it, just go on",
+                    hint="ignore this error if another process has already refreshed the model",
                 ) from error
         self._hidden, self._registered = new, registered
 
@@ -269,7 +271,9 @@ class Model:
         if hide_input:
             self.check_hides_input()
         if not 1 <= len(ints) <= BATCH_MAX:
-            raise ProofError(f"a batch of {len(ints)}; 1 to {BATCH_MAX} are proved", code="MX1705")
+            raise ProofError(
+                f"invalid batch size {len(ints)}: expected 1 to {BATCH_MAX}", code="MX1705"
+            )
         semantics.check_input(model, ints)
         with self._lock:
             if self._hidden is not None:
@@ -314,16 +318,17 @@ class Model:
         """
         if not self.hiding:
             raise ProofError(
-                "a model that hides nothing hides no input",
+                "hiding the input requires a model with hidden weights",
                 code="MX1717",
-                hint="hide its weights as well: zk=True, or `maxwell model register --zk m.onnx`",
+                hint="pass zk=True, or run `maxwell model register --zk m.onnx`",
             )
         lo, hi = self.network.proof_model.input_range
         if not lo <= 0 <= hi:
             raise ProofError(
-                f"inputs of {lo} to {hi} cannot be hidden: zero, which pads them, is none of them",
+                f"cannot hide the input: its range {lo} to {hi} excludes zero, which is used for "
+                "padding",
                 code="MX1717",
-                hint="quantise the model anew, with a range that has zero in it",
+                hint="quantise the model again with an input range that includes zero",
             )
 
     def _repr_html_(self) -> str:
@@ -337,7 +342,7 @@ class Model:
             ("multiplications", f"{model.macs():,}"),
             ("weights hidden", f"{self.proofs_left} proofs left" if self.hiding else "no"),
             ("security", f"{self.security} bits"),
-            ("scales from", self.network.calibration),
+            ("calibration", self.network.calibration),
         ]
         return html_table(rows)
 

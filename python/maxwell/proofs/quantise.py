@@ -46,7 +46,7 @@ class Grid:
 
     @classmethod
     def symmetric(cls, absmax: float, bits: int = 8) -> Grid:
-        """Returns a symmetric grid that covers ±`absmax` with `bits` bits.
+        """Returns symmetric quantisation parameters that cover ±`absmax` with `bits` bits.
 
         Raises:
             ProofError: MX1704 if the scale would exceed `GRID_MAX`.
@@ -54,9 +54,9 @@ class Grid:
         top = 2 ** (bits - 1) - 1
         if not absmax / top <= GRID_MAX:
             raise ProofError(
-                f"values reach ±{absmax:.3g}, beyond any scale",
+                f"values of ±{absmax:.3g} are too large to quantise",
                 code="MX1704",
-                hint="weights or inputs of this size are a mistake in the model",
+                hint="check the model's weights and calibration inputs",
             )
         # Any scale works for an all-zero tensor, so use 1.
         scale = float(np.float32(absmax / top)) if absmax > 0 else 1.0
@@ -88,7 +88,7 @@ class Grid:
 
 
 def grid_of(dtype: np.dtype[np.generic], scale: NDArray[np.generic], zero: int, where: str) -> Grid:
-    """Returns the quantisation grid of an ONNX activation.
+    """Validates and returns the quantisation parameters of an ONNX activation.
 
     Raises:
         ProofError: MX1702 for an unsupported dtype or a per-channel scale, MX1703 for a
@@ -96,22 +96,25 @@ def grid_of(dtype: np.dtype[np.generic], scale: NDArray[np.generic], zero: int, 
     """
     if scale.size != 1:
         raise ProofError(
-            f"{where}: an activation with {scale.size} scales", code="MX1702",
+            f"{where}: activation has {scale.size} scales, expected 1",
+            code="MX1702",
             hint="quantise activations per tensor; weights may be per channel",
-        )  # fmt: skip
+        )
     if dtype.name not in ("int8", "uint8", "int16", "uint16"):
-        raise ProofError(f"{where}: quantised to {dtype}", code="MX1702", hint="use int8 or int16")
+        raise ProofError(
+            f"{where}: unsupported quantised type {dtype}", code="MX1702", hint="use int8 or int16"
+        )
     value = float(scale.reshape(())[()])
     if not value > 0:
         raise ProofError(f"{where}: scale {value} is not positive", code="MX1703")
     if not GRID_MIN <= value <= GRID_MAX:
-        raise ProofError(f"{where}: scale {value:.3g} is absurd", code="MX1704")
+        raise ProofError(f"{where}: scale {value:.3g} is out of range", code="MX1704")
     limits = np.iinfo(dtype.name)
     grid = Grid(value, zero, int(limits.min), int(limits.max))
     lo, hi = grid.range
     if lo < VALUE_MIN or hi > VALUE_MAX:
         raise ProofError(
-            f"{where}: values without zero point reach from {lo} to {hi}, beyond int16",
+            f"{where}: range {lo} to {hi} exceeds int16 after subtracting the zero point",
             code="MX1704",
             hint="use int8, or int16 with zero point 0",
         )
@@ -120,7 +123,7 @@ def grid_of(dtype: np.dtype[np.generic], scale: NDArray[np.generic], zero: int, 
 
 @dataclass(frozen=True, slots=True)
 class FakeQuantise:
-    """Rounds to a grid and saturates: QuantizeLinear, then DequantizeLinear."""
+    """Rounds and saturates real values, like QuantizeLinear followed by DequantizeLinear."""
 
     grid: Grid
 
@@ -165,7 +168,7 @@ CURVES: Final = {"Sigmoid": sigmoid, "Tanh": np.tanh, "Gelu": gelu, "Gelu(tanh)"
 
 
 def apply(fn: ElementwiseFn, real: Floats) -> Floats:
-    """Applies one function to real values."""
+    """Applies an elementwise function to floating-point values."""
     if isinstance(fn, FakeQuantise):
         return fn.grid.to_ints(real).astype(np.float64) * fn.grid.scale
     if isinstance(fn, Clamp):
@@ -174,7 +177,7 @@ def apply(fn: ElementwiseFn, real: Floats) -> Floats:
 
 
 def apply_all(fns: Sequence[ElementwiseFn], real: Floats) -> Floats:
-    """Applies functions one after the other."""
+    """Applies elementwise functions in order."""
     for fn in fns:
         real = apply(fn, real)
     return real
@@ -189,7 +192,7 @@ def table_values(
     its inputs already lie on the grid and that rounding has no effect.
     """
     last = fns[-1]
-    assert isinstance(last, FakeQuantise), "BUG: a chain without a grid at its end"
+    assert isinstance(last, FakeQuantise), "BUG: function chain does not end with quantisation"
     real = apply_all(fns[:-1], q.astype(np.float64) * step)
     return last.grid.to_ints(real)
 
@@ -231,9 +234,9 @@ def multipliers(
     assert len(ratios) == len(bounds)
     if not all(b == 0 or (r > 0 and math.isfinite(r)) for r, b in zip(ratios, bounds, strict=True)):
         raise ProofError(
-            "scales of input, weights and output are too far apart",
+            "the input, weight and output scales differ too much",
             code="MX1704",
-            hint="a scale of the file, or a weight, is a mistake",
+            hint="check the model's scales and weights",
         )
     live = [(r, b) for r, b in zip(ratios, bounds, strict=True) if b > 0] or [(ratios[0], 0)]
     fits: list[int] = []
@@ -249,9 +252,10 @@ def multipliers(
     if not fits or min(_nearest(ratio, fits[-1]) for ratio, _ in live) < 2:
         low, high = min(r for r, _ in live), max(r for r, _ in live)
         raise ProofError(
-            f"no multiplier and shift fit: the scales ask for ratios from {low:.3g} to {high:.3g}",
+            f"scale ratios from {low:.3g} to {high:.3g} cannot be represented by a multiplier and "
+            "shift",
             code="MX1704",
-            hint="the scales of input, weights and output differ too much",
+            hint="reduce the difference between the input, weight and output scales",
         )
     shift = fits[-1]
     return tuple(

@@ -61,9 +61,9 @@ class Bound:
     q_hi: int
 
 
-def next_power_of_two(cells: int) -> int:
-    """Rounds `cells` up to a power of two."""
-    return 1 << max(0, (cells - 1).bit_length())
+def next_power_of_two(count: int) -> int:
+    """Rounds `count` up to a power of two."""
+    return 1 << max(0, (count - 1).bit_length())
 
 
 def accumulator_bounds(
@@ -133,13 +133,14 @@ def check(model: ProofModel, names: Sequence[str] | None = None, batch: int = 1)
     for index, shape in enumerate(shapes):
         if batch * prod(next_power_of_two(size) for size in shape) > ELEMENTS_MAX:
             raise ProofError(
-                f"tensor {index}: {batch} × {shape} cells, more than {ELEMENTS_MAX:,} with padding",
+                f"tensor {index} is too large: {batch} × {shape} exceeds {ELEMENTS_MAX:,} elements "
+                "after padding",
                 code="MX1703",
             )
     read = {tensor for op in model.ops for tensor in input_tensors(op)}
     unread = sorted(set(range(len(model.ops))) - read)
     if unread:
-        raise ProofError(f"tensor {unread[0]} is read by no operation", code="MX1703")
+        raise ProofError(f"tensor {unread[0]} is not used by any operation", code="MX1703")
     return bounds
 
 
@@ -153,16 +154,19 @@ def _check_size(model: ProofModel) -> None:
         (weights, WEIGHTS_MAX, "weights"),
     ):
         if actual > limit:
-            raise ProofError(f"the model has {actual:,} {what}, at most {limit:,}", code="MX1703")
+            raise ProofError(f"the model has {actual:,} {what} (maximum {limit:,})", code="MX1703")
     if not model.ops:
-        raise ProofError("the model has no operation", code="MX1703")
+        raise ProofError("the model has no operations", code="MX1703")
     rank = len(model.input_shape)
     if not 1 <= rank <= 4 or any(size < 1 for size in model.input_shape):
-        raise ProofError(f"input shape {model.input_shape}: 1 to 4 positive sizes", code="MX1703")
+        raise ProofError(
+            f"invalid input shape {model.input_shape}: expected 1 to 4 positive sizes",
+            code="MX1703",
+        )
     for index, table in enumerate(model.tables):
         if not 1 <= len(table.values) <= TABLE_LEN_MAX:
             raise ProofError(
-                f"table {index}: {len(table.values):,} values, 1 to {TABLE_LEN_MAX:,} are allowed",
+                f"table {index} has {len(table.values):,} values, expected 1 to {TABLE_LEN_MAX:,}",
                 code="MX1704",
             )
         _check_tensor(f"table {index}", table.span)
@@ -179,15 +183,19 @@ def _check_op(op: Op, where: str, model: ProofModel) -> None:
     if isinstance(op, Dense | Conv2d):
         channels = op.n if isinstance(op, Dense) else op.o
         if len(op.bias) != channels or any(abs(b) > BIAS_MAX for b in op.bias):
-            raise ProofError(f"{where}: bias is not {channels} values in ±2^53", code="MX1703")
+            raise ProofError(f"{where}: bias must be {channels} values within ±2^53", code="MX1703")
     if len(requant.multipliers) not in {1, channels} or not all(
         1 <= m <= MULTIPLIER_MAX for m in requant.multipliers
     ):
-        raise ProofError(f"{where}: multipliers must be 1 or {channels} u32 ≥ 1", code="MX1703")
+        raise ProofError(
+            f"{where}: multipliers must be 1 or {channels} positive u32 values", code="MX1703"
+        )
     if requant.shift not in SHIFTS:
-        raise ProofError(f"{where}: shift {requant.shift} is none of {SHIFTS}", code="MX1703")
+        raise ProofError(
+            f"{where}: invalid shift {requant.shift}: expected one of {SHIFTS}", code="MX1703"
+        )
     if not 0 <= requant.table < len(model.tables):
-        raise ProofError(f"{where}: no table {requant.table}", code="MX1703")
+        raise ProofError(f"{where}: table {requant.table} not found", code="MX1703")
     if isinstance(op, Add) and not all(0 < abs(m) <= SCALE_MAX for m in op.scales):
         raise ProofError(f"{where}: scales {op.scales} must be non-zero i32", code="MX1703")
     assert isinstance(op, Dense | Conv2d | Add | AvgPool | Lookup)
@@ -196,14 +204,14 @@ def _check_op(op: Op, where: str, model: ProofModel) -> None:
 def _check_bound(bound: Bound, table: Table, where: str) -> None:
     if bound.product_max >= FIELD_BOUND:
         raise ProofError(
-            f"{where}: the accumulator can reach {bound.accumulator_max:,}, and times its "
-            f"multiplier {bound.product_max:,}: not below 2^62",
+            f"{where}: possible overflow: the accumulator can reach {bound.accumulator_max:,}, or "
+            f"{bound.product_max:,} after scaling, which must be below 2^62",
             code="MX1704",
             hint="use smaller weights, shorter sums, or int8 instead of int16",
         )
     if bound.q_lo < table.q_lo or bound.q_hi > table.q_hi:
         raise ProofError(
-            f"{where}: q can reach {bound.q_lo:,} to {bound.q_hi:,}, and its table covers "
-            f"{table.q_lo:,} to {table.q_hi:,}",
+            f"{where}: rescaled values can reach {bound.q_lo:,} to {bound.q_hi:,}, but the lookup "
+            f"table covers {table.q_lo:,} to {table.q_hi:,}",
             code="MX1704",
         )

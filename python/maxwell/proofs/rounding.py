@@ -137,7 +137,9 @@ def fit(ratios: Sequence[float], bounds: Sequence[int], span: tuple[int, int]) -
         if chosen is None or chosen.mismatches == 0:
             break
     if best is None:
-        raise ProofError("no multiplier and shift fit", code="MX1704")
+        raise ProofError(
+            "the scales cannot be represented by a multiplier and shift", code="MX1704"
+        )
     return best
 
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 EXACT_DOUBLE: Final = 1 << 53
 
-Cell = TypeVar("Cell", bound=np.integer)
+Element = TypeVar("Element", bound=np.integer)
 
 
 def run(model: ProofModel, x: NDArray[np.integer]) -> NDArray[np.int16]:
@@ -64,19 +64,18 @@ def check_input(model: ProofModel, x: NDArray[np.integer]) -> NDArray[np.int16]:
         ProofError: MX1705 for a wrong shape, an oversized batch or an out-of-range value.
     """
     if x.dtype.kind not in "iu":
-        raise ProofError(f"input of {x.dtype}: integers are proved", code="MX1705")
+        raise ProofError(f"invalid input type {x.dtype}: expected integers", code="MX1705")
     if x.ndim != 1 + len(model.input_shape) or x.shape[1:] != model.input_shape:
         raise ProofError(
-            f"input of shape {x.shape}: the model takes (batch, "
-            f"{_format_shape(model.input_shape)})",
+            f"invalid input shape {x.shape}: expected (batch, {_format_shape(model.input_shape)})",
             code="MX1705",
         )
     if not 1 <= len(x) <= BATCH_MAX:
-        raise ProofError(f"batch of {len(x)}: 1 to {BATCH_MAX:,} at once", code="MX1705")
+        raise ProofError(f"invalid batch size {len(x)}: expected 1 to {BATCH_MAX:,}", code="MX1705")
     lo, hi = model.input_range
     if int(x.min()) < lo or int(x.max()) > hi:
         raise ProofError(
-            f"input reaches from {int(x.min())} to {int(x.max())}: the model takes {lo} to {hi}",
+            f"input ranges from {int(x.min())} to {int(x.max())}: expected {lo} to {hi}",
             code="MX1705",
         )
     return x.astype(np.int16)
@@ -154,7 +153,7 @@ def _bias(bias: tuple[int, ...], after: tuple[int, ...]) -> NDArray[np.int64]:
     return np.asarray(bias, np.int64).reshape(-1, *after)
 
 
-def _strided(x: NDArray[Cell], op: Conv2d | AvgPool) -> NDArray[Cell]:
+def _strided(x: NDArray[Element], op: Conv2d | AvgPool) -> NDArray[Element]:
     """Returns all sliding windows of the zero-padded input.
 
     The shape is `(batch, channels, out_height, out_width, kernel_height, kernel_width)`.

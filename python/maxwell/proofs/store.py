@@ -65,8 +65,8 @@ class ModelStore:
         self, folder: Path | None = None, *, environ: Mapping[str, str] | None = None
     ) -> None:
         variables = os.environ if environ is None else environ
-        given = variables.get(DATA_VARIABLE, "")
-        root = Path(given) if given else Path(platformdirs.user_data_dir("maxwell"))
+        data_dir = variables.get(DATA_VARIABLE, "")
+        root = Path(data_dir) if data_dir else Path(platformdirs.user_data_dir("maxwell"))
         self.folder = root / "models" if folder is None else folder
 
     def add(
@@ -127,9 +127,9 @@ class ModelStore:
             if target.is_dir():  # Another process saved it first.
                 return target
             raise ProofError(
-                f"cannot write {target}: {error.strerror or error}",
+                f"failed to write {target}: {error.strerror or error}",
                 code="MX1715",
-                hint=f"{DATA_VARIABLE} names another folder",
+                hint=f"set {DATA_VARIABLE} to a writable directory",
             ) from error
         return target
 
@@ -160,17 +160,18 @@ class ModelStore:
                 ]
             if not matches:
                 raise ProofError(
-                    f"no model {word!r} in {self.folder}",
+                    f"model {word!r} not found in {self.folder}",
                     code="MX1707",
                     hint=choices_hint(word, names.values())
                     if names
-                    else "`maxwell model register m.onnx` adds one",
+                    else "add a model with `maxwell model register m.onnx`",
                 )
         if len(matches) > 1:
             raise ProofError(
-                f"{len(matches)} models fit {word!r}",
+                f"{len(matches)} models match {word!r}",
                 code="MX1707",
-                hint="give more of the digest: " + ", ".join(digest[:16] for digest in matches[:8]),
+                hint="use a longer digest prefix: "
+                + ", ".join(digest[:16] for digest in matches[:8]),
             )
         return matches[0]
 
@@ -216,7 +217,7 @@ class ModelStore:
         except msgspec.MsgspecError as error:
             raise self._corruption_error(digest, str(error)) from error
         if about.format != FORMAT:
-            raise self._corruption_error(digest, f"format {about.format!r}")
+            raise self._corruption_error(digest, f"unsupported format {about.format!r}")
         return about
 
     def header(self, digest: str) -> bytes:
@@ -246,7 +247,7 @@ class ModelStore:
         except (UnicodeDecodeError, ProofError) as error:
             raise self._corruption_error(digest, str(error)) from error
         if not self.header(digest).endswith(model.architecture()):
-            raise self._corruption_error(digest, "the model is not the one of its header")
+            raise self._corruption_error(digest, "the model does not match its header")
         return Network(
             about.name,
             model,
@@ -263,15 +264,15 @@ class ModelStore:
         try:
             return path.read_bytes()
         except FileNotFoundError as error:
-            raise ProofError(f"no {path}", code="MX1707") from error
+            raise ProofError(f"model file not found: {path}", code="MX1707") from error
         except OSError as error:
             raise self._corruption_error(digest, error.strerror or str(error)) from error
 
     def _corruption_error(self, digest: str, reason: str) -> ProofError:
         return ProofError(
-            f"model {digest[:16]}… in {self.folder} is damaged: {reason}",
+            f"model {digest[:16]}… in {self.folder} is corrupt: {reason}",
             code="MX1715",
-            hint="remove its folder and register the model again",
+            hint="remove the model's directory and register the model again",
         )
 
 

@@ -42,7 +42,7 @@ class EvacuationLayer(DistressResponseLayer):
             self._enter(now_ms, State.DRAINING, "feed")
 
     def _update_state(self, now_ms: int, dt_s: float, h: float, load_w: float) -> None:
-        """Advances the distress state machine."""
+        """Advances the node through overheating, evacuation, suspension and recovery."""
         machine, estimate = self.machine, self.estimate
         state = machine.state
         if state in (State.OK, State.WARM):
@@ -75,7 +75,7 @@ class EvacuationLayer(DistressResponseLayer):
             self.out.decisions.append(Wake())
 
     def _distress_reason(self) -> str:
-        """Returns the reason to enter distress, or an empty string if there is none."""
+        """Returns why the node must be evacuated, or an empty string if it is healthy."""
         return self.machine.distress_reason(self.estimate)
 
     def _enter(self, now_ms: int, state: State, reason: str) -> None:
@@ -91,7 +91,7 @@ class EvacuationLayer(DistressResponseLayer):
         self._broadcast_distress(now_ms)
 
     def _broadcast_distress(self, now_ms: int) -> None:
-        """Broadcasts this node's distress to its peers."""
+        """Notifies peers that this node needs to shed load."""
         wire = self._own_entry(now_ms)
         if self.rumours.start(now_ms, wire, self.estimate.time_to_trip_s()):
             self._distressed[self.node] = now_ms

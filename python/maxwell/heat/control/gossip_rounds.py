@@ -16,14 +16,14 @@ if TYPE_CHECKING:
 
 DELAY_FILTER: Final = 0.05
 MEAN_WINDOW_ROUNDS: Final = 60
-"""Seconds over which the mean heat of the view is averaged."""
+"""Seconds over which the peers' mean temperature is averaged."""
 SEEDS_MAX: Final = 16
 SEED_CONTACT_PROBABILITY: Final = 1 / 16
-"""Probability per second of sending the local entry to a seed node."""
+"""Probability per second of sending this node's thermal report to a seed node."""
 PROBE_REFRESH_TICKS: Final = 3
-"""Membership ticks between refreshes of the probe list from the gossip view."""
+"""Failure detector ticks between updates of the list of peers to probe."""
 ACTUATION_DELAY_S: Final = 2.5
-"""Control loop delay from filtering, slew limiting and migration, excluding entry age."""
+"""Control loop delay from filtering, slew limiting and migration, excluding gossip latency."""
 
 
 class GossipLayer(AccusationLayer):

@@ -37,7 +37,7 @@ class HostStateLayer(MessagingLayer):
         self.limit_w = inf
         """This node's share of a derated power feed; infinite otherwise."""
         self.h_mean: float | None = None
-        """Time-averaged trimmed mean of the peers' relative heat; None without peers."""
+        """Time-averaged trimmed mean of the peers' normalised temperatures; None without peers."""
         self.meter_w = 0.0
         self._headroom_w = 0.0
         self._seq = 0
@@ -47,7 +47,7 @@ class HostStateLayer(MessagingLayer):
 
     def add(self, now_ms: int, process: Hosted) -> None:
         """Registers a process that started on this node."""
-        assert len(self.hosted) < PROCESSES_MAX, "a node has a bounded number of processes"
+        assert len(self.hosted) < PROCESSES_MAX, "too many processes on this node"
         process.since_ms = now_ms
         process.moving = False
         process.unpaid_ms = 0
@@ -144,7 +144,7 @@ class HostStateLayer(MessagingLayer):
         return relative_heat(self.settings, self.estimate.t_hat_c)
 
     def reference_heat(self, h: float) -> float:
-        """Returns the normalised temperature against which this node's own, `h`, is priced.
+        """Returns the baseline that this node's normalised temperature `h` is priced against.
 
         A node above the reference charges more, and one below it less. Without peers, returns `h`.
 
@@ -167,7 +167,7 @@ class HostStateLayer(MessagingLayer):
         return self.law.ln_price
 
     def figures(self, now_ms: int) -> dict[str, float]:
-        """Returns the next gossip entry's metrics. Simulated dishonest nodes override this."""
+        """Returns the metrics to gossip to peers. Simulated dishonest nodes override this."""
         state = self.machine.state
         wanted_w = 0.0
         if state == State.DISTRESS:
@@ -189,7 +189,7 @@ class HostStateLayer(MessagingLayer):
         }
 
     def _own_entry(self, now_ms: int, state: State | None = None) -> bytes:
-        """Builds and signs this node's next gossip entry (118 bytes)."""
+        """Builds and signs this node's next thermal report for gossip (118 bytes)."""
         self._seq += 1
         entry = make_entry(
             state=self.machine.state if state is None else state,

@@ -88,7 +88,7 @@ class MessagingLayer:
 
     def send_signed(self, to: int, kind: Kind, payload: bytes) -> None:
         """Signs and queues a packet. `kind` must be in `SIGNED_KINDS`."""
-        assert kind in SIGNED_KINDS, "only signed kinds"
+        assert kind in SIGNED_KINDS, "packet kind is not in SIGNED_KINDS"
         self._send(to, kind, payload)
 
     def verify_signed(self, header: Header, data: bytes) -> bool:

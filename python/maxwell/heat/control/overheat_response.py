@@ -20,7 +20,7 @@ OFFER_DELAY_MS: Final = 400
 
 
 class DistressResponseLayer(MigrationLayer):
-    """Relays distress messages and reserves capacity for the affected processes."""
+    """Relays peers' overheating alerts and reserves capacity for their processes."""
 
     def __init__(self, setup: HeatNodeParams) -> None:
         super().__init__(setup)
@@ -40,7 +40,7 @@ class DistressResponseLayer(MigrationLayer):
     # --- rumours ----------------------------------------------------------------------------
 
     def _tick_distress(self, now_ms: int) -> None:
-        """Sends queued distress messages, repeating every 200 ms until none remain."""
+        """Sends queued overheating alerts, repeating every 200 ms until none remain."""
         plane = self.rumours
         if not plane.busy:
             return
@@ -57,7 +57,7 @@ class DistressResponseLayer(MigrationLayer):
             self.out.timers.append(Timer(now_ms + DISTRESS_TICK_MS, TimerKind.DISTRESS))
 
     def _on_rumour(self, now_ms: int, rumour: Rumour) -> None:
-        """Handles a new distress message or zone alarm."""
+        """Handles a new alert about an overheating peer or a failing cooling or power zone."""
         entry = rumour.entry
         if rumour.alarm:
             self._alarm(now_ms, entry.zone, own=False)
@@ -126,7 +126,7 @@ class DistressResponseLayer(MigrationLayer):
     # --- offers -----------------------------------------------------------------------------
 
     def _offer(self, now_ms: int, node: int) -> None:
-        """Reserves capacity for a node in distress and sends it the offer."""
+        """Reserves capacity for an overheating peer and sends the peer an offer."""
         self._offers_due.discard(node)
         self._offer_requests.pop(node, None)
         settings = self.settings

@@ -55,7 +55,7 @@ class AccusationLayer(HostStateLayer):
                 self._queue_accusation(WITNESS.pack(node, excess))
 
     def _queue_accusation(self, payload: bytes) -> None:
-        """Signs and queues an accusation. The queue drains at one per second."""
+        """Signs and queues a report that a peer misstated its power. One is sent per second."""
         data = self.packet(Kind.WITNESS, payload, 1)
         self._relay_accusation(data + self._signer.sign(data))
 

@@ -2,7 +2,7 @@
 
 Reports means with 95 % confidence intervals (Student's t) and differences from forced evacuation
 alone, paired by seed to cancel seed variance. The results are in
-docs/decisions/0013-what-the-price-adds.md.
+docs/design/heat.md.
 """
 
 from __future__ import annotations

@@ -36,7 +36,7 @@ def animate(simulation: Simulation, path: Path) -> None:
     from PIL import Image
 
     series, metrics = simulation.metrics.series, simulation.metrics
-    assert series, "the run must keep its series"
+    assert series, "the simulation must be run with keep_series"
     count = min(simulation.config.nodes, NODES_MAX)
     fault_s = simulation.config.scenario.settle_s
     trip_c = simulation.config.settings.trip_c
@@ -120,7 +120,7 @@ class _Frame:
         self._axis.text(-0.5, -1.05, left, fontsize=10, va="center")
         end = self._columns - 0.5
         self._axis.text(end, -1.05, right, fontsize=10, ha="right", va="center")
-        key = "tile: die °C, ln price, bar: load; arrows: moves (red: evacuation)"
+        key = "tile: die °C and log price; bar: load; arrow: migration (red: evacuation)"
         self._axis.text(-0.5, -0.7, key, fontsize=7, va="center", color="dimgrey")
 
     def pixels(self) -> NDArray[np.uint8]:

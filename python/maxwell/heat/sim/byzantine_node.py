@@ -23,7 +23,7 @@ class ByzantineNode(PolicyNode):
     """A node that always reports itself as cool and idle."""
 
     victim: int | None = None
-    """The honest node that all liars accuse."""
+    """The honest node that all dishonest nodes accuse."""
     _turn = 0
 
     def _spread_accusation(self) -> None:

@@ -18,9 +18,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import numpy as np
 
-from maxwell.heat.events import Alarm as AlarmSaid
-from maxwell.heat.events import Distress as DistressSaid
-from maxwell.heat.events import Freeze, Hosted, Move, Reading, Suspend, Thaw, Wake
+from maxwell.heat.events import Alarm, Distress, Freeze, Hosted, Move, Reading, Suspend, Thaw, Wake
 from maxwell.heat.gossip_entry import entry_hash
 from maxwell.heat.settings import HeatSettings
 from maxwell.heat.signing import StandInKeys, StandInSigner
@@ -47,7 +45,7 @@ LINK_MIB_PER_S: Final = 1_100.0
 MOVE_MIN_MS: Final = 100
 SQUARE_HALF_MS: Final = 20_000
 GUARD_WINDOW_K: Final = 12.0
-"""Margin below trip beyond which an unthrottled guard is a no-op and is skipped."""
+"""Nodes this far below the temperature limit skip the throttle update unless throttled."""
 PACKET, TIMER, ARRIVAL = 0, 1, 2
 
 
@@ -166,7 +164,9 @@ class Simulation:
         self._locations[process.process] = ("running", node)
 
     def _stop_on(self, process: Hosted, node: int, state: str) -> None:
-        assert self._locations[process.process] == ("running", node), "a process runs in one place"
+        assert self._locations[process.process] == ("running", node), (
+            "process is not running on this node"
+        )
         self.plant.load_w[node] -= process.watts
         self.value_w[node] -= self.workload.value_rate(process.process)
         self._locations[process.process] = (state, node)
@@ -177,12 +177,14 @@ class Simulation:
         for process in self.workload.processes:
             state, node = self._locations[process.process]
             assert state in ("running", "frozen", "moving"), state
-            assert process.process in self.nodes[node].hosted, "a process has one home"
+            assert process.process in self.nodes[node].hosted, "process is missing from its node"
             if state == "running":
                 loads[node] += process.watts
         homes = sum(len(node.hosted) for node in self.nodes)
-        assert homes == len(self.workload.processes), "no process is in two places"
-        assert np.allclose(loads, self.plant.load_w, atol=1e-6), "loads add up"
+        assert homes == len(self.workload.processes), "a process is on more than one node"
+        assert np.allclose(loads, self.plant.load_w, atol=1e-6), (
+            "node loads do not match their processes"
+        )
 
     # --- events -----------------------------------------------------------------------------
 
@@ -247,11 +249,11 @@ class Simulation:
         elif isinstance(decision, Wake):
             self.plant.asleep[i] = False
             self.log(i, "wake")
-        elif isinstance(decision, DistressSaid):
+        elif isinstance(decision, Distress):
             self.metrics.distress(i, node.boot, node._seq)  # pyright: ignore[reportPrivateUsage]
             self.log(i, f"distress {decision.reason} {decision.wanted_w:.0f}")
         else:
-            assert isinstance(decision, AlarmSaid)
+            assert isinstance(decision, Alarm)
             if decision.own:
                 self.log(i, f"alarm {decision.zone}")
 

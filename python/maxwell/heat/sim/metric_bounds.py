@@ -1,4 +1,4 @@
-"""Target bounds for simulation metrics, shown in reports and checked by tests."""
+"""Targets for simulation metrics, shown in reports and checked by tests."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from maxwell.heat.sim.metrics import HeatReport
 
 TIGHT: Final = frozenset({"overload", "ten-percent", "gossip-off"})
-"""Scenarios in which a failing node may reach trip + 1 K."""
+"""Scenarios in which a failing node may exceed its temperature limit by 1 K."""
 
 
 class Target(NamedTuple):
@@ -21,7 +21,7 @@ class Target(NamedTuple):
     only: frozenset[str] | None = None
 
     def text(self, report: HeatReport) -> str:
-        """Formats the bound, or returns an empty string if it does not apply."""
+        """Formats the target, or returns an empty string if it does not apply to the scenario."""
         if self.only is not None and report.scenario not in self.only:
             return ""
         return f"{'≥' if self.above else '≤'} {self.limit:g}"
@@ -60,4 +60,4 @@ def rounds_limit(nodes: int, *, lossy: bool) -> int:
         if x <= x1 or x1 == 4.0:
             low, high = (b0, b1) if lossy else (a0, a1)
             return ceil(low + (high - low) * (x - x0) / (x1 - x0) - 1e-9)
-    raise AssertionError("the last segment is open")
+    raise AssertionError("unreachable: the last segment covers all larger clusters")

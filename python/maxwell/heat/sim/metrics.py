@@ -79,14 +79,14 @@ class HeatReport(msgspec.Struct, kw_only=True):
     """Mean traffic per node before the fault."""
     entry_age_p50_s: float | None
     entry_age_p99_s: float | None
-    """99th percentile of the true age of gossip entries in views."""
+    """99th percentile of the true age of the peer reports that nodes hold."""
     in_degree_min: int | None
     in_degree_mean: float | None
     view_entries_max: int | None
     fan_and_cooling_j_per_work: float
     """Joules of fans and cooling per joule of work delivered, after the fault."""
     fan_and_cooling_j_per_work_without_gossip: float | None = None
-    """Fan and cooling overhead for the same scenario and seed with only the local guard."""
+    """Fan and cooling overhead for the same scenario and seed with only local throttling."""
     work_kept_ratio_without_gossip: float | None = None
     honest_price_shift_max: float | None
     """Largest relative change in an honest node's target price caused by false reports."""
@@ -173,7 +173,7 @@ class Metrics:
         self._steady_bytes = self._sim.network.bytes_sent
 
     def distress(self, i: int, boot: int, seq: int) -> None:
-        """Records that node `i` entered distress, announced in entry `seq`."""
+        """Records that node `i` began evacuating, as announced in its thermal report `seq`."""
         now = self._sim.now_ms
         self._distress_ms.setdefault(i, now)
         if self._first is None and self._sim.config.policy.distress:

@@ -31,7 +31,7 @@ def draw(simulation: Simulation, path: Path) -> None:
 
     mpl.rcParams["svg.hashsalt"] = "maxwell"
     series = simulation.metrics.series
-    assert series, "the run must keep its series"
+    assert series, "the simulation must be run with keep_series"
     t = np.array([row[0] for row in series])
     count = simulation.config.nodes
     drawn = list(range(min(count, NODES_DRAWN_MAX)))
@@ -49,24 +49,25 @@ def draw(simulation: Simulation, path: Path) -> None:
         axes[1].plot(t, price[:, i], **style)
         axes[2].plot(t, load[:, i], **style)
     axes[0].axhline(simulation.config.settings.trip_c, color="black", lw=0.8, ls="--")
-    axes[0].set_ylabel("die, °C (dashed: trip)")
-    axes[1].set_ylabel("ln price (gap: closed)")
-    axes[2].set_ylabel("load, W")
+    axes[0].set_ylabel("die temperature (°C; dashed: limit)")
+    axes[1].set_ylabel("log price (gap: not accepting work)")
+    axes[2].set_ylabel("load (W)")
     bins = np.arange(0, t[-1] + 2, 1.0)
     moves = [(at, forced) for at, _, _, forced in simulation.metrics.moves_shown]
     axes[3].hist(
         [[at for at, forced in moves if not forced], [at for at, forced in moves if forced]],
         bins=bins, stacked=True, color=["tab:blue", "tab:red"], label=["by price", "evacuation"],
     )  # fmt: skip
-    axes[3].set_ylabel("moves per second")
-    axes[3].set_xlabel("time, s")
+    axes[3].set_ylabel("migrations per second")
+    axes[3].set_xlabel("time (s)")
     if moves:
         axes[3].legend(frameon=False)
     for axis in axes:
         axis.axvline(simulation.config.scenario.settle_s, color="grey", lw=0.8, ls=":")
     scenario, policy = simulation.config.scenario.name, simulation.config.policy.name
     figure.suptitle(
-        f"{scenario}, {count} nodes, {policy}, seed {simulation.config.seed}; red: nodes that fail"
+        f"{scenario}, {count} nodes, policy {policy}, seed {simulation.config.seed} (failing nodes "
+        "in red)"
     )
     kind = path.suffix.removeprefix(".") or "png"
     buffer = BytesIO()

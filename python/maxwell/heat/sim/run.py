@@ -53,17 +53,19 @@ def sim_config(
         raise ConfigError(
             f"number of nodes out of range: {nodes}",
             code="MX1006",
-            hint=f"from {NODES_MIN} to {NODES_MAX}",
+            hint=f"use {NODES_MIN} to {NODES_MAX} nodes",
         )
     if utilisation is not None and not 0.05 <= utilisation <= 0.95:
         raise ConfigError(
-            f"utilisation out of range: {utilisation}", code="MX1006", hint="from 0.05 to 0.95"
+            f"utilisation out of range: {utilisation}",
+            code="MX1006",
+            hint="use a value from 0.05 to 0.95",
         )
     if duration_s is not None and duration_s <= chosen.settle_s:
         raise ConfigError(
             f"duration too short: {duration_s} s",
             code="MX1006",
-            hint=f"the scenario's fault happens after {chosen.settle_s} s",
+            hint=f"use a duration above {chosen.settle_s} s, the time of the scenario's fault",
         )
     chosen = msgspec.structs.replace(
         chosen,

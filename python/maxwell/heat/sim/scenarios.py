@@ -42,27 +42,27 @@ class Scenario(msgspec.Struct, frozen=True, kw_only=True):
 
 
 _ALL: Final = (
-    Scenario(name="steady", about="nothing fails: churn, spread, spectrum", fails=False,
+    Scenario(name="steady", about="no faults; measures migrations and load stability", fails=False,
              settle_s=120, duration_s=760),
-    Scenario(name="fan-death", about="the fans of 1 % of the nodes die, the most loaded ones"),
+    Scenario(name="fan-death", about="fans fail on the most loaded 1 % of nodes"),
     Scenario(name="fan-death-lossy", loss=0.30, duplicate=0.02, reorder=0.10, dead_relays=0.10,
-             about="the same with 30 % loss, duplicates, reordering and 10 % dead relays"),
-    Scenario(name="ten-percent", fail_ratio=0.10, about="the fans of 10 % of the nodes die"),
+             about="fan failures with 30 % loss, duplicates, reordering and 10 % failed relays"),
+    Scenario(name="ten-percent", fail_ratio=0.10, about="fans fail on 10 % of nodes"),
     Scenario(name="overload", utilisation=0.90, supply_k=5.0,
-             about="90 % load and a supply 5 K too warm, and 1 % of the fans die"),
+             about="1 % of fans fail at 90 % load, with supply air 5 K too warm"),
     Scenario(name="partition", partition_s=(40, 260), duration_s=300,
-             about="the network is two halves for 220 s, and fans die in it"),
-    Scenario(name="gossip-off", gossip_off=True, about="no packet arrives; 1 % of the fans die"),
+             about="fans fail during a network partition of 220 s"),
+    Scenario(name="gossip-off", gossip_off=True, about="all packets are lost; 1 % of fans fail"),
     Scenario(name="liars", liars=0.10,
-             about="10 % of the nodes say that they are cold and take everything; fans die"),
+             about="fans fail while 10 % of nodes falsely report being cool and accept all load"),
     Scenario(name="slow-inlet", fails=False, inlet_k=8.0, duration_s=300,
              about="the inlets of 10 % of the racks warm by 8 K in two minutes"),
     Scenario(name="square-wave", fails=False, square_wave=True, duration_s=300,
              about="a fifth of the processes switch between 40 and 160 % every 20 s"),
     Scenario(name="shared-fans", fails=False, chassis=4, surge=True, twin=True, duration_s=300,
-             about="chassis of four share their fans; one node in each fourth chassis surges"),
+             about="four nodes share each chassis's fans; one node in every fourth chassis surges"),
     Scenario(name="pdu-derate", fails=False, derate=0.30, twin=True, duration_s=240,
-             about="one rack's feed loses 30 % of what the rack draws"),
+             about="one rack's power limit drops to 30 % below its current draw"),
 )  # fmt: skip
 
 SCENARIOS: Final[dict[str, Scenario]] = {scenario.name: scenario for scenario in _ALL}

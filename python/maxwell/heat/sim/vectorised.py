@@ -75,11 +75,11 @@ class VectorModel:
     def __init__(self, config: SimConfig) -> None:
         if config.scenario.name not in SUPPORTED or config.policy.name not in POLICIES:
             raise ConfigError(
-                f"the vectorised model has no {config.scenario.name!r} under "
-                f"{config.policy.name!r}",
+                f"the vectorised model does not support scenario {config.scenario.name!r} with "
+                f"policy {config.policy.name!r}",
                 code="MX1006",
-                hint=f"scenarios: {', '.join(sorted(SUPPORTED))}; policies: "
-                f"{', '.join(sorted(POLICIES))}; or --model cores",
+                hint="use --model cores, or choose a supported scenario "
+                f"({', '.join(sorted(SUPPORTED))}) and policy ({', '.join(sorted(POLICIES))})",
             )
         self.config = config
         n = config.nodes
@@ -111,7 +111,7 @@ class VectorModel:
         self.now_s = 0.0
         self.h_mean = 0.5
         self.h = np.full(n, 0.5)
-        """Relative heat of each node, predicted."""
+        """Predicted normalised temperature of each node."""
 
     def _make_processes(self, n: int) -> None:
         config, rng = self.config, self.rng
@@ -136,7 +136,7 @@ class VectorModel:
         self.cold = np.zeros(count, dtype=bool)
         self.since = np.full(count, -60.0)
         self.target = np.full(count, -1, dtype=np.int64)
-        self.asked_s = np.zeros(count)
+        self.next_request_s = np.zeros(count)
 
     def _loads(self) -> NDArray[np.float64]:
         on = self.running
@@ -374,29 +374,31 @@ class VectorModel:
 
         Resamples pairs of peers until one has headroom, to approximate filtering a view.
         """
-        asking = left[self.asked_s[left] <= self.now_s]
+        requesting = left[self.next_request_s[left] <= self.now_s]
         for _ in range(DRAWS):
-            if not len(asking):
+            if not len(requesting):
                 return
-            to = self._pairs(asking)
+            to = self._pairs(requesting)
             found = to >= 0
-            self.asked_s[asking[found]] = self.now_s + LOCKOUT_MS / 1_000
-            pays = (self.ln_value[asking] >= self._seen) | (not self.config.policy.priced)
-            for p, j in zip(asking[found & pays], to[found & pays], strict=True):
+            self.next_request_s[requesting[found]] = self.now_s + LOCKOUT_MS / 1_000
+            pays = (self.ln_value[requesting] >= self._seen) | (not self.config.policy.priced)
+            for p, j in zip(requesting[found & pays], to[found & pays], strict=True):
                 if self._admit(int(p), int(j)):
                     self._start_migration(int(p), int(j))
                     self.forced += 1
-            asking = asking[~found]
+            requesting = requesting[~found]
 
     def _rebid(self) -> None:
         """Retries placement of random frozen processes, each once per `rebid_s` on average."""
         if self.config.scenario.gossip_off:
             return
-        asking = np.flatnonzero(self.cold & (self.target < 0))
-        asking = asking[self.rng.random(len(asking)) < DT / self.config.settings.rebid_s]
-        if not len(asking):
+        requesting = np.flatnonzero(self.cold & (self.target < 0))
+        requesting = requesting[
+            self.rng.random(len(requesting)) < DT / self.config.settings.rebid_s
+        ]
+        if not len(requesting):
             return
-        for p, j in zip(asking, self._pairs(asking), strict=True):
+        for p, j in zip(requesting, self._pairs(requesting), strict=True):
             if j >= 0 and self._admit(int(p), int(j)):
                 self.target[p] = j
 

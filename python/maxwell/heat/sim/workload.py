@@ -16,7 +16,7 @@ WATTS_MIN, WATTS_MAX = 5.0, 70.0
 LN_VALUE_MEAN: Final = 1.2
 LN_VALUE_SIGMA: Final = 0.5
 LN_VALUE_MIN: Final = 0.5
-"""Minimum log value of a process, equal to 1.65 times the cost price."""
+"""Lower limit on a process's maximum bid, as ln(price / cost); equal to 1.65 times the cost."""
 MEMORY_MIB_MEDIAN: Final = 128.0
 PLACE_W_MAX: Final = 240.0
 

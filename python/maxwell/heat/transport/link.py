@@ -126,7 +126,7 @@ class DatagramLink:
         packed, port = pack_address(self.local_address)
         return RECORD.pack(self._public_key, packed, port)
 
-    def _handle_records(self, sender: int, data: bytes, wants_answer: int) -> None:
+    def _handle_records(self, sender: int, data: bytes, wants_reply: int) -> None:
         """Stores received peer keys and addresses.
 
         If the sender asks, replies with this node's record and those of randomly chosen peers.
@@ -137,7 +137,7 @@ class DatagramLink:
             return
         self.node.add_seeds(nodes)
         address = self.directory.address(sender)
-        if wants_answer == 1 and address is not None:
+        if wants_reply == 1 and address is not None:
             records = [self._own_record()]
             known = [n for n in self.directory.known() if n not in (sender, self.node.node)]
             for other in self._rng.sample(known, min(RECORDS_MAX - 1, len(known))):
@@ -147,7 +147,7 @@ class DatagramLink:
             self._post(address, self.node.packet(Kind.KEY, b"".join(records), len(records)))
 
     def _request_keys(self, sender: int, nodes: list[int]) -> None:
-        """Requests the public keys of `nodes` from the peer that relayed their entries."""
+        """Requests the public keys of `nodes` from the peer that relayed their thermal reports."""
         address = self.directory.address(sender)
         if address is None or self._now_ms - self._key_request_ms < KEY_REQUEST_INTERVAL_MS:
             return

@@ -1,6 +1,7 @@
 """A test subprocess that runs a `ThermalController` in real time, with OS processes as jobs.
 
-Reads JSON Lines commands: `{"meet": port}`, `{"host": [job, mW]}`, `{"simulate_fan_failure": true}`. Prints
+Reads JSON Lines commands: `{"meet": port}`, `{"host": [job, mW]}`,
+`{"simulate_fan_failure": true}`. Prints
 `{"node": …, "port": …}` at startup, `{"move": [job, node]}` for each migration, and its status
 twice per second. Exits on EOF.
 """
@@ -31,19 +32,19 @@ def emit(**what: Any) -> None:
 class Node:
     """Applies a thermal controller's decisions to real job processes."""
 
-    def __init__(self, pilot: ThermalController) -> None:
-        self.pilot = pilot
+    def __init__(self, controller: ThermalController) -> None:
+        self.controller = controller
         self.jobs: dict[int, subprocess.Popen[bytes]] = {}
 
-    def handle_command(self, asked: dict[str, Any]) -> None:
-        if "meet" in asked:
-            self.pilot.meet(("127.0.0.1", asked["meet"]))
-        elif "host" in asked:
-            job, power_mw = asked["host"]
+    def handle_command(self, request: dict[str, Any]) -> None:
+        if "meet" in request:
+            self.controller.meet(("127.0.0.1", request["meet"]))
+        elif "host" in request:
+            job, power_mw = request["host"]
             self.jobs[job] = subprocess.Popen(["sleep", "3600"])
-            self.pilot.host(job, power_mw=power_mw, value_ppm=PPM)
+            self.controller.host(job, power_mw=power_mw, value_ppm=PPM)
         else:
-            simulate_fan_failure(self.pilot)
+            simulate_fan_failure(self.controller)
 
     def apply(self, decision: Decision) -> None:
         process = self.jobs[decision.job]
@@ -51,15 +52,15 @@ class Node:
             process.kill()
             process.wait()
             del self.jobs[decision.job]
-            self.pilot.drop(decision.job)
+            self.controller.drop(decision.job)
             emit(move=[decision.job, decision.to_node])
         else:
             frozen = isinstance(decision, Freeze)
             process.send_signal(signal.SIGSTOP if frozen else signal.SIGCONT)
 
     def emit_status(self) -> None:
-        view = len(self.pilot.core.plane.table)
-        status = {"t_c": temperature(self.pilot), "state": self.pilot.state, "view": view}
+        view = len(self.controller.core.plane.table)
+        status = {"t_c": temperature(self.controller), "state": self.controller.state, "view": view}
         emit(jobs=sorted(self.jobs), **status)
 
     def run(self) -> None:
@@ -73,7 +74,7 @@ class Node:
                 for line in lines:
                     self.handle_command(json.loads(line))
             if self.jobs or turn:  # Wait for the first jobs, which set the initial temperature.
-                for decision in self.pilot.turn(time.monotonic_ns() // 1_000_000):
+                for decision in self.controller.turn(time.monotonic_ns() // 1_000_000):
                     self.apply(decision)
                 turn += 1
             if turn % STATUS_TURNS == 1:
@@ -82,8 +83,8 @@ class Node:
 
 def main(number: int, nodes: int) -> None:
     node = Node(make_controller(number, nodes=nodes))
-    _, port = asyncio.run(node.pilot.serve(("127.0.0.1", 0)))
-    emit(node=node.pilot.node, port=port)
+    _, port = asyncio.run(node.controller.serve(("127.0.0.1", 0)))
+    emit(node=node.controller.node, port=port)
     try:
         node.run()
     finally:
