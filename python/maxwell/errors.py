@@ -188,8 +188,8 @@ def error_of(code: str, message: str, *, hint: str | None = None) -> MaxwellErro
 def _kinds(kind: type[MaxwellError]) -> Iterator[type[MaxwellError]]:
     """Yields a class and all its subclasses, recursively."""
     yield kind
-    for below in kind.__subclasses__():
-        yield from _kinds(below)
+    for subclass in kind.__subclasses__():
+        yield from _kinds(subclass)
 
 
 def near_miss(word: str, known: Iterable[str]) -> str | None:
@@ -217,10 +217,10 @@ def choices_hint(word: str, known: Iterable[str]) -> str:
     if close is not None:
         return f"did you mean {close!r}?"
     if not candidates:
-        return "there are none here"
+        return "none are defined"
     listed = ", ".join(candidates[:CHOICES_MAX])
     rest = len(candidates) - CHOICES_MAX
-    return f"known here: {listed}" + (f" and {rest:,} more" if rest > 0 else "")
+    return f"expected one of: {listed}" + (f" and {rest:,} more" if rest > 0 else "")
 
 
 def explain(code: str) -> str:

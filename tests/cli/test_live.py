@@ -94,10 +94,10 @@ def test_a_terminal_gets_a_live_table_and_then_the_report(tmp_path: Path, column
     code, shown = run_on_a_terminal(tmp_path, "demo", columns=columns)
     assert code == 0
     text = " ".join(strip_ansi(shown).split())
-    assert text.count("broke in") > 3
-    assert "alive 5 of 5" in text
+    assert text.count("empty in") > 3
+    assert "active 5 of 5" in text
     report = text[text.index("conservation:") :]
-    assert "broke in" not in report
+    assert "empty in" not in report
     # The cursor that the live table hid is shown again.
     assert shown.rindex("\x1b[?25h") > shown.rindex("\x1b[?25l")
 
@@ -119,11 +119,11 @@ def test_frames_are_atomic_and_overwrite_each_other(tmp_path: Path) -> None:
 def test_verbose_disables_live_table(tmp_path: Path) -> None:
     _, shown = run_on_a_terminal(tmp_path, "demo", "-v")
     assert "\x1b[?2026h" not in shown
-    assert "run folder runs/demo-1" in strip_ansi(shown)
+    assert "run directory runs/demo-1" in strip_ansi(shown)
 
 
 def test_no_progress_prints_only_the_report(tmp_path: Path) -> None:
     code, shown = run_on_a_terminal(tmp_path, "demo", "--no-progress")
     assert code == 0
-    assert "broke in" not in strip_ansi(shown)
+    assert "empty in" not in strip_ansi(shown)
     assert "conservation: ok" in strip_ansi(shown)

@@ -27,9 +27,9 @@ def test_why(maxwell: Maxwell, run_dir: Path) -> None:
     result = maxwell("why", "leech", "--run", str(run_dir))
     assert result.code == 0
     assert result.err == ""
-    assert result.out.startswith("leech: bankrupt at 9.6 s (")
-    for section in ("rule", "what happened", "purse over its life", "where the credits went",
-                    "last bids and prices", "what would have changed it"):  # fmt: skip
+    assert result.out.startswith("leech: bankrupt at 9.6 s\n  ")
+    for section in ("rule", "what happened", "balance over time", "cost breakdown",
+                    "recent bids and prices", "suggestions"):  # fmt: skip
         assert f"\n{section}\n" in result.out
     assert all(line == line.rstrip() for line in result.out.splitlines())
 
@@ -64,7 +64,7 @@ def test_why_defaults_to_newest_run(
 def test_why_formats_times_and_energies_consistently(maxwell: Maxwell, run_dir: Path) -> None:
     """The exit time is formatted identically throughout; energies have three digits."""
     text = maxwell("why", "leech", "--run", str(run_dir)).out
-    end = re.match(r"leech: bankrupt at ([0-9.]+ s) ", text)
+    end = re.match(r"leech: bankrupt at ([0-9.]+ s)\n", text)
     assert end is not None
     assert re.search(rf"0\.1 s +{end[1]}|100 ms +{end[1]}", text)
     energies = re.findall(r"([0-9.,]+) [mµk]?J\b", text)
@@ -104,30 +104,31 @@ def test_why_recognises_killed_run(maxwell: Maxwell, run_dir: Path, here: Path) 
     result = maxwell("why", "primes", "--run", "run")
     assert result.code == 0
     assert "primes: lost at " in result.out
-    assert "The run itself was killed" in result.out
+    assert "The run was killed" in result.out
     assert "cell" not in result.out
-    assert " 0 slices" not in result.out
-    assert "back" not in result.out
+    assert "worker" not in result.out
+    assert " 0 time slices" not in result.out
+    assert "refunded" not in result.out
     (directory / "events.jsonl").write_text("")
     result = maxwell("why", "primes", "--run", "run")
     assert result.code == 2
-    assert "the run was killed, or is looked at, before it had started" in result.err
+    assert "the run has not started, or was killed during startup" in result.err
 
 
-@pytest.mark.parametrize("verb", ["why", "logs"])
+@pytest.mark.parametrize("subcommand", ["why", "logs"])
 def test_invalid_run_directory_is_reported(
-    maxwell: Maxwell, run_dir: Path, here: Path, verb: str
+    maxwell: Maxwell, run_dir: Path, here: Path, subcommand: str
 ) -> None:
     shutil.copytree(run_dir, here / "first")
     (here / "empty").mkdir()
     (here / "text").write_text("")
-    for named, error, hint in (
-        ("frist", "no such run folder: frist", "did you mean 'first'?"),
-        ("a/b", "no such run folder: a/b", "`--out`"),
-        ("empty", "no run in empty", "known here: first"),
-        ("text", "not a file of a run: text", "known here: first"),
+    for path, error, hint in (
+        ("frist", "run directory not found: frist", "did you mean 'first'?"),
+        ("a/b", "run directory not found: a/b", "`--out`"),
+        ("empty", "no run found in empty", "expected one of: first"),
+        ("text", "not a run file: text", "expected one of: first"),
     ):
-        result = maxwell(verb, "leech", "--run", named)
+        result = maxwell(subcommand, "leech", "--run", path)
         assert result.code == 2
         assert f"error: {error}" in result.err
         assert "MX1002" in result.err
@@ -138,9 +139,13 @@ def test_invalid_run_directory_is_reported(
 @pytest.mark.parametrize(
     ("arguments", "error", "hint"),
     [
-        (("lech", "--run", "{run}"), "no such process in this run: 'lech'", "did you mean 'leech'"),
-        (("leech", "--run", "absent"), "no such run folder: absent", "--out"),
-        (("leech",), "no run: ", "--run DIR"),
+        (
+            ("lech", "--run", "{run}"),
+            "process 'lech' not found in this run",
+            "did you mean 'leech'",
+        ),
+        (("leech", "--run", "absent"), "run directory not found: absent", "--out"),
+        (("leech",), "no runs found in ", "--run DIR"),
     ],
 )
 def test_why_reports_unknown_process_or_run(
@@ -156,7 +161,7 @@ def test_why_survives_a_run_without_events(maxwell: Maxwell, run_dir: Path, here
     shutil.copy(run_dir / "report.json", here / "report.json")
     result = maxwell("why", "leech", "--run", ".")
     assert result.code == 0
-    assert "purse over its life" not in result.out
+    assert "balance over time" not in result.out
 
 
 def test_doctor(maxwell: Maxwell) -> None:
@@ -203,7 +208,7 @@ def test_doctor_reads_limits(tmp_path: Path) -> None:
     assert check_cgroup(host).detail == "limited to memory 1 GiB and 1.50 cores"
 
 
-def test_doctor_says_whether_commands_can_be_confined(
+def test_doctor_reports_whether_commands_can_be_confined(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def bubblewrap(script: str) -> None:

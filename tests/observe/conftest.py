@@ -16,9 +16,9 @@ if TYPE_CHECKING:
 @pytest.fixture(scope="session")
 def run_dir(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A run directory with the event log and report of eight synthetic processes."""
-    folder = tmp_path_factory.mktemp("run")
-    Report(write_run(folder), run_dir=folder).save(folder)
-    return folder
+    directory = tmp_path_factory.mktemp("run")
+    Report(write_run(directory), run_dir=directory).save(directory)
+    return directory
 
 
 @pytest.fixture

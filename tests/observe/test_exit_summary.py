@@ -38,7 +38,7 @@ def test_bankrupt_guest_is_refunded_only_its_bond() -> None:
     record, line = bill("hog", "100 mJ")
     assert record.outcome == "bankrupt"
     assert record.returned_credits > 0
-    assert re.search(r"; nothing left, [0-9.]+ (µ|m)J of bond returned; ", line)
+    assert re.search(r"; nothing left, [0-9.]+ (µ|m)J memory deposit refunded; ", line)
 
 
 def test_command_stopped_early_shows_remaining_balance() -> None:

@@ -35,11 +35,11 @@ def test_balance_chart_covers_retained_history(report: Report) -> None:
         console = Console(width=90, file=io.StringIO())
         with console.capture() as capture:
             console.print(explanation_view(known, width=90))
-        return [line for line in capture.get().splitlines() if line.startswith("purse over")]
+        return [line for line in capture.get().splitlines() if line.startswith("balance over")]
 
     end_ns = explanation.died_ns
-    assert titles(explanation.balances) == ["purse over its life"]
-    assert titles(((end_ns - 10**9, 5), (end_ns, 3))) == ["purse over its last 1.0 s"]
+    assert titles(explanation.balances) == ["balance over time"]
+    assert titles(((end_ns - 10**9, 5), (end_ns, 3))) == ["balance over the last 1.0 s"]
     assert titles(((end_ns - 10**9, 0), (end_ns, 0))) == []
 
 
@@ -52,9 +52,9 @@ def test_bankruptcy_explanation(report: Report) -> None:
     process = report.process("leech")
     assert explanation.outcome == "bankrupt"
     assert "rent" in explanation.rule
-    assert f"{process.rent_unpaid:,} credits stayed unpaid" in explanation.what_happened[0]
+    assert f"{process.rent_unpaid:,} credits short" in explanation.what_happened[0]
     subjects = {text.split(":")[0] for text in explanation.counterfactuals}
-    assert {"Money", "Income", "Patience", "Sleep"} <= subjects
+    assert {"Budget", "Income", "Bid", "Sleep"} <= subjects
     assert sum(cost.credits for cost in explanation.costs) <= process.paid_credits
     assert explanation.costs[0].name == "joules burned"
     assert 1 <= len(explanation.last) <= 11
@@ -62,7 +62,7 @@ def test_bankruptcy_explanation(report: Report) -> None:
 
 def test_memory_advice_requires_significant_rent(report: Report) -> None:
     hog = explain_process(report, "hog").counterfactuals
-    assert any(text.startswith("Memory: 512 MiB less") for text in hog)
+    assert any(text.startswith("Memory: using 512 MiB less") for text in hog)
     leech = explain_process(report, "leech").counterfactuals
     assert not any(text.startswith("Memory") for text in leech)
 
@@ -71,8 +71,8 @@ def test_spending_rate_is_close_to_lifetime_mean(report: Report) -> None:
     """The spending rate behind the funding advice is within 2x of the lifetime mean."""
     explanation = explain_process(report, "leech")
     process = report.process("leech")
-    lived_s = (process.died_ns - process.born_ns) / 1e9
-    mean = process.paid_credits / lived_s
+    lifetime_s = (process.died_ns - process.born_ns) / 1e9
+    mean = process.paid_credits / lifetime_s
     assert mean / 2 < explanation.spending_uj_per_s < mean * 2
     assert explanation.income_uj_per_s == 0
 
@@ -98,8 +98,9 @@ def test_every_outcome_renders(report: Report, run_dir: Path, outcome: Outcome) 
     )
     modified_report = Report(msgspec.structs.replace(record, processes=(changed,)), run_dir=run_dir)
     text = " ".join(rendered(modified_report, changed.name).split())
-    assert outcome.replace("_", " ") in text
-    assert "It never won a slice" in text
+    label = {"trapped": "crashed", "deadline": "stopped"}.get(outcome, outcome.replace("_", " "))
+    assert text.startswith(f"{changed.name}: {label} at ")
+    assert "It never won any CPU time" in text
     assert "sock_accept" in text
     assert "9 B of its output" in text
 

@@ -158,18 +158,18 @@ def test_report_file_is_deterministic(tmp_path: Path) -> None:
 
 def test_unwritable_report_raises_config_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
-    with pytest.raises(ConfigError, match="cannot write the report"):
+    with pytest.raises(ConfigError, match="failed to write report"):
         Report(synthetic_record()).save(tmp_path / "file")
 
 
 @pytest.mark.parametrize(
     ("content", "message"),
     [
-        (b"", "not a report"),
-        (b"[]", "not a report"),
-        (b'{"schema": "maxwell.report/99"}', "not a report of this version"),
-        (b'{"schema": "maxwell.report/1"}', "not a whole report"),
-        (b'{"schema": "maxwell.report/1", "version": 7}', "not a whole report"),
+        (b"", "invalid report"),
+        (b"[]", "invalid report"),
+        (b'{"schema": "maxwell.report/99"}', "unsupported report version"),
+        (b'{"schema": "maxwell.report/1"}', "incomplete or invalid report"),
+        (b'{"schema": "maxwell.report/1", "version": 7}', "incomplete or invalid report"),
     ],
 )
 def test_invalid_report_is_rejected(tmp_path: Path, content: bytes, message: str) -> None:
@@ -185,7 +185,7 @@ def test_missing_report_error_has_hint(tmp_path: Path) -> None:
 
 
 def test_unknown_process_suggests_closest_name(report: Report) -> None:
-    with pytest.raises(ConfigError, match="no such process") as error:
+    with pytest.raises(ConfigError, match="not found in this run") as error:
         report.process("lech")
     assert "leech" in (error.value.hint or "")
 

@@ -49,19 +49,19 @@ def test_unknown_time_to_bankruptcy_shows_dash() -> None:
     rows = rendered(live_table(view, [1], width=120, rows_max=30), 120)
     assert [row.split()[-1] for row in rows if row.startswith((idle.name, "broke"))] == ["–"] * 2
     (row,) = (row for row in rows if row.startswith("broke"))
-    assert row.split()[-3:] == ["0", "J", "–"], "what comes back is its bond"
+    assert row.split()[-3:] == ["0", "J", "–"], "only the memory deposit is refunded"
 
 
 def test_wide_live_table_shows_all_columns() -> None:
     lines = rendered(live_table(view_after(90), [1], width=120, rows_max=30), 120)
     header = next(line for line in lines if line.startswith("process"))
     assert header.split() == [
-        "process", "state", "bid", "paid", "energy", "power", "results", "results/J", "purse",
-        "broke", "in",
+        "process", "state", "bid", "paid", "energy", "power", "results", "results/J", "balance",
+        "empty", "in",
     ]  # fmt: skip
     assert lines[0].startswith("time  9.0 s of 75 s  price 1.")
     assert "power" in lines[0]
-    assert "alive 7 of 8" in lines[0]
+    assert "active 7 of 8" in lines[0]
     primes = next(line for line in lines if line.startswith("primes")).split()
     assert primes[1] == "running"
     assert lines[-1].startswith("energy ")
@@ -87,7 +87,7 @@ def test_columns_at_width_80() -> None:
     lines = rendered(live_table(view_after(90), [1], width=80, rows_max=30), 80)
     header = next(line for line in lines if line.startswith("process"))
     assert header.split() == [
-        "process", "state", "paid", "energy", "power", "results/J", "purse", "broke", "in",
+        "process", "state", "paid", "energy", "power", "results/J", "balance", "empty", "in",
     ]  # fmt: skip
 
 
@@ -121,7 +121,7 @@ def test_the_energy_line_fits_and_adds_up() -> None:
         "set-up 55.0 J (9.7 s before the start) + unattributed -2.00 J"
     ]
     assert shown(80) == [
-        "energy 277 J = processes 120 J + idle 63.0 J + system 41.0 J + rest -2.00 J",
+        "energy 277 J = processes 120 J + idle 63.0 J + system 41.0 J + other -2.00 J",
         "       + set-up 55.0 J (9.7 s before the start)",
     ]
     assert max(map(len, shown(40))) == 40
@@ -137,7 +137,7 @@ def test_summary_reports_interruption(report: Report) -> None:
 def test_summary_omits_metering_overhead(report: Report) -> None:
     text = " ".join(rendered(summary(report), 120))
     assert "metering" not in text
-    assert "auctions and settlement took 0.3 % of the cells' CPU time" in text
+    assert "auctions and settlement took 0.3 % of worker CPU time" in text
 
 
 def test_large_fleet_table_is_truncated() -> None:
@@ -161,7 +161,7 @@ def test_summary_reports_failed_conservation() -> None:
         pass
     failed = msgspec.structs.replace(run.record(), conservation_ok=False)
     lines = rendered(summary(Report(failed)), 100)
-    assert lines[0] == "conservation: FAILED: do not trust any figure of this run"
+    assert lines[0] == "conservation: FAILED: the results of this run are unreliable"
 
 
 def test_one_line_run_summary(report: Report) -> None:

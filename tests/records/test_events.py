@@ -160,7 +160,7 @@ def test_size_limit_reserves_space_for_exit_events(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("where", ["missing/events.jsonl", "."])
 def test_a_log_that_cannot_be_created_is_a_config_error(tmp_path: Path, where: str) -> None:
-    with pytest.raises(ConfigError, match="cannot write events"):
+    with pytest.raises(ConfigError, match="failed to write event log"):
         EventLog(tmp_path / where)
 
 
@@ -210,7 +210,7 @@ def test_unknown_event_name_fails_assertion(tmp_path: Path) -> None:
 def test_as_integer_rejects_non_integers() -> None:
     values: list[object] = [None, True, 1.5, "1.5", "", "0x1", [], "1" * 50]
     for value in values:
-        with pytest.raises(ConfigError, match="not an integer"):
+        with pytest.raises(ConfigError, match="invalid integer"):
             as_integer(value, what="x")
     assert as_integer("-7", what="x") == -7
 

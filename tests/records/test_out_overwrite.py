@@ -81,8 +81,8 @@ def test_an_earlier_run_is_replaced_when_the_new_one_begins(
 
 
 def put(name: str, text: str) -> Callable[[Path], None]:
-    def make(folder: Path) -> None:
-        path = folder / name
+    def make(directory: Path) -> None:
+        path = directory / name
         path.parent.mkdir(exist_ok=True)
         path.write_text(text)
 
@@ -90,9 +90,9 @@ def put(name: str, text: str) -> Callable[[Path], None]:
 
 
 def link(name: str, target: str) -> Callable[[Path], None]:
-    def make(folder: Path) -> None:
-        (folder / name).unlink(missing_ok=True)
-        (folder / name).symlink_to(target)
+    def make(directory: Path) -> None:
+        (directory / name).unlink(missing_ok=True)
+        (directory / name).symlink_to(target)
 
     return make
 
@@ -100,11 +100,14 @@ def link(name: str, target: str) -> Callable[[Path], None]:
 USER_FILES = {
     "a text in output": (put("output/thesis.txt", "precious"), "output/thesis.txt"),
     "an empty file in output": (put("output/todo", ""), "output/todo"),
-    "a stream of nobody": (put("output/thesis.stdout", "precious"), "output/thesis.stdout"),
+    "output of an unknown process": (
+        put("output/thesis.stdout", "precious"),
+        "output/thesis.stdout",
+    ),
     "a note": (put("notes.txt", "precious"), "notes.txt"),
     "a hidden file": (put(".env", "KEY=1"), ".env"),
     "another report": (put("report.json", '{"tests": 3}'), "report.json"),
-    "a report with our word": (put("report.json", '{"schema": "maxwell.heat/1"}'), "report.json"),
+    "another Maxwell schema": (put("report.json", '{"schema": "maxwell.heat/1"}'), "report.json"),
     "a list": (put("report.json", "[1, 2]"), "report.json"),
     "other events": (put("events.jsonl", '{"event":"login","t_ns":"0"}\n'), "events.jsonl"),
     "a log": (put("events.jsonl", "12:00 started\n"), "events.jsonl"),
@@ -128,11 +131,11 @@ def test_user_file_is_reported_and_preserved(
     make, name = USER_FILES[case]
     make(tmp_path)
     before = snapshot(tmp_path)
-    with pytest.raises(ConfigError, match="run folder: ") as error:
+    with pytest.raises(ConfigError, match="run directory: ") as error:
         RunDirectory(tmp_path).create()
     assert error.value.code == "MX1020"
     assert repr(name) in error.value.message
-    assert "move your files away" in (error.value.hint or "")
+    assert "move these files" in (error.value.hint or "")
     assert snapshot(tmp_path) == before
 
 
@@ -149,7 +152,7 @@ def test_symlinked_output_directory_is_not_followed(tmp_path: Path) -> None:
 def test_files_from_different_runs_are_rejected(tmp_path: Path) -> None:
     finished(tmp_path)
     (tmp_path / "events.jsonl").write_bytes(FIRST_EVENT)
-    with pytest.raises(ConfigError, match=r"of another run than events.jsonl"):
+    with pytest.raises(ConfigError, match=r"from a different run than events.jsonl"):
         RunDirectory(tmp_path).create()
 
 
@@ -159,7 +162,9 @@ def test_file_added_after_claim_prevents_clearing(tmp_path: Path) -> None:
     directory.claim()
     (tmp_path / "thesis.txt").write_text("precious")
     before = snapshot(tmp_path)
-    with pytest.raises(ConfigError, match=r"more than a run folder: .* holds 'thesis.txt'"):
+    with pytest.raises(
+        ConfigError, match=r"unexpected files in run directory: .* contains 'thesis.txt'"
+    ):
         directory.clear()
     assert snapshot(tmp_path) == before
 
@@ -180,7 +185,7 @@ def test_save_does_not_overwrite_unrelated_report(tmp_path: Path) -> None:
     finished(tmp_path / "run")
     report = Report.load(tmp_path / "run")
     put("report.json", '{"tests": 3}')(tmp_path)
-    with pytest.raises(ConfigError, match=r"cannot save a report: .*'report.json'"):
+    with pytest.raises(ConfigError, match=r"failed to save the report: .*'report.json'"):
         report.save(tmp_path)
     assert (tmp_path / "report.json").read_text() == '{"tests": 3}'
     report.save(tmp_path / "run")

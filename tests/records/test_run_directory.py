@@ -38,13 +38,13 @@ def test_distinct_names_map_to_distinct_files(first: str, second: str) -> None:
 
 def test_directory_creation_failure_raises_config_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
-    with pytest.raises(ConfigError, match="cannot write a run folder"):
+    with pytest.raises(ConfigError, match="failed to write run directory"):
         RunDirectory(tmp_path / "file" / "run").create()
 
 
 def test_a_read_only_file_system_is_a_config_error() -> None:
     """Even root cannot create directories in `/proc`."""
-    with pytest.raises(ConfigError, match="cannot write a run folder: /proc/maxwell-run"):
+    with pytest.raises(ConfigError, match="failed to write run directory /proc/maxwell-run"):
         RunDirectory(Path("/proc/maxwell-run")).create()
 
 
@@ -117,7 +117,7 @@ def test_earlier_run_timestamp_is_report_mtime(tmp_path: Path) -> None:
 
 def test_missing_run_error_has_hint(tmp_path: Path) -> None:
     for parent in (tmp_path, tmp_path / "absent"):
-        with pytest.raises(ConfigError, match="no run: ") as error:
+        with pytest.raises(ConfigError, match="no runs found in ") as error:
             latest_run_directory(parent)
         assert "--run DIR" in (error.value.hint or "")
 

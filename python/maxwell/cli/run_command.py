@@ -23,13 +23,15 @@ if TYPE_CHECKING:
     from maxwell.observe.report import Report
     from maxwell.records.run_directory import RunDirectory
 
-EXIT_OURS: Final = 125
-_REFUSED: Final = {
-    "deterministic": "--deterministic: a Linux command reads real clocks and cannot be replayed",
-    "dirs": "--dir is for a module and --wasm: a command has a working folder",
-    "seed": "--seed is for an auction: a command is alone in its run",
-    "heat": "--heat is for modules and fleets",
-    "prometheus": "--prometheus is for a fleet",
+EXIT_INTERNAL: Final = 125
+_UNSUPPORTED_OPTIONS: Final = {
+    "deterministic": (
+        "--deterministic is not supported for Linux commands, which cannot be replayed"
+    ),
+    "dirs": "--dir requires a Wasm module or --wasm; a command uses the working directory",
+    "seed": "--seed is not supported for a single command, which runs without an auction",
+    "heat": "--heat requires a Wasm module or a fleet file",
+    "prometheus": "--prometheus requires a fleet file",
 }
 
 
@@ -42,7 +44,7 @@ def run_command_target(context: click.Context, settings: Settings) -> int:
     """
     options = cast("dict[str, object]", context.params)
     argv = (cast("str", options["target"]), *cast("tuple[str, ...]", options["args"]))
-    confined = "no network but model calls" if options["confine"] else ""
+    confined = "no network except model calls" if options["confine"] else ""
     return _run(options, settings, argv, confined=confined)
 
 
@@ -61,7 +63,7 @@ def run_script(context: click.Context, settings: Settings) -> int:
     python = find_python(os.environ)
     argv = (str(python), script, *cast("tuple[str, ...]", options["args"]))
     options = {**options, "name": options["name"] or process_name(script)}
-    return _run(options, settings, argv, confined=f"no network but model calls, on {python}")
+    return _run(options, settings, argv, confined=f"no network except model calls, using {python}")
 
 
 def _run(
@@ -72,9 +74,9 @@ def _run(
     If `confined` is not empty, the command runs in the sandbox, and `confined` is the description
     of its restrictions that the user sees.
     """
-    for name, why in _REFUSED.items():
+    for name, message in _UNSUPPORTED_OPTIONS.items():
         if options[name] not in (None, ()) and options[name] is not False:
-            raise click.UsageError(why)
+            raise click.UsageError(message)
     from maxwell.runner.command.launch import Command, run_command
 
     # Skip the interpreter's final garbage collections, which only delay the exit.
@@ -87,13 +89,13 @@ def _run(
 
         kept = () if options["out"] is None else (os.path.abspath(str(options["out"])),)
         confinement = Confinement(env=tuple(variables), kept=kept, env_files=files_to_mask(files))
-    folder = replaced = None
+    run_dir = replaced = None
     if options["out"] is not None:
         from maxwell.cli.run_fleet import claim_run_directory
         from maxwell.records.run_directory import RunDirectory
 
-        folder = RunDirectory(cast("Path", options["out"]))
-        replaced = claim_run_directory(folder, settings)
+        run_dir = RunDirectory(cast("Path", options["out"]))
+        replaced = claim_run_directory(run_dir, settings)
     node = {key: options[key] for key in ("budget", "power", "duration", "cells")}
     command = Command(
         argv=argv,
@@ -101,7 +103,7 @@ def _run(
         name=cast("str | None", options["name"]),
         memory_max=cast("str | None", options["memory_max"]),
         environ={**os.environ, **variables} if variables else None,
-        out=None if folder is None else folder.path,
+        out=None if run_dir is None else run_dir.path,
         spend_max=cast("str | None", options["spend_max"]),
         energy_max=cast("str | None", options["energy_max"]),
         confinement=confinement,
@@ -112,22 +114,22 @@ def _run(
         from maxwell.engine.drivers.process.model_call_warnings import budget_notes
 
         if not settings.quiet:
-            how = f"confined: sees this folder, {confined}" if confined else "not confined"
-            _print_status(f"{entry.name}: metered by its {entry.metered_by}, {how}")
+            how = f"confined to this directory, {confined}" if confined else "not confined"
+            _print_status(f"{entry.name}: metered by {entry.metered_by}, {how}")
             for note in budget_notes(entry.config):
                 _print_status(note)
             for warning in entry.warnings:
                 _print_status(f"warning: {warning}")
 
     def start() -> None:
-        if folder is not None:
-            folder.clear()
+        if run_dir is not None:
+            run_dir.clear()
         if replaced is not None:
             print_note(replaced)
 
     try:
         # With --json, stdout is reserved for the report.
-        ended = run_command(
+        result = run_command(
             command,
             streams=(None, 2 if as_json else None, None),
             on_ready=begin,
@@ -135,28 +137,28 @@ def _run(
             on_start=start,
         )
     except BaseException:
-        if folder is not None:
-            folder.remove_unused()
+        if run_dir is not None:
+            run_dir.remove_unused()
         raise
-    saved = _show(ended.report, settings, folder, as_json=as_json)
-    if not (saved and ended.report.conservation_ok):
-        return EXIT_OURS
+    saved = _show(result.report, settings, run_dir, as_json=as_json)
+    if not (saved and result.report.conservation_ok):
+        return EXIT_INTERNAL
     # Follow the shell convention of 128 + signal number.
-    return ended.returncode if ended.returncode >= 0 else 128 - ended.returncode
+    return result.returncode if result.returncode >= 0 else 128 - result.returncode
 
 
 def _show(
-    report: Report, settings: Settings, folder: RunDirectory | None, *, as_json: bool
+    report: Report, settings: Settings, run_dir: RunDirectory | None, *, as_json: bool
 ) -> bool:
     """Saves the report and prints the cost summary. Returns False if saving failed."""
     from maxwell.observe.exit_summary import exit_summary_lines
 
     saved = True
-    if folder is not None:
+    if run_dir is not None:
         from maxwell.cli.run_fleet import save
 
-        saved = save(report, folder.path)
-        folder.release()
+        saved = save(report, run_dir.path)
+        run_dir.release()
     if as_json:
         sys.stdout.write(report.to_text())
     if not settings.quiet:

@@ -142,7 +142,7 @@ def claim_run_directory(run_dir: RunDirectory, settings: Settings) -> str | None
     run_dir.claim()
     if earlier_ns is None or settings.quiet:
         return None
-    return f"{run_dir.path}: replacing the run of {format_timestamp(earlier_ns)}"
+    return f"{run_dir.path}: replacing the run from {format_timestamp(earlier_ns)}"
 
 
 def format_timestamp(time_ns: int) -> str:
@@ -161,7 +161,7 @@ def power_text(config: FleetConfig, report: Report) -> str | None:
     minted = report.credits.minted - opening
     return (
         f"cap {watts(cap_mw)}: minted {joules(minted)} as income, "
-        f"besides {joules(opening)} of opening funds and escrows"
+        f"plus {joules(opening)} of initial funds and escrows"
     )
 
 
@@ -171,7 +171,7 @@ def rewards_text(config: FleetConfig) -> str | None:
     Returns None if no reward's price was derived from a measured cost.
     """
     parts = [
-        f"{reward.name} paid {joules(reward.pays_credits)} for what costs "
+        f"{reward.name} paid {joules(reward.pays_credits)} for work that costs "
         f"{joules(reward.cost_credits)} on this machine"
         for reward in config.rewards
         if reward.cost_credits is not None
@@ -223,10 +223,10 @@ def show_report(
         print_warning(warning)
     if report.run_dir is None or settings.quiet:
         return
-    print_note(f"run folder: {report.run_dir}")
+    print_note(f"run directory: {report.run_dir}")
     failed = [p.name for p in report.record.processes if p.outcome in ABNORMAL_OUTCOMES]
     for name in failed[:HINTS_MAX]:
-        print_hint(f"`maxwell why {quoted(name)} --run {quoted(str(report.run_dir))}`")
+        print_hint(f"run `maxwell why {quoted(name)} --run {quoted(str(report.run_dir))}`")
 
 
 def fleet_exit_code(report: Report) -> int:

@@ -124,13 +124,13 @@ def _has_input() -> bool:
 
 
 def _forward_stdin(process: SyncProcess) -> None:
-    def pieces() -> Iterator[bytes]:
+    def chunks() -> Iterator[bytes]:
         with suppress(OSError):  # Treat a read error as EOF.
             while data := fdio.read(0, _READ_BYTES):
                 yield data
 
     try:
-        process.write(pieces())
+        process.write(chunks())
     except NodeError:
         pass  # The process exited before reading all input.
     except MaxwellError as error:

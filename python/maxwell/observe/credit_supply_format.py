@@ -13,20 +13,24 @@ if TYPE_CHECKING:
 def supply_lines(supply: Supply) -> list[str]:
     """Describes the origin and current distribution of the credits."""
     kind = "measured" if supply.provenance == "silicon" else supply.provenance
-    cap = f"of {format_energy(supply.cap_uj)} that the cap allowed; joules are {kind}"
+    cap = f"of {format_energy(supply.cap_uj)} allowed by the power cap; energy is {kind}"
     rows = [
         ("minted", None, ""),
-        ("  opening", supply.opening_credits, "allowed by the operator"),
-        ("  budget", supply.budget_credits, "allowed by the operator"),
+        ("  opening", supply.opening_credits, "set by the operator"),
+        ("  budget", supply.budget_credits, "set by the operator"),
         ("  power", supply.power_credits, cap),
-        ("are now", None, ""),
+        ("now held in", None, ""),
         ("  accounts", supply.held_credits, ""),
         ("  grants", supply.granted_credits, ""),
         ("  processes", supply.leased_credits, ""),
         ("  escrows", supply.escrowed_credits, ""),
         ("  burned", supply.burned_credits, ""),
-        ("  commons", supply.commons_credits, "premium, rent, taxes and calls, less basic income"),
-        ("  expired", supply.expired_credits, "income that nobody spent in an hour"),
+        (
+            "  commons",
+            supply.commons_credits,
+            "premiums, rent, taxes and calls, minus basic income",
+        ),
+        ("  expired", supply.expired_credits, "income left unspent for an hour"),
     ]
     lines: list[str] = []
     for name, credits, note in rows:

@@ -146,7 +146,7 @@ def _add_sample(history: History, event: Event, *, keep: bool) -> None:
         )
     rows = event.fields.get("processes")
     if not isinstance(rows, list):
-        raise ConfigError("not a sample in events.jsonl: no list of processes")
+        raise ConfigError("invalid sample in events.jsonl: expected a list of processes")
     for row in cast(list[object], rows):
         name, sample = _row(event.t_ns, row)
         process = _process(history, name)
@@ -169,10 +169,10 @@ def _row(t_ns: int, row: object) -> tuple[str, Sample]:
     """
     columns = cast(list[object], row) if isinstance(row, list) else []
     if len(columns) != 6:
-        raise ConfigError(f"not a row of a sample in events.jsonl: {row!r}")
+        raise ConfigError(f"invalid sample row in events.jsonl: {row!r}")
     name, state = columns[0], columns[1]
     if not isinstance(name, str) or not isinstance(state, str):
-        raise ConfigError(f"not a row of a sample in events.jsonl: {row!r}")
+        raise ConfigError(f"invalid sample row in events.jsonl: {row!r}")
     bid_ppm, price_ppm, balance_credits, energy_uj = (
         as_integer(value, what=f"sample of {name}") for value in columns[2:]
     )

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 
 from maxwell.observe.explain_command import counterfactuals
 from maxwell.observe.model_call_format import call_lines
-from maxwell.observe.number_format import joules, outcome_text, price, share
+from maxwell.observe.number_format import joules, price, share
+from maxwell.observe.status_text import exit_text
 from maxwell.units import NS_PER_S, PPM, format_bytes, format_duration, format_energy
 
 if TYPE_CHECKING:
@@ -22,7 +23,10 @@ def exit_summary_lines(report: Report) -> list[str]:
     accuracy = accuracy_text(record.provenance, record.interval_uj, record.energy.metered)
     lines = bill_lines(process, accuracy, is_conserved=record.conservation_ok)
     if report.run_dir is not None and process.outcome != "finished":
-        lines.append(f"`maxwell why {quote(process.name)} --run {quote(str(report.run_dir))}`")
+        lines.append(
+            f"for details, run `maxwell why {quote(process.name)} --run "
+            f"{quote(str(report.run_dir))}`"
+        )
     return lines
 
 
@@ -38,15 +42,12 @@ def bill_lines(process: ProcessRecord, accuracy: str, *, is_conserved: bool) -> 
         accuracy: the result of `accuracy_text`.
         is_conserved: whether the ledger's conservation checks passed.
     """
-    code = "" if process.exit_code is None else f" (exit code {process.exit_code})"
-    reason = "" if process.outcome == "finished" or not process.reason else f": {process.reason}"
     lifetime_ns = process.died_ns - process.born_ns
     earned = f"earned {joules(process.earned_credits)}; " if process.earned_credits else ""
     lines = [
-        f"{process.name} {outcome_text(process.outcome)}{code} after "
-        f"{format_duration(lifetime_ns)}{reason}",
-        f"burned {joules(process.energy_uj)} ({accuracy}) in {_usage_text(process)}; "
-        f"memory {format_bytes(process.memory_bytes_max)}",
+        f"{process.name} {exit_text(process, after=format_duration(lifetime_ns))}",
+        f"used {joules(process.energy_uj)} ({accuracy}) in {_usage_text(process)}; "
+        f"peak memory {format_bytes(process.memory_bytes_max)}",
         *call_lines(process),
         f"paid {_charges_text(process)}; {earned}{_refund_text(process)}; "
         f"conservation {'ok' if is_conserved else 'FAILED'}",
@@ -74,7 +75,7 @@ def _usage_text(process: ProcessRecord) -> str:
 def _charges_text(process: ProcessRecord) -> str:
     """Formats a process's total charges and their breakdown."""
     parts = [
-        ("joules", process.energy_uj - process.uncollected_uj),
+        ("energy", process.energy_uj - process.uncollected_uj),
         ("premium", process.premium_credits),
         ("rent", process.rent_credits),
         ("erasure tax", process.tax_credits),
@@ -95,5 +96,7 @@ def _refund_text(process: ProcessRecord) -> str:
     if process.outcome != "bankrupt" or process.metered_by:
         return f"{refund} left"
     return (
-        f"nothing left, {refund} of bond returned" if process.returned_credits else "nothing left"
+        f"nothing left, {refund} memory deposit refunded"
+        if process.returned_credits
+        else "nothing left"
     )

@@ -41,9 +41,9 @@ def load_exited_process(records: Path, name: str) -> tuple[ProcessRecord, Proces
             break
     if exit_event is None:
         raise ConfigError(
-            f"nobody of the name {name!r} has ended, by the records in {records}",
+            f"no exited process named {name!r} in {records}",
             code="MX1001",
-            hint=f"`maxwell why {name}` asks the node for who lives",
+            hint=f"if the process is still running, use `maxwell why {name}` without `--run`",
         )
     totals = {
         key: exit_event.integer(key)

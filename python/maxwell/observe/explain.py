@@ -13,6 +13,7 @@ import msgspec
 from maxwell.observe import explain_command
 from maxwell.observe.event_log_replay import ProcessHistory, Sample
 from maxwell.observe.number_format import bits, format_elapsed, joules, price, significant
+from maxwell.observe.status_text import reason_text
 from maxwell.units import NS_PER_S, format_bytes
 
 if TYPE_CHECKING:
@@ -26,7 +27,7 @@ MIB: Final = 1 << 20
 
 RENT_CREDITS_PER_MIB_S: Final = 400
 RENT_CREDITS_PER_S: Final = 2_000
-"""Memory rent plus base rent; see docs/concepts/economy.md."""
+"""Memory rent plus base rent; see docs/design/economy.md."""
 
 RATE_WINDOW_NS: Final = 5 * NS_PER_S
 """Spending rates are averaged over at most this period before the process exited."""
@@ -39,6 +40,7 @@ class Cost(msgspec.Struct, frozen=True):
     """One category in a process's cost breakdown."""
 
     name: str
+    """The category's name in JSON output. `explain_text` maps it to a display label."""
     credits: int
     ratio: float
     """Fraction of the process's total charges."""
@@ -50,7 +52,9 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     process: str
     outcome: str
     reason: str
-    """The exit reason as reported by the node."""
+    """The exit reason as stored by the node."""
+    exit_code: int | None = None
+    """The process's own exit code. Used for display only and omitted from JSON."""
     lived_ns: int
     died_ns: int
     rule: str
@@ -75,27 +79,42 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
 
 
 RULES: Final = {
-    "finished": "A process that ends by itself gets the rest of its purse and its bond back, less "
-    "the erasure tax on the memory it leaves.",
-    "bankrupt": "A process dies when its purse cannot pay the rent or the erasure tax that is due. "
-    "Slices may not "
-    "spend the last second of rent (the runway), so that whoever has spent the rest still lives "
-    "for about a second.",
-    "trapped": "A guest that executes a trap ends at once; what it had burned stays burned.",
-    "out_of_memory": "Memory grows only up to `memory_max`, and only while the purse can pay the "
-    "bond and the runway of the larger memory; `memory.grow` then fails, and this guest ended "
-    "itself for it.",
-    "deadline": "At the end of the run, or of its own deadline, a process is ended; the rest of "
-    "its purse goes back to its account.",
-    "killed": "The operator ended it; the rest of its purse went back to its account.",
-    "lost": "The cell that ran it died. Its figures are those of the last settlement, at most one "
-    "slice old, and the rest of its purse went back to its account.",
+    "finished": (
+        "When a process exits, its remaining balance and its memory deposit are refunded, minus "
+        "the erasure tax on the memory that it still holds."
+    ),
+    "bankrupt": (
+        "A process is stopped as bankrupt when it cannot pay its memory rent or erasure tax, or "
+        "when it reaches `energy_max`. One second of rent is reserved and cannot be spent on "
+        "CPU time, so a process that runs out of credits is stopped about a second later."
+    ),
+    "trapped": (
+        "A module is terminated immediately if it traps or fails to start. It is still charged "
+        "for the energy that it used."
+    ),
+    "out_of_memory": (
+        "A module's memory can grow up to `memory_max`, provided that its balance covers the "
+        "deposit and one second of rent for the new size. Otherwise `memory.grow` fails. This "
+        "module aborted after such a failure."
+    ),
+    "deadline": (
+        "A process is stopped when the run ends or its own deadline passes. Its remaining "
+        "balance is refunded to its account."
+    ),
+    "killed": (
+        "The process was killed by a user or by the node. Its remaining balance was refunded to "
+        "its account."
+    ),
+    "lost": (
+        "The worker process or node that ran this process failed. Usage is shown as last "
+        "recorded, and the remaining balance was refunded to the account."
+    ),
 }
 
 
 UNFINISHED_RULE: Final = (
-    "The run itself was killed, or is still under way: nothing was settled and no report was "
-    "written. The figures are those of the last epoch in `events.jsonl`."
+    "The run was killed or is still in progress, so it has no final bill or report. The values "
+    "below come from the last sample in `events.jsonl`."
 )
 
 
@@ -117,13 +136,10 @@ def _log_gap(report: Report) -> str:
     if history.finished:
         return ""
     if not history.end_ns:
-        return (
-            f"{EVENTS_FILE} is missing or empty: bids, prices and the purse's course are not known"
-        )
+        return f"{EVENTS_FILE} is missing or empty: bid, price and balance history is unavailable"
     return (
-        f"{EVENTS_FILE} ends after {format_elapsed(history.end_ns)} of "
-        f"{format_elapsed(wall_ns)}: bids, prices and "
-        "the purse's course are not known from then on"
+        f"{EVENTS_FILE} ends after {format_elapsed(history.end_ns)} of {format_elapsed(wall_ns)}: "
+        "later bids, prices and balances are unavailable"
     )
 
 
@@ -140,12 +156,12 @@ def explain_unfinished(events: Path, name: str) -> Explanation:
     explained = explain_record(process, read_history(events).process(name))
     if process.reason != REASON:
         return explained
-    # No cell reported the exit, so the slice count and refund are unknown.
+    # The exit was never logged, so the slice count and refund are unknown.
     fact = (
-        f"By then it had lived {format_elapsed(process.died_ns - process.born_ns)}, burned "
-        f"{joules(process.energy_uj)}, paid {joules(process.paid_credits)}, "
-        f"{_earnings_text(process)}, "
-        f"and had {joules(process.returned_credits)} in its purse."
+        "At the last sample, the process had run for "
+        f"{format_elapsed(process.died_ns - process.born_ns)}, used {joules(process.energy_uj)}, "
+        f"paid {joules(process.paid_credits)} and {_earnings_text(process)}. Its balance was "
+        f"{joules(process.returned_credits)}."
     )
     facts = (fact, *explain_command.describe_model_calls(process))
     return msgspec.structs.replace(
@@ -167,20 +183,20 @@ def explain_record(process: ProcessRecord, history: ProcessHistory) -> Explanati
         alternatives = _counterfactuals(process, spending, income)
     if history.refused:
         facts.append(
-            f"{_pluralize(history.refused, 'result')} of it "
-            f"{'was' if history.refused == 1 else 'were'} refused; the last: {history.refused_why}."
+            f"{_pluralize(history.refused, 'result')} {'was' if history.refused == 1 else 'were'} "
+            f"rejected. Most recent reason: {history.refused_why}."
         )
     if history.repeated_ns is not None:
         facts.append(
-            f"From {format_elapsed(history.repeated_ns)} on it printed what it had printed before, "
-            f"{_pluralize(history.repeated, 'time')} or more. Nobody sponsors it, so that this "
-            f"lowered "
-            "the weight of its bids."
+            f"Starting at {format_elapsed(history.repeated_ns)}, the process repeated earlier "
+            f"output at least {_pluralize(history.repeated, 'time')}. Because it has no sponsor, "
+            "the repetition lowered the weight of its bids."
         )
     return Explanation(
         process=process.name,
         outcome=process.outcome,
         reason=process.reason,
+        exit_code=process.exit_code,
         lived_ns=process.died_ns - process.born_ns,
         died_ns=process.died_ns if history.died_ns is None else history.died_ns,
         rule=rule,
@@ -218,6 +234,7 @@ def explanation_json(explanation: Explanation) -> dict[str, JsonValue]:
 
     data = to_json(msgspec.to_builtins(explanation))
     assert isinstance(data, dict)
+    del data["exit_code"]
     data["balances"] = [[str(t_ns), str(credits)] for t_ns, credits in explanation.balances]
     return data
 
@@ -255,7 +272,7 @@ def _rates(process: ProcessRecord, history: ProcessHistory) -> tuple[int, int]:
     income = process.earned_credits * NS_PER_S // lifetime_ns
     ended_ns = process.died_ns if history.died_ns is None else history.died_ns
     window = [s for s in history.samples if s.t_ns >= ended_ns - RATE_WINDOW_NS]
-    # A nearly bankrupt process pays only rent, so exclude samples from its runway.
+    # A nearly bankrupt process pays only rent, so exclude the samples from that period.
     runway = _rent_per_s(process)
     window = [s for s in window if s.balance_credits > 2 * runway] or window
     if len(window) >= 2 and window[-1].t_ns > window[0].t_ns:
@@ -280,37 +297,42 @@ def _rent_per_s(process: ProcessRecord) -> int:
 def _describe_exit(process: ProcessRecord) -> list[str]:
     """Returns sentences that describe how a process ended."""
     lifetime = format_elapsed(process.died_ns - process.born_ns)
-    burned = joules(process.energy_uj)
+    used = joules(process.energy_uj)
     facts: list[str] = []
     if process.died_ns <= process.born_ns and process.slices == 0:
-        return [f"It never started: {process.reason or 'the node does not say why'}."]
+        reason = reason_text(process.outcome, process.reason) or "no reason was recorded"
+        return [f"The process did not run ({reason})."]
     if process.outcome == "bankrupt":
         if process.tax_unpaid and not process.rent_unpaid:
             facts.append(
-                f"After {lifetime} the purse could not pay its erasure tax: "
-                f"{_pluralize(process.tax_unpaid, 'credit')} stayed unpaid."
+                f"After {lifetime}, the process could not pay its erasure tax. It was "
+                f"{_pluralize(process.tax_unpaid, 'credit')} short."
             )
-        else:
+        elif process.rent_unpaid:
             facts.append(_rent_shortfall_text(process, lifetime))
+        else:
+            facts.append(f"The process was stopped after {lifetime}.")
         facts.append(
-            f"It was funded with {joules(opening_credits(process))}, "
-            f"{_earnings_text(process)}, and paid "
-            f"{joules(process.paid_credits)}, of which {burned} were burned by running."
+            f"It received {joules(opening_credits(process))} in funding and "
+            f"{_earnings_text(process)}. It paid {joules(process.paid_credits)} in total and used "
+            f"{used} of energy."
         )
     else:
         facts.append(
-            f"It lived {lifetime}, burned {burned} in {_pluralize(process.slices, 'slice')}, paid "
-            f"{joules(process.paid_credits)}, {_earnings_text(process)}, and gave "
-            f"{joules(process.returned_credits)} back."
+            f"The process ran for {lifetime} and used {used} in "
+            f"{_pluralize(process.slices, 'time slice')}. It paid {joules(process.paid_credits)} "
+            f"and {_earnings_text(process)}; {joules(process.returned_credits)} was refunded."
         )
     facts.extend(_information_facts(process))
     facts += _erasure_facts(process)
     if process.slices == 0:
         facts.append(
-            f"It never won a slice: its last bid was {price(process.last_bid_ppm)} credits/µJ."
+            f"It never won any CPU time. Its last bid was {price(process.last_bid_ppm)} credits/µJ."
         )
     if process.uncollected_uj:
-        facts.append(f"{joules(process.uncollected_uj)} of its last slice could not be collected.")
+        facts.append(
+            f"It could not pay for {joules(process.uncollected_uj)} of its last time slice."
+        )
     if process.requests:
         facts.append(
             f"It made {_pluralize(process.requests, 'outbound request')} for "
@@ -319,10 +341,10 @@ def _describe_exit(process: ProcessRecord) -> list[str]:
     if process.inference_uj or process.proof_uj:
         facts.append(_inferences(process))
     if process.stdout_lost_bytes:
-        facts.append(f"{format_bytes(process.stdout_lost_bytes)} of its output were dropped.")
+        facts.append(f"{format_bytes(process.stdout_lost_bytes)} of its output was dropped.")
     if process.unsupported_calls:
         facts.append(
-            f"It called what this node does not offer: {', '.join(process.unsupported_calls)}."
+            f"It called unsupported WASI functions: {', '.join(process.unsupported_calls)}."
         )
     return facts
 
@@ -330,21 +352,23 @@ def _describe_exit(process: ProcessRecord) -> list[str]:
 def _inferences(process: ProcessRecord) -> str:
     """Describes a process's inferences and proofs, and the payments for them."""
     text = (
-        f"The host ran {_pluralize(process.inferences, 'inference')} for it for "
-        f"{joules(process.inference_uj)}, and proved and checked for {joules(process.proof_uj)}"
+        f"The host used {joules(process.inference_uj)} to run "
+        f"{_pluralize(process.inferences, 'inference')} and {joules(process.proof_uj)} for "
+        "proving and verification"
     )
     if process.inference_uj:
-        text += f", {significant(process.proof_uj / process.inference_uj)} times as much"
-    text += f"; {_pluralize(process.claims_paid, 'claim')} of them were paid"
-    return f"{text}, {process.claims_refused:,} refused." if process.claims_refused else f"{text}."
+        text += f" ({significant(process.proof_uj / process.inference_uj)} times as much)"
+    text += f". Claims: {process.claims_paid:,} paid"
+    return f"{text}, {process.claims_refused:,} rejected." if process.claims_refused else f"{text}."
 
 
 def _rent_shortfall_text(process: ProcessRecord, lifetime: str) -> str:
     """Returns a sentence that states how much memory rent a process could not pay."""
     return (
-        f"After {lifetime} the purse could not pay its rent, about {_rent_per_s(process):,} "
-        f"credits/s for {format_bytes(process.memory_bytes_max)} at most: "
-        f"{_pluralize(process.rent_unpaid, 'credit')} stayed unpaid."
+        f"After {lifetime}, the process could not pay its memory rent of about "
+        f"{_rent_per_s(process):,} credits/s (peak memory "
+        f"{format_bytes(process.memory_bytes_max)}). It was "
+        f"{_pluralize(process.rent_unpaid, 'credit')} short."
     )
 
 
@@ -357,11 +381,10 @@ def _erasure_facts(process: ProcessRecord) -> list[str]:
         return []
     left_bits = process.erased_bits - process.freed_bits - process.discarded_bits
     return [
-        f"It erased {format_bytes(process.erased_bits // 8)} for "
-        f"{joules(process.tax_credits)} of tax: "
-        f"{format_bytes(process.freed_bits // 8)} freed, "
-        f"{format_bytes(process.discarded_bits // 8)} discarded, "
-        f"{format_bytes(left_bits // 8)} in pages that held something at its end."
+        f"It paid {joules(process.tax_credits)} of erasure tax on "
+        f"{format_bytes(process.erased_bits // 8)}: {format_bytes(process.freed_bits // 8)} "
+        f"freed, {format_bytes(process.discarded_bits // 8)} discarded and "
+        f"{format_bytes(left_bits // 8)} still in use at exit."
     ]
 
 
@@ -382,7 +405,7 @@ def _earnings_text(process: ProcessRecord) -> str:
     sources = [results] if process.results or not process.beliefs else []
     if process.information_credits:
         sources.append(f"{bits(process.bits_q32)} bits")
-    return f"earned {joules(process.earned_credits)} with {' and '.join(sources)}"
+    return f"earned {joules(process.earned_credits)} for {' and '.join(sources)}"
 
 
 def _information_facts(process: ProcessRecord) -> list[str]:
@@ -391,24 +414,23 @@ def _information_facts(process: ProcessRecord) -> list[str]:
     rate = bits(process.bits_q32 * 1_000_000 // max(process.total_energy_uj, 1))
     per_joule = f", {rate} bits/J" if process.bits_q32 > 0 else ""
     if process.bits_q32 and not process.beliefs:
-        results = "result was" if process.results == 1 else "results were"
         facts.append(
-            f"Its {process.results:,} {results} worth {bits(process.bits_q32)} bits against what "
-            f"guessing would have found{per_joule}."
+            f"Its {_pluralize(process.results, 'result')} scored {bits(process.bits_q32)} bits "
+            f"relative to random guessing{per_joule}."
         )
     if process.beliefs:
         lost = (
-            f"; {joules(process.stake_lost_credits)} of stakes went to the sponsor"
+            f"; it forfeited {joules(process.stake_lost_credits)} of collateral to the sponsor"
             if process.stake_lost_credits
             else ""
         )
         facts.append(
-            f"Its beliefs about {process.beliefs:,} outcomes were worth {bits(process.bits_q32)} "
-            f"bits against the public belief{per_joule}{lost}."
+            f"Its predictions of {_pluralize(process.beliefs, 'outcome')} scored "
+            f"{bits(process.bits_q32)} bits relative to the public baseline{per_joule}{lost}."
         )
     if process.beliefs_refused:
-        were = "belief was" if process.beliefs_refused == 1 else "beliefs were"
-        facts.append(f"{process.beliefs_refused:,} {were} refused.")
+        subject = "prediction was" if process.beliefs_refused == 1 else "predictions were"
+        facts.append(f"{process.beliefs_refused:,} {subject} rejected.")
     return facts
 
 
@@ -420,14 +442,16 @@ def _counterfactuals(process: ProcessRecord, spending: int, income: int) -> list
         return _bankruptcy_advice(process, spending, income)
     if process.outcome == "out_of_memory":
         return [
-            f"A larger `memory_max`: it reached {format_bytes(process.memory_bytes_max)}.",
-            "A fuller purse, if the bond was the limit: each further MiB needs a bond of 4,096 "
-            f"credits and {RENT_CREDITS_PER_MIB_S} credits of runway.",
+            f"Increase `memory_max`. Peak memory was {format_bytes(process.memory_bytes_max)}.",
+            "Increase `funds` if the balance cannot cover more memory. Each MiB requires a "
+            f"deposit of 4,096 credits and {RENT_CREDITS_PER_MIB_S} credits of reserved rent.",
         ]
     if process.outcome == "deadline":
-        more = "a longer `duration` or `deadline`, or more slices per second by a higher bid"
         left = joules(process.returned_credits)
-        return [f"It was solvent, with {left} left: what it lacked is time, so {more}."]
+        return [
+            f"The process ran out of time with {left} left. Increase `duration` or `deadline`, "
+            "or raise its bid to get more CPU time."
+        ]
     return []
 
 
@@ -438,12 +462,12 @@ def _bankruptcy_advice(process: ProcessRecord, spending: int, income: int) -> li
     if net > 0:
         extra = _round_joules(max(opening_credits(process) // 4, 1_000_000))
         texts.append(
-            f"Money: {joules(extra)} more in `funds` would have paid another "
-            f"{format_elapsed(extra * NS_PER_S // net)} at its late spending of "
+            f"Budget: adding {joules(extra)} to `funds` would last another "
+            f"{format_elapsed(extra * NS_PER_S // net)} at the final spending rate of "
             f"{joules(spending)}/s{_income_clause(income)}."
         )
         texts.append(
-            f"Income: {joules(spending)}/s of rewards would have sustained it; "
+            f"Income: {joules(spending)}/s in rewards would cover its costs; "
             f"it earned {f'{joules(income)}/s' if income else 'nothing'}."
         )
     memory_rent = max(_rent_per_s(process) - RENT_CREDITS_PER_S, 0)
@@ -454,36 +478,37 @@ def _bankruptcy_advice(process: ProcessRecord, spending: int, income: int) -> li
         half = format_bytes(memory_rent * MIB // RENT_CREDITS_PER_MIB_S // 2)
         gained = saved_uj * NS_PER_S // max(net - memory_rent // 2, 1)
         texts.append(
-            f"Memory: {half} less (half of its mean) would have saved "
-            f"{joules(rent_uj)} of rent and {joules(process.tax_credits // 2)} of "
-            f"erasure tax, enough for another {format_elapsed(gained)}."
+            f"Memory: using {half} less (half of the average) would save {joules(rent_uj)} of "
+            f"rent and {joules(process.tax_credits // 2)} of erasure tax, enough for another "
+            f"{format_elapsed(gained)}."
         )
     freed_uj = min(process.freed_bits // 2048, process.tax_credits)
     if net > 0 and freed_uj * 20 > process.paid_credits:
         gained = freed_uj * NS_PER_S // net
         texts.append(
-            f"Reuse: keeping buffers instead of freeing {format_bytes(process.freed_bits // 8)} "
-            f"would have saved up to {joules(freed_uj)} of erasure tax, enough for another "
-            f"{format_elapsed(gained)}."
+            "Allocation: reusing buffers instead of freeing "
+            f"{format_bytes(process.freed_bits // 8)} would save up to {joules(freed_uj)} of "
+            f"erasure tax, enough for another {format_elapsed(gained)}."
         )
     if net > 0 and process.premium_credits * 20 > process.paid_credits:
         gained = process.premium_credits * NS_PER_S // net
         texts.append(
-            f"Patience: bidding only the reserve would have saved up to "
-            f"{joules(process.premium_credits)} of premium, enough for another "
-            f"{format_elapsed(gained)}, at the price of fewer slices per second."
+            f"Bid: bidding the minimum price would save up to {joules(process.premium_credits)} "
+            f"of auction premium, enough for another {format_elapsed(gained)}, but the process "
+            "would get less CPU time per second."
         )
     if net > 0 and not memory_matters and spending > 2 * _rent_per_s(process):
         idle = process.paid_credits * NS_PER_S // max(_rent_per_s(process), 1)
         texts.append(
-            f"Sleep: had it only slept, its rent alone would have lasted {format_elapsed(idle)}."
+            "Sleep: a sleeping process pays only rent, so the same budget would last "
+            f"{format_elapsed(idle)}."
         )
     return texts
 
 
 def _income_clause(income: int) -> str:
     """Formats the income to subtract from spending; empty if there is none."""
-    return f" less {joules(income)}/s of income" if income else ""
+    return f", minus {joules(income)}/s of income" if income else ""
 
 
 def _round_joules(uj: int) -> int:

@@ -13,37 +13,44 @@ if TYPE_CHECKING:
 
 
 RULES: Final = {
-    "finished": "A command that ends by itself gives the rest of its budget back.",
-    "bankrupt": "A command pays for the CPU time of all that it starts, and rent for memory. "
-    "With a tenth of its budget left its processes get SIGTERM; when all is spent, or five seconds "
-    "later, whatever still runs is killed. `--energy-max` and `--spend-max` cover model calls and "
-    "all attempts. A command is also bankrupt after an overrun, if it fails after a refused call, "
-    "or if it keeps running for 30 seconds with its limit for calls exhausted.",
-    "out_of_memory": "All processes of a command together may hold `--memory-max`; above it they "
-    "are killed.",
-    "deadline": "At the end of `--duration` a command gets SIGTERM, and is killed five seconds "
-    "later.",
-    "killed": "It was ended by a signal, from inside or outside.",
-    "trapped": "It could not be started, or did what the processor or the system refuses, such as "
-    "using memory that is not its own.",
-    "lost": "The process that watched it was killed, and the command with it. Its figures are "
-    "those of the last look at it, a tenth of a second old.",
+    "finished": "When a command exits, its unused budget is refunded.",
+    "bankrupt": (
+        "A command pays for the CPU time and memory of all its processes. When 90 % of its "
+        "budget is used, it is bankrupt and receives SIGTERM. It is killed five seconds later, "
+        "or as soon as the budget runs out. `--energy-max` and `--spend-max` include model "
+        "calls and apply across restarts. A command is also bankrupt if a model call exceeds a "
+        "limit, if it fails after a refused call, or if it keeps running for 30 seconds after "
+        "exhausting its limit for model calls."
+    ),
+    "out_of_memory": (
+        "A command is killed when the combined memory of its processes exceeds `--memory-max`."
+    ),
+    "deadline": (
+        "A command is stopped when it reaches its time limit. With `maxwell run --duration`, a "
+        "single command receives SIGTERM and is killed five seconds later."
+    ),
+    "killed": "The command was terminated by a signal from Maxwell, a user or a process.",
+    "trapped": (
+        "The command failed to start, or crashed with a fault such as an invalid memory access."
+    ),
+    "lost": (
+        "The command's supervisor, worker process or node failed. Usage is shown as last recorded."
+    ),
 }
 
 
 def what_happened(process: ProcessRecord) -> list[str]:
     """Returns sentences that describe how a command ended."""
     lifetime = format_elapsed(process.died_ns - process.born_ns)
-    burned, rent = joules(process.energy_uj), joules(process.rent_credits)
+    used, rent = joules(process.energy_uj), joules(process.rent_credits)
     facts = [
-        f"It lived {lifetime} and used {format_elapsed(process.cpu_ns)} of CPU time with all "
-        f"that it "
-        f"started, counted by its {process.metered_by}: {burned}.",
-        f"It held {format_bytes(process.memory_bytes_max)} at most, for {rent} of rent, and gave "
-        f"{joules(process.returned_credits)} back.",
+        f"The command ran for {lifetime} and used {used} in {format_elapsed(process.cpu_ns)} of "
+        f"CPU time, including child processes (metered by {process.metered_by}).",
+        f"Its peak memory was {format_bytes(process.memory_bytes_max)}, and it paid {rent} of "
+        f"memory rent; {joules(process.returned_credits)} was refunded.",
     ]
     if process.uncollected_uj:
-        facts.append(f"{joules(process.uncollected_uj)} were used beyond what was left.")
+        facts.append(f"It exceeded its balance by {joules(process.uncollected_uj)}.")
     return facts + describe_model_calls(process)
 
 
@@ -61,22 +68,24 @@ def counterfactuals(process: ProcessRecord, spending: int) -> list[str]:
     """
     if process.outcome == "deadline":
         left = joules(process.returned_credits)
-        return [f"It was solvent, with {left} left: a longer `--duration`."]
+        return [f"The command ran out of time with {left} left. Increase `--duration`."]
     if process.outcome == "out_of_memory":
-        return [f"A larger `--memory-max`: it held {format_bytes(process.memory_bytes_max)}."]
+        return [
+            f"Increase `--memory-max`. Peak memory was {format_bytes(process.memory_bytes_max)}."
+        ]
     if process.larger_purse:
         return [f"`{process.larger_purse}` is the smallest limit that allows the refused call."]
     hit_call_limit = any(m.refused or m.overrun_uj or m.overrun_microusd for m in process.models)
     if process.outcome != "bankrupt" or spending <= 0 or hit_call_limit:
         return []
     if process.energy_max_uj is not None and process.used_uj * 10 >= process.energy_max_uj * 9:
-        return ["A higher `--energy-max` would have let it run longer."]
+        return ["Increase `--energy-max` to let the command run longer."]
     extra_credits = max(process.paid_credits, 1_000_000)
     texts = [
-        f"Money: twice the budget would have paid another "
-        f"{format_elapsed(extra_credits * NS_PER_S // spending)} at its "
-        f"late spending of {joules(spending)}/s."
+        "Budget: doubling the budget would add about "
+        f"{format_elapsed(extra_credits * NS_PER_S // spending)} at the final spending rate of "
+        f"{joules(spending)}/s."
     ]
     if process.rent_credits * 20 > process.paid_credits:
-        texts.append(f"Memory: half of it would have saved {joules(process.rent_credits // 2)}.")
+        texts.append(f"Memory: using half as much would save {joules(process.rent_credits // 2)}.")
     return texts

@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.column_fitting import Column, build_table
-from maxwell.observe.number_format import curve, format_elapsed, joules, outcome_text, price, share
-from maxwell.observe.table import OUTCOME_STYLES
+from maxwell.observe.number_format import curve, format_elapsed, joules, price, share
+from maxwell.observe.status_text import outcome_label, reason_text, state_label
+from maxwell.observe.table import outcome_style
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -22,6 +23,14 @@ CURVE_WIDTH_MAX: Final = 72
 AXIS_WIDTH: Final = 9
 """Width of the chart's y-axis labels, in characters."""
 
+COST_LABELS: Final = {
+    "joules burned": "energy",
+    "premium of the auction": "auction premium",
+    "rent": "memory rent",
+    "admission": "admission fee",
+}
+"""Display labels for the cost categories whose JSON names are unclear."""
+
 
 def explanation_view(explanation: Explanation, *, width: int) -> RenderableType:
     """Renders an explanation for a terminal of `width` columns."""
@@ -29,16 +38,17 @@ def explanation_view(explanation: Explanation, *, width: int) -> RenderableType:
     from rich.padding import Padding
     from rich.text import Text
 
-    style = OUTCOME_STYLES.get(explanation.outcome, "")
+    style = outcome_style(explanation)
     parts: list[RenderableType] = [
         Text.assemble(
             (explanation.process, "bold"),
             ": ",
-            (outcome_text(explanation.outcome), f"bold {style}"),
+            (outcome_label(explanation), f"bold {style}"),
             f" at {format_elapsed(explanation.died_ns)}",
-            f" ({explanation.reason})" if explanation.reason else "",
         )
     ]
+    if reason := reason_text(explanation.outcome, explanation.reason):
+        parts.append(Padding(Text(reason), (0, 0, 0, 2)))
 
     def section(title: str, body: Iterable[RenderableType]) -> None:
         lines = list(body)
@@ -49,12 +59,12 @@ def explanation_view(explanation: Explanation, *, width: int) -> RenderableType:
 
     section("rule", [Text(explanation.rule)])
     section("what happened", [Text(text) for text in explanation.what_happened])
-    section(f"purse over its {_span(explanation)}", _curve(explanation, width))
+    section(f"balance over {_span(explanation)}", _curve(explanation, width))
+    section("cost breakdown", [_costs(explanation.costs, width)] if explanation.costs else [])
     section(
-        "where the credits went", [_costs(explanation.costs, width)] if explanation.costs else []
+        "recent bids and prices", [_samples(explanation.last, width)] if explanation.last else []
     )
-    section("last bids and prices", [_samples(explanation.last, width)] if explanation.last else [])
-    section("what would have changed it", [_item(text) for text in explanation.counterfactuals])
+    section("suggestions", [_item(text) for text in explanation.counterfactuals])
     return Group(*parts)
 
 
@@ -69,14 +79,14 @@ def _item(text: str) -> Text:
 
 
 def _span(explanation: Explanation) -> str:
-    """Returns the balance chart's period label: `life`, or `last` and a duration.
+    """Returns the balance chart's period label: `time`, or `the last` and a duration.
 
     The latter is used if the samples cover less than half of the process's lifetime, which can
     happen because a daemon keeps only recent samples.
     """
     points = explanation.balances
     known_ns = explanation.died_ns - points[0][0] if points else 0
-    return f"last {format_elapsed(known_ns)}" if known_ns * 2 < explanation.lived_ns else "life"
+    return f"the last {format_elapsed(known_ns)}" if known_ns * 2 < explanation.lived_ns else "time"
 
 
 def _curve(explanation: Explanation, width: int) -> list[Text]:
@@ -89,8 +99,8 @@ def _curve(explanation: Explanation, width: int) -> list[Text]:
     columns = max(min(width - AXIS_WIDTH - 4, CURVE_WIDTH_MAX), 10)
     # Stretch a short history to fill the available width.
     stretch = max(columns // len(points), 1)
-    purses = [float(credits) for _, credits in points for _ in range(stretch)]
-    lines = curve(purses, width=columns, height=CURVE_HEIGHT)
+    balances = [float(credits) for _, credits in points for _ in range(stretch)]
+    lines = curve(balances, width=columns, height=CURVE_HEIGHT)
     top = joules(max(credits for _, credits in points))
     drawn: list[Text] = []
     for row, line in enumerate(lines):
@@ -105,7 +115,12 @@ def _curve(explanation: Explanation, width: int) -> list[Text]:
 def _costs(costs: Sequence[Cost], width: int) -> RenderableType:
     """Renders the cost breakdown."""
     columns = [
-        Column(title="", cells=[cost.name for cost in costs], rank=0, justify="left"),
+        Column(
+            title="",
+            cells=[COST_LABELS.get(cost.name, cost.name) for cost in costs],
+            rank=0,
+            justify="left",
+        ),
         Column(title="", cells=[joules(cost.credits) for cost in costs], rank=0),
         Column(title="", cells=[share(cost.ratio) for cost in costs], rank=0),
         Column(
@@ -121,10 +136,17 @@ def _samples(samples: Sequence[Sample], width: int) -> RenderableType:
     """Renders a table of a process's most recent samples."""
     columns = [
         Column(title="time", cells=[format_elapsed(sample.t_ns) for sample in samples], rank=0),
-        Column(title="state", cells=[sample.state for sample in samples], rank=1, justify="left"),
+        Column(
+            title="state",
+            cells=[state_label(sample.state) for sample in samples],
+            rank=1,
+            justify="left",
+        ),
         Column(title="bid", cells=[price(sample.bid_ppm) for sample in samples], rank=0),
         Column(title="price", cells=[price(sample.price_ppm) for sample in samples], rank=0),
         Column(title="energy", cells=[joules(sample.energy_uj) for sample in samples], rank=2),
-        Column(title="purse", cells=[joules(sample.balance_credits) for sample in samples], rank=0),
+        Column(
+            title="balance", cells=[joules(sample.balance_credits) for sample in samples], rank=0
+        ),
     ]
     return build_table(columns, styles=[""] * len(samples), width=width)

@@ -64,7 +64,7 @@ ROWS: Final = (
             ),
             Panel(
                 "Price",
-                "Credits a microjoule; one when nobody competes",
+                "Credits per microjoule; 1 when there is no contention",
                 {"": "maxwell_price_ratio#"},
                 "none",
                 4,
@@ -72,7 +72,7 @@ ROWS: Final = (
             ),
             Panel(
                 "Processes",
-                "That live",
+                "Number of active processes",
                 {"": "sum by (instance) (maxwell_processes#)"},
                 "none",
                 4,
@@ -88,7 +88,7 @@ ROWS: Final = (
             ),
             Panel(
                 "Warnings",
-                "In the last hour; the node's log has them",
+                "Warnings in the last hour; see the daemon log for details",
                 {"": "increase(maxwell_warnings_total#[1h])"},
                 "none",
                 4,
@@ -97,7 +97,7 @@ ROWS: Final = (
             ),
             Panel(
                 "Cells lost",
-                "In the last day",
+                "Worker processes that failed in the last 24 hours",
                 {"": "increase(maxwell_cells_lost_total#[1d])"},
                 "none",
                 4,
@@ -111,27 +111,27 @@ ROWS: Final = (
         8,
         (
             Panel(
-                "Power against the cap",
-                "The cap is what the node mints credits for",
+                "Power and power cap",
+                "The power cap limits the rate at which the node mints credits",
                 {"power": "maxwell_power_watts#", "cap": "maxwell_power_cap_watts#"},
                 "watt",
             ),
             Panel(
                 "Price of a microjoule",
-                "In credits; it rises when processes compete",
+                "Credits per microjoule; rises when processes compete for CPU time",
                 {"price": "maxwell_price_ratio#"},
                 "none",
             ),
             Panel(
                 "Power by account",
-                "Of the processes that each pays for",
+                "Power used by each account's processes",
                 {"{{account}}": _top("account", "rate(maxwell_account_energy_joules_total#[@])")},
                 "watt",
                 stacked=True,
             ),
             Panel(
                 "Power by process",
-                "The ten that draw most",
+                "The ten processes that use the most power",
                 {"{{process}}": _top("process", "rate(maxwell_process_energy_joules_total#[@])")},
                 "watt",
                 stacked=True,
@@ -139,25 +139,25 @@ ROWS: Final = (
         ),
     ),
     Row(
-        "Money",
+        "Credits and spending",
         8,
         (
             Panel(
                 "Balance by account",
-                "What each can still draw, without its processes' purses",
+                "Available credits, excluding those allocated to processes",
                 {"{{account}}": _top("account", "maxwell_account_balance_credits#", " / 1e6")},
                 "joule",
             ),
             Panel(
-                "Where credits are",
-                "What was burned is left out: it only grows",
+                "Credit distribution",
+                "Excludes credits spent on energy, which only accumulate",
                 {"{{place}}": 'sum by (place) (maxwell_credits{$, place!="burned"}) / 1e6'},
                 "joule",
                 stacked=True,
             ),
             Panel(
-                "Spent by account",
-                "Credits a second, by what they can draw",
+                "Spending by account",
+                "Spending rate in watts (1 W is a million credits per second)",
                 {
                     "{{account}}": _top(
                         "account", "rate(maxwell_account_paid_credits_total#[@])", " / 1e6"
@@ -168,7 +168,7 @@ ROWS: Final = (
             ),
             Panel(
                 "Cost of model calls",
-                "Dollars an hour, by account",
+                "US dollars per hour, by account",
                 {
                     "{{account}}": _top(
                         "account", "rate(maxwell_account_model_cost_dollars_total#[@])", " * 3600"
@@ -184,8 +184,8 @@ ROWS: Final = (
         8,
         (
             Panel(
-                "Ends by reason",
-                "Of `bankrupt` and `lost` ones `maxwell why` tells more",
+                "Exits by outcome",
+                "Run `maxwell why` for details of `bankrupt` and `lost` processes",
                 {
                     "{{outcome}}": _sum(
                         "outcome", "increase(maxwell_ended_processes_total#[@])", " > 0"
@@ -196,8 +196,8 @@ ROWS: Final = (
                 bars=True,
             ),
             Panel(
-                "Living processes by state",
-                "Who is broke waits for funds, or bids too little",
+                "Active processes by state",
+                "`broke` means outbid or out of credits; `blocked` means sleeping",
                 {"{{state}}": "sum by (state) (maxwell_processes#)"},
                 "none",
                 stacked=True,
@@ -209,8 +209,8 @@ ROWS: Final = (
         8,
         (
             Panel(
-                "Transactions of the store",
-                "How long a change of the books takes to be on disk",
+                "Database commit latency",
+                "Time to commit a transaction to the state database",
                 {
                     f"{share} %": f"histogram_quantile({share / 100}, {_COMMITS})"
                     for share in (50, 99)
@@ -219,16 +219,16 @@ ROWS: Final = (
                 8,
             ),
             Panel(
-                "Where the joules went",
-                "Idle power and the system are the operator's",
+                "Power by consumer",
+                "Idle and system power are not billed to processes",
                 {"{{part}}": "sum by (part) (rate(maxwell_energy_joules_total#[@]))"},
                 "watt",
                 8,
                 stacked=True,
             ),
             Panel(
-                "How sure the joules are",
-                "Modelled ones are worth 40 %, those of a counter 10 %",
+                "Power by measurement source",
+                "Uncertainty is ±40 % for modelled energy and ±10 % for hardware counters",
                 {"{{provenance}}": "sum by (provenance) (rate(maxwell_metered_joules_total#[@]))"},
                 "watt",
                 8,
@@ -244,7 +244,7 @@ def dashboard_json() -> str:
     dashboard: dict[str, object] = {
         "uid": "maxwell",
         "title": "Maxwell",
-        "description": "Nodes of the thermodynamic hypervisor: power, price, money, processes",
+        "description": "Power, prices, spending and processes of Maxwell nodes",
         "tags": ["maxwell", "energy"],
         "schemaVersion": SCHEMA,
         "version": 1,

@@ -17,10 +17,10 @@ def grant_lines(grants: Sequence[Grant], width: int | None) -> list[str]:
     """Returns a header and one line per grant."""
     columns = [
         Column(title="id", cells=[g.id for g in grants], rank=0, justify="left"),
-        Column(title="for", cells=[g.holder for g in grants], rank=1, justify="left"),
+        Column(title="holder", cells=[g.holder for g in grants], rank=1, justify="left"),
         Column(title="left", cells=[joules(g.left_uj) for g in grants], rank=0),
-        Column(title="of", cells=[joules(g.energy_uj) for g in grants], rank=0),
-        Column(title="until", cells=[g.expires_at[:16] for g in grants], rank=2, justify="left"),
+        Column(title="total", cells=[joules(g.energy_uj) for g in grants], rank=0),
+        Column(title="expires", cells=[g.expires_at[:16] for g in grants], rank=2, justify="left"),
         Column(title="processes", cells=[f"{g.processes:,}" for g in grants], rank=3),
         Column(title="account", cells=[g.account for g in grants], rank=4, justify="left"),
     ]

@@ -1,6 +1,6 @@
 """Rebuilds a process's record from the event log of a run killed before writing a report.
 
-A process still alive at the last event gets the outcome `lost` and its last sampled totals.
+A process still running at the last event gets the outcome `lost` and its last sampled totals.
 """
 
 from __future__ import annotations
@@ -141,13 +141,13 @@ def unfinished_process(events: Path, name: str) -> ProcessRecord:
             replay.apply_event(event)
     if not fleet:
         raise ConfigError(
-            f"no events yet: {events}: the run was killed, or is looked at, before it had started",
+            f"no events in {events}: the run has not started, or was killed during startup",
             code="MX1002",
-            hint="nothing has run: no process was placed and nothing was charged",
+            hint="wait for the run to start, or run it again; nothing was charged",
         )
     if name not in fleet:
         raise ConfigError(
-            f"no such process in this run: {name!r}",
+            f"process {name!r} not found in this run",
             code="MX1001",
             hint=choices_hint(name, fleet),
         )

@@ -36,12 +36,10 @@ def call_lines(process: ProcessRecord) -> list[str]:
         energy = _sum_text(
             format_energy(sums.energy_uj), [m.energy_source for m in served], "energy"
         )
-        cost = _sum_text(
-            format_cost(sums.cost_microusd), [m.cost_source for m in served], "dollars"
-        )
+        cost = _sum_text(format_cost(sums.cost_microusd), [m.cost_source for m in served], "money")
         limit = process.spend_max_microusd
         lines[0] = (
-            f"model calls drew {energy} elsewhere{', by estimate,' if sums.energy_source else ''} "
+            f"model calls used {energy} remotely{' (estimated)' if sums.energy_source else ''} "
             f"and cost {cost}{'' if limit is None else f' of {format_cost(limit)}'}"
         )
         if process.prior is not None and process.prior.models:
@@ -49,7 +47,7 @@ def call_lines(process: ProcessRecord) -> list[str]:
         elif sums.energy_uj > sums.unconfirmed_uj and not (
             process.request_credits or process.energy_max_uj
         ):
-            lines[0] += "; their energy is counted, not charged"
+            lines[0] += "; their energy is reported but not charged"
     if overrun := overrun_text(Amount(sums.overrun_uj, sums.overrun_microusd)):
         lines.append(f"{overrun}, because the provider reported more usage than was reserved")
     return lines
@@ -78,18 +76,20 @@ def _line(bill: ModelBill) -> str:
         parts[0] += f", {bill.input_tokens:,} tokens in{cached}, {bill.output_tokens:,} out"
     if bill.calls:
         for source, text, unit in (
-            (bill.energy_source, format_energy(bill.energy_uj), "joules"),
-            (bill.cost_source, format_cost(bill.cost_microusd), "dollars"),
+            (bill.energy_source, format_energy(bill.energy_uj), "energy"),
+            (bill.cost_source, format_cost(bill.cost_microusd), "cost"),
         ):
             parts.append(f"{text} ({source})" if source else f"{unit} unknown")
     if bill.reserve_charged:
         assumed = (
             f" ({format_cost(bill.unconfirmed_microusd)})" if bill.unconfirmed_microusd else ""
         )
-        parts.append(f"{bill.reserve_charged:,} without usage, charged what was set aside{assumed}")
+        parts.append(
+            f"{bill.reserve_charged:,} without usage data, charged the reserved amount{assumed}"
+        )
     if bill.truncated:
-        noun = "answer" if bill.truncated == 1 else "answers"
-        parts.append(f"{bill.truncated:,} {noun} cut short by the limit")
+        noun = "response" if bill.truncated == 1 else "responses"
+        parts.append(f"{bill.truncated:,} {noun} truncated by the limit")
     if bill.failed:
         parts.append(f"{bill.failed:,} failed")
     if bill.refused:

@@ -28,7 +28,7 @@ def _milli(value: int) -> str:
 
 
 _ACCOUNT: Final[Mapping[str, tuple[Kind, str, Callable[[AccountMetrics], str]]]] = {
-    "balance_credits": ("gauge", "What an account holds", lambda a: str(a.balance_credits)),
+    "balance_credits": ("gauge", "Account balance in credits", lambda a: str(a.balance_credits)),
     "energy_joules_total": (
         "counter",
         "Metered energy of an account's processes",
@@ -41,48 +41,48 @@ _ACCOUNT: Final[Mapping[str, tuple[Kind, str, Callable[[AccountMetrics], str]]]]
     ),
     "paid_credits_total": (
         "counter",
-        "Credits that an account's processes spent",
+        "Credits spent by an account's processes",
         lambda a: str(a.used.paid_credits),
     ),
     "earned_credits_total": (
         "counter",
-        "Credits that results earned an account's processes",
+        "Credits earned by an account's processes",
         lambda a: str(a.used.earned_credits),
     ),
     "model_calls_total": (
         "counter",
-        "Calls of models by an account's processes",
+        "Model API calls made by an account's processes",
         lambda a: str(a.used.model_calls),
     ),
     "model_cost_dollars_total": (
         "counter",
-        "What calls of models cost an account's processes",
+        "Cost of an account's model API calls in US dollars",
         lambda a: _micro(a.used.model_cost_microusd),
     ),
 }
 _PROCESS: Final[Mapping[str, tuple[Kind, str, Callable[[Process], str]]]] = {
     "energy_joules_total": (
         "counter",
-        "Metered energy of a process, the host's work included",
+        "Metered energy of a process, including host work on its behalf",
         lambda p: _micro(p.energy_uj),
     ),
     "paid_credits_total": (
         "counter",
-        "Credits that a process spent; one is a microjoule",
+        "Credits spent by a process (1 credit = 1 microjoule)",
         lambda p: str(p.paid_credits),
     ),
     "earned_credits_total": (
         "counter",
-        "Credits that results earned a process",
+        "Credits earned by a process",
         lambda p: str(p.earned_credits),
     ),
     "results_total": (
         "counter",
-        "Results of a process that were paid",
+        "Number of paid results of a process",
         lambda p: str(p.results),
     ),
-    "balance_credits": ("gauge", "Credits in the purse", lambda p: str(p.balance_credits)),
-    "memory_bytes": ("gauge", "Memory of the process", lambda p: str(p.memory_bytes)),
+    "balance_credits": ("gauge", "Process balance in credits", lambda p: str(p.balance_credits)),
+    "memory_bytes": ("gauge", "Process memory usage", lambda p: str(p.memory_bytes)),
 }
 
 
@@ -106,14 +106,19 @@ def _node_metrics(snapshot: MetricsSnapshot) -> list[str]:
             "build_info", "gauge", "Version of the node", "1", {"version": node.version}
         ),
         *_single_metric(
-            "start_time_seconds", "gauge", "When it started, in Unix time", f"{started_s:.0f}"
-        ),
-        *_single_metric("cells", "gauge", "Cores that run processes", str(node.cells)),
-        *_single_metric(
-            "cells_lost_total", "counter", "Cells that ended", str(snapshot.cells_lost)
+            "start_time_seconds", "gauge", "Daemon start time in Unix seconds", f"{started_s:.0f}"
         ),
         *_single_metric(
-            "warnings_total", "counter", "Warnings in the node's log", str(snapshot.warnings)
+            "cells", "gauge", "Number of worker processes, one per core", str(node.cells)
+        ),
+        *_single_metric(
+            "cells_lost_total",
+            "counter",
+            "Number of worker process failures",
+            str(snapshot.cells_lost),
+        ),
+        *_single_metric(
+            "warnings_total", "counter", "Number of warnings logged", str(snapshot.warnings)
         ),
         *_single_metric(
             "power_watts", "gauge", "Mean power of the node", f"{node.power_mw / 1e3:.3f}"
@@ -121,7 +126,7 @@ def _node_metrics(snapshot: MetricsSnapshot) -> list[str]:
         *(
             []
             if cap_mw is None
-            else _single_metric("power_cap_watts", "gauge", "Its cap", _milli(cap_mw))
+            else _single_metric("power_cap_watts", "gauge", "Power cap of the node", _milli(cap_mw))
         ),
         *_single_metric(
             "price_ratio", "gauge", "Mean price of a microjoule, in credits", _micro(node.price_ppm)
@@ -129,30 +134,33 @@ def _node_metrics(snapshot: MetricsSnapshot) -> list[str]:
         *_labelled_metric(
             "energy_joules_total",
             "part",
-            "Metered energy of the node, by who used it",
+            "Metered energy of the node, by consumer",
             snapshot.parts_uj,
             _micro,
         ),
         *_labelled_metric(
             "metered_joules_total",
             "provenance",
-            "Metered energy of the node, by how sure it is",
+            "Metered energy of the node, by measurement source",
             snapshot.metered_uj,
             _micro,
         ),
         *_single_metric(
             "unattributed_joules",
             "gauge",
-            "Energy that the meter saw and nobody explains",
+            "Metered energy not attributed to any consumer",
             _micro(snapshot.unattributed_uj),
         ),
         *_single_metric(
-            "metering_windows_total", "counter", "Metered periods of an hour", str(snapshot.hours)
+            "metering_windows_total",
+            "counter",
+            "Number of one-hour metering windows",
+            str(snapshot.hours),
         ),
         *_single_metric(
             "modelled_windows_total",
             "counter",
-            "Those of them in which no counter measured all",
+            "Metering windows not fully covered by a hardware counter",
             str(snapshot.modelled_hours),
         ),
     ]
@@ -165,10 +173,15 @@ def _credit_metrics(snapshot: MetricsSnapshot) -> list[str]:
         for name in ("held", "leased", "escrowed", "burned", "commons", "expired")
     }
     lines = _single_metric(
-        "minted_credits_total", "counter", "Credits that were made", str(credits.minted)
+        "minted_credits_total", "counter", "Total credits minted", str(credits.minted)
     )
     lines += _labelled_metric(
-        "credits", "place", "Where they are; together all that were made", balances, str, "gauge"
+        "credits",
+        "place",
+        "Credits by ledger category; sums to the total minted",
+        balances,
+        str,
+        "gauge",
     )
     return lines + _table(
         "account", snapshot.accounts, _ACCOUNT, lambda account: {"account": account.name}
@@ -178,10 +191,10 @@ def _credit_metrics(snapshot: MetricsSnapshot) -> list[str]:
 def _process_metrics(snapshot: MetricsSnapshot) -> list[str]:
     return [
         *_labelled_metric(
-            "processes", "state", "Processes that live", snapshot.states, str, "gauge"
+            "processes", "state", "Active processes by state", snapshot.states, str, "gauge"
         ),
         *_labelled_metric(
-            "ended_processes_total", "outcome", "Processes that have ended", snapshot.endings, str
+            "ended_processes_total", "outcome", "Exited processes by outcome", snapshot.endings, str
         ),
         *_table(
             "process",
@@ -195,7 +208,7 @@ def _process_metrics(snapshot: MetricsSnapshot) -> list[str]:
 def _store_metrics(commits: CommitMetrics) -> list[str]:
     return histogram_lines(
         "maxwell_store_commit_seconds",
-        "Time that transactions of the node's store took",
+        "Commit latency of the state database",
         {bound_ms / 1e3: count for bound_ms, count in commits.by_ms.items()},
         COMMIT_BOUNDS_S,
         f"{commits.total_ns / 1e9:.6f}",

@@ -7,6 +7,7 @@ from html import escape
 from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.number_format import joules, seconds, share
+from maxwell.observe.status_text import outcome_label
 from maxwell.observe.table import run_line
 from maxwell.units import NS_PER_S
 
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
 
 ROWS_MAX: Final = 100
 
-HEADER: Final = ("process", "outcome", "lived", "energy", "paid", "earned", "returned", "results")
+HEADER: Final = ("process", "outcome", "time", "energy", "paid", "earned", "refunded", "results")
 
 
 def report_html(report: Report) -> str:
@@ -25,7 +26,7 @@ def report_html(report: Report) -> str:
         _row(
             (
                 process.name,
-                process.outcome.replace("_", " "),
+                outcome_label(process),
                 seconds((process.died_ns - process.born_ns) / NS_PER_S),
                 joules(process.energy_uj),
                 joules(process.paid_credits),
@@ -61,4 +62,5 @@ def _plot(report: Report) -> str:
     if not report.history.node:
         return ""
     data = base64.b64encode(prices_svg(report.history, report.record)).decode()
-    return f'<img alt="price, purses and power over time" src="data:image/svg+xml;base64,{data}">'
+    alt = "price, balances and power over time"
+    return f'<img alt="{alt}" src="data:image/svg+xml;base64,{data}">'

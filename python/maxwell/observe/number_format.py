@@ -113,15 +113,6 @@ def bits(q32: int) -> str:
     return f"{value:,.0f}" if q32 == 0 or abs(value) >= 1000 else significant(value)
 
 
-def outcome_text(outcome: str) -> str:
-    """Returns the human-readable wording of a process outcome.
-
-    >>> outcome_text("out_of_memory"), outcome_text("deadline")
-    ('out of memory', 'stopped')
-    """
-    return "stopped" if outcome == "deadline" else outcome.replace("_", " ")
-
-
 def format_elapsed(ns: int) -> str:
     """Formats a duration, or a timestamp relative to the start of a run.
 

@@ -16,6 +16,7 @@ import msgspec
 
 from maxwell.observe.event_log_replay import History, ProcessHistory
 from maxwell.observe.number_format import joules, seconds
+from maxwell.observe.status_text import outcome_label
 from maxwell.records.run import ProcessRecord, RunRecord
 from maxwell.units import NS_PER_S
 from maxwell.util.files import write_file
@@ -100,16 +101,16 @@ class _Line(msgspec.Struct, frozen=True):
         """Times in seconds and balances in joules, from process start to exit."""
         samples = self.history.samples
         times = [sample.t_ns / NS_PER_S for sample in samples]
-        purses = [sample.balance_credits / 1e6 for sample in samples]
+        balances = [sample.balance_credits / 1e6 for sample in samples]
         if self.history.spawned_ns is not None and self.history.funds_credits:
             times.insert(0, self.history.spawned_ns / NS_PER_S)
-            purses.insert(0, self.history.funds_credits / 1e6)
+            balances.insert(0, self.history.funds_credits / 1e6)
         if self.history.died_ns is not None and times:
             times.append(self.history.died_ns / NS_PER_S)
             # The final balance is zero after bankruptcy, and otherwise the refund.
             left = 0 if self.record.outcome == "bankrupt" else self.record.returned_credits
-            purses.append(left / 1e6)
-        return times, purses
+            balances.append(left / 1e6)
+        return times, balances
 
 
 def save_prices(path: Path, history: History, record: RunRecord) -> None:
@@ -128,36 +129,36 @@ def prices_svg(history: History, record: RunRecord) -> bytes:
     from matplotlib.figure import Figure
 
     with mpl.rc_context(cast(dict[Any, Any], STYLE)):
-        value = Figure(figsize=(WIDTH_IN, HEIGHT_IN))
-        FigureCanvasSVG(value)
-        _draw(value, history, record)
+        figure = Figure(figsize=(WIDTH_IN, HEIGHT_IN))
+        FigureCanvasSVG(figure)
+        _draw(figure, history, record)
         buffer = BytesIO()
-        value.savefig(buffer, format="svg", metadata={"Date": None, "Creator": "Maxwell"})
+        figure.savefig(buffer, format="svg", metadata={"Date": None, "Creator": "Maxwell"})
     return buffer.getvalue()
 
 
-def _draw(value: Figure, history: History, record: RunRecord) -> None:
+def _draw(figure: Figure, history: History, record: RunRecord) -> None:
     """Draws the three panels, which share their time axis."""
-    grid = value.add_gridspec(3, 1, height_ratios=(1.0, 2.4, 0.8), **MARGINS)
-    purses = value.add_subplot(grid[1])
-    price = value.add_subplot(grid[0], sharex=purses)
-    power = value.add_subplot(grid[2], sharex=purses)
+    grid = figure.add_gridspec(3, 1, height_ratios=(1.0, 2.4, 0.8), **MARGINS)
+    balances = figure.add_subplot(grid[1])
+    price = figure.add_subplot(grid[0], sharex=balances)
+    power = figure.add_subplot(grid[2], sharex=balances)
     lines = [_Line(process, history.process(process.name)) for process in record.processes]
     end_s = max(record.wall_ns, history.end_ns, 1) / NS_PER_S
     _draw_price(price, history, record)
-    _draw_purses(purses, lines)
+    _draw_balances(balances, lines)
     _draw_power(power, history)
-    _mark_failures(purses, (price, purses, power), lines)
-    for axes in (price, purses, power):
+    _mark_failures(balances, (price, balances, power), lines)
+    for axes in (price, balances, power):
         axes.set_xlim(0, end_s)
         axes.grid(axis="y", color=GRID, linewidth=0.7)
         axes.set_axisbelow(True)
         axes.tick_params(length=2.5)
-    for axes in (price, purses):
+    for axes in (price, balances):
         axes.tick_params(labelbottom=False)
-    power.set_xlabel("time in the run [s]")
+    power.set_xlabel("elapsed time [s]")
     _draw_legend(
-        value, _labelled_lines(lines), _unlabelled_summary(lines) if len(lines) > NAMED_MAX else ""
+        figure, _labelled_lines(lines), _unlabelled_summary(lines) if len(lines) > NAMED_MAX else ""
     )
 
 
@@ -169,7 +170,7 @@ def _draw_price(axes: Axes, history: History, record: RunRecord) -> None:
     axes.step(times, [*prices[:1], *prices] or [1.0], where="pre", color=INK, linewidth=1.0)
     axes.axhline(1.0, color=FAINT, linewidth=0.8, linestyle=(0, (4, 3)))
     mean = record.price_mean_ppm / 1e6
-    axes.set_title(f"price [credits per µJ]: mean {mean:.3f}, cost price is 1 (dashed)")
+    axes.set_title(f"price [credits per µJ]: mean {mean:.3f}, base price 1 (dashed)")
     top = max(prices, default=1.0)
     if top > 20:
         axes.set_yscale("log")
@@ -178,22 +179,22 @@ def _draw_price(axes: Axes, history: History, record: RunRecord) -> None:
         axes.set_ylim(0, max(top * 1.1, 1.5))
 
 
-def _draw_purses(axes: Axes, lines: Sequence[_Line]) -> None:
+def _draw_balances(axes: Axes, lines: Sequence[_Line]) -> None:
     """Plots each process's balance over time; those in the legend are in colour and on top."""
     labelled = _labelled_lines(lines)
     names = {line.record.name for line in labelled}
     others = [line for line in lines if line.record.name not in names]
     for line in others[:UNLABELLED_MAX]:
-        times, purses = line.points
-        axes.plot(times, purses, color=FAINT, linewidth=0.6, alpha=0.7)
+        times, balances = line.points
+        axes.plot(times, balances, color=FAINT, linewidth=0.6, alpha=0.7)
     for index, line in enumerate(labelled):
-        times, purses = line.points
+        times, balances = line.points
         colour = COLOURS[index % len(COLOURS)]
-        axes.plot(times, purses, color=colour, linewidth=1.4)
+        axes.plot(times, balances, color=colour, linewidth=1.4)
         if times and line.history.died_ns is not None:
             axes.plot(
                 times[-1:],
-                purses[-1:],
+                balances[-1:],
                 marker=MARKERS.get(line.record.outcome, "o"),
                 color=colour,
                 markersize=7,
@@ -203,7 +204,7 @@ def _draw_purses(axes: Axes, lines: Sequence[_Line]) -> None:
                 clip_on=False,
                 zorder=5,
             )
-    axes.set_title("purse [J of credits]: ends are marked, ✕ is a bankruptcy")
+    axes.set_title("balance [J]: markers show exits, ✕ marks a bankruptcy")
     axes.set_ylim(bottom=0)
 
 
@@ -213,11 +214,11 @@ def _draw_power(axes: Axes, history: History) -> None:
     watts = [sample.power_mw / 1e3 for sample in history.node]
     steps = [*watts[:1], *watts] or [0.0]
     axes.fill_between(times, steps, step="pre", color="#f0c987", linewidth=0)
-    axes.set_title("power of the node [W]")
+    axes.set_title("node power [W]")
     axes.set_ylim(0, max(max(watts, default=0.0) * 1.15, 1.0))
 
 
-def _mark_failures(purses: Axes, panels: Iterable[Axes], lines: Sequence[_Line]) -> None:
+def _mark_failures(balances: Axes, panels: Iterable[Axes], lines: Sequence[_Line]) -> None:
     """Marks each process failure with a vertical line, or an axis tick if there are many."""
     times = [
         line.history.died_ns / NS_PER_S
@@ -225,7 +226,7 @@ def _mark_failures(purses: Axes, panels: Iterable[Axes], lines: Sequence[_Line])
         if line.history.died_ns is not None and line.record.outcome not in {"finished", "deadline"}
     ]
     if len(times) > NAMED_MAX:
-        purses.plot(
+        balances.plot(
             times,
             [0.0] * len(times),
             marker="|",
@@ -234,7 +235,7 @@ def _mark_failures(purses: Axes, panels: Iterable[Axes], lines: Sequence[_Line])
             linestyle="none",
             alpha=0.7,
             clip_on=False,
-            transform=purses.get_xaxis_transform(),
+            transform=balances.get_xaxis_transform(),
         )
         return
     for axes in panels:
@@ -252,14 +253,12 @@ def _labelled_lines(lines: Sequence[_Line]) -> list[_Line]:
 def _unlabelled_summary(lines: Sequence[_Line]) -> str:
     """Summarises, by outcome, the processes that have no legend entry."""
     names = {line.record.name for line in _labelled_lines(lines)}
-    counts = Counter(line.record.outcome for line in lines if line.record.name not in names)
-    parts = ", ".join(
-        f"{count} {outcome.replace('_', ' ')}" for outcome, count in counts.most_common()
-    )
+    counts = Counter(outcome_label(line.record) for line in lines if line.record.name not in names)
+    parts = ", ".join(f"{count} {outcome}" for outcome, count in counts.most_common())
     return f"{counts.total()} more: {parts}"
 
 
-def _draw_legend(value: Figure, labelled: Sequence[_Line], others: str) -> None:
+def _draw_legend(figure: Figure, labelled: Sequence[_Line], others: str) -> None:
     """Draws the legend with each process's name, outcome, exit time and energy."""
     from matplotlib.lines import Line2D
 
@@ -272,7 +271,7 @@ def _draw_legend(value: Figure, labelled: Sequence[_Line], others: str) -> None:
         handles.append(
             Line2D([], [], color=colour, marker=marker, markeredgecolor="white", markersize=7)
         )
-        outcome = "no memory" if process.outcome == "out_of_memory" else process.outcome
+        outcome = outcome_label(process)
         labels.append(
             f"{_short(process.name)}\n{outcome} at {seconds(line.ended_ns / NS_PER_S)}, "
             f"{joules(process.energy_uj)}"
@@ -281,12 +280,12 @@ def _draw_legend(value: Figure, labelled: Sequence[_Line], others: str) -> None:
         handles.append(Line2D([], [], color=FAINT, linewidth=0.8))
         labels.append(others.replace(": ", "\n", 1).replace(", ", "\n"))
     if handles:
-        value.legend(
+        figure.legend(
             handles,
             labels,
             loc="center left",
             bbox_to_anchor=(LEGEND_LEFT, 0.5),
-            bbox_transform=value.transFigure,
+            bbox_transform=figure.transFigure,
             frameon=False,
             fontsize=7.5,
             handlelength=1.6,

@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.config.schema import RESERVE_PPM_DEFAULT
 from maxwell.observe.column_fitting import GAP, Column, plain_lines, short_name
-from maxwell.observe.number_format import joules, outcome_text, price, seconds, share, watts
+from maxwell.observe.number_format import joules, price, seconds, share, watts
+from maxwell.observe.status_text import exit_text, outcome_label, state_label
 from maxwell.units import format_cost
 
 if TYPE_CHECKING:
@@ -17,7 +18,8 @@ if TYPE_CHECKING:
 COMMAND_WIDTH_MIN: Final = 12
 """Minimum width of the command column; it is hidden if less space is left."""
 COMMAND_WIDTH_PREFERRED: Final = 24
-"""Preferred width of the command column. A uniform account column is dropped to make room."""
+"""Preferred width of the command column. To make room, the account column is dropped if all
+processes have the same account."""
 
 
 def process_lines(processes: Sequence[Process], width: int | None) -> list[str]:
@@ -30,8 +32,8 @@ def process_lines(processes: Sequence[Process], width: int | None) -> list[str]:
         Column(
             title="power", cells=[_unless_exited(p, watts(p.power_mw)) for p in processes], rank=3
         ),
-        Column(title="purse", cells=[joules(p.balance_credits) for p in processes], rank=0),
-        Column(title="broke in", cells=[time_to_bankruptcy(p) for p in processes], rank=1),
+        Column(title="balance", cells=[joules(p.balance_credits) for p in processes], rank=0),
+        Column(title="empty in", cells=[time_to_bankruptcy(p) for p in processes], rank=1),
         Column(title="account", cells=[p.account for p in processes], rank=4, justify="left"),
     ]
     if any(p.node for p in processes):
@@ -54,7 +56,7 @@ def _command_column(processes: Sequence[Process], width: int | None) -> Column:
     cells = [p.what if p.what.isprintable() else repr(p.what)[1:-1] for p in processes]
     if width is not None:
         cells = [_truncate_command(cell, width) for cell in cells]
-    return Column(title="what", cells=cells, rank=5, justify="left")
+    return Column(title="command", cells=cells, rank=5, justify="left")
 
 
 def _truncate_command(command: str, width: int) -> str:
@@ -85,37 +87,32 @@ def account_lines(accounts: Sequence[Account], width: int | None) -> list[str]:
 def exit_status_text(process: Process) -> str:
     """Formats a process's exit status, including the reason unless it finished normally."""
     if process.outcome is None:
-        return f"{process.name} {process.state}"
-    code = f" (exit code {process.exit_code})" if process.exit_code else ""
-    reason = "" if process.outcome == "finished" or not process.reason else f": {process.reason}"
-    lifetime = seconds(process.age_ms / 1_000)
-    return f"{process.name} {outcome_text(process.outcome)}{code} after {lifetime}{reason}"
+        return f"{process.name} {state_label(process.state)}"
+    return f"{process.name} {exit_text(process, after=seconds(process.age_ms / 1_000))}"
 
 
 def bill_text(process: Process) -> str:
     """Summarises a process's energy, charges and earnings."""
     earned = f"; earned {joules(process.earned_credits)}" if process.earned_credits else ""
-    text = f"burned {joules(process.energy_uj)}; paid {joules(process.paid_credits)}{earned}"
+    text = f"used {joules(process.energy_uj)}; paid {joules(process.paid_credits)}{earned}"
     cost = format_cost(sum(model.cost_microusd for model in process.models))
     return f"{text}; model calls cost {cost}" if process.models else text
 
 
 def bid_text(process: Process) -> str:
     """Formats a process's balance and bid."""
-    bids = f"bids {price(process.bid_ppm)}"
+    bids = f"bid {price(process.bid_ppm)}"
     if 0 < process.bid_ppm < RESERVE_PPM_DEFAULT:
         reserve_price = price(RESERVE_PPM_DEFAULT)
-        bids += f", below the lowest price of {reserve_price}: it gets no slice"
+        bids += f", below the minimum price of {reserve_price}, so the process will not run"
     else:
-        bids += f", broke in {time_to_bankruptcy(process)}"
-    return f"{process.name}: purse {joules(process.balance_credits)}, {bids}"
+        bids += f", empty in {time_to_bankruptcy(process)}"
+    return f"{process.name}: balance {joules(process.balance_credits)}, {bids}"
 
 
 def state(process: Process) -> str:
     """Returns a process's state, or its outcome if it has exited."""
-    if process.outcome == "finished" and process.exit_code:
-        return f"exit {process.exit_code}"
-    return (process.outcome or process.state).replace("_", " ")
+    return outcome_label(process) or state_label(process.state)
 
 
 def time_to_bankruptcy(process: Process) -> str:

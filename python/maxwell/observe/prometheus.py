@@ -19,14 +19,17 @@ if TYPE_CHECKING:
 WRITE_INTERVAL_NS: Final = 1_000_000_000
 _J: Final = 1e6
 _NO_LABELS: Final[Mapping[str, str]] = {}
-_ENERGY_HELP: Final = "Metered energy of the node, by who used it"
+_ENERGY_HELP: Final = "Metered energy of the node, by consumer"
 _PROCESS: Final = {
-    "energy_joules_total": ("energy_uj", "Metered energy of a process, the host's work included"),
-    "inference_joules_total": ("inference_uj", "Energy of running models for a process"),
-    "proof_joules_total": ("proof_uj", "Energy of proving and checking inferences of a process"),
-    "paid_credits_total": ("paid_credits", "Credits that a process spent; one is a microjoule"),
-    "earned_credits_total": ("earned_credits", "Credits that results earned a process"),
-    "results_total": ("results", "Results of a process that were paid"),
+    "energy_joules_total": (
+        "energy_uj",
+        "Metered energy of a process, including host work on its behalf",
+    ),
+    "inference_joules_total": ("inference_uj", "Energy used for a process's inferences"),
+    "proof_joules_total": ("proof_uj", "Energy used to prove and verify a process's inferences"),
+    "paid_credits_total": ("paid_credits", "Credits spent by a process (1 credit = 1 microjoule)"),
+    "earned_credits_total": ("earned_credits", "Credits earned by a process"),
+    "results_total": ("results", "Number of paid results of a process"),
 }
 """Source field and help text of each per-process metric. Microjoules are exported as joules."""
 
@@ -59,7 +62,7 @@ def prometheus_lines(view: NodeView, record: RunRecord | None = None) -> list[st
     inference_uj = sum(process.inference_uj for process in processes)
     if inference_uj:
         proof_uj = sum(process.proof_uj for process in processes)
-        text = "Energy of proofs over that of the inferences they are about"
+        text = "Ratio of proof energy to inference energy"
         lines += _gauge("proof_inference_ratio", text, proof_uj / inference_uj)
     return lines
 
@@ -97,8 +100,8 @@ def _heat_lines(heat: HeatView) -> list[str]:
             text = HEAT_HELP[f"{name}_celsius"]
             lines += _gauge(f"heat_{name}_celsius", text, value / 1e3, digits=3, labels=labels)
     for name, value, text in (
-        ("reserve", heat.reserve_ppm, "Lowest bid that auctions take, in credits a microjoule"),
-        ("mint_cap", heat.cap_ppm, "Share of the power cap that is minted"),
+        ("reserve", heat.reserve_ppm, "Minimum accepted bid, in credits per microjoule"),
+        ("mint_cap", heat.cap_ppm, "Fraction of the power cap that is minted as credits"),
     ):
         lines += _gauge(f"heat_{name}_ratio", text, value / 1e6, labels=labels)
     return lines
@@ -125,7 +128,8 @@ class PrometheusFile:
             self._write("")
         except OSError as error:
             raise ConfigError(
-                f"cannot write {path}: {error.strerror}", hint="name a file in a folder of yours"
+                f"failed to write {path}: {error.strerror}",
+                hint="choose a path in a writable directory",
             ) from error
 
     def on_view(self, view: NodeView) -> None:

@@ -112,7 +112,7 @@ class Report:
         found = self.processes.get(name)
         if found is None:
             raise ConfigError(
-                f"no such process in this run: {name!r}",
+                f"process {name!r} not found in this run",
                 code="MX1001",
                 hint=choices_hint(name, self.processes),
             )
@@ -141,15 +141,15 @@ class Report:
         directory = RunDirectory(run_dir)
         self._run_dir = run_dir if self._run_dir is None else self._run_dir
         names = (directory.report.name, directory.processes.name, directory.prices.name)
-        check_files(run_dir, names, what="cannot save a report")
+        check_files(run_dir, names, what="failed to save the report")
         try:
             run_dir.mkdir(parents=True, exist_ok=True)
             text = self.to_text().encode()
             write_file(directory.report, text)
         except OSError as error:
             raise ConfigError(
-                f"cannot write the report: {directory.report}: {error.strerror}",
-                hint="free some space, or choose another folder with `--out`",
+                f"failed to write report {directory.report}: {error.strerror}",
+                hint="free disk space, or choose another directory with `--out`",
             ) from error
         if self._seal is not None and self._run_dir == run_dir:
             warning = self._seal(text)
@@ -189,9 +189,9 @@ class Report:
             data = read_file(path, REPORT_BYTES_MAX)
         except OSError as error:
             raise ConfigError(
-                f"cannot read the report: {path}: {error.strerror}",
+                f"failed to read report {path}: {error.strerror}",
                 code="MX1002",
-                hint="name the folder of a finished run with `--run DIR`",
+                hint="pass the directory of a finished run with `--run DIR`",
             ) from error
         return cls(report_from_json(data, what=str(path)), run_dir=run_dir)
 

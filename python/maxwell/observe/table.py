@@ -17,6 +17,7 @@ from maxwell.observe.number_format import (
     sparkline,
     watts,
 )
+from maxwell.observe.status_text import outcome_label, state_label
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 
     from maxwell.energy import EnergySplit
     from maxwell.observe.report import Report
+    from maxwell.observe.status_text import ExitInfo
     from maxwell.records.run import ProcessRecord, RunRecord
     from maxwell.records.status_snapshot import HeatView, NodeView, ProcessView
 
@@ -54,17 +56,25 @@ PADDED_WIDTH_MIN: Final = 72
 
 ENERGY_NAMES: Final = (
     ("processes", "idle", "system", "unattributed"),
-    ("processes", "idle", "system", "rest"),
-    ("proc", "idle", "sys", "rest"),
+    ("processes", "idle", "system", "other"),
+    ("proc", "idle", "sys", "other"),
 )
 """Alternative label sets for the energy breakdown, longest first."""
 
-STATES_SHORT: Final = {"out_of_memory": "no memory"}
+STATES_SHORT: Final = {"out of memory": "no memory"}
+STATE_WIDTH_MIN: Final = 9
 NAME_WIDTH_MIN: Final = 7
 """Width of the column title `process`."""
 
 REPORT_ROWS_MAX: Final = 60
 """Row limit of the final table. `report.json` lists every process."""
+
+
+def outcome_style(process: ExitInfo) -> str:
+    """Returns the Rich style for a process's outcome; empty if the process is still active."""
+    if process.outcome == "finished" and process.exit_code:
+        return "red"
+    return OUTCOME_STYLES.get(process.outcome or "", "")
 
 
 def live_table(
@@ -82,8 +92,7 @@ def live_table(
 
     shown, hidden = _select_rows(view.processes, rows_max)
     styles = [
-        OUTCOME_STYLES.get(p.outcome, "") + " dim" if p.outcome else STATE_STYLES.get(p.state, "")
-        for p in shown
+        outcome_style(p) + " dim" if p.outcome else STATE_STYLES.get(p.state, "") for p in shown
     ]
     parts: list[RenderableType] = [
         _header(view, prices_ppm, width=width),
@@ -103,10 +112,10 @@ def report_table(report: Report, *, width: int) -> RenderableType:
     record = report.record
     shown = record.processes[:REPORT_ROWS_MAX]
     hidden = record.processes[REPORT_ROWS_MAX:]
-    styles = [OUTCOME_STYLES.get(process.outcome, "") for process in shown]
+    styles = [outcome_style(process) for process in shown]
     parts: list[RenderableType] = [build_table(_report_columns(shown), styles=styles, width=width)]
     if hidden:
-        counts = Counter(process.outcome.replace("_", " ") for process in hidden)
+        counts = Counter(outcome_label(process) for process in hidden)
         listed = ", ".join(f"{count} {outcome}" for outcome, count in counts.most_common())
         parts.append(_dim(f"… {len(hidden)} more: {listed}"))
     return Group(*parts)
@@ -175,7 +184,7 @@ def summary(
         "conservation:",
         Text("ok", "green")
         if record.conservation_ok
-        else Text("FAILED: do not trust any figure of this run", "bold red"),
+        else Text("FAILED: the results of this run are unreliable", "bold red"),
     )
     grid.add_row("energy", energy_text(record.energy, record.setup, record.setup_ns))
     grid.add_row("", f"{record.provenance}, ±{share(interval)}: {record.model.source}")
@@ -196,7 +205,7 @@ def summary(
     grid.add_row(
         "price",
         f"mean {price(record.price_mean_ppm)} credits/µJ; auctions and settlement took "
-        f"{share(record.market_overhead_ratio)} of the cells' CPU time",
+        f"{share(record.market_overhead_ratio)} of worker CPU time",
     )
     return grid
 
@@ -204,12 +213,12 @@ def summary(
 def _header(view: NodeView, prices_ppm: Sequence[int], *, width: int) -> Text:
     """Renders the header: time, price with sparkline, power and process count."""
     limit = "" if view.duration_ns is None else f" of {seconds(view.duration_ns / NS_PER_S)}"
-    alive = sum(process.outcome is None for process in view.processes)
+    active = sum(process.outcome is None for process in view.processes)
     parts = [
         ("time", f"{seconds(view.elapsed_ns / NS_PER_S):>6}{limit}"),
         *price_parts(view.price_ppm, prices_ppm, width=width),
         ("power", f"{watts(view.power_mw):<7}"),
-        ("alive", f"{alive} of {len(view.processes)}"),
+        ("active", f"{active} of {len(view.processes)}"),
     ]
     if view.heat is not None:
         parts.insert(-1, ("heat", f"{heat_text(view.heat):<{HEAT_WIDTH}}"))
@@ -239,7 +248,7 @@ def head_line(parts: Sequence[tuple[str, str]], *, width: int) -> Text:
 
 def heat_text(heat: HeatView) -> str:
     """Formats a node's temperature, marking simulated values."""
-    shown = "blind" if heat.temperature_mc is None else f"{heat.temperature_mc / 1_000:.0f} °C"
+    shown = "n/a" if heat.temperature_mc is None else f"{heat.temperature_mc / 1_000:.0f} °C"
     return f"{shown} simulated" if heat.simulated else shown
 
 
@@ -248,10 +257,12 @@ def live_columns(
 ) -> list[Column]:
     """Builds the columns of the live table.
 
-    Widths depend only on process names, so the layout is stable during a run. `joules` and `watts`
-    produce at most 7 characters, as does `price` up to 9,999.9.
+    Widths are fixed to keep the layout stable, except that the state column grows to fit
+    `failed (exit N)`. `joules` and `watts` produce at most 7 characters, as does `price` up to
+    9,999.9.
     """
     names = max((len(short_name(p.name)) for p in all_processes), default=0)
+    states = max((len(_state(p)) for p in shown), default=0)
     return [
         Column(
             title="process",
@@ -260,7 +271,13 @@ def live_columns(
             justify="left",
             fixed=max(NAME_WIDTH_MIN, names),
         ),
-        Column(title="state", cells=[_state(p) for p in shown], rank=0, justify="left", fixed=9),
+        Column(
+            title="state",
+            cells=[_state(p) for p in shown],
+            rank=0,
+            justify="left",
+            fixed=max(STATE_WIDTH_MIN, states),
+        ),
         Column(
             title="bid", cells=[_unless_exited(p, price(p.bid_ppm)) for p in shown], rank=5, fixed=7
         ),
@@ -283,22 +300,22 @@ def live_columns(
         ),
         *_information_columns(shown),
         *_proof_columns(shown),
-        Column(title="purse", cells=[joules(_purse(p)) for p in shown], rank=0, fixed=7),
-        Column(title="broke in", cells=[_time_to_bankruptcy(p) for p in shown], rank=1, fixed=8),
+        Column(title="balance", cells=[joules(_balance(p)) for p in shown], rank=0, fixed=7),
+        Column(title="empty in", cells=[_time_to_bankruptcy(p) for p in shown], rank=1, fixed=8),
     ]
 
 
 def _state(process: ProcessView) -> str:
     """Returns a process's state, or its outcome if it has exited."""
-    state = process.outcome or process.state
-    return STATES_SHORT.get(state, state.replace("_", " "))
+    label = outcome_label(process) or state_label(process.state)
+    return STATES_SHORT.get(label, label)
 
 
-def _purse(process: ProcessView) -> int:
+def _balance(process: ProcessView) -> int:
     """Returns a process's current balance, or its balance at exit."""
     if process.outcome is None:
         return process.balance_credits
-    # A bankrupt process is refunded only its memory bond.
+    # A bankrupt process is refunded only its memory deposit.
     return 0 if process.outcome == "bankrupt" else process.returned_credits
 
 
@@ -308,12 +325,12 @@ def _report_columns(shown: Sequence[ProcessRecord]) -> list[Column]:
         Column(title="process", cells=[short_name(p.name) for p in shown], rank=0, justify="left"),
         Column(
             title="outcome",
-            cells=[p.outcome.replace("_", " ") for p in shown],
+            cells=[outcome_label(p) for p in shown],
             rank=0,
             justify="left",
         ),
         Column(
-            title="lived",
+            title="time",
             cells=[seconds((p.died_ns - p.born_ns) / NS_PER_S) for p in shown],
             rank=4,
         ),
@@ -323,7 +340,7 @@ def _report_columns(shown: Sequence[ProcessRecord]) -> list[Column]:
         Column(title="tax", cells=[joules(p.tax_credits) for p in shown], rank=7),
         Column(title="paid", cells=[joules(p.paid_credits) for p in shown], rank=1),
         Column(title="earned", cells=[joules(p.earned_credits) for p in shown], rank=1),
-        Column(title="returned", cells=[joules(p.returned_credits) for p in shown], rank=3),
+        Column(title="refunded", cells=[joules(p.returned_credits) for p in shown], rank=3),
         Column(title="results", cells=[f"{p.results:,}" for p in shown], rank=2),
         Column(
             title="results/J",
@@ -375,7 +392,7 @@ def proof_ratio(process: ProcessView | ProcessRecord) -> str:
 def _select_rows(
     processes: Sequence[ProcessView], rows_max: int
 ) -> tuple[Sequence[ProcessView], Sequence[ProcessView]]:
-    """Splits processes into shown and hidden, favouring live ones that use most energy."""
+    """Splits processes into shown and hidden, preferring active, high-power processes."""
     assert rows_max > 0
     if len(processes) <= rows_max:
         return processes, ()
@@ -397,7 +414,7 @@ def _select_rows(
 
 def _hidden_summary(hidden: Sequence[ProcessView]) -> str:
     """Summarises the hidden processes by state."""
-    counts = Counter((p.outcome or p.state).replace("_", " ") for p in hidden)
+    counts = Counter(outcome_label(p) or state_label(p.state) for p in hidden)
     return f"… {len(hidden)} more: " + ", ".join(
         f"{count} {state}" for state, count in counts.most_common()
     )
@@ -435,7 +452,7 @@ def _dim(text: str) -> Text:
 
 def run_line(record: RunRecord) -> str:
     """Counts outcomes in one line: `8 processes in 75 s: 3 finished, 2 bankrupt`."""
-    counts = Counter(process.outcome.replace("_", " ") for process in record.processes)
+    counts = Counter(outcome_label(process) for process in record.processes)
     listed = ", ".join(f"{count} {outcome}" for outcome, count in counts.most_common())
     noun = "process" if len(record.processes) == 1 else "processes"
     suffix = ", interrupted by Ctrl-C or SIGTERM" if record.interrupted else ""

@@ -89,13 +89,13 @@ def usage_lines(days: Sequence[AccountDay], width: int | None) -> list[str]:
         Column(title="paid", cells=[joules(row.paid_credits) for row in rows], rank=1),
         Column(title="earned", cells=[joules(row.earned_credits) for row in rows], rank=3),
         Column(title="results", cells=[f"{row.results:,}" for row in rows], rank=5),
-        Column(title="ended", cells=[f"{row.ended:,}" for row in rows], rank=4),
+        Column(title="exited", cells=[f"{row.ended:,}" for row in rows], rank=4),
         Column(title="CPU time", cells=[seconds(row.cpu_ns / 1e9) for row in rows], rank=2),
     ]
     if any(row.model_calls for row in rows):
         cells = [f"{row.model_cost_microusd / 1e6:,.4f} USD" for row in rows]
         columns += [
             Column(title="calls", cells=[f"{row.model_calls:,}" for row in rows], rank=6),
-            Column(title="models", cells=cells, rank=1),
+            Column(title="model cost", cells=cells, rank=1),
         ]
     return plain_lines(columns, width)

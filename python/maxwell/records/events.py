@@ -280,7 +280,7 @@ def as_integer(value: object, *, what: str) -> int:
         return value
     if isinstance(value, str) and DECIMAL.fullmatch(value):
         return int(value)
-    raise ConfigError(f"not an integer in events.jsonl: {what} = {value!r}")
+    raise ConfigError(f"invalid integer in events.jsonl: {what} = {value!r}")
 
 
 def read_events(path: Path) -> Iterator[Event]:
@@ -301,11 +301,11 @@ def read_events(path: Path) -> Iterator[Event]:
                     yield event
                 elif complete or len(line) == LINE_BYTES_MAX:
                     raise ConfigError(
-                        f"not an event: {path}, line {number}",
-                        hint="the file was changed after the run; delete the line or run again",
+                        f"invalid event in {path}, line {number}",
+                        hint="delete the corrupt line, or repeat the run",
                     )
     except OSError as error:
-        raise ConfigError(f"cannot read events: {path}: {error.strerror}") from error
+        raise ConfigError(f"failed to read event log {path}: {error.strerror}") from error
 
 
 def parse_event(line: bytes) -> Event | None:
@@ -327,7 +327,7 @@ def event_line(event: str, t_ns: int, fields: Mapping[str, object]) -> bytes:
         rows = event == "sample" and key == "processes"
         data[key] = to_json(value, decimal=rows or is_decimal_key(key))
     line = msgspec.json.encode(data) + b"\n"
-    assert len(line) <= LINE_BYTES_MAX, f"BUG: an event of {len(line)} bytes; please report"
+    assert len(line) <= LINE_BYTES_MAX, f"BUG: oversized event ({len(line)} bytes); please report"
     return line
 
 
@@ -341,8 +341,8 @@ def _create(path: Path) -> Sink:
         return path.open("wb", buffering=0)
     except OSError as error:
         raise ConfigError(
-            f"cannot write events: {path}: {error.strerror}",
-            hint="choose a folder that you can write to with `--out`",
+            f"failed to write event log {path}: {error.strerror}",
+            hint="choose a writable directory with `--out`",
         ) from error
 
 

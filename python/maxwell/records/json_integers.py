@@ -65,4 +65,4 @@ def to_json(value: object, *, decimal: bool = False) -> JsonValue:
     if isinstance(value, list | tuple):
         sequence = cast(Sequence[object], value)
         return [to_json(item, decimal=decimal) for item in sequence]
-    raise TypeError(f"BUG: no JSON for {type(value).__name__}; please report")
+    raise TypeError(f"BUG: cannot encode {type(value).__name__} as JSON; please report")

@@ -31,15 +31,15 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     energy_source: str = ""
     cost_source: str = ""
     counted: bool = True
-    """Whether the provider reported usage; otherwise all that was reserved is charged."""
+    """Whether the provider reported usage; otherwise the full reservation is charged."""
     failed: bool = False
-    """Whether the provider answered with an error or not at all."""
+    """Whether the provider returned an error or did not respond."""
     refused: bool = False
     """Whether the gateway rejected the call without forwarding it."""
     reason: str = ""
     """Why the gateway rejected the call, when the cause was not a lack of funds."""
     truncated: bool = False
-    """Whether the answer stopped at an output maximum that the gateway set or lowered."""
+    """Whether the response hit an output token limit that the gateway set or lowered."""
 
 
 Step: TypeAlias = Literal["reserved", "settled", "refused"]
@@ -79,7 +79,7 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
         cost_microusd: the cost of the calls, according to `cost_source`.
         energy_source: the source of the energy estimate; empty if there is none.
         cost_source: the source of the price; empty if there is none.
-        truncated: answers that stopped at an output maximum set by the gateway.
+        truncated: number of responses that hit an output token limit set by the gateway.
         unconfirmed_uj: the part of `energy_uj` assumed for calls with unknown usage.
         unconfirmed_microusd: the part of `cost_microusd` assumed for calls with unknown usage.
         overrun_uj: the part of `energy_uj` that exceeded a limit.

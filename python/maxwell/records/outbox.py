@@ -79,11 +79,11 @@ class Outbox:
         """Size of the chunks not yet written to the segment files."""
         return sum(chunk.size for key, chunk in self._chunks.items() if key > self._written)
 
-    def put(self, piece: LogChunk) -> int:
+    def put(self, chunk: LogChunk) -> int:
         """Adds a chunk and returns its key. The chunk may be modified until it is signed."""
         key = self._next
         self._next += 1
-        self._chunks[key] = self._table[key] = piece
+        self._chunks[key] = self._table[key] = chunk
         return key
 
     def mark_changed(self, key: int) -> None:

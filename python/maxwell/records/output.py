@@ -40,7 +40,7 @@ class OutputFiles:
 
     def write(self, process: str, stream: str, data: bytes, lost_bytes: int = 0) -> None:
         """Appends output. `lost_bytes` counts the bytes that the worker dropped before `data`."""
-        assert stream in {"stdout", "stderr"}, f"BUG: no stream {stream!r}; please report"
+        assert stream in {"stdout", "stderr"}, f"BUG: unknown stream {stream!r}; please report"
         assert lost_bytes >= 0
         key = (process, stream)
         size = self._written_bytes.setdefault(key, 0)

@@ -105,16 +105,20 @@ def run_files(directory: Path) -> list[Path]:
     }
     output = directory / OUTPUT_DIR
     if output.is_symlink() or (output.exists() and not output.is_dir()):
-        unrecognized[OUTPUT_DIR] = "no folder of a run"
+        unrecognized[OUTPUT_DIR] = "not a directory created by a run"
     elif output.is_dir():
         for entry in sorted(output.iterdir()):
             if entry.name in names and _is_regular(entry):
                 found.append(entry)
             else:
-                unrecognized[f"{OUTPUT_DIR}/{entry.name}"] = "of no process of the run"
+                unrecognized[f"{OUTPUT_DIR}/{entry.name}"] = (
+                    "not the output of a process in this run"
+                )
     if unrecognized:
         raise_unrecognized(
-            directory, unrecognized, what="more than a run folder" if names else "not a run folder"
+            directory,
+            unrecognized,
+            what="unexpected files in run directory" if names else "not a run directory",
         )
     return found
 
@@ -150,10 +154,10 @@ def raise_unrecognized(directory: Path, unrecognized: dict[str, str], *, what: s
     more = len(unrecognized) - len(shown)
     listed = ", ".join(shown) + (f" and {more:,} more" if more else "")
     raise ConfigError(
-        f"{what}: {directory} holds {listed}",
+        f"{what}: {directory} contains {listed}",
         code="MX1020",
-        hint="nothing was changed; move your files away, or choose a new or empty folder with "
-        "`--out`",
+        hint="move these files, or choose a new or empty directory with `--out`; nothing was "
+        "changed",
     )
 
 
@@ -163,10 +167,10 @@ def _check_same_run(
     """Adds to `unrecognized` the files that do not belong to the same run as the event log."""
     non_empty = [path.name for path in found if path.stat().st_size]
     if non_empty and not (directory / EVENTS_FILE).exists():
-        unrecognized.update(dict.fromkeys(non_empty, "without the events of its run"))
+        unrecognized.update(dict.fromkeys(non_empty, "the run's event log is missing"))
     events, report = fleets.get(EVENTS_FILE), fleets.get(REPORT_FILE)
     if events and report is not None and events != report:
-        unrecognized[REPORT_FILE] = f"of another run than {EVENTS_FILE}"
+        unrecognized[REPORT_FILE] = f"from a different run than {EVENTS_FILE}"
 
 
 def _check_run_file(path: Path) -> set[str] | None:
@@ -177,11 +181,11 @@ def _check_run_file(path: Path) -> set[str] | None:
     """
     check = _RUN_FILE_CHECKS.get(path.name)
     if check is None and not _TEMP_FILE.fullmatch(path.name):
-        raise _UnrecognizedFile("no file of a run")
+        raise _UnrecognizedFile("not created by a run")
     if path.is_symlink():
-        raise _UnrecognizedFile("a link, which no run makes")
+        raise _UnrecognizedFile("a symbolic link")
     if not _is_regular(path):
-        raise _UnrecognizedFile("no regular file")
+        raise _UnrecognizedFile("not a regular file")
     # A run killed at startup leaves empty files.
     return check(path) if check is not None and path.stat().st_size else None
 
@@ -197,7 +201,7 @@ def _head(path: Path, size: int = HEAD_BYTES) -> bytes:
 
 def _check_events(path: Path) -> set[str] | None:
     if not _EVENTS_PREFIX.match(_head(path)):
-        raise _UnrecognizedFile("its first event is no run's")
+        raise _UnrecognizedFile("not a Maxwell event log")
     with path.open("rb") as file:
         line = file.readline(EVENT_BYTES_MAX)
     try:
@@ -205,7 +209,7 @@ def _check_events(path: Path) -> set[str] | None:
     except msgspec.MsgspecError:
         # A partial first line means that the run was killed before any process started.
         if line.endswith(b"\n"):
-            raise _UnrecognizedFile("its first event is damaged") from None
+            raise _UnrecognizedFile("the first event is corrupt") from None
         return set()
 
 
@@ -213,40 +217,40 @@ def _check_report(path: Path) -> set[str] | None:
     try:
         report = msgspec.json.decode(_head(path, REPORT_BYTES_MAX), type=_Report)
     except (msgspec.MsgspecError, ValueError):
-        raise _UnrecognizedFile("no report of a run") from None
+        raise _UnrecognizedFile("not a Maxwell report") from None
     if not report.schema.startswith("maxwell.report/"):
-        raise _UnrecognizedFile(f"a report of schema {report.schema!r}")
+        raise _UnrecognizedFile(f"unknown report schema {report.schema!r}")
     return {process.name for process in report.processes}
 
 
 def _check_lab_results(path: Path) -> None:
     try:
-        figures = msgspec.json.decode(_head(path, REPORT_BYTES_MAX), type=_LabResults)
+        results = msgspec.json.decode(_head(path, REPORT_BYTES_MAX), type=_LabResults)
     except (msgspec.MsgspecError, ValueError):
-        raise _UnrecognizedFile("no figures of an experiment") from None
-    if not figures.schema.startswith("maxwell.lab."):
-        raise _UnrecognizedFile(f"figures of schema {figures.schema!r}")
+        raise _UnrecognizedFile("not experiment results") from None
+    if not results.schema.startswith("maxwell.lab."):
+        raise _UnrecognizedFile(f"unknown results schema {results.schema!r}")
 
 
 def _check_signed(path: Path) -> None:
     if _COSE_PREFIX not in _head(path, 24):
-        raise _UnrecognizedFile("nothing that a node signed")
+        raise _UnrecognizedFile("not a signed Maxwell file")
 
 
 def _check_svg(path: Path) -> None:
     if _SVG_MARKER not in _head(path):
-        raise _UnrecognizedFile("no picture of Maxwell's")
+        raise _UnrecognizedFile("not a Maxwell chart")
 
 
 def _check_csv(path: Path) -> None:
     if not _head(path).startswith(CSV_PREFIX):
-        raise _UnrecognizedFile("no table of a run's processes")
+        raise _UnrecognizedFile("not a Maxwell process table")
 
 
 def _check_table(path: Path) -> None:
     head = _head(path)
     if not (head.startswith(_TABLES) or _FINDING.match(head)):
-        raise _UnrecognizedFile("no table of an experiment")
+        raise _UnrecognizedFile("not an experiment table")
 
 
 _RUN_FILE_CHECKS: Final[dict[str, Callable[[Path], set[str] | None]]] = {

@@ -76,13 +76,13 @@ def report_from_json(data: bytes, *, what: str) -> RunRecord:
     try:
         fields = msgspec.json.decode(data, type=dict[str, object])
     except msgspec.DecodeError as error:
-        raise ConfigError(f"not a report: {what}: {error}", code="MX1002") from error
+        raise ConfigError(f"invalid report {what}: {error}", code="MX1002") from error
     schema = fields.get("schema")
     if schema != REPORT_SCHEMA:
         raise ConfigError(
-            f"not a report of this version: {what} has schema {schema!r}, not {REPORT_SCHEMA!r}",
+            f"unsupported report version: {what} has schema {schema!r}, expected {REPORT_SCHEMA!r}",
             code="MX1002",
-            hint="read it with the version of Maxwell that wrote it",
+            hint="open the report with the version of Maxwell that wrote it",
         )
     for name, key in RENAMED.items():
         if key in fields:
@@ -91,4 +91,4 @@ def report_from_json(data: bytes, *, what: str) -> RunRecord:
         # Non-strict mode converts decimal strings to integers.
         return msgspec.convert(fields, RunRecord, strict=False)
     except msgspec.ValidationError as error:
-        raise ConfigError(f"not a whole report: {what}: {error}", code="MX1002") from error
+        raise ConfigError(f"incomplete or invalid report {what}: {error}", code="MX1002") from error

@@ -139,7 +139,7 @@ class RunDirectory:
         except ConfigError:
             self.release()
             raise
-        _log.info("run folder %s", self.path)
+        _log.info("run directory %s", self.path)
 
     def clear(self) -> None:
         """Deletes the previous run's files, after checking again that Maxwell wrote them.
@@ -160,9 +160,9 @@ class RunDirectory:
         """Lists the directory's files, checking that all belong to one run and are deletable."""
         from maxwell.records.overwrite_check import run_files
 
-        for folder in (self.path, self.output):
-            if folder.is_dir() and not os.access(folder, os.W_OK | os.X_OK):
-                raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(folder))
+        for directory in (self.path, self.output):
+            if directory.is_dir() and not os.access(directory, os.W_OK | os.X_OK):
+                raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(directory))
         return run_files(self.path)
 
     def remove_unused(self) -> None:
@@ -202,7 +202,7 @@ class RunDirectory:
                 raise ConfigError(
                     f"another run is writing to {self.path}",
                     code="MX1018",
-                    hint="wait for it, or choose another folder with `--out`",
+                    hint="wait for that run to finish, or choose another directory with `--out`",
                 ) from error
             return
         self._lock = descriptor
@@ -210,8 +210,8 @@ class RunDirectory:
 
 def _cannot_write(path: Path, error: OSError) -> ConfigError:
     return ConfigError(
-        f"cannot write a run folder: {path}: {error.strerror}",
-        hint="choose a folder that you can write to with `--out`",
+        f"failed to write run directory {path}: {error.strerror}",
+        hint="choose a writable directory with `--out`",
     )
 
 
@@ -269,7 +269,9 @@ def next_run_directory(parent: Path, name: str) -> RunDirectory:
             return RunDirectory(path, made=True)
     except OSError as error:
         raise _cannot_write(parent, error) from error
-    raise ConfigError(f"no unused run folder: {parent / stem}-1 to -{RUN_NUMBER_MAX} exist")
+    raise ConfigError(
+        f"too many run directories: {parent / stem}-1 to -{RUN_NUMBER_MAX} already exist"
+    )
 
 
 def latest_run_directory(parent: Path) -> RunDirectory:
@@ -285,7 +287,7 @@ def latest_run_directory(parent: Path) -> RunDirectory:
     runs = [(written_ns, entry) for written_ns, entry in found if written_ns is not None]
     if not runs:
         raise ConfigError(
-            f"no run: {parent} holds no folder with a {REPORT_FILE}",
-            hint="name the run's folder with `--run DIR`",
+            f"no runs found in {parent}",
+            hint="pass a run directory with `--run DIR`",
         )
     return RunDirectory(max(runs)[1])

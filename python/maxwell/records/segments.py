@@ -82,15 +82,15 @@ class SegmentFiles:
         self.directory: Final = directory
         self._open: dict[Path, int] = {}
 
-    def write(self, piece: LogChunk) -> None:
+    def write(self, chunk: LogChunk) -> None:
         """Writes a chunk. Idempotent.
 
         Raises:
             FileNotFoundError: the segment's earlier data was deleted.
             OSError: the write failed and may be partial.
         """
-        segment_dir = self.directory / segment_name(piece.segment)
-        if piece.receipts_at and not segment_dir.is_dir():
+        segment_dir = self.directory / segment_name(chunk.segment)
+        if chunk.receipts_at and not segment_dir.is_dir():
             raise FileNotFoundError(errno.ENOENT, "they were removed", str(segment_dir))
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         segment_dir.mkdir(mode=0o700, exist_ok=True)
@@ -98,19 +98,19 @@ class SegmentFiles:
             # New directory entries are durable only after the directory is synced.
             if directory not in self._open:
                 self._open[directory] = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
-        if piece.receipts_at == 0:
+        if chunk.receipts_at == 0:
             # Discard data left by an earlier, incomplete attempt to start this segment.
-            self.truncate(piece.segment, events_bytes=0, receipts_bytes=0)
-        if piece.lines:
+            self.truncate(chunk.segment, events_bytes=0, receipts_bytes=0)
+        if chunk.lines:
             self._write_at(
-                segment_dir / EVENTS_FILE, "".join(piece.lines).encode(), piece.events_at
+                segment_dir / EVENTS_FILE, "".join(chunk.lines).encode(), chunk.events_at
             )
-        if piece.item:
-            self._write_at(segment_dir / RECEIPTS_FILE, piece.item, piece.receipts_at)
-        if piece.seal:
+        if chunk.item:
+            self._write_at(segment_dir / RECEIPTS_FILE, chunk.item, chunk.receipts_at)
+        if chunk.seal:
             # Rename atomically so that readers never see a partial seal.
             temp_path = segment_dir / f"{SEAL_FILE}.new"
-            self._write_at(temp_path, piece.seal, 0)
+            self._write_at(temp_path, chunk.seal, 0)
             temp_path.replace(segment_dir / SEAL_FILE)
 
     def _write_at(self, path: Path, data: bytes, offset: int) -> None:
@@ -175,8 +175,8 @@ def find_records(path: Path) -> Path | None:
     """Returns whichever of `path/records` and `path` contains segments, or None."""
     if (path / RECEIPTS_FILE).exists():
         return None
-    folders = (path / RECORDS_DIR, path)
-    return next((directory for directory in folders if list_segments(directory)), None)
+    candidates = (path / RECORDS_DIR, path)
+    return next((directory for directory in candidates if list_segments(directory)), None)
 
 
 def prune_segments(

@@ -1,4 +1,4 @@
-"""Per-epoch status snapshots, used for the live table and `sample` events.
+"""Status snapshots for the live table and `sample` events, taken every epoch (100 ms).
 
 All quantities are integers except the estimate `bankrupt_in_s`. See docs/design/control-plane.md.
 """
@@ -20,9 +20,9 @@ class ProcessView(msgspec.Struct, frozen=True, kw_only=True):
     cell: int
     state: ProcessState
     bid_ppm: int
-    """Last bid entered."""
+    """The most recent bid, in millionths of a credit per microjoule."""
     price_ppm: int
-    """Last price paid."""
+    """The most recent price paid, in millionths of a credit per microjoule."""
     energy_uj: int
     """Energy metered since the process started."""
     power_mw: int
@@ -47,6 +47,8 @@ class ProcessView(msgspec.Struct, frozen=True, kw_only=True):
     outcome: Outcome | None = None
     """How the process ended; None until it exits."""
     reason: str | None = None
+    exit_code: int | None = None
+    """The process's own exit code, if it has exited with one."""
     model_uj: int = 0
     """Estimated energy of the process's model API calls; not included in `energy_uj`."""
 

@@ -13,19 +13,21 @@ from maxwell.cli.ui.console import printable
 
 
 @click.command()
-@click.option("--json", is_flag=True, help="One JSON object a line.")
-@click.option("--samples", is_flag=True, help="With --json: all figures once a second too.")
+@click.option("--json", is_flag=True, help="Print one JSON object per line.")
+@click.option("--samples", is_flag=True, help="Also print metrics every second. Requires --json.")
 @node_option
 @common_options
 def command(*, json: bool, samples: bool, node: str | None) -> int:
-    """Tell what becomes of the processes of a node, until Ctrl-C."""
+    """Stream a node's process events until interrupted."""
     import msgspec
 
     from maxwell.api.models import Change
     from maxwell.observe.process_list_format import exit_status_text
 
     if samples and not json:
-        raise click.UsageError("--samples needs --json; `maxwell top` is a table of them")
+        raise click.UsageError(
+            "--samples requires --json; use `maxwell top` to view metrics as a table"
+        )
     with connect(node) as client:
         for event in client.events(samples=samples):
             if json:

@@ -17,13 +17,13 @@ from maxwell.cli.options.output_flags import common_options
 
 @click.command()
 @names_argument
-@click.option("--reason", metavar="TEXT", help="What `maxwell why` will say.")
+@click.option("--reason", metavar="TEXT", help="Exit reason to record, shown by `maxwell why`.")
 @json_option
 @node_option
 @common_options
 def command(*, names: tuple[str, ...], reason: str | None, json: bool, node: str | None) -> int:
-    """End processes of a node; what is left in their purses goes back to their accounts."""
+    """Kill processes and refund their remaining balances."""
     with connect(node) as client:
-        ended, code = for_each(names, lambda name: client.process(name).kill(reason))
-    print_names(ended, json=json)
+        killed, code = for_each(names, lambda name: client.process(name).kill(reason))
+    print_names(killed, json=json)
     return code

@@ -16,15 +16,16 @@ if TYPE_CHECKING:
 
 
 @click.command()
-@click.option("-a", "--all", "ended", is_flag=True, help="Those that have ended too.")
+@click.option("-a", "--all", "ended", is_flag=True, help="Include exited processes.")
 @json_option
 @node_option
 @common_options
 @click.pass_obj
 def command(settings: Settings, *, ended: bool, json: bool, node: str | None) -> int:
-    """List the processes of a node: what they burn, what they have, when they are broke.
+    """List a node's processes with their state, energy use and balance.
 
-    With --quiet their names alone: `maxwell kill $(maxwell ps -q)` ends them all.
+    With --quiet, prints only names. For example, `maxwell kill $(maxwell ps -q)` kills all
+    processes.
     """
     with connect(node) as client:
         processes = client.processes(ended=ended)

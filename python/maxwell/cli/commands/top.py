@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from maxwell.api.models import Process
     from maxwell.client.sync import SyncNode
 
-KEYS: Final = "arrows choose  k kill  f fund  b bid  w why  / filter  ? all keys  q quit"
-_BACK: Final = "any key goes back"
+KEYS: Final = "arrows select  k kill  f fund  b bid  w why  / filter  ? help  q quit"
+_BACK: Final = "press any key to return"
 _ENTER: Final = "\x1b[?1049h\x1b[H"
 _LEAVE: Final = "\x1b[?1049l"
 _KEY: Final = re.compile(r"\x1b\[[0-9;]*[A-Za-z~]|\x1bO[A-Za-z]|.", re.DOTALL)
@@ -50,14 +50,14 @@ def _key_lines() -> list[str]:
     from maxwell.cli.ui.top_view import ORDERS
 
     keys = [
-        ("arrows", "choose a process; page up, page down, home and end too"),
-        ("k, F9", "end it"),
-        ("f", "give it more energy"),
-        ("b", "change what it bids for a slice"),
-        ("w, enter", "say why it stands as it does"),
-        ("/, F4", "show only what has a word in its name, its account or what it runs"),
+        ("arrows", "select a process (also Page Up, Page Down, Home and End)"),
+        ("k, F9", "kill the selected process"),
+        ("f", "add energy to the selected process's budget"),
+        ("b", "change the selected process's bid"),
+        ("w, enter", "explain the selected process's status"),
+        ("/, F4", "filter by name, account or command"),
         *((order.key, f"sort by {order.name}") for order in ORDERS),
-        ("I", "turn the order round"),
+        ("I", "reverse the sort order"),
         ("q, F10", "quit"),
     ]
     return [f"{key:<10}{description}" for key, description in keys]
@@ -68,12 +68,13 @@ def _key_lines() -> list[str]:
 @node_option
 @common_options
 def command(*, json: bool, node: str | None) -> int:
-    """Watch the processes of a node, and act on them.
+    """Monitor and manage a node's processes interactively.
 
-    Keys are those of htop: arrows choose a process, k ends it, f funds it, b changes its bid, w
-    says why it stands as it does; / filters; P, E, M, T, U, B and N sort by power, energy, memory,
-    time, purse, time to bankruptcy and name; ? shows them all, q quits. Without a terminal, and
-    with --json, it prints the figures of one second.
+    Select a process with the arrow keys, then press k to kill it, f to fund it, b to change its bid
+    or w to explain its status. Press P, E, M, T, U, B or N to sort by power, energy, memory, time,
+    balance, time until the balance is empty, or name. Press / to filter, ? for help and q to quit.
+
+    With --json, or without a terminal, prints one snapshot and exits.
     """
     with connect(node) as client:
         if json or not (sys.stdout.isatty() and sys.stdin.isatty()):
@@ -140,7 +141,7 @@ class Top:
                 if isinstance(event, Sample):
                     self._samples.append(event)
                     self._wake()
-            self._failure = NodeError("the node has ended", hint="`maxwell up` starts one")
+            self._failure = NodeError("the node has shut down", hint="start it with `maxwell up`")
         except MaxwellError as error:
             self._failure = error
         self._wake()
@@ -183,9 +184,9 @@ class Top:
         elif key == "back":
             self._typed = self._typed[:-1]
         elif key in ("enter", "escape"):
-            answer, self._typed, self._prompt = self._typed, "", None
-            if key == "enter" and answer:
-                self._run_action(lambda: prompt[1](answer))
+            text, self._typed, self._prompt = self._typed, "", None
+            if key == "enter" and text:
+                self._run_action(lambda: prompt[1](text))
         elif len(key) == 1 and key.isprintable():
             self._typed += key
 
@@ -207,17 +208,17 @@ class Top:
             return
         elif key == "k":
             self._open_prompt(
-                f"end {name}? y/n ", lambda _: self._node.process(name).kill(), one_key=True
+                f"kill {name}? y/n ", lambda _: self._node.process(name).kill(), one_key=True
             )
         elif key == "f":
             self._open_prompt(
-                f"energy for {name}, such as 2J: ",
-                lambda answer: self._show_bid(self._node.process(name).fund(answer)),
+                f"energy to add to {name} (e.g. 2J): ",
+                lambda text: self._show_bid(self._node.process(name).fund(text)),
             )
         elif key == "b":
             self._open_prompt(
-                f"bid of {name} in credits/µJ, such as 1.5: ",
-                lambda answer: self._show_bid(rebid(self._node.process(name), float(answer))),
+                f"bid for {name} in credits/µJ (e.g. 1.5): ",
+                lambda text: self._show_bid(rebid(self._node.process(name), float(text))),
             )
         elif key in ("w", "enter"):
             self._run_action(lambda: self._explain(name))
@@ -241,7 +242,7 @@ class Top:
         except MaxwellError as error:
             self._status = f"error: {error.message}" + (f" ({error.hint})" if error.hint else "")
         except ValueError:
-            self._status = "error: not a number"
+            self._status = "error: expected a number"
 
     def _filter(self, text: str) -> None:
         self._view.filter = text

@@ -38,13 +38,13 @@ def command(*, names: tuple[str, ...], json: bool, node: str | None) -> int:
     with connect(node) as client:
 
         def wait(name: str) -> Process:
-            ending = client.process(name).wait()
+            process = client.process(name).wait()
             if not json:
-                sys.stdout.write(f"{printable(exit_status_text(ending))}\n")
+                sys.stdout.write(f"{printable(exit_status_text(process))}\n")
                 sys.stdout.flush()
-                for warning in ending.warnings:
+                for warning in process.warnings:
                     print_warning(f"{name}: {warning}")
-            return ending
+            return process
 
         exited, code = for_each(names, wait)
     if json:

@@ -14,6 +14,7 @@ from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.run_fleet import RUNS_FOLDER, format_timestamp
 from maxwell.cli.ui.console import print_data, print_note, print_warning, printable, stdout_console
 from maxwell.errors import ConfigError, MaxwellError, NodeError, choices_hint
+from maxwell.observe.status_text import outcome_label
 from maxwell.records.run_directory import RunDirectory, latest_run_directory
 from maxwell.records.segments import find_records
 
@@ -27,8 +28,9 @@ run_option = click.option(
     "--run",
     type=click.Path(path_type=Path),
     metavar="DIR",
-    help="The folder of the run, or of a node that has ended.  [default: the newer of a node's "
-    "process of this name, and the run in this folder, else the newest in ./runs]",
+    help="Run directory, or the state directory of a stopped node.  [default: the run in the "
+    "current directory or the latest in ./runs, unless the node has a newer process with "
+    "this name]",
 )
 """Option that selects the run directory to read."""
 
@@ -49,7 +51,7 @@ def complete_process(
         return completions
     known = {item.value for item in completions}
     return completions + [
-        CompletionItem(process.name, help=process.outcome)
+        CompletionItem(process.name, help=outcome_label(process))
         for process in report.record.processes
         if process.name.startswith(incomplete) and process.name not in known
     ]
@@ -65,10 +67,10 @@ def complete_process(
 def command(
     settings: Settings, *, process: str, run: Path | None, json: bool, node: str | None
 ) -> int:
-    """Explain how a process ended, or how one of a node lives.
+    """Explain why a process exited, or show its current status.
 
-    Its outcome, the rule behind it with the figures, its last bids and prices, the course of its
-    purse, what it spent, and what would have kept it alive.
+    Shows the outcome and its cause, the balance over time, a cost breakdown, recent bids and
+    prices, and changes that would let the process run longer.
     """
     daemon_process = process_of_node(process, run, node, settings)
     if daemon_process is not None:
@@ -95,7 +97,9 @@ def command(
     else:
         run_dir = chosen_run(run, settings)
         if run_dir.events.is_file() and not run_dir.report.exists():
-            print_note(f"{run_dir.path}: no report: the run was killed, or is still under way")
+            print_note(
+                f"{run_dir.path}: no report found; the run was killed or is still in progress"
+            )
             explanation = explain_unfinished(run_dir.events, process)
         else:
             explanation = explain_process(Report.load(run_dir.path), process)
@@ -124,7 +128,7 @@ def process_of_node(
     """
     if run is not None:
         if node is not None:
-            raise click.UsageError("--run and --node exclude each other")
+            raise click.UsageError("--run and --node cannot be used together")
         return None
     client = click.get_current_context().with_resource(connect(node))
     process = client.process(name)
@@ -141,7 +145,7 @@ def process_of_node(
         if run_dir is not None and error.code == "MX2002" and not _has_process(run_dir, name):
             known = {p.name for p in client.processes(ended=True)} | set(_names(run_dir))
             raise NodeError(
-                f"no process {name!r}, neither on the node nor in {run_dir.path}",
+                f"process {name!r} not found on the node or in {run_dir.path}",
                 code="MX2002",
                 hint=choices_hint(name, sorted(known)),
             ) from error
@@ -194,11 +198,11 @@ def chosen_run(run: Path | None, settings: Settings) -> RunDirectory:
 
 
 def _resolve_run_directory(run: Path | None) -> RunDirectory:
-    """Returns the run directory that `run` names or is a file of, or the default if None."""
+    """Resolves `--run`, which may be a run directory, a file inside one, or None (default)."""
     if run is not None:
-        named = RunDirectory(run.parent)
-        is_report = run.name == named.report.name
-        return named if is_report or run.is_file() else RunDirectory(run)
+        parent = RunDirectory(run.parent)
+        is_report = run.name == parent.report.name
+        return parent if is_report or run.is_file() else RunDirectory(run)
     here = RunDirectory(Path())
     if here.report.is_file():
         return here
@@ -207,17 +211,17 @@ def _resolve_run_directory(run: Path | None) -> RunDirectory:
     return latest_run_directory(Path() if inside else RUNS_FOLDER)
 
 
-def _no_run_error(named: Path) -> ConfigError:
+def _no_run_error(path: Path) -> ConfigError:
     """Builds the error for an invalid run directory, suggesting sibling runs."""
-    if not named.exists():
-        message = f"no such run folder: {named}"
-    elif named.is_dir():
-        message = f"no run in {named}: it holds neither report.json nor events.jsonl"
+    if not path.exists():
+        message = f"run directory not found: {path}"
+    elif path.is_dir():
+        message = f"no run found in {path}: expected report.json or events.jsonl"
     else:
-        message = f"not a file of a run: {named}"
-    parent = named.parent
+        message = f"not a run file: {path}"
+    parent = path.parent
     siblings = [RunDirectory(entry) for entry in parent.iterdir()] if parent.is_dir() else []
     runs = sorted((written, str(run.path)) for run in siblings if (written := run.earlier_run_ns()))
     newest = [name for _, name in runs[-HINT_RUNS_MAX:]]
-    hint = choices_hint(str(named), newest) if newest else "name the folder that `--out` named"
+    hint = choices_hint(str(path), newest) if newest else "pass the run's `--out` directory"
     return ConfigError(message, code="MX1002", hint=hint)

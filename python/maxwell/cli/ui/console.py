@@ -94,17 +94,17 @@ def terminal_width(stream: TextIO) -> int | None:
 def wrap_text(text: str, width: int | None) -> str:
     """Wraps a message at word boundaries.
 
-    >>> print(wrap_text("maxwell: `maxwell why loop` says why it died", 30))
+    >>> print(wrap_text("maxwell: `maxwell why loop` explains the exit", 30))
     maxwell: `maxwell why loop`
-      says why it died
+      explains the exit
     """
     if width is None or len(text) <= width:
         return text
     lines: list[str] = []
-    for given in text.split("\n"):
-        indent = " " * (len(given) - len(given.lstrip()) + 2)
+    for paragraph in text.split("\n"):
+        indent = " " * (len(paragraph) - len(paragraph.lstrip()) + 2)
         line = ""
-        for word in _WORD.findall(given):
+        for word in _WORD.findall(paragraph):
             if line.strip() and len(line) + len(word) > width:
                 lines.append(line)
                 line = indent + word.lstrip()

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Final, Protocol, Self
 
 from maxwell.cli.ui.console import print_note, stderr_console
 from maxwell.cli.ui.terminal_redraw import Screen
-from maxwell.observe.number_format import joules, outcome_text, price, seconds, watts
+from maxwell.observe.number_format import joules, price, seconds, watts
+from maxwell.observe.status_text import exit_text
 from maxwell.runner.job_control import handle_suspend
 from maxwell.units import NS_PER_S
 
@@ -37,7 +38,7 @@ FRAME_ROWS: Final = 9
 """Terminal rows reserved for the header and footer."""
 
 
-MEASURING: Final = "measuring this machine, once: what a second of work costs here"
+MEASURING: Final = "calibrating the energy model for this machine (first run only)"
 
 
 class Observer(Protocol):
@@ -132,11 +133,11 @@ class LineObserver(SilentObserver):
             self._next_ns = (view.elapsed_ns // LINE_NS + 1) * LINE_NS
             from maxwell.observe.table import heat_text
 
-            alive = len(view.processes) - len(self._exited)
+            active = len(view.processes) - len(self._exited)
             print_note(
                 f"{view.elapsed_ns / NS_PER_S:7.1f} s  price {price(view.price_ppm)}  "
                 f"power {watts(view.power_mw)}  processes {joules(view.energy.processes)}  "
-                f"alive {alive} of {len(view.processes)}"
+                f"active {active} of {len(view.processes)}"
                 + ("" if view.heat is None else f"  heat {heat_text(view.heat)}")
             )
 
@@ -157,9 +158,7 @@ class LineObserver(SilentObserver):
         for process in processes:
             if process.outcome is not None and process.name not in self._exited:
                 self._exited.add(process.name)
-                outcome = outcome_text(process.outcome)
-                reason = f": {process.reason}" if process.reason else ""
-                print_note(f"{now_ns / NS_PER_S:7.1f} s  {process.name} {outcome}{reason}")
+                print_note(f"{now_ns / NS_PER_S:7.1f} s  {process.name} {exit_text(process)}")
 
 
 class TableObserver(SilentObserver):
@@ -268,21 +267,21 @@ def observer_for(settings: Settings, title: str) -> Observer:
 
 def compiling(module: Compiling) -> str:
     """Formats the progress message for a compilation."""
-    cache_note = "" if module.cache is None else f", kept in {module.cache}"
+    cache_note = "" if module.cache is None else f", cached in {module.cache}"
     return f"compiling {module.file} ({module.number} of {module.total}{cache_note})"
 
 
 def trial_message(trial: TrialProgress) -> str:
     """Formats the progress message for a trial run that determines a reward's price."""
-    return f"running {trial.worker} alone, once, to find what {trial.reward} should pay"
+    return f"running a trial of {trial.worker} to price reward {trial.reward}"
 
 
 def header(name: str, processes: int, duration_ns: int | None) -> str:
     """Formats the title line of a run."""
-    limit = "" if duration_ns is None else f", at most {seconds(duration_ns / NS_PER_S)}"
+    limit = "" if duration_ns is None else f", time limit {seconds(duration_ns / NS_PER_S)}"
     return f"running {name}: {processes} {'process' if processes == 1 else 'processes'}{limit}"
 
 
 def sensor_suffix(heat: HeatView | None) -> str:
     """Returns a title suffix naming the temperature sensor, if any."""
-    return "" if heat is None or heat.sensor is None else f", following {heat.sensor}"
+    return "" if heat is None or heat.sensor is None else f", temperature sensor {heat.sensor}"

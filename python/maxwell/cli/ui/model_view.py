@@ -126,9 +126,9 @@ def inspection_view(data: Inspection) -> RenderableType:
         "model": data.name,
         "digest": data.digest or "unknown: this installation has no prover",
         "profile": _profile(data),
-        "input": f"{_shape(data.input_shape)}, integers {lo} to {hi}, unit {data.input_scale:.6g}",
-        "output": f"{_shape(data.output_shape)}, unit {data.output_scale:.6g}",
-        "multiplications": f"{data.macs:,} an inference",
+        "input": f"{_shape(data.input_shape)}, integers {lo} to {hi}, scale {data.input_scale:.6g}",
+        "output": f"{_shape(data.output_shape)}, scale {data.output_scale:.6g}",
+        "multiplications": f"{data.macs:,} per inference",
         "weights": f"{data.weights:,}",
         "tables": ", ".join(f"{length:,}" for length in data.tables) + " values",
         "scales from": data.scales_from,
@@ -155,7 +155,7 @@ def inspection_view(data: Inspection) -> RenderableType:
 def _profile(data: Inspection) -> str:
     if data.openings is None:
         return data.profile or "unknown"
-    return f"{data.profile}; {data.proofs_left} proofs left, {data.openings} openings in all"
+    return f"{data.profile}; {data.proofs_left} proofs left, {data.openings} openings in total"
 
 
 def _shape(shape: tuple[int, ...]) -> str:

@@ -45,7 +45,7 @@ def print_bill(node: SyncNode, process: Process, settings: Settings) -> None:
         try:
             lines = node.ask(requests.bill(process.name)).splitlines()
         except MaxwellError:
-            # Its node has stopped or is unreachable.
+            # The node has stopped or is unreachable.
             lines = [exit_status_text(process), bill_text(process)]
         for line in lines:
             print_note(f"maxwell: {line}")

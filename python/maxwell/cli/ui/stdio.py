@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 STDOUT: Final = 1
 STDERR: Final = 2
 
-ERROR_HANDLER: Final = "maxwell.plainly"
+ERROR_HANDLER: Final = "maxwell.ascii_fallback"
 ASCII_FALLBACKS: Final = {
     "µ": "u", "±": "+-", "·": "*", "×": "x", "−": "-", "–": "-", "…": "...", "→": "->",
     "≤": "<=", "≥": ">=", "²": "^2", "°": " deg ", "█": "#",
@@ -57,9 +57,9 @@ class _Output(io.FileIO):
                 from maxwell.errors import MaxwellError
 
                 raise MaxwellError(
-                    f"cannot write to standard output: {error.strerror}",
+                    f"failed to write to standard output: {error.strerror}",
                     code="MX1903",
-                    hint="free some space, or send it elsewhere; what was printed is incomplete",
+                    hint="free disk space or redirect the output; the output is incomplete",
                 ) from error
         return size
 

@@ -10,10 +10,10 @@ import msgspec
 from maxwell.observe.column_fitting import Column, build_table
 from maxwell.observe.number_format import joules, seconds, watts
 from maxwell.observe.table import (
-    OUTCOME_STYLES,
     STATE_STYLES,
     head_line,
     live_columns,
+    outcome_style,
     price_parts,
 )
 from maxwell.records.status_snapshot import ProcessView
@@ -49,8 +49,8 @@ ORDERS: Final = (
     SortOrder("E", "energy", "energy_uj"),
     SortOrder("M", "memory", "memory_bytes"),
     SortOrder("T", "time", "age_ms"),
-    SortOrder("U", "purse", "balance_credits"),
-    SortOrder("B", "broke in", "bankrupt_in_ms", descending=False),
+    SortOrder("U", "balance", "balance_credits"),
+    SortOrder("B", "time until empty", "bankrupt_in_ms", descending=False),
     SortOrder("N", "name", "name", descending=False),
 )
 _NEVER: Final = 1 << 62
@@ -119,15 +119,14 @@ class TopView:
         from rich.text import Text
 
         if self._node is None:
-            return Text("waiting for the node's figures …")
+            return Text("waiting for metrics from the node …")
         rows = max(1, height - FRAME_ROWS)
         first = max(0, min(self._row() - rows // 2, len(self._shown) - rows))
         shown = self._shown[first : first + rows]
         styles = [
             "reverse"
             if process.name == self.selected
-            else OUTCOME_STYLES.get(process.outcome or "", "")
-            or STATE_STYLES.get(process.state, "")
+            else outcome_style(process) or STATE_STYLES.get(process.state, "")
             for process in shown
         ]
         return Group(
@@ -145,7 +144,7 @@ class TopView:
             *price_parts(node.price_ppm, list(self._prices), width=width),
             ("power", f"{watts(node.power_mw) + cap:<{7 + len(cap)}}"),
             ("energy", f"{joules(node.energy_uj):<7}"),
-            ("living", f"{node.processes:,}" + (f" ({hidden:,} hidden)" if hidden else "")),
+            ("active", f"{node.processes:,}" + (f" ({hidden:,} hidden)" if hidden else "")),
         ]
 
     def _row(self) -> int:

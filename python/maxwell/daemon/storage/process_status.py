@@ -10,6 +10,7 @@ import msgspec
 from maxwell.api.models import Process
 from maxwell.daemon.storage.uploads import display_name
 from maxwell.observe.event_log_replay import ProcessHistory, Sample
+from maxwell.observe.status_text import state_label
 from maxwell.records.run import ProcessRecord
 
 if TYPE_CHECKING:
@@ -111,7 +112,10 @@ def _previous_attempt_text(before: ExitedProcess, entry: ProcessEntry) -> str:
     from maxwell.observe.process_list_format import exit_status_text
 
     noun = "time" if entry.restarts == 1 else "times"
-    return f"Started again {entry.restarts:,} {noun}; before: {exit_status_text(before.process)}\n"
+    return (
+        f"Restarted {entry.restarts:,} {noun}. Previous attempt: "
+        f"{exit_status_text(before.process)}\n"
+    )
 
 
 def _active_text(entry: ProcessEntry) -> str:
@@ -120,25 +124,33 @@ def _active_text(entry: ProcessEntry) -> str:
 
     process = process_status(entry)
     lines = [
-        f"{process.name} lives: {process.state}, {process.age_ms / 1e3:,.1f} s old",
-        f"It has burned {joules(process.energy_uj)}, paid {joules(process.paid_credits)} and "
-        f"earned {joules(process.earned_credits)}; {joules(process.balance_credits)} are left.",
-        f"It bids {price(process.bid_ppm)} credits/µJ, and paid {price(process.price_ppm)} last.",
+        f"{process.name} is {state_label(process.state)} (submitted {process.age_ms / 1e3:,.1f} s "
+        "ago)",
+        f"It has used {joules(process.energy_uj)}, paid {joules(process.paid_credits)} and earned "
+        f"{joules(process.earned_credits)}. Its balance is {joules(process.balance_credits)}.",
+        f"Its bid is {price(process.bid_ppm)} credits/µJ, and the last price it paid was "
+        f"{price(process.price_ppm)}.",
     ]
     if process.state == "pending":
         left_ns = entry.config.start_after_ns - entry.seen_ns
-        why = f"account {process.account!r} cannot pay its {joules(entry.funds_credits)} yet"
+        why = (
+            f"waiting for account {process.account!r} to have {joules(entry.funds_credits)} "
+            "available"
+        )
         if entry.placed:
-            why = "it is being started"
+            why = "starting now"
         elif left_ns > 0:
-            why = f"it starts in {seconds(left_ns / 1e9)}"
-        lines = [f"{process.name} waits: {why}"]
+            why = f"scheduled to start in {seconds(left_ns / 1e9)}"
+        lines = [f"{process.name} is pending: {why}"]
     elif process.state == "broke" and 0 < (entry.config.bid_ppm or 0) < RESERVE_PPM:
         lines.append(
-            f"It stands still: less than 1 credit/µJ buys no time. `maxwell bid {process.name} 1`"
+            "It gets no CPU time because its bid is below the minimum of 1 credit/µJ. Raise the "
+            f"bid with `maxwell bid {process.name} 1`."
         )
     elif process.bankrupt_in_ms is not None:
-        lines.append(f"At this rate its purse is empty in {process.bankrupt_in_ms / 1e3:,.0f} s.")
+        lines.append(
+            f"At this rate, its balance will run out in {process.bankrupt_in_ms / 1e3:,.0f} s."
+        )
     lines += describe_model_calls(entry.record())
     return "\n".join(lines) + "\n"
 

@@ -1,0 +1,200 @@
+"""Converts stored process states, outcomes and exit reasons into text for display.
+
+The stored values are part of the report, event and API formats and never change. Only output that
+people read goes through this module. The web UI (`daemon/http/page.html`) embeds a copy of
+`WORDING`, and a test keeps the two identical.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final, Protocol
+
+_LABELS: Final = {
+    "born": "starting",
+    # A runnable process alternates between `ready` and `running` many times per second.
+    "ready": "running",
+    "blocked": "sleeping",
+    "broke": "outbid",
+    "dead": "exited",
+    "trapped": "crashed",
+    "out_of_memory": "out of memory",
+    "deadline": "stopped",
+}
+"""Labels for states and outcomes. Values that are not listed are displayed as stored."""
+
+_START_FAILURES: Final = ("could not start: ", "its input could not be opened: ")
+"""Prefixes of the `trapped` reasons that mean that the process never ran."""
+
+_BUDGET_USED: Final = "used {1:90%} {2} of its {1} {2} budget (the rest is reserved for shutdown)"
+_SIGNALLED: Final = {r"it was ended by (SIG\w+|signal \d+)": "received {1}"}
+
+
+def _shutdown(stored: str, text: str) -> dict[str, str]:
+    """Returns the rules for a shutdown reason, for both running and pending processes."""
+    return {stored: text, f"it had not started: {stored}": f"never started because {text}"}
+
+
+_INTERRUPTED: Final = {
+    **_shutdown("the run was interrupted", "the run was interrupted"),
+    **_shutdown("its node was stopped", "the node was shut down"),
+}
+_NO_WORKERS: Final = _shutdown("no cell is left", "all worker processes failed")
+
+_REASONS: Final[dict[str, dict[str, str]]] = {
+    # The label already says everything that these reasons do.
+    "finished": {"it ended by itself": "", r"it exited with code \d+": ""},
+    "bankrupt": {
+        r"a tenth of its budget of (\d+(?:\.\d+)?) (\S+) was left": _BUDGET_USED,
+        r"a tenth of the (\d+(?:\.\d+)?) (\S+) that it was given was left": _BUDGET_USED,
+        "its budget of (.+) is spent": "used all of its {1} budget",
+        "its budget of (.+) is spent, but for (.+) of its helpers": (
+            "used all of its {1} budget except {2} reserved for sub-budgets"
+        ),
+        "account (.+) could not refill its purse": "account {1} ran out of credits",
+        "the purse could not pay its rent": "ran out of credits for memory rent",
+        "the purse could not pay its rent: (.+) short at (.+) credits per second for (.+)": (
+            "ran out of credits for memory rent ({3} costs {2} credits/s; {1} short)"
+        ),
+        "the purse could not pay its erasure tax: (.+) short at (.+) for (.+)": (
+            "ran out of credits for the erasure tax ({3} at {2}; {1} short)"
+        ),
+        "it gave up after its purse could not bond more memory: (.+)": (
+            "aborted because it could not afford the deposit for more memory ({1})"
+        ),
+        r"it could not be placed: account (.+) holds (\d+) credits, process .+ asks for (\d+)": (
+            "could not start: requires {3} credits, but account {1} has {2}"
+        ),
+        r"it could not be placed: admission of .+ costs (\d+) credits, its funds are (\d+)": (
+            "could not start: the admission fee is {1} credits, but its budget is {2}"
+        ),
+        "it could not be placed: (.+)": "could not start: {1}",
+    },
+    "trapped": {
+        **_SIGNALLED,
+        "could not start: nothing here can hold it": (
+            "could not start: this host provides no way to pause and resume the command"
+        ),
+        "its input could not be opened: (.+)": "could not open standard input: {1}",
+        "it could not run: (.+)": "failed to execute the module: {1}",
+    },
+    "out_of_memory": {
+        "it held (.+), its limit is (.+)": "used {1} of memory (the limit is {2})",
+        "it had (.+) bytes of memory": "used {1} bytes of memory, which exceeds its limit",
+        "it gave up after its memory limit refused it: (.+)": (
+            "aborted after reaching its memory limit ({1})"
+        ),
+    },
+    "deadline": {
+        "its deadline passed": "reached its deadline",
+        **_shutdown("the run's duration is over", "the run reached its time limit"),
+        **_shutdown("every process has ended", "all other processes exited"),
+        **_shutdown("what it was run for is done", "the run reached its stop condition"),
+        **_INTERRUPTED,
+        **_NO_WORKERS,
+    },
+    "killed": {
+        **_SIGNALLED,
+        **_INTERRUPTED,
+        "(?:ended|killed) by its owner": "requested by the user",
+        "interrupted by its owner": "interrupted by the user",
+        "nobody reads its output any more": "its output pipe was closed",
+        "it was cancelled": "cancelled by the caller",
+        "it never started": "never started",
+        "ended by the cell": "terminated by the scheduler",
+        r"it had ([\d,]+) processes": "exceeded the process limit with {1} processes",
+        "its job is another node's by now": "the job was reassigned to another node",
+        r"it moves to node (\S+)": "migrating to node {1}",
+    },
+    "lost": {
+        **_NO_WORKERS,
+        "it could not be executed": "failed to execute the command",
+        "its keeper was ended from outside": "its supervisor process was killed",
+        r"its cell (\d+) ended: (.+)": "its worker process (cell {1}) failed: {2}",
+        r"its cell (\d+) is given up: (.+)": (
+            "its worker process (cell {1}) failed and will not be restarted: {2}"
+        ),
+        "its cell did not report its end": "its worker process did not report an exit status",
+        "its node ended without settling": "the node shut down unexpectedly",
+        "its node is gone": "the node is unreachable",
+        "the run was ended from outside before it wrote its report": (
+            "the run has no report; it was killed or is still in progress"
+        ),
+    },
+}
+"""For each outcome, maps regular expressions for stored reasons to templates.
+
+The first expression that matches the whole reason applies. `{N}` inserts group N. `{N:90%}` inserts
+90 % of the number in group N, which is the share of its budget at which a command is stopped.
+Expressions must be valid in both Python and JavaScript. Reasons that are already clear have no
+rule. Only `killed` reasons can come from a user, so those expressions must stay narrow.
+"""
+
+WORDING: Final = {"labels": _LABELS, "startFailures": _START_FAILURES, "reasons": _REASONS}
+"""The tables that the web UI needs to produce the same text."""
+
+
+class ExitInfo(Protocol):
+    """The exit fields of a process record or snapshot. All are None until the process exits."""
+
+    @property
+    def outcome(self) -> str | None: ...
+    @property
+    def reason(self) -> str | None: ...
+    @property
+    def exit_code(self) -> int | None: ...
+
+
+def state_label(state: str) -> str:
+    """Returns the label for a stored process state.
+
+    >>> state_label("ready"), state_label("blocked"), state_label("broke")
+    ('running', 'sleeping', 'outbid')
+    """
+    return _LABELS.get(state, state)
+
+
+def outcome_label(process: ExitInfo) -> str:
+    """Returns a label such as `failed (exit 1)`, or an empty string if the process is active."""
+    outcome, code = process.outcome or "", process.exit_code
+    never_ran = outcome == "trapped" and (process.reason or "").startswith(_START_FAILURES)
+    if never_ran or (outcome == "finished" and code):
+        return f"failed (exit {code})" if code else "failed"
+    return _LABELS.get(outcome, outcome)
+
+
+def reason_text(outcome: str | None, reason: str | None) -> str:
+    """Rewords a stored exit reason. Unknown reasons are returned unchanged.
+
+    Returns an empty string for a process that exited on its own.
+
+    >>> reason_text("bankrupt", "a tenth of its budget of 5 J was left")
+    'used 4.5 J of its 5 J budget (the rest is reserved for shutdown)'
+    """
+    if not reason:
+        return ""
+    for pattern, template in _REASONS.get(outcome or "", {}).items():
+        if match := re.fullmatch(pattern, reason, re.DOTALL):
+            return _expand(template, match)
+    return reason
+
+
+def _expand(template: str, match: re.Match[str]) -> str:
+    def value(field: re.Match[str]) -> str:
+        text = match[int(field[1])]
+        return f"{float(text) * 0.9:g}" if field[2] else text
+
+    return re.sub(r"\{(\d)(:90%)?\}", value, template)
+
+
+def exit_text(process: ExitInfo, *, after: str = "") -> str:
+    """Describes an exit in one line, such as `killed after 2 s: received SIGTERM`.
+
+    A bankrupt process is described as `stopped`, because the reason names the exhausted budget.
+
+    Args:
+        after: the formatted run time, if it should be included.
+    """
+    reason = reason_text(process.outcome, process.reason)
+    label = "stopped" if process.outcome == "bankrupt" and reason else outcome_label(process)
+    return label + (f" after {after}" if after else "") + (f": {reason}" if reason else "")
