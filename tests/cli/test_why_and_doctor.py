@@ -92,7 +92,7 @@ def test_logs_reports_unknown_process_or_missing_output(maxwell: Maxwell, run_di
     assert "did you mean 'leech'" in result.err
     result = maxwell("logs", "leech", "--run", str(run_dir))
     assert result.code == 2
-    assert "error: no output of 'leech' in " in result.err
+    assert "error: no output found for 'leech' in " in result.err
 
 
 def test_why_recognises_killed_run(maxwell: Maxwell, run_dir: Path, here: Path) -> None:
