@@ -73,7 +73,7 @@ def compile_first(names: list[str]) -> None:
     """Builds the Rust benchmarks up front. Build errors are reported when each one runs."""
     for name in names:
         if "/" in name:
-            note(f"compiling {name}: minutes, the first time")
+            note(f"compiling {name}; the first build takes several minutes")
             subprocess.run([*command_of(name)[:-1], "--no-run"], cwd=REPOSITORY, check=False)
 
 
@@ -96,7 +96,7 @@ def run(name: str, extra_args: list[str], *, smoke: bool) -> list[dict[str, Any]
             if line["bench"] != "machine":
                 lines.append(of | line)
     if child.returncode:
-        note(f"{name} failed with exit code {child.returncode}: its earlier lines are kept")
+        note(f"{name} failed with exit code {child.returncode}; keeping its previous results")
         return None
     first["took_s"] = round(time.monotonic() - start)
     note(f"{name} took {first['took_s']} s")
@@ -120,15 +120,15 @@ def save_results(name: str, lines: list[dict[str, Any]], file: Path) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="benches", description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("names", nargs="*", metavar="NAME", help=", ".join(BENCHES))
-    parser.add_argument("--smoke", action="store_true", help="shortest runs, for tests: no figures")
-    parser.add_argument("--out", type=Path, help="keep the lines in this file")
+    parser.add_argument("--smoke", action="store_true", help="run briefly, as a smoke test")
+    parser.add_argument("--out", type=Path, help="save the results to this file")
     own, extra_args = sys.argv[1:], list[str]()
     if "--" in own:
         own, extra_args = own[: own.index("--")], own[own.index("--") + 1 :]
     options = parser.parse_args(own)
     unknown = [name for name in options.names if name not in BENCHES]
     if unknown:
-        parser.error(f"no such bench: {', '.join(unknown)}; choose from {', '.join(BENCHES)}")
+        parser.error(f"unknown benchmark: {', '.join(unknown)}; choose from {', '.join(BENCHES)}")
     file: Path | None = options.out or (None if options.smoke else RESULTS_FILE)
     names: list[str] = options.names or [name for name in BENCHES if name not in BY_NAME_ONLY]
     compile_first(names)
@@ -144,7 +144,9 @@ def main() -> None:
         elif file is not None:
             save_results(name, lines, file)
     if skipped:
-        note(f"no time was left for {', '.join(skipped)}: make bench BENCH='{' '.join(skipped)}'")
+        note(
+            f"skipped {', '.join(skipped)} for lack of time: make bench BENCH='{' '.join(skipped)}'"
+        )
     if failed:
         sys.exit(f"bench: failed: {', '.join(failed)}")
 

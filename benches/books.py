@@ -58,7 +58,7 @@ def elapsed_ms(work: Callable[[], None]) -> float:
 
 def measure_settlement(folder: Path, leases: int, turns: int) -> None:
     """Measures settlement and commit latency against raw SQLite."""
-    note(f"{leases:,} leases are settled {turns:,} times")
+    note(f"settling {leases:,} leases {turns:,} times")
     store = Store(folder / "node.db")
     books = PersistentState(store, RollbackFence(folder, store))
     ledger = Ledger()
@@ -121,16 +121,16 @@ def measure_settlement(folder: Path, leases: int, turns: int) -> None:
         "books_commit",
         ours_ms,
         "ms",
-        what=f"a transaction of {leases:,} leases",
+        what=f"commit {leases:,} leases",
         times_peer=1.25,
-        peer="SQLite with the same rows, encoded before",
+        peer="SQLite with pre-encoded rows",
         peer_value=bare_ms,
     )
     emit(
         "books_settlement",
         settlement_ms,
         "ms",
-        what=f"a settlement of {leases:,} processes, checked and on disk",
+        what=f"settle, check and commit {leases:,} processes",
         peer="SQLite alone",
         peer_value=bare_ms,
     )
@@ -145,7 +145,7 @@ def engine_s(pid: int) -> float:
 
 def measure_work(leases: int, seconds: float) -> None:
     """Measures the engine's CPU overhead with two busy guests and many sleeping ones."""
-    note(f"two guests work for {seconds:g} s beside {leases:,} that sleep")
+    note(f"running two busy guests for {seconds:g} s with {leases:,} sleeping guests")
     with maxwell.local_node(cells=2, power=POWER) as node:
         for _ in range(leases):
             node.submit(SLEEPER[0], args=[SLEEPER[1]], funds="10 mJ")
@@ -161,13 +161,13 @@ def measure_work(leases: int, seconds: float) -> None:
         "books_disturbance",
         100 * share,
         "%",
-        what=f"CPU time that the engine takes from two cells, {leases:,} processes settled",
+        what=f"engine CPU usage on two cores, {leases:,} processes",
     )
 
 
 def measure_recovery(folder: Path, leases: int) -> None:
     """Compares startup time after SIGKILL with that of a new daemon."""
-    note(f"a node with {leases:,} leases is killed")
+    note(f"killing a node with {leases:,} leases")
 
     def start(name: str) -> tuple[subprocess.Popen[bytes], float]:
         state, begin = folder / name, time.monotonic()
@@ -192,8 +192,8 @@ def measure_recovery(folder: Path, leases: int) -> None:
         "books_recovery",
         again_ms,
         "ms",
-        what=f"a node that was killed with {leases:,} leases serves again",
-        peer="a new node",
+        what=f"crash recovery with {leases:,} leases",
+        peer="starting an empty node",
         peer_value=fresh_ms,
     )
 

@@ -45,7 +45,7 @@ def await_joined(node: SyncNode) -> None:
     """Waits until the node sees all cluster members as up."""
     end = time.monotonic() + JOIN_S
     while sum(one.state == "up" for one in node.ask(nodes())) < len(NODES):
-        assert time.monotonic() < end, "the nodes do not find each other"
+        assert time.monotonic() < end, "the cluster did not form"
         time.sleep(0.1)
 
 
@@ -68,7 +68,7 @@ def main() -> None:
             "server": [server.pid],
         }
         used = dict.fromkeys(parts, 0.0)
-        note(f"{blocks * jobs} short jobs to a lone node, and to one of {len(NODES)}")
+        note(f"submitting {blocks * jobs} jobs to a single node and to a cluster of {len(NODES)}")
         for node in (alone, joined[0]):
             run_jobs(node, jobs)  # Warm-up.
         for _ in range(blocks):
@@ -82,9 +82,9 @@ def main() -> None:
         "cluster_submission",
         cost_ms["joined"],
         "ms",
-        what=f"CPU time of {len(NODES)} joined nodes for a short job",
+        what=f"CPU time per short job, total of {len(NODES)} nodes",
         times_peer=2.0,
-        peer="a lone node",
+        peer="single node",
         peer_value=cost_ms["alone"],
         more={"nats_server_ms": round(cost_ms["server"], 2)},
     )

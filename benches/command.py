@@ -102,7 +102,7 @@ def main() -> None:
     is_short = parse_options(__doc__ or "").smoke
     runs = 1 if is_short else RUNS
     os.environ.pop("MAXWELL_METER", None)
-    note(f"command: {runs} runs of a program, and as many under Maxwell")
+    note(f"command: {runs} runs each with and without Maxwell")
     alone: list[float] = []
     metered: list[float] = []
     watched: list[float] = []
@@ -114,12 +114,12 @@ def main() -> None:
         "command_cpu_added",
         100 * (median(metered) / median(alone) - 1),
         "%",
-        what="CPU time that a command uses more under a budget",
+        what="CPU overhead",
         target=None if is_short else ADDED_PERCENT,
         peer="timeout",
         peer_value=100 * (median(watched) / median(alone) - 1),
     )
-    note(f"command: {runs} starts, and as many of the peer")
+    note(f"command: {runs} starts each with and without Maxwell")
     commands = [["true"], [*MAXWELL, "true"], [*PEER, "true"], PYTHON]
     wall_ms(commands[1])
     starts = [[wall_ms(way) for way in commands] for _ in range(runs)]
@@ -128,17 +128,17 @@ def main() -> None:
         "command_start_added",
         ours - bare,
         "ms",
-        what="later start of a command under a budget",
+        what="added start-up time",
         times_peer=None if is_short else START_TIMES_PYTHON,
         peer="python -c pass",
         peer_value=python,
         more={"timeout_ms": round(peer - bare, 2)},
     )
     for meter in filter(meter_available, METERS):
-        note(f"command: the keeper of many processes, {meter}")
+        note(f"command: supervisor CPU usage, {meter}")
         processes, seconds = (3, 0.5) if is_short else (300, 5)
         share = supervisor_cpu_percent(meter, processes, seconds)
-        what = f"watching {processes} sleeping processes by {meter}, of a core"
+        what = f"supervisor CPU usage, {processes} sleeping processes, {meter}"
         emit(f"command_keeper_{meter.replace('-', '_')}", share, "%", what=what)
 
 

@@ -60,7 +60,7 @@ def programs(*, smoke: bool) -> list[Program]:
         dirs: list[tuple[str, str | PathLike[str], bool]] = [("/bench", HERE, True)]
         found.append(Program("lua", LUA / "lua.wasm", arguments, True, None, dirs))
     else:
-        note("erasure: Lua is left out; run tools/prepare_lua.py")
+        note("erasure: skipping Lua; run `make lua`")
     return found
 
 
@@ -109,7 +109,7 @@ def report_overhead(program: Program, rounds: int) -> int:
         f"erasure_overhead_{program.name}",
         round(overhead, 5),
         "ratio",
-        what=f"CPU time that counting frees adds to {program.name}",
+        what=f"CPU overhead of tracking frees, {program.name}",
         target=OVERHEAD_RATIO_MAX if program.promised else None,
         more={
             "engine": ENGINE_VERSION,
@@ -132,7 +132,7 @@ def main() -> None:
                 f"erasure_count_{program.name}",
                 round(abs(freed - native) / native, 6),
                 "ratio",
-                what=f"freed bytes of {program.name} that a native count has otherwise",
+                what=f"error in freed bytes against a native count, {program.name}",
                 target=COUNT_RATIO_MAX,
                 more={"freed_bytes": str(freed), "native_freed_bytes": str(native)},
             )

@@ -145,7 +145,7 @@ def main() -> None:
     provider.join()
     assert bill.reserve_charged == 0
     cpu_ms = cpu_ns / 1e6 / max(1, bill.calls - warm[0])
-    emit("gateway.cpu_per_call", cpu_ms, "ms", what="CPU time of the gateway for a call")
+    emit("gateway.cpu_per_call", cpu_ms, "ms", what="gateway CPU time per call")
     for what, times in (
         ("call", ADDED_TIMES_DIRECT),
         ("first event", ADDED_TIMES_DIRECT),
@@ -158,9 +158,9 @@ def main() -> None:
                 f"gateway.adds_to_{what.replace(' ', '_')}_{name}",
                 percentile(proxied, part) - baseline,
                 "ms",
-                what=f"the gateway adds to a {what}, {name}",
+                what=f"added latency per {what}, {name}",
                 times_peer=times if name == "p50" else None,
-                peer="the same call made directly",
+                peer="direct call",
                 peer_value=baseline,
             )
 

@@ -92,7 +92,7 @@ def main() -> None:
             Token(text, by)
         except GrantError:
             return
-        raise AssertionError("it was not refused")
+        raise AssertionError("the grant was accepted")
 
     key = Ed25519PrivateKey.from_private_bytes(bytes(32))
     data = bytes(150)
@@ -102,22 +102,22 @@ def main() -> None:
         for _ in range(BLOCKS + 1):  # The extra signature seals the chain.
             public.verify(signature, data)
 
-    note(f"a grant of {BLOCKS} blocks is admitted {blocks * CALLS:,} times")
+    note(f"verifying a grant with {BLOCKS} blocks {blocks * CALLS:,} times")
     peer = cost_us(verify, blocks)
     emit(
         "grant_admission",
         cost_us(admit, blocks),
         "us",
-        what=f"admission of a grant with {BLOCKS} blocks, CPU time",
+        what=f"accept a grant with {BLOCKS} blocks, CPU time",
         times_peer=1.0,
-        peer=f"{BLOCKS + 1} signatures verified by cryptography",
+        peer=f"verifying {BLOCKS + 1} signatures with `cryptography`",
         peer_value=peer,
     )
     emit(
         "grant_overhead",
         100 * grant_overhead_us(token, mint.name, blocks) / SPENT_US,
         "%",
-        what="what a grant adds, of the joules of a process that spends 5 J",
+        what="energy overhead of a grant for a 5 J process",
         target=0.1,
     )
     refused = {
@@ -129,9 +129,9 @@ def main() -> None:
             f"grant_refusal_{name}",
             cost_us(lambda text=text, by=by: refuse(text, by), blocks),
             "us",
-            what=f"refusal of a grant {what}, CPU time",
+            what=f"reject a grant {what}, CPU time",
             times_peer=1.0,
-            peer=f"{BLOCKS + 1} signatures verified by cryptography",
+            peer=f"verifying {BLOCKS + 1} signatures with `cryptography`",
             peer_value=peer,
         )
 

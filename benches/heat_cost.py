@@ -106,7 +106,7 @@ def main() -> None:
         "heat.cpu_of_one_core",
         best / seconds,
         "ratio",
-        what="gossip, guard and signatures of a node with a full view, of a core",
+        what="CPU usage of thermal control and gossip, full peer table",
         target=TARGET_RATIO,
         more={"verified_per_s": round(verified / seconds, 1), "simulated_s": seconds},
     )

@@ -38,17 +38,17 @@ class Column(NamedTuple):
 
 
 COLUMNS: Final = {
-    "shed90_after_distress_s": Column("s", "90 % shed after distress"),
-    "shed90_after_fault_s": Column("s", "after the fault"),
-    "peak_failing_c": Column("°C", "peak of who fails"),
-    "peak_absorber_c": Column("°C", "of the others"),
-    "informed16_s": Column("s", "16 know of it"),
-    "informed99_rounds": Column("", "rounds until 99 % know of an alarm"),
-    "bytes_per_node_s": Column("B/s", "traffic of a node"),
+    "shed90_after_distress_s": Column("s", "time from alert to 90 % of load moved"),
+    "shed90_after_fault_s": Column("s", "time from fault to 90 % of load moved"),
+    "peak_failing_c": Column("°C", "peak temperature, failing nodes"),
+    "peak_absorber_c": Column("°C", "peak temperature, other nodes"),
+    "informed16_s": Column("s", "time to alert 16 peers"),
+    "informed99_rounds": Column("", "rounds to alert 99 % of nodes"),
+    "bytes_per_node_s": Column("B/s", "traffic per node"),
     "entry_age_p99_s": Column("s", "age of entries, p99"),
-    "in_degree_min": Column("", "least in-degree"),
-    "honest_price_shift_max": Column("ratio", "honest price moved by lies"),
-    "moves_per_process_min": Column("a minute", "moves of a process"),
+    "in_degree_min": Column("", "minimum in-degree"),
+    "honest_price_shift_max": Column("ratio", "price error caused by false reports"),
+    "moves_per_process_min": Column("per minute", "migrations per process"),
 }
 
 
@@ -86,7 +86,7 @@ def report(table: str, scenario: str, nodes: int, found: list[HeatReport]) -> No
         if one.fan_and_cooling_j_per_work_without_gossip
     ]
     if pairs:
-        what = "fans and cooling, of those without gossip"
+        what = "cooling energy relative to no gossip"
         emit(f"{name}.cooling", max(pairs), "ratio", what=what, row=row, target=1.0)
 
 
@@ -94,7 +94,7 @@ def main() -> None:
     """Simulates a dead fan at all sizes, then the other scenarios."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--seeds", type=int, default=SEEDS, help="seeds at 10 nodes")
-    parser.add_argument("--smoke", action="store_true", help="one run, for tests: no figures")
+    parser.add_argument("--smoke", action="store_true", help="run once, as a smoke test")
     options = parser.parse_args()
     emit_machine()
     plan = [("fan_death", "fan-death", nodes, part) for nodes, part in FAN_DEATH.items()]

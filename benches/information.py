@@ -90,9 +90,9 @@ def main() -> None:
         "information_symbol_ns",
         both,
         "ns",
-        what="the host's part of a symbol: a belief and its answer",
+        what="host time to score one predicted symbol",
         times_peer=SHARE_MAX,
-        peer="the whole symbol of the learner",
+        peer="learner's total time per symbol",
         peer_value=learner.cpu_ns / symbols,
         more={"observe_alone_ns": round(read)},
     )
@@ -100,7 +100,7 @@ def main() -> None:
         "information_bits_per_joule",
         bits * 1e6 / learner.energy_uj,
         "bits/J",
-        what="what the learner of the example learns alone",
+        what="information gain of the example learner",
         more={"bits": round(bits), "symbols": symbols, "energy_uj": learner.energy_uj},
     )
     kappa = -(-2 * learner.energy_uj * ONE // learner.bits_q32)
@@ -108,7 +108,7 @@ def main() -> None:
         "information_kappa",
         kappa,
         "credits/bit",
-        what="price of a bit at which the learner earns twice what it burns",
+        what="price at which the learner earns twice its cost",
         more={"rule": "ceil(2 x solo uJ / bits)"},
     )
 

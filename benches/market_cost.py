@@ -45,7 +45,7 @@ def report(cells: int, differences: Sequence[CellTotals], wholes: Sequence[CellT
         f"market_cost{of}",
         pooled.cost_ratio,
         "ratio",
-        what=f"auctions and settlements, of the CPU time of{on}",
+        what=f"scheduler share of CPU time,{on}",
         target=TARGET_RATIO,
         more={
             "with_births_and_deaths": round(whole.cost_ratio, 5),
@@ -56,14 +56,14 @@ def report(cells: int, differences: Sequence[CellTotals], wholes: Sequence[CellT
         f"market_cost_by_os_clock{of}",
         pooled.os_cost_ratio,
         "ratio",
-        what=f"the same of{on} by the operating system's clock",
+        what=f"scheduler share by the OS clock,{on}",
         more={"blocks": [round(sums.os_cost_ratio, 5) for sums in differences]},
     )
     emit(
         f"market_turn{of}",
         (pooled.cpu_ns - pooled.slice_ns) / pooled.slices,
         "ns",
-        what=f"turn of{on} beside its guest",
+        what=f"scheduler time per slice,{on}",
         peer="mean slice",
         peer_value=pooled.slice_ns / pooled.slices,
     )
@@ -82,7 +82,7 @@ def compare_meterings(runnable: int, seconds: tuple[float, float], blocks: int) 
         f"market_cost_timed_{runnable}",
         sums["timed"].cost_ratio,
         "ratio",
-        what=f"of {runnable:,} timed modules on one cell",
+        what=f"scheduler share, {runnable:,} timed modules on one cell",
         target=TIMED_RATIO_MAX if is_few else None,
         times_peer=None if is_few else 1,
         peer="counted",

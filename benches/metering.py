@@ -150,9 +150,9 @@ def report(program: Program, found: Mapping[Setting, Overhead]) -> None:
             f"metering.{program.name}_{metering}_{guests}",
             overhead.ratio,
             "ratio",
-            what=f"{metering}, {guests} compete",
+            what=f"{metering}, {guests} guests",
             row=program.name,
-            peer="beside one alone",
+            peer="against a solo run",
             peer_value=overhead.ratio_alone,
             more={"cpu_ms": round(overhead.cpu_ms, 3)},
         )
@@ -161,14 +161,14 @@ def report(program: Program, found: Mapping[Setting, Overhead]) -> None:
 def summary(timed: list[Overhead]) -> None:
     """Prints the median and worst overhead of all programs against both baselines."""
     for suffix, kind, ratios in (
-        ("", "unmetered ones that share a core, too", [one.ratio for one in timed]),
-        ("_alone", "an unmetered one alone", [one.ratio_alone for one in timed]),
+        ("", "unmetered modules sharing a core", [one.ratio for one in timed]),
+        ("_alone", "an unmetered solo run", [one.ratio_alone for one in timed]),
     ):
         for name, value, limit in (
             ("median", statistics.median(ratios), MEDIAN_MAX),
             ("worst", max(ratios), WORST_MAX),
         ):
-            what = f"CPU time that timed modules take more than {kind}, {name} of all"
+            what = f"timed overhead against {kind}, {name}"
             emit(f"metering_timed_{name}{suffix}", value, "ratio", what=what, target=limit)
 
 

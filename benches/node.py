@@ -77,7 +77,7 @@ def measure_idle(seconds: float) -> None:
         before, begin = cpu_s(pids), time.monotonic()
         time.sleep(seconds)
         share = (cpu_s(pids) - before) / (time.monotonic() - begin)
-    emit("node_idle", 100 * share, "%", what="an idle node, of one core", target=0.5)
+    emit("node_idle", 100 * share, "%", what="idle CPU usage", target=0.5)
 
 
 def native_start_ms(count: int) -> list[float]:
@@ -131,9 +131,9 @@ def measure_latency(count: int) -> None:
             f"node_latency_p{per_cent}",
             percentile(took, per_cent),
             "ms",
-            what=f"from a submission to the news that it runs, p{per_cent}",
+            what=f"latency from submission to start event, p{per_cent}",
             times_peer=10 if per_cent == 50 else None,
-            peer="`true`, started and waited for",
+            peer="running `true`",
             peer_value=percentile(native, per_cent),
         )
 
@@ -172,7 +172,7 @@ def measure_many(half: int) -> None:
         "node_submissions",
         rates[1],
         "/s",
-        what=f"short guests submitted, run and waited for, after {half:,}",
+        what=f"throughput of short guests, after {half:,} warm-up jobs",
         more={"first_half": round(rates[0], 1)},
     )
     first, second = (sum(kib.values()) for kib in held)
@@ -180,7 +180,7 @@ def measure_many(half: int) -> None:
         "node_growth",
         100 * (second - first) / first,
         "%",
-        what=f"memory of engine and cells after {2 * half:,} processes, against {half:,}",
+        what=f"memory growth after {2 * half:,} processes, compared with {half:,}",
         target=5,
         more={"kib": held},
     )
@@ -218,7 +218,7 @@ def measure_shares(seconds: float, ratios: tuple[float, ...] = (1.0, 1.1, 1.2)) 
                 f"node_shares_{key}_{ratio:g}",
                 100 * abs(high / max(1, low) / expected - 1),
                 "%",
-                what="shares of CPU beside those of the auction's law",
+                what="deviation of CPU shares from theory",
                 row=f"{what}, bids 1 : {ratio:g}",
                 target=10,
                 more={"ratio": round(high / max(1, low), 4), "meant": round(expected, 4)},
@@ -237,9 +237,9 @@ def measure_neighbour(seconds: float) -> None:
         "node_neighbour_p99",
         percentile(late, 99),
         "ms",
-        what="late wake-up of a guest beside a command on its core, p99",
+        what="wake-up latency of a guest sharing a core with a command, p99",
         times_peer=1.2,
-        peer="a command's block",
+        peer="one command burst",
         peer_value=10,
         more={"wakeups": len(late), "p50": round(percentile(late, 50), 3)},
     )
@@ -282,7 +282,7 @@ def measure_followers(followers: int, seconds: float) -> None:
         "node_followers",
         100 * abs(shares[1] - shares[0]),
         "%",
-        what=f"change of a guest's share while {followers} clients follow a log",
+        what=f"change in a guest's CPU share with {followers} log followers",
         target=1,
         more={"web_cores": [round(cost, 3) for cost in costs]},
     )

@@ -208,17 +208,17 @@ def measure(name: str, source: bytes, samples: Floats, x: Floats, input_name: st
     emit(
         f"onnx_agreement.{name}.unequal",
         float((off > 0).mean()),
-        "share of cells",
-        what="cells that differ from onnxruntime's",
+        "share of values",
+        what="values that differ from onnxruntime",
         row=title(name),
-        peer="onnxruntime's own, optimiser off",
+        peer="onnxruntime without its optimiser",
         peer_value=itself,
         more=more,
     )
     emit(
         f"onnx_agreement.{name}.further_than_one",
         float((off > 1).mean()),
-        "share of cells",
+        "share of values",
         what="by more than one unit",
         row=title(name),
     )
@@ -228,7 +228,7 @@ def measure(name: str, source: bytes, samples: Floats, x: Floats, input_name: st
         emit(
             f"onnx_agreement.{name}.{index}_{kind}.unequal",
             unequal / cells,
-            "share of cells",
+            "share of values",
             what=f"operation {index + 1} by itself",
             row=title(name),
             more={"cells": cells, "unequal": unequal},
@@ -261,7 +261,7 @@ def accuracy(name: str) -> None:
         f"onnx_accuracy.{name}.wrong",
         float((network.run(images).argmax(1) != labels).mean()),
         "share of images",
-        what=f"images of {len(labels)} read wrongly",
+        what=f"error rate on {len(labels)} images",
         row=title(name),
         peer="float32",
         peer_value=float((floats.argmax(1) != labels).mean()),

@@ -58,7 +58,7 @@ def report(case: str, mode: str, figures: Mapping[str, Any], one: Mapping[str, A
         what="prove",
         row=row,
         times_peer=prove_times,
-        peer="running again",
+        peer="re-execution",
         peer_value=one["rerun_ms"],
     )
     emit(
@@ -78,7 +78,7 @@ def report(case: str, mode: str, figures: Mapping[str, Any], one: Mapping[str, A
         f"{name}.rerun_ratio",
         one["rerun_ratio"],
         "times",
-        what="verifying over running again, one thread",
+        what="verify / re-execute, one thread",
         row=row,
         target=RERUN_RATIO_MAX.get(case),
         more={
@@ -90,7 +90,7 @@ def report(case: str, mode: str, figures: Mapping[str, Any], one: Mapping[str, A
         f"{name}.breakeven_batch",
         one["breakeven_batch"],
         "inferences",
-        what="cheaper from a batch of",
+        what="break-even batch size",
         row=row,
         more={"measured_verify_and_rerun_ms": one["measured"]},
     )
@@ -113,7 +113,7 @@ def report_128(case: str, mode: str, figures: Mapping[str, Any], beside: Mapping
             unit,
             what=what,
             row=_row(case, mode),
-            peer="the same at 100 bits",
+            peer="100 bits",
             peer_value=beside[key],
         )
 
@@ -133,8 +133,8 @@ def report_hidden_input() -> None:
         "proofs_hidden_input_bytes",
         hidden,
         "bytes",
-        what=f"a proof of the {title('digits_mlp')} with its input hidden",
-        peer="with the input shown",
+        what=f"prove {title('digits_mlp')} with a hidden input",
+        peer="public input",
         peer_value=shown,
     )
 
@@ -142,8 +142,8 @@ def report_hidden_input() -> None:
 def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--smoke", action="store_true", help="one small case, for tests")
-    parser.add_argument("--profile", choices=MODES, help="one of the profiles, not all")
-    parser.add_argument("--security", type=int, choices=(100, 128), help="one of both")
+    parser.add_argument("--profile", choices=MODES, help="run only this profile")
+    parser.add_argument("--security", type=int, choices=(100, 128), help="run only this level")
     parser.add_argument("--case", action="append", choices=list(TARGETS))
     return parser.parse_args()
 

@@ -10,7 +10,7 @@ reference. EZKL (`harness/ezkl_side.py`) runs once, with one process per phase, 
 includes witness generation. Times are wall time unless labelled as CPU time.
 
 `python benches/proofs_vs_ezkl.py [--smoke] [--case NAME]… [--profile plain|zk] [--ezkl PYTHON]
-[--cache FOLDER] [--out RESULT.json]` prints the table to stderr. `docs/images/draw_proofs.py
+[--cache FOLDER] [--out RESULT.json]` prints the table to stderr. `tools/docgen/draw_proofs.py
 RESULT.json` generates the manual's plot and table.
 """
 
@@ -132,7 +132,7 @@ def report(case: Case, mode: str, metrics: dict[str, Any], peer: dict[str, Any] 
             f"proofs.beside_ezkl.{case.name}.{mode}.share_of_ezkl",
             1 / times,
             "ratio",
-            what="proving, of EZKL's time",
+            what="proving time relative to EZKL",
             row=row,
             target=1 / TIMES_FASTER_MIN,
             more={"times_faster": round(times), "setup_kept": peer["setup_kept"]},
@@ -166,12 +166,10 @@ def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--smoke", action="store_true", help="one small case, for tests")
     parser.add_argument("--case", action="append", choices=[case.name for case in CASES])
-    parser.add_argument("--profile", choices=MODES, help="one of our profiles, not all")
+    parser.add_argument("--profile", choices=MODES, help="run only this profile")
     parser.add_argument("--ezkl", type=Path, metavar="PYTHON", help="interpreter that has ezkl")
-    parser.add_argument(
-        "--cache", type=Path, default=cache_directory(), help="EZKL's strings, keys"
-    )
-    parser.add_argument("--out", type=Path, help="all results as JSON, for the picture")
+    parser.add_argument("--cache", type=Path, default=cache_directory(), help="EZKL's set-up cache")
+    parser.add_argument("--out", type=Path, help="save all results as JSON, for plotting")
     return parser.parse_args()
 
 

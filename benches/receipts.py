@@ -155,9 +155,9 @@ def main() -> None:
                 f"receipts_cost_{processes}_processes",
                 cost.receipts_ns / cost.all_ns,
                 "ratio",
-                what=f"receipts, of all CPU time of {processes:,} processes",
+                what=f"share of used CPU time, {processes:,} processes",
                 target=TARGET_RATIO,
-                peer="a signature for each process and second",
+                peer="one signature per process per second",
                 peer_value=peer_ns / cost.all_ns,
                 more={"receipts": cost.receipts, "batches": cost.batches},
             )
@@ -165,14 +165,14 @@ def main() -> None:
                 f"receipts_cost_of_cores_{processes}_processes",
                 cost.receipts_ns / (cost.seconds * 1e9 * CELLS),
                 "ratio",
-                what=f"receipts of {processes:,} processes, of the time of their cores",
+                what=f"share of available CPU time, {processes:,} processes",
                 target=TARGET_RATIO,
             )
             emit(
                 f"receipt_{processes}_processes",
                 each_ns / 1e3,
                 "us",
-                what=f"a receipt, {processes:,} processes",
+                what=f"time per receipt, {processes:,} processes",
                 peer="one signature",
                 peer_value=sign_ns / 1e3,
             )
@@ -180,13 +180,13 @@ def main() -> None:
                 f"receipts_start_{processes}_processes",
                 cost.once_ns / 1e6,
                 "ms",
-                what=f"paid once a run for receipts, {processes:,} processes",
+                what=f"fixed cost per run, {processes:,} processes",
             )
             emit(
                 f"receipts_bytes_{processes}_processes",
                 cost.file_bytes / cost.receipts,
                 "bytes",
-                what=f"a receipt in its file, {processes:,} processes",
+                what=f"size per receipt, {processes:,} processes",
             )
             emit(
                 f"receipts_verify_{processes}_processes",

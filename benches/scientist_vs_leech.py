@@ -33,7 +33,7 @@ def main() -> None:
             f"lab_ceiling_lost_{leeches}",
             1 - ratio / found.ceiling,
             "share",
-            what=f"lost of the ceiling {leeches + 1}: {leeches} {noun} per scientist",
+            what=f"shortfall from the ideal {leeches + 1}: {leeches} {noun} per scientist",
             # Without leeches this measures market overhead, which has no target.
             target=LOST_MAX if leeches and not options.smoke else None,
             peer=metered.scheduler,

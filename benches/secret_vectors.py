@@ -69,7 +69,7 @@ def main() -> None:
         "proofs.t1.768_3072.check_from_arrays_us",
         best_us(lambda: secret.holds(to_bytes(x), sums.tobytes()), blocks=blocks, calls=calls),
         "us",
-        what="the same from numpy's arrays",
+        what="secret check on numpy arrays",
         peer="the layer: int64 in numpy",
         peer_value=best_us(
             lambda: x.astype(np.int64) @ weights.astype(np.int64), blocks=1, calls=2
@@ -78,7 +78,7 @@ def main() -> None:
     prepare = best_us(
         lambda: secret_vector(weights, tuple(bias.tolist()), bytes(32)), blocks=2, calls=1
     )
-    emit("proofs.t1.768_3072.prepare_us", prepare, "us", what="making its secret vector")
+    emit("proofs.t1.768_3072.prepare_us", prepare, "us", what="generate the secret vector")
 
 
 if __name__ == "__main__":

@@ -84,9 +84,9 @@ def main() -> None:
     run = (*MAXWELL, "run", "samples:hello.wasm")
     with tempfile.TemporaryDirectory(prefix="maxwell-bench-") as cache:
         variables = {"MAXWELL_CACHE_DIR": cache}
-        note("startup: the first run, which measures the machine and compiles the module")
+        note("startup: first run, including calibration and compilation")
         wall, cpu = timed_ms(run, variables)
-        what = "the first run, which measures the machine"
+        what = "first run, including calibration"
         emit("startup_first_run", wall, "ms", what=what, more={"cpu_value": round(cpu)})
         compiled = Path(cache) / "hello.cwasm"
         engine = wasmtime.Engine()
@@ -113,7 +113,7 @@ def main() -> None:
             "ms",
             what=what,
             times_peer=RUN_TIMES_WASMTIME if is_run else ANSWER_TIMES_PYTHON,
-            peer="wasmtime of PyPI, module compiled before" if is_run else "python -c pass",
+            peer="wasmtime (PyPI), precompiled module" if is_run else "python -c pass",
             peer_value=peer[0],
             more={"cpu_value": round(found[name][1]), "peer_cpu_value": round(peer[1])},
         )

@@ -63,15 +63,15 @@ class Work:
 
 WORKS = (
     Work(
-        "lines_out", "lines that a guest prints", "lines/s",
+        "lines_out", "line output", "lines/s",
         GUESTS / "streamer.wasm", ("lines",), 2_000_000, 1,
     ),
     Work(
-        "bytes_out", "blocks that a guest writes", "MB/s",
+        "bytes_out", "bulk output", "MB/s",
         GUESTS / "chatty.wasm", (), 400_000_000, 1e6,
     ),
     Work(
-        "bytes_in", "blocks that a guest reads", "MB/s",
+        "bytes_in", "bulk input", "MB/s",
         GUESTS / "streamer.wasm", ("count",), 200_000_000, 1e6, reads=True,
     ),
 )  # fmt: skip

@@ -125,7 +125,7 @@ def native_latencies(program: Path, *, busy: int, seconds: float, nice: int) -> 
             loop.kill()
         for loop in loops:
             loop.wait()
-    assert waker.returncode == 0, "the native waker ends well"
+    assert waker.returncode == 0, "the native waker failed"
     return latencies(output)
 
 
@@ -149,7 +149,7 @@ def report_counted(
             f"wakeup_{name}_n{runnable}_p{per_cent}",
             percentile(ours, per_cent),
             "us",
-            what=f"late wake-up among {runnable:,}, {name.replace('_', ' ')}, p{per_cent}",
+            what=f"wake-up latency among {runnable:,}, {name.replace('_', ' ')}, p{per_cent}",
             peer=peer,
             peer_value=percentile(theirs, per_cent),
             more={"wakeups": len(ours), "peer_wakeups": len(theirs)},
@@ -163,7 +163,7 @@ def report_timed(name: str, runnable: int, ours: list[float]) -> None:
             f"wakeup_{name}_timed_n{runnable}_p{per_cent}",
             percentile(ours, per_cent),
             "us",
-            what=f"late wake-up among {runnable:,} timed, {name.replace('_', ' ')}, p{per_cent}",
+            what=f"wake-up latency among {runnable:,} timed, {name.replace('_', ' ')}, p{per_cent}",
             times_peer=slices,
             peer="a slice",
             peer_value=SLICE_US,

@@ -40,7 +40,7 @@ def parse_options(description: str, *, long: str | None = None) -> argparse.Name
     `--smoke` selects the shortest run. Passing `long` adds a `--long` flag with that help text.
     """
     parser = argparse.ArgumentParser(description=description.partition("\n")[0])
-    parser.add_argument("--smoke", action="store_true", help="shortest run, for tests: no figures")
+    parser.add_argument("--smoke", action="store_true", help="run briefly, as a smoke test")
     if long is not None:
         parser.add_argument("--long", action="store_true", help=long)
     options = parser.parse_args()

@@ -69,7 +69,7 @@ def small_programs(*, smoke: bool) -> list[Program]:
         script = ["/bench/workload.lua", "1" if smoke else "3"]
         found.append(Program("lua", LUA, script, [], [("/bench", LUA_SCRIPTS, True)]))
     else:
-        note("Lua is left out: `make lua` prepares it")
+        note("skipping Lua; run `make lua`")
     return found
 
 
@@ -87,7 +87,7 @@ def large_programs() -> list[Program]:
         chosen = [process for process in fleet.processes if process.name in names]
         return [_program(process, fleet.base_dir, names[process.name]) for process in chosen]
     except (MaxwellError, OSError) as error:
-        note(f"nextpnr and CPython are left out: {error}; `make fleet` prepares them")
+        note(f"skipping nextpnr and CPython: {error}; run `make fleet`")
         return []
 
 

@@ -77,7 +77,7 @@ fn slice_switch(
             at = 0;
         }
     });
-    let what = format!("slice switch, {count} guests in turn");
+    let what = format!("context switch, guest count {count}");
     print(&format!("slice_switch_n{count}"), &what, cost, Some(baseline), options.bound(bound));
 }
 
@@ -116,7 +116,7 @@ fn lifecycles(options: &Options) {
         let cost = measure(&plan, || {
             black_box(module.run_to_completion());
         });
-        let what = format!("life of a process, {memory}");
+        let what = format!("spawn and exit, {memory}");
         print(name, &what, cost, Some(baseline), options.bound(bound));
     }
 }
@@ -141,7 +141,7 @@ fn kills(options: &Options) {
                 }
             }));
         }
-        let what = format!("death of a process in its loop, one of {count}");
+        let what = format!("kill one busy process of {count}");
         print(&format!("kill_preempted_n{count}"), &what, best, None, None);
     }
 }

@@ -108,7 +108,7 @@ fn auction(bids: &[u64]) -> (Auction, Vec<BidderId>) {
         cell: 0,
         virtual_time_start: u64::MAX - 10,
     })
-    .expect("a lawful configuration");
+    .expect("a valid configuration");
     let ids = (0u64..)
         .zip(bids)
         .map(|(account, &bid)| {
@@ -154,7 +154,7 @@ impl TreeRace {
     }
 
     fn decide(&mut self) -> (u32, u64) {
-        let ((bits, index), ()) = self.keys.pop_first().expect("somebody races");
+        let ((bits, index), ()) = self.keys.pop_first().expect("at least one bidder");
         let second = self.keys.first_key_value().map(|(&(bits, _), ())| f64::from_bits(bits));
         let key = f64::from_bits(bits);
         let bid = self.bids[index as usize] as f64;
@@ -228,7 +228,7 @@ fn hot_winner(count: usize, plan: &Plan) {
         black_box(tree.decide());
     });
     let (bench, row) = (format!("auction_decide_hot_n{count}"), bidders(count));
-    let metric = Metric { bench: &bench, row: &row, column: "decision, one wins 9 in 10" };
+    let metric = Metric { bench: &bench, row: &row, column: "decision, one bidder wins 90 %" };
     print(&metric, ours, None, "BTreeMap", Some(tree));
 }
 
@@ -259,7 +259,7 @@ fn changes(count: usize, bound: Option<f64>, plan: &Plan) {
         sampler.set(index as usize, (rate(bid) * (1u64 << 32) as f64) as u64);
     });
     let (bench, row) = (format!("auction_bid_change_n{count}"), bidders(count));
-    let metric = Metric { bench: &bench, row: &row, column: "change of a bid" };
+    let metric = Metric { bench: &bench, row: &row, column: "bid update" };
     print(&metric, ours, bound, "BTreeMap", Some(tree));
     let metric = Metric { bench: &format!("{bench}_fenwick"), ..metric };
     print(&metric, ours, None, "Fenwick", Some(sampler));
@@ -277,7 +277,7 @@ fn unchanged(plan: &Plan) {
     let metric = Metric {
         bench: "auction_bid_unchanged",
         row: &bidders(1_000),
-        column: "change within a bid's step",
+        column: "bid update below the rounding step",
     };
     print(&metric, ours, None, "none", None);
 }

@@ -176,12 +176,12 @@ fn report(reports: &[Report], smoke: bool) {
             slice_ns = inside as f64 / slices as f64;
         }
     }
-    let what = "turn of a cell beside its guests, 1,000 processes";
+    let what = "scheduler time per slice, 1,000 processes";
     print("cell_turn_beside_guest_n1000", what, best, None, None);
     let share = best.cpu / (best.cpu + slice_ns);
     println!(
         "{{\"bench\":\"cell_turn_share_n1000\",\"value\":{share:.5},\"unit\":\"ratio\",\
          \"target\":null,\"peer\":null,\"peer_value\":null,\"ok\":true,\"mean_slice_ns\":{slice_ns:.0},\
-         \"what\":\"its share of the cell's time\"}}"
+         \"what\":\"scheduler share of CPU time\"}}"
     );
 }
