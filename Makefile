@@ -96,7 +96,7 @@ endef
 CRATES_STAMP := build/stamps/crates
 $(CRATES_STAMP): $(RUST_SOURCES) | $(BASE_STAMP)
 	$(invalidate_other_clone)
-	@echo "Compiling Rust: the first time about five minutes on two cores"
+	@echo "Compiling Rust: the first build takes about ten minutes on two cores"
 	@$(MATURIN) --skip-install $(QUIET)
 	@mkdir -p $(@D) && touch $@
 
@@ -123,8 +123,8 @@ LUA := build/lua/lua32
 .PHONY: lua
 lua: $(LUA) ## Builds Lua for the benchmarks, which skip it if the download fails.
 $(LUA): tools/prepare_lua.py benches/erasure/lua_host.c benches/erasure/counting_allocator.c | $(VENV_STAMP)
-	@echo "Compiling Lua: a minute"
-	@$(PY) tools/prepare_lua.py || echo "make: benches go on without Lua"
+	@echo "Compiling Lua: about a minute"
+	@$(PY) tools/prepare_lua.py || echo "make: continuing without the Lua benchmarks"
 
 # --- run -----------------------------------------------------------------------------------
 
@@ -163,7 +163,7 @@ test: build ## Runs lints, Rust tests and the default Python tests.
 	@$(MAKE) --no-print-directory test-python
 
 test-system:
-	@.ci/system-packages bwrap jq valgrind systemd-analyze
+	@.ci/system-packages bwrap jq systemd-analyze
 
 test-rust: $(NATIVE_STAMP)
 	$(invalidate_other_clone)
@@ -223,23 +223,29 @@ test-slow: $(DEV_STAMP) build guests fleet test-system ## Runs the slow tests. O
 
 # --- benchmarks, documentation, wheel ------------------------------------------------------
 
+DOCGEN := PYTHONPATH=tools:benches $(PY) -m docgen
+
 BENCH ?=
 .PHONY: bench
 bench: $(DEV_STAMP) build guests fleet lua ## Updates docs/measurements.md (15 minutes). Select benchmarks with BENCH='gateway market/decision'.
 	@$(PY) benches $(BENCH)
+	@$(DOCGEN)
 
 LAB_OUT ?= docs/experiments/scientist-vs-leech
 .PHONY: lab
-lab: build ## Measures scientist versus leech: table and figure, 13 minutes on two idle cores.
+lab: $(DEV_STAMP) build ## Measures scientist versus leech: table and figure, 13 minutes on two idle cores.
 	$(BIN)/maxwell lab leech-sweep --seeds 1,2,3 --others-joules-per-core 20 --out $(LAB_OUT)
+	@$(DOCGEN)
 
 .PHONY: lab-thinker
-lab-thinker: build ## Measures thinker versus miner: table and figure, three minutes.
+lab-thinker: $(DEV_STAMP) build ## Measures thinker versus miner: table and figure, three minutes.
 	$(BIN)/maxwell lab thinker-vs-miner --seeds 1,2,3 --out docs/experiments/thinker-vs-miner
+	@$(DOCGEN)
 
 .PHONY: lab-heat
 lab-heat: $(DEV_STAMP) build ## Simulates fan failures, packet loss and Byzantine nodes for docs/measurements.md: three minutes.
 	@$(PY) benches heat_scenarios
+	@$(DOCGEN)
 
 # EZKL has no licence, so it is benchmarked in a separate environment and is not a dependency.
 EZKL_CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/maxwell/ezkl
@@ -249,15 +255,19 @@ bench-ezkl: $(DEV_STAMP) build ## Compares proofs with EZKL on the same ONNX fil
 	@test -x $(EZKL)/bin/python || $(PY) -m venv $(EZKL)
 	$(EZKL)/bin/python -m pip install --quiet ezkl==23.0.5
 	@$(PY) benches/proofs_vs_ezkl.py --ezkl $(EZKL)/bin/python --out docs/images/proofs.json
-	@$(PY) docs/images/draw_proofs.py docs/images/proofs.json
+	@$(DOCGEN).draw_proofs docs/images/proofs.json
+	@$(DOCGEN)
 
-.PHONY: docs
-docs: $(DEV_STAMP) $(NATIVE_STAMP) ## Builds the documentation into docs/_build/html; warnings are errors.
+.PHONY: docs docs-generate
+docs-generate: $(DEV_STAMP) $(NATIVE_STAMP) ## Updates the generated tables and references in the manual.
+	@$(DOCGEN)
+
+docs: $(DEV_STAMP) ## Builds the documentation into docs/_build/html; warnings are errors.
 	$(BIN)/sphinx-build -W --keep-going -q -b html docs docs/_build/html
 
 .PHONY: picture
-picture: $(NATIVE_STAMP) ## Draws a finished run for the README: RUN=runs/fleet-1.
-	$(PY) docs/images/draw_run.py $(RUN)
+picture: $(NATIVE_STAMP) ## Plots a finished run for the manual: RUN=runs/fleet-1.
+	$(DOCGEN).draw_run $(RUN)
 
 .PHONY: wheel
 wheel: $(VENV_STAMP) samples ## Builds the abi3 wheel into dist/.

@@ -1,39 +1,26 @@
-"""Sphinx configuration: MyST Markdown, furo, warnings as errors (`make docs`)."""
+"""Sphinx configuration for `make docs`. The pages themselves are plain Markdown."""
 
 from __future__ import annotations
 
+import re
 import sys
 from pathlib import Path
 
-HERE = Path(__file__).resolve().parent
-sys.path[:0] = [str(HERE.parent / "python"), str(HERE / "_ext")]
+from sphinx.application import Sphinx
 
-from maxwell.version import __version__  # noqa: E402
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "python"))
+
+from maxwell.version import __version__
 
 project = "Maxwell"
 author = "The Maxwell authors"
 copyright = "The Maxwell authors"
 version = release = __version__
 
-extensions = [
-    "myst_parser",
-    "sphinx.ext.autodoc",
-    "sphinx.ext.napoleon",
-    "sphinx.ext.viewcode",
-    "generated",
-]
-myst_enable_extensions = ["colon_fence", "deflist", "dollarmath", "fieldlist"]
-myst_heading_anchors = 3
-exclude_patterns = ["_build", "_ext", "images", "**/README.md", "**/table.md"]
-autodoc_member_order = "bysource"
-autodoc_typehints = "signature"
-toc_object_entries_show_parents = "hide"
-default_role = "code"  # for single backticks in docstrings
-napoleon_google_docstring = True
-napoleon_numpy_docstring = False
-
-# `maxwell.runner.hypervisor` shows the report of `maxwell.observe`: one class under two names.
-suppress_warnings = ["ref.python"]
+extensions = ["myst_parser"]
+myst_enable_extensions = ["dollarmath"]
+myst_heading_anchors = 4
+exclude_patterns = ["_build", "images", "**/table.md"]
 
 html_theme = "furo"
 html_title = f"Maxwell {__version__}"
@@ -46,3 +33,17 @@ html_extra_path = [
     "reference/scientist-vs-leech.schema.json",
     "reference/thinker-vs-miner.schema.json",
 ]
+
+
+def add_sidebar(_app: Sphinx, name: str, source: list[str]) -> None:
+    """Builds the sidebar from the page tables in index.md."""
+    if name != "index":
+        return
+    for section in source[0].split("\n## ")[1:]:
+        caption = section.partition("\n")[0]
+        if pages := "\n".join(re.findall(r"^\| \[.*?\]\((.*?)\.md\)", section, re.MULTILINE)):
+            source[0] += f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{pages}\n```\n"
+
+
+def setup(app: Sphinx) -> None:
+    app.connect("source-read", add_sidebar)

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from maxwell.cli.benchmark_tables import render_benchmark
+from docgen.benchmark_tables import render_benchmark
 from support.program import HANG_S
 
 REPOSITORY = Path(__file__).resolve().parents[2]
@@ -70,6 +70,6 @@ def test_every_benchmark_is_registered_and_documented(monkeypatch: pytest.Monkey
     }
     assert set(registered) == on_disk - {"proofs_vs_ezkl", "scientist_vs_leech"}
     page = (REPOSITORY / "docs" / "measurements.md").read_text(encoding="utf-8")
-    assert sorted(re.findall(r"^```\{maxwell-bench\} (\S+)$", page, re.MULTILINE)) == sorted(
+    assert sorted(re.findall(r"^<!-- generated: bench (\S+) -->$", page, re.MULTILINE)) == sorted(
         registered
     )

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from cli.conftest import REPOSITORY
 
 DOCS = REPOSITORY / "docs"
-C_PAGE = "how-to/write-a-guest-in-c.md"
+C_PAGE = "guides/wasm-guests.md"
 ACCEPTED_RUN_CODES = {0, 120, 124}
 """Exit codes accepted from `maxwell run`: success, bankruptcy and deadline."""
 MARK = "\x1e"

@@ -10,7 +10,8 @@ import pytest
 
 import maxwell as package
 from cli.conftest import REPOSITORY, Maxwell
-from maxwell.cli.commands.docs import MOVED, find, pages
+from maxwell.cli.commands.docs import find, pages
+from maxwell.cli.manual_redirects import REDIRECTS
 
 ROOT = Path(package.__file__).parent
 CHECKOUT_ONLY_PATTERN = re.compile(
@@ -66,7 +67,7 @@ def test_referenced_manual_pages_exist() -> None:
     named = {name for text in texts for name in re.findall(r"`maxwell docs ([a-z/-]+)", text)}
     assert len(named) >= 5
     for name in named:
-        assert find(name, ROOT / "docs").is_file()
+        assert find(name, ROOT / "docs")[0].is_file()
 
 
 def test_docs_lists_and_shows_pages(maxwell: Maxwell) -> None:
@@ -79,20 +80,27 @@ def test_docs_lists_and_shows_pages(maxwell: Maxwell) -> None:
     assert maxwell("docs", "--path", "fleet-file").out.endswith("/reference/fleet-file.md\n")
 
 
-@pytest.mark.parametrize("name", MOVED)
+@pytest.mark.parametrize("name", REDIRECTS)
 def test_old_page_names_redirect(maxwell: Maxwell, name: str) -> None:
-    page, heading = MOVED[name]
+    page, _, heading = REDIRECTS[name].partition("#")
     shown = maxwell("docs", name).out
     assert shown.startswith(f"## {heading}\n" if heading else "# ")
     assert maxwell("docs", "--path", name).out.endswith(f"/{page}.md\n")
 
 
+def test_every_released_page_name_resolves() -> None:
+    names = Path(__file__).with_name("released_page_names.txt").read_text().split()
+    bases = [name.rpartition("/")[2] for name in names]
+    for name in [*names, *(base for base in bases if bases.count(base) == 1)]:
+        assert find(name, ROOT / "docs")[0].is_file()
+
+
 @pytest.mark.parametrize(
     ("page", "text"),
-    [("error-codes", "`MX1202`"), ("command-line", "**maxwell run**"), ("report", "`energy_uj`"),
-     ("measurements", "| substituter |")],
+    [("error-codes", "`MX1202`"), ("command-line", "### maxwell run"), ("report", "`energy_uj`"),
+     ("experiments", "| substituter |"), ("measurements", "**missed**"), ("python", "def run(")],
 )  # fmt: skip
-def test_docs_expands_generated_sections(maxwell: Maxwell, page: str, text: str) -> None:
+def test_docs_shows_generated_sections(maxwell: Maxwell, page: str, text: str) -> None:
     shown = maxwell("docs", page).out
     assert text in shown
     assert "```{maxwell" not in shown
@@ -100,7 +108,7 @@ def test_docs_expands_generated_sections(maxwell: Maxwell, page: str, text: str)
 
 
 @pytest.mark.parametrize(
-    ("page", "hint"), [("flet-file", "did you mean 'fleet-file'?"), ("heat", "concepts/heat")]
+    ("page", "hint"), [("flet-file", "did you mean 'fleet-file'?"), ("heat", "guides/heat")]
 )
 def test_docs_suggests_similar_page_names(maxwell: Maxwell, page: str, hint: str) -> None:
     result = maxwell("docs", page)

@@ -7,8 +7,12 @@ import tomllib
 from decimal import Decimal
 from pathlib import Path
 
+import pytest
+
 from cli.conftest import REPOSITORY
 from cli.shell import blocks
+from docgen.sections import regenerate, stale_pages
+from maxwell.cli.commands.docs import pages
 from maxwell.config import parse_fleet
 from maxwell.config.table_reader import Source
 
@@ -29,6 +33,37 @@ def test_links_are_plain_markdown_and_resolve() -> None:
     assert [(p.name, target) for p, target in local if not (p.parent / target).exists()] == []
 
 
+def test_link_anchors_name_existing_headings() -> None:
+    for page in PAGES:
+        for target, anchor in re.findall(r"\]\(([\w./-]*)#([^)]+)\)", page.read_text("utf-8")):
+            text = (page.parent / target if target else page).read_text("utf-8")
+            headings = re.findall(r"^#+ (.*)", text, re.MULTILINE)
+            anchors = {re.sub(r"[^\w -]", "", one.lower()).replace(" ", "-") for one in headings}
+            assert anchor in anchors, (page, target)
+
+
+def test_pages_use_no_sphinx_directives() -> None:
+    assert [page for page in PAGES if re.search(r"(```|:::)\{", page.read_text("utf-8"))] == []
+
+
+def test_index_lists_every_page() -> None:
+    on_disk = {*DOCS.glob("*.md"), *DOCS.glob("*/*.md")} - {DOCS / "index.md"}
+    assert set(pages(DOCS).values()) == on_disk
+
+
+def test_generated_sections_are_current() -> None:
+    assert list(stale_pages()) == [], "run `make docs-generate`"
+
+
+def test_regeneration_replaces_only_generated_text() -> None:
+    text = regenerate("before\n<!-- generated: error-codes -->\nOLD\n<!-- end generated -->\nafter")
+    assert text.startswith("before\n<!-- generated: error-codes -->\n\n| Code |")
+    assert text.endswith("|\n\n<!-- end generated -->\nafter")
+    assert "OLD" not in text
+    with pytest.raises(ValueError, match="missing"):
+        regenerate(f"<!-- generated: error-codes -->\nhandwritten\n{text}")
+
+
 def test_no_formula_is_broken_into_a_list() -> None:
     """A wrapped line that begins with a plus sign is a list item to Markdown."""
     for page in PAGES:
@@ -38,7 +73,7 @@ def test_no_formula_is_broken_into_a_list() -> None:
 
 def test_fleet_how_to_examples_parse(tmp_path: Path) -> None:
     """Steps 1 to 3 combine into a valid fleet file; step 4 is a separate one."""
-    first, rivals, sponsor, power, *_ = blocks("how-to/write-a-fleet-file.md", "toml")
+    first, rivals, sponsor, power, *_ = blocks("guides/fleets.md", "toml")
     (tmp_path / "data").mkdir()
     # The rivals example is parsed separately: the page's budget does not cover its funds.
     for text in (first, first + sponsor, rivals, power + first.partition("\n\n")[2]):

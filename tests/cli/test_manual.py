@@ -1,4 +1,4 @@
-"""Runs the tutorial and how-to commands offline, in one shell per page.
+"""Runs the commands in the guides offline, in one shell per page.
 
 Commands that take minutes run only in `make test-slow`.
 """
@@ -24,8 +24,7 @@ pytestmark = pytest.mark.native
 
 PAGES = [
     str(page.relative_to(DOCS))
-    for part in ("tutorial", "how-to")
-    for page in sorted((DOCS / part).glob("*.md"))
+    for page in [DOCS / "getting-started.md", *sorted(DOCS.glob("guides/*.md"))]
     if commands(page)
 ]
 LONG = {
@@ -33,46 +32,41 @@ LONG = {
     "maxwell lab scientist-vs-leech --leeches 1": "minutes",
     "maxwell lab heat --nodes 100 --picture heat.svg": "half a minute",
     "maxwell lab thinker-vs-miner": "a minute",
-    "maxwell run examples/inferences.toml": "a how-to page has it too",
+    "maxwell run examples/inferences.toml": "test_readme.py runs it",
 }
 """Commands skipped in the quick test, with reasons."""
-NODE_PAGE = "how-to/run-a-node.md"
+NODE_PAGE = "guides/node.md"
 """The page assumes a running daemon."""
-REMOTE_PAGE = "how-to/use-a-node-from-another-machine.md"
+REMOTE_PAGE = "guides/remote-access.md"
 """The page assumes a remote daemon."""
-GRANT_PAGE = "how-to/hand-over-energy.md"
+GRANT_PAGE = "guides/grants.md"
 """The page assumes a daemon that can pay for model calls."""
 LONG_PAGES = {C_PAGE: "compiles the C library, the first time"}
 
 EXTENDED = {
     GRANT_PAGE,
     NODE_PAGE,
-    "how-to/pay-for-inferences.md",
-    "how-to/pay-for-information.md",
-    "how-to/prove-an-inference.md",
-    "how-to/read-and-audit-a-run.md",
-    "tutorial/first-run.md",
+    "guides/paid-inference.md",
+    "guides/rewards.md",
+    "guides/proofs.md",
+    "guides/audit.md",
+    "guides/heat.md",
+    "getting-started.md",
 }
 """Pages whose commands are too slow for `make test`."""
 
-MODELS = REPOSITORY / "examples/models"
 SAMPLES = REPOSITORY / "python/maxwell/samples"
 AGENT = {"agent.py": "import sys\nprint('thinking …', *sys.argv[1:])\n"}
 PAGE_FILES: dict[str, dict[str, str | Path]] = {
     C_PAGE: {**C_PAGE_FILES},
-    "how-to/give-an-agent-a-budget.md": {**AGENT},
-    "how-to/run-a-command.md": {**AGENT},
+    "guides/agents.md": {**AGENT},
+    "guides/commands.md": {**AGENT},
     GRANT_PAGE: {
         "agent.py": blocks(GRANT_PAGE, "python")[0],
         "agent.wasm": SAMPLES / "hello.wasm",
         "helper.py": blocks(GRANT_PAGE, "python")[1],
     },
     REMOTE_PAGE: {"agent.wasm": SAMPLES / "hello.wasm", "data.txt": "1 2 3"},
-    "how-to/prove-an-inference.md": {
-        "digits_mlp.onnx": MODELS / "digits_mlp.onnx",
-        "digits_calibration.npy": MODELS / "digits_calibration.npy",
-        "x.npy": MODELS / "digits_calibration.npy",
-    },
 }
 """Files that each page assumes to exist, in addition to the examples."""
 

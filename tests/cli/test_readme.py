@@ -19,7 +19,7 @@ pytestmark = pytest.mark.native
 
 
 README = REPOSITORY / "README.md"
-TUTORIAL = REPOSITORY / "docs/tutorial/first-run.md"
+TUTORIAL = REPOSITORY / "docs/getting-started.md"
 AGENT = "print('thinking …', flush=True)\nwhile True: pass\n"
 
 
@@ -27,7 +27,8 @@ def test_readme_starts_with_example_and_lists_setup_commands() -> None:
     first, *rest = commands(README)
     assert first.startswith("maxwell run ")
     assert rest == ["make run", "make test"]
-    assert len(README.read_text(encoding="utf-8").splitlines()) <= 40
+    first_screen = README.read_text(encoding="utf-8").splitlines()[:25]
+    assert any(line.startswith("$ make test") for line in first_screen)
 
 
 def run_here(words: list[str], cwd: Path) -> subprocess.CompletedProcess[str]:
@@ -71,10 +72,24 @@ def test_first_command_output_matches_readme(checkout: Path) -> None:
     result = run_here(shlex.split(commands(README)[0]), checkout)
     assert result.returncode == 120
     printed = [*result.stderr.splitlines(), *result.stdout.splitlines()]
-    reason = next(line for line in shown if "bankrupt" in line)
+    reason = next(line for line in shown if "stopped" in line)
     assert mask_timings(reason) in map(mask_timings, printed)
     assert "thinking …" in shown
     assert "thinking …" in printed
+
+
+TABLE_COMMANDS = re.findall(r"\| `(maxwell .*)` \|$", README.read_text("utf-8"), re.MULTILINE)
+
+
+def test_readme_has_a_command_for_each_law() -> None:
+    assert len(TABLE_COMMANDS) >= 4
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("command", TABLE_COMMANDS)
+def test_readme_table_commands_run(checkout: Path, command: str) -> None:
+    result = run_here(shlex.split(command), checkout)
+    assert result.returncode == (120 if "spin.wasm" in command else 0), result.stderr
 
 
 def mask_timings(line: str) -> str:

@@ -49,7 +49,7 @@ def test_pins_are_exact(name: str) -> None:
 
 
 def test_every_dependency_is_documented() -> None:
-    page = (REPOSITORY / "docs/operations/dependencies.md").read_text()
+    page = (REPOSITORY / "docs/reference/dependencies.md").read_text()
     missing = [name for name in pins() if f"`{name}`" not in page]
     guests = (REPOSITORY / "requirements/guests.txt").read_text()
     missing += [n for n in re.findall(r"^([a-z0-9-]+)==", guests, re.MULTILINE) if n not in page]

@@ -2,46 +2,25 @@
 
 from __future__ import annotations
 
+import re
 from importlib.resources import files
 from pathlib import Path
-from typing import Final
 
 import click
 
+from maxwell.cli.manual_redirects import REDIRECTS
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_data, stdout_console
 from maxwell.errors import ConfigError, choices_hint
 
-SECTIONS: Final = (
-    "tutorial", "how-to", "reference", "concepts", "operations", "measurements", "experiments",
-)  # fmt: skip
-"""User-facing sections in display order. Contributor pages are listed last."""
-
-MOVED: Final = {
-    "audit-a-run": ("how-to/read-and-audit-a-run", "Audit"),
-    "read-a-run": ("how-to/read-and-audit-a-run", ""),
-    "follow-a-temperature": ("operations/running", "Let prices follow a temperature"),
-    "run-heat-nodes": ("operations/running", "Run heat nodes on this machine"),
-    "auction": ("concepts/economy", "The auction"),
-    "rent-and-death": ("concepts/economy", "Rent and death"),
-    "erasure": ("concepts/economy", "Erasing memory"),
-    "conservation": ("concepts/economy", "Conservation"),
-    "proof-of-inference": ("concepts/proofs", ""),
-    "report": ("reference/run-files", "report.json"),
-    "events": ("reference/run-files", "events.jsonl"),
-    "exit-codes": ("reference/command-line", "Exit codes"),
-    "error-codes": ("reference/command-line", "Error codes"),
-}
-"""Redirects from old page names to their current page and section."""
-
 
 @click.command()
 @click.argument("page", required=False)
-@click.option("--path", is_flag=True, help="Print where the page is; without PAGE, the folder.")
+@click.option("--path", is_flag=True, help="Print the path of PAGE, or of the manual's directory.")
 @common_options
 @click.pass_obj
 def command(settings: Settings, *, page: str | None, path: bool) -> int:
-    """Show a PAGE of the manual, such as fleet-file; without one, list all."""
+    """Show a page of the manual, such as fleet-file. Without PAGE, list all pages."""
     del settings
     root = Path(str(files("maxwell"))).joinpath("docs")
     if page is None:
@@ -51,13 +30,11 @@ def command(settings: Settings, *, page: str | None, path: bool) -> int:
         for name, file in pages(root).items():
             click.echo(f"{name:36} {title(file)}")
         return 0
-    file = find(page, root)
+    file, heading = find(page, root)
     if path:
         click.echo(str(file))
         return 0
-    from maxwell.cli.manual_sections import page_text
-
-    text = section(page_text(file), MOVED.get(_base_name(page), ("", ""))[1])
+    text = section(file.read_text(encoding="utf-8"), heading)
     if stdout_console().is_terminal:
         from rich.markdown import Markdown
 
@@ -68,12 +45,9 @@ def command(settings: Settings, *, page: str | None, path: bool) -> int:
 
 
 def pages(root: Path) -> dict[str, Path]:
-    """Maps page names such as `reference/fleet-file` to their files, in display order."""
-    found = {file.relative_to(root).with_suffix("").as_posix(): file for file in root.rglob("*.md")}
-    order = {section: index for index, section in enumerate(SECTIONS)}
-    names = [name for name in found if name.count("/") <= 1 and not name.endswith("index")]
-    names.sort(key=lambda name: (order.get(name.partition("/")[0], len(order)), name))
-    return {name: found[name] for name in names}
+    """Maps page names such as `reference/fleet-file` to their files, in the order of index.md."""
+    index = (root / "index.md").read_text(encoding="utf-8")
+    return {name: root / f"{name}.md" for name in re.findall(r"\]\(([\w/-]+)\.md\)", index)}
 
 
 def title(file: Path) -> str:
@@ -82,28 +56,30 @@ def title(file: Path) -> str:
         return next((line[2:].strip() for line in lines if line.startswith("# ")), file.stem)
 
 
-def find(query: str, root: Path) -> Path:
-    """Finds a page by path or base name; `docs/` and `.md` are optional.
+def find(query: str, root: Path) -> tuple[Path, str]:
+    """Finds a page by its current or former name; `docs/`, its directory and `.md` are optional.
+
+    Returns:
+        The page's file, and the heading of the section to show (empty for the whole page).
 
     Raises:
         ConfigError: MX1019 if the name is unknown or ambiguous.
     """
     known = pages(root)
     name = query.removeprefix("docs/").removesuffix(".md")
-    if name in known:
-        return known[name]
-    if _base_name(query) in MOVED:
-        return known[MOVED[_base_name(query)][0]]
-    matches = [candidate for candidate in known if candidate.rpartition("/")[2] == name]
-    if len(matches) == 1:
-        return known[matches[0]]
-    raise ConfigError(
-        f"several pages are named {name!r}" if matches else f"no such page: {query!r}",
-        code="MX1019",
-        hint="choose one: " + ", ".join(matches)
-        if matches
-        else choices_hint(name, [candidate.rpartition("/")[2] for candidate in known]),
-    )
+    if name not in known and name not in REDIRECTS:
+        base = _base_name(name)
+        matches = [page for page in known if _base_name(page) == base]
+        matches = matches or [page for page in REDIRECTS if _base_name(page) == base]
+        if not matches:
+            hint = choices_hint(name, list(dict.fromkeys(map(_base_name, known))))
+            raise ConfigError(f"unknown manual page: {query!r}", code="MX1019", hint=hint)
+        if len(matches) > 1:
+            hint = f"use one of: {', '.join(matches)}"
+            raise ConfigError(f"ambiguous page name: {query!r}", code="MX1019", hint=hint)
+        name = matches[0]
+    page, _, heading = REDIRECTS.get(name, name).partition("#")
+    return known[page], heading
 
 
 def section(text: str, heading: str) -> str:
@@ -115,6 +91,5 @@ def section(text: str, heading: str) -> str:
     return text[start:] if end < 0 else text[start : end + 1]
 
 
-def _base_name(query: str) -> str:
-    """Returns a page name without its directory and `.md` suffix."""
-    return query.removesuffix(".md").rpartition("/")[2]
+def _base_name(page: str) -> str:
+    return page.rpartition("/")[2]

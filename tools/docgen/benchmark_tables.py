@@ -7,18 +7,18 @@ for running it.
 
 from __future__ import annotations
 
-from importlib.resources import files
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from docgen import DOCS
 from maxwell.util.machine_label import machine_label
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
+    from pathlib import Path
 
-RESULTS_FILE: Final = Path(str(files("maxwell"))).joinpath("docs/measurements/bench.jsonl")
+RESULTS_FILE: Final = DOCS / "measurements/bench.jsonl"
 MACHINE: Final = "machine"
 """The `bench` value that marks a host record."""
 
@@ -31,7 +31,7 @@ _SCALES: Final = {
 }
 """Maps a unit to its size in base units and the unit names in steps of 1,000."""
 
-_UNIT_LABELS: Final = {"times": "×", "1/s": "a second"}
+_UNIT_LABELS: Final = {"times": "×", "1/s": "per second"}
 
 
 class Measurement(msgspec.Struct, frozen=True):
@@ -69,9 +69,9 @@ class _RecordHeader(msgspec.Struct):
 
 def render_benchmark(name: str, file: Path | None = None) -> Iterator[str]:
     """Yields a benchmark's Markdown tables, followed by its command, date and host."""
-    machine, measurements = _read(name, file or RESULTS_FILE)
+    machine, measurements = read_results(name, file or RESULTS_FILE)
     if machine is None:
-        yield f"*Not measured yet: `make bench BENCH={name}` in a checkout writes its table here.*"
+        yield f"*No results recorded. Run `make bench BENCH={name}`.*"
         yield ""
         return
     compared = [measurement for measurement in measurements if measurement.row is not None]
@@ -82,11 +82,11 @@ def render_benchmark(name: str, file: Path | None = None) -> Iterator[str]:
     yield from _list([measurement for measurement in measurements if measurement.row is None])
     host = machine_label(machine.date, machine.cpu, machine.cores)
     load = machine.load_1_5_15[0]
-    yield f"`{machine.command}`, {host}, load {load:g} before, {machine.took_s} s."
+    yield f"`{machine.command}`, {host}, initial load {load:g}, took {machine.took_s} s."
     yield ""
 
 
-def _read(name: str, file: Path) -> tuple[Machine | None, list[Measurement]]:
+def read_results(name: str, file: Path) -> tuple[Machine | None, list[Measurement]]:
     """Loads a benchmark's host record and measurements."""
     machine, measurements = None, list[Measurement]()
     for line in file.read_bytes().splitlines() if file.exists() else ():
@@ -146,7 +146,7 @@ def _list(measurements: Sequence[Measurement]) -> Iterator[str]:
         elif measurement.target is not None:
             target = f"≤ {quantity(measurement.target, measurement.unit)}"
         rows.append([measurement.what, _format_value(measurement), baseline, ratio, target])
-    yield from _table(["", "measured", "beside it", "ratio", "bound"], rows)
+    yield from _table(["", "Maxwell", "Baseline", "Ratio", "Target"], rows)
 
 
 def _table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> Iterator[str]:

@@ -1,6 +1,6 @@
-"""Draws a finished run into `docs/images/run.svg`, for the README and the documentation.
+"""Draws a finished run into `docs/images/run.svg`, for the manual.
 
-Usage: `python docs/images/draw_run.py runs/fleet-1` (or `make picture RUN=runs/fleet-1`).
+Usage: `make picture RUN=runs/fleet-1`.
 """
 
 from __future__ import annotations
@@ -8,16 +8,17 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
+from docgen import DOCS
 from maxwell.observe.price_plot import save_prices
 from maxwell.observe.report import Report
 
-PICTURE = Path(__file__).resolve().parent / "run.svg"
+PICTURE = DOCS / "images/run.svg"
 
 
 def main(arguments: list[str]) -> int:
     """Plots the given run directory and returns the exit code."""
     if len(arguments) != 1:
-        sys.stderr.write(f"usage: {Path(__file__).name} RUN_FOLDER\n")
+        sys.stderr.write(f"usage: {Path(__file__).name} RUN_DIRECTORY\n")
         return 2
     report = Report.load(Path(arguments[0]))
     save_prices(PICTURE, report.history, report.record)

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from maxwell.cli.benchmark_tables import RESULTS_FILE, quantity, render_benchmark
+from docgen.benchmark_tables import RESULTS_FILE, quantity, render_benchmark
 
 MACHINE = {
     "of": "b", "bench": "machine", "date": "2026-12-18", "command": "make bench BENCH=b",
@@ -40,13 +40,13 @@ def test_table_shows_baselines_and_targets(tmp_path: Path) -> None:
         measurement("none", None, "inferences"),
     )
     assert text == [
-        "|  | measured | beside it | ratio | bound |",
+        "|  | Maxwell | Baseline | Ratio | Target |",
         "|---|---|---|---|---|",
         "| start | 40 ms | 8 ms, true | 5 × | ≤ 10 × |",
         "| share | 2 %, **missed** |  |  | ≤ 1 % |",
         "| none | none |  |  |  |",
         "",
-        "`make bench BENCH=b`, 2026-12-18, A | B, 2 cores, load 0.25 before, 40 s.",
+        "`make bench BENCH=b`, 2026-12-18, A | B, 2 cores, initial load 0.25, took 40 s.",
         "",
     ]
 
@@ -87,7 +87,7 @@ def test_a_bench_that_never_ran_says_how_to_run_it(tmp_path: Path, exists: bool)
     ("value", "unit", "text"),
     [(999.6, "ns", "1,000 ns"), (1234.5, "ms", "1.23 s"), (8e-7, "ratio", "0.00008 %"),
      (0, "ms", "0 ns"), (-12.3, "ms", "-12.3 ms"), (57_000, "bits/J", "57,000 bits/J"),
-     (0.56, "times", "0.56 ×"), (7, "", "7"), (3469, "1/s", "3,469 a second")],
+     (0.56, "times", "0.56 ×"), (7, "", "7"), (3469, "1/s", "3,469 per second")],
 )  # fmt: skip
 def test_quantities_have_three_digits(value: float, unit: str, text: str) -> None:
     assert quantity(value, unit) == text

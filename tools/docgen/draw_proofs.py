@@ -1,8 +1,4 @@
-"""Draws proving beside EZKL into `docs/images/proofs.svg`, from the bench's result file, and writes
-its table, `docs/measurements/ezkl/table.md`.
-
-Usage: `python docs/images/draw_proofs.py docs/images/proofs.json` (or `make bench-ezkl`).
-"""
+"""Writes the plot and table that compare Maxwell with EZKL. Run by `make bench-ezkl`."""
 
 from __future__ import annotations
 
@@ -11,14 +7,13 @@ import sys
 from pathlib import Path
 from typing import Any, Final, cast
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "benches"))
-
+from docgen import DOCS
+from docgen.benchmark_tables import quantity
 from harness.onnx_cases import title as case_title
-from maxwell.cli.benchmark_tables import quantity
-from maxwell.util.machine import machine_label
+from maxwell.util.machine_label import machine_label
 
-PICTURE: Final = Path(__file__).resolve().parent / "proofs.svg"
-TABLE: Final = PICTURE.parents[1] / "measurements" / "ezkl" / "table.md"
+PICTURE: Final = DOCS / "images/proofs.svg"
+TABLE: Final = DOCS / "measurements/ezkl/table.md"
 
 PANELS: Final = (
     ("prove_ms", "proving, ms"),
@@ -73,7 +68,7 @@ def draw(results: list[dict[str, Any]], picture: Path) -> None:
 def table(results: list[dict[str, Any]], machine: dict[str, Any]) -> str:
     """Returns the results as a Markdown table, with blanks where EZKL has no result."""
     head = (
-        "", "prove", "prove, hiding", "prove, EZKL", "times quicker, hiding",
+        "", "prove", "prove, hiding", "prove, EZKL", "speed-up, hiding",
         "verify", "verify, hiding", "verify, EZKL", "proof, hiding", "proof, EZKL",
     )  # fmt: skip
     lines = [f"| {' | '.join(head)} |", "|" + "---|" * len(head)]
