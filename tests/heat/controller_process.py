@@ -1,9 +1,8 @@
 """A test subprocess that runs a `ThermalController` in real time, with OS processes as jobs.
 
-Reads JSON Lines commands: `{"meet": port}`, `{"host": [job, mW]}`,
-`{"simulate_fan_failure": true}`. Prints
-`{"node": …, "port": …}` at startup, `{"move": [job, node]}` for each migration, and its status
-twice per second. Exits on EOF.
+Reads JSON Lines commands: `{"meet": port}`, `{"host": [job, mW]}` and
+`{"simulate_fan_failure": true}`. Prints `{"node": …, "port": …}` at startup,
+`{"move": [job, node]}` for each migration, and its status twice per second. Exits on EOF.
 """
 
 from __future__ import annotations

@@ -416,7 +416,7 @@ def test_the_example_runs_audits_and_explains(tmp_path: Path) -> None:
     assert seen.proof_uj > 5 * seen.inference_uj > 0
     paid_to = {p["name"]: p["claims_paid"] for p in report_of(tmp_path / "out")["processes"]}
     assert paid_to == {"thinker": 21, "replayer": 1}, "expected 22 paid orders"
-    assert "21 claims of them were paid" in " ".join(done.out.decode().split())
+    assert "Claims: 21 paid" in " ".join(done.out.decode().split())
     lines = (tmp_path / "x.prom").read_text().splitlines()
     metrics = dict(line.rsplit(" ", 1) for line in lines if not line.startswith("#"))
     ratio = float(metrics["maxwell_proof_inference_ratio"])

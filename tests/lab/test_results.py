@@ -132,6 +132,11 @@ def test_plot_includes_all_baselines_and_is_reproducible() -> None:
     sweep = Sweep(runs=(experiment(), experiment(leeches=3, results=350)))
     drawn = figure_svg(sweep)
     assert drawn == figure_svg(sweep)
-    for words in (b"against metered", b"against stride", b"ceiling, N + 1", b"leeches per"):
+    for words in (
+        b"against metered",
+        b"against stride",
+        b"theoretical maximum, N + 1",
+        b"leeches per",
+    ):
         assert words in drawn
     assert figure_svg(Sweep(runs=())).startswith(b"<?xml")

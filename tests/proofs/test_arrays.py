@@ -141,4 +141,4 @@ def test_cli_enforces_array_size_limit(
     arguments = ("huge.npy",) if option == "input" else ("x.npy", "--calibration", "huge.npy")
     done = maxwell("prove", INT8, *arguments, "-o", "p")
     assert (done.code, "[MX1705]" in done.err) == (125, True)
-    assert "bytes of cells" in done.err
+    assert "array is too large" in done.err

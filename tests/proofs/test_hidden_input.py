@@ -345,7 +345,7 @@ def test_reward_config_rejects_hide_input() -> None:
     with pytest.raises(ConfigError) as caught:
         parse_proof(options, what="reward 'r'")
     assert caught.value.code == "MX1012"
-    assert "sponsor" in str(caught.value.hint)
+    assert "the sponsor supplies the input" in caught.value.message
 
 
 @pytest.fixture
@@ -366,15 +366,13 @@ def test_the_command_line_hides_an_input(maxwell: Maxwell, own_store: Path) -> N
     digest = made["model"]
     result = maxwell("verify", "p.bin", "--model", digest)
     assert result.code == 0
-    assert f"input hidden behind {made['input_commitment']}" in result.err
+    assert f"input hidden; commitment {made['input_commitment']}" in result.err
     opened = ("--input", "x.npy", "--opening", "p.bin.opening")
     shown: Any = json.loads(maxwell("verify", "p.bin", "--model", digest, "--json", *opened).out)
     assert (shown["output"], shown["input_commitment"], shown["input_checked"]) == (
         made["output"], made["input_commitment"], True,
     )  # fmt: skip
-    assert (
-        "the input is that of x.npy" in maxwell("verify", "p.bin", "--model", digest, *opened).err
-    )
+    assert "input matches x.npy" in maxwell("verify", "p.bin", "--model", digest, *opened).err
     for wrong in (("y.npy", "p.bin.opening"), ("x.npy", "p.bin")):
         options = ("--input", wrong[0], "--opening", wrong[1])
         result = maxwell("verify", "p.bin", "--model", digest, *options)
@@ -384,12 +382,12 @@ def test_the_command_line_hides_an_input(maxwell: Maxwell, own_store: Path) -> N
     # `--hide-input` does not need `--zk` if the model is already hiding.
     result = maxwell("prove", digest, "x.npy", "-o", "q.bin", "--hide-input", "--opening", "secret")
     assert (result.code, (own_store / "secret").exists()) == (0, True)
-    assert "keep secret:" in result.err
+    assert "keep secret private:" in result.err
     assert maxwell("verify", "q.bin", "--model", digest).code == 0
     # Failing to write a proof must not overwrite the previous proof's opening.
     secret = (own_store / "secret").read_bytes()
     full = ("-o", "/dev/full", "--hide-input", "--opening", "secret")
-    assert "cannot write /dev/full" in maxwell("prove", digest, "x.npy", *full).err
+    assert "failed to write /dev/full" in maxwell("prove", digest, "x.npy", *full).err
     assert (own_store / "secret").read_bytes() == secret
     # A public input can be checked without an opening.
     maxwell("prove", digest, "x.npy", "-o", "r.bin")
@@ -400,7 +398,7 @@ def test_the_command_line_hides_an_input(maxwell: Maxwell, own_store: Path) -> N
 def test_default_opening_path_is_not_overwritten(maxwell: Maxwell, own_store: Path) -> None:
     (own_store / "p.opening").write_text("precious")
     result = maxwell("prove", INT8, "x.npy", "-o", "p", "--zk", "--hide-input")
-    assert (result.code, "p.opening is in the way" in result.err) == (125, True)
+    assert (result.code, "refusing to overwrite p.opening" in result.err) == (125, True)
     assert (own_store / "p.opening").read_text() == "precious"
 
 

@@ -328,7 +328,7 @@ def test_hiding_plain_model_requires_new_registration(maxwell: Maxwell, own_stor
     result = maxwell("prove", INT8, "x.npy", "-o", "p.bin", "--zk", "--json")
     assert json.loads(result.out)["model"] != digest
     result = maxwell("model", "refresh", digest)
-    assert (result.code, "needs no refresh" in result.err) == (125, True)
+    assert (result.code, "hidden weights can be refreshed" in result.err) == (125, True)
 
 
 def test_openings_are_counted_in_one_store(network: Network, tmp_path: Path) -> None:

@@ -61,14 +61,14 @@ def test_an_empty_store_is_listed(maxwell: Maxwell) -> None:
 @pytest.mark.parametrize(
     ("arguments", "code", "what"),
     [
-        (("model", "inspect", "none.onnx"), "MX1701", "cannot read none.onnx"),
-        (("model", "inspect", "nobody"), "MX1707", "no model 'nobody'"),
-        (("prove", INT8, "none.npy", "-o", "p"), "MX1705", "cannot read none.npy"),
-        (("prove", "nobody", SAMPLES, "-o", "p"), "MX1707", "no model 'nobody'"),
-        (("prove", INT8, "wrong.npy", "-o", "p"), "MX1705", "input of shape (2, 3)"),
-        (("prove", INT8, "pickle.npy", "-o", "p"), "MX1705", "cannot read pickle.npy"),
-        (("prove", INT8, "short.npy", "-o", "p"), "MX1705", "cannot read short.npy"),
-        (("verify", "none.bin", "--model", "ab" * 32), "MX1706", "cannot read none.bin"),
+        (("model", "inspect", "none.onnx"), "MX1701", "failed to read none.onnx"),
+        (("model", "inspect", "nobody"), "MX1707", "model 'nobody' not found"),
+        (("prove", INT8, "none.npy", "-o", "p"), "MX1705", "failed to read none.npy"),
+        (("prove", "nobody", SAMPLES, "-o", "p"), "MX1707", "model 'nobody' not found"),
+        (("prove", INT8, "wrong.npy", "-o", "p"), "MX1705", "invalid input shape (2, 3)"),
+        (("prove", INT8, "pickle.npy", "-o", "p"), "MX1705", "failed to read pickle.npy"),
+        (("prove", INT8, "short.npy", "-o", "p"), "MX1705", "failed to read short.npy"),
+        (("verify", "none.bin", "--model", "ab" * 32), "MX1706", "failed to read none.bin"),
         (("verify", INT8, "--model", "ab" * 32), "MX1706", "invalid proof file"),
     ],
 )

@@ -54,7 +54,7 @@ def test_a_power_of_two_has_ties_that_no_multiplier_rounds_to_even() -> None:
     """ONNX rounds 4/8 down and 12/8 up, so any multiplier misses half the thresholds."""
     found = fit([0.125], [1_000], (-4, 4))
     assert found.mismatches == 4
-    with pytest.raises(ProofError, match="scales"):
+    with pytest.raises(ProofError, match="scale ratios"):
         fit([1e-30], [1_000], (-4, 4))
 
 

@@ -115,10 +115,10 @@ def test_cli_reports_and_enforces_level(maxwell: Maxwell, here: Path) -> None:
     listed = maxwell("model", "list").out.splitlines()
     assert sorted(line.split()[-2:] for line in listed) == [["100", "bits"], ["128", "bits"]]
     result = maxwell("prove", digests["128"], str(SAMPLES), "-o", "p.bin")
-    assert ", 128 bits, " in result.err
+    assert ", 128 bits of security, " in result.err
     result = maxwell("verify", "p.bin", "--model", digests["128"])
     assert result.code == 0
-    assert "verified to 128 bits: " in result.err
+    assert "verified output of digits_mlp_int8: 128 bits of security" in result.err
     verified: Any = json.loads(maxwell("verify", "p.bin", "--model", digests["128"], "--json").out)
     assert (verified["security"], verified["hiding"]) == (128, False)
     assert maxwell("verify", "p.bin", "--model", digests["100"]).code == 1
@@ -128,7 +128,7 @@ def test_cli_reports_and_enforces_level(maxwell: Maxwell, here: Path) -> None:
     assert (made["model"], made["security"]) == (digests["128"], 128)
     result = maxwell("prove", digests["100"], str(SAMPLES), "-o", "q.bin", "--security", "128")
     assert result.code == 125
-    assert "was registered for 100 bits [MX1700]" in result.err
+    assert "was registered with only 100 bits of security [MX1700]" in result.err
     assert "register --security 128" in result.err
     assert here.is_dir()
 
@@ -143,7 +143,7 @@ def test_cli_hiding_model_keeps_level(maxwell: Maxwell, here: Path) -> None:
     result = maxwell("model", "refresh", made["model"], "--json", "--quiet")
     assert json.loads(result.out)["security"] == 128
     assert maxwell("prove", made["model"], str(SAMPLES), "-o", "q.bin").code == 0
-    assert "to 128 bits" in maxwell("verify", "q.bin", "--model", made["model"]).err
+    assert ": 128 bits of security" in maxwell("verify", "q.bin", "--model", made["model"]).err
     assert here.is_dir()
 
 
