@@ -100,7 +100,7 @@ def test_low_bid_pauses_mostly_idle_command(node: SyncNode, tmp_path: Path) -> N
 def test_start_delay_is_relative_to_submission(node: SyncNode) -> None:
     await_true("uptime exceeds the start delay", lambda: node.info().uptime_ms > 1_000)
     (late,) = node.send(Submission(process={"command": ["true"], "start_after": "1 s"}))
-    assert "starts in" in late.why()
+    assert "scheduled to start in" in late.why()
     assert late.wait().age_ms >= 1_000
 
 

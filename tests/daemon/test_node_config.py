@@ -95,10 +95,10 @@ def test_process_uses_configured_request_rule(tmp_path: Path, server: Server) ->
             assert list(agent.logs())[-1] == "echo:hello"
             assert "1 outbound request" in agent.why()
         fleet.write_text(process(server.url, request="serach"))
-        with pytest.raises(ConfigError, match="no request rule 'serach'") as error:
+        with pytest.raises(ConfigError, match="request rule 'serach' is not configured") as error:
             node.submit_fleet(fleet)
         assert "'search'" in str(error.value.hint)
-        with pytest.raises(ConfigError, match="no reward 'primes'"):
+        with pytest.raises(ConfigError, match="reward 'primes' is not configured"):
             node.send(Submission(process={"module": "samples:hello.wasm", "rewards": ["primes"]}))
         done = maxwell(
             "submit",
@@ -158,8 +158,11 @@ def test_process_with_removed_resource_is_not_resumed(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ('[[process]]\nname = "x"\nmodule = "x.wasm"\n', ("no process", "maxwell submit")),
-        ('[node]\nduration = "5 s"\n', ("duration", "stays up")),
+        (
+            '[[process]]\nname = "x"\nmodule = "x.wasm"\n',
+            ("[[process]] is not supported", "maxwell submit"),
+        ),
+        ('[node]\nduration = "5 s"\n', ("duration", "runs until it is stopped")),
         ('[[request]]\nname = "x"\nurll = "http://x.example"\n', ("'url'",)),
         (
             '[[request]]\nname = "x"\nurl = "http://x.example"\nsecret_headers = {a = "NO_KEY"}\n',
@@ -195,7 +198,7 @@ def test_process_uses_configured_model(tmp_path: Path) -> None:
             assert (ending.outcome, ending.exit_code) == ("finished", 0)
             assert "inference" in thinker.why()
         assert node.submit(module, funds="5 J").wait().exit_code == EACCES
-        with pytest.raises(ConfigError, match="no model 'letters'"):
+        with pytest.raises(ConfigError, match="model 'letters' is not configured"):
             node.submit(module, models=["letters"])
 
 

@@ -221,7 +221,7 @@ def test_malformed_token_is_rejected(text: str) -> None:
 def test_attenuation_depth_is_limited() -> None:
     token = grant(*(Terms(energy_uj=n) for n in range(1, BLOCKS_MAX)))
     use(token)
-    with pytest.raises(GrantError, match="narrowed 7 times"):
+    with pytest.raises(GrantError, match="narrowed the maximum of 7 times"):
         narrow(token, Terms(energy_uj=1))
     with pytest.raises(ConfigError, match="requires at least one limit"):
         narrow(grant(), Terms())
