@@ -133,7 +133,7 @@ pub struct Bid {
 ///
 /// If a process lowered its urgency and its proxy bid had to be raised to the floor, its weight is
 /// reduced in proportion. It then wins mostly uncontested slices and saves its credits for urgent
-/// work (decision 0029).
+/// work (see "Lowered urgency" in `docs/design/economy.md`).
 #[must_use]
 pub fn bid(terms: BidInputs) -> Bid {
     // Credits per µJ in ppm; a purse of 2^64 credits over one µJ saturates.

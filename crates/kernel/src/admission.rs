@@ -80,13 +80,13 @@ pub(crate) fn features() -> WasmFeatures {
 /// # Errors
 /// [`KernelError::InvalidModule`], [`KernelError::OverLimit`], [`KernelError::UnknownImport`].
 pub fn inspect(wasm: &[u8]) -> Result<ModuleInfo> {
-    check("module bytes", wasm.len() as u64, MODULE_BYTES_MAX)?;
+    check("module size in bytes", wasm.len() as u64, MODULE_BYTES_MAX)?;
     if !wasm.starts_with(b"\0asm") {
         let shown: String = wasm.iter().take(4).map(|byte| format!("{byte:02x} ")).collect();
         let why = if wasm.is_empty() {
             "the file is empty".to_owned()
         } else {
-            format!("it starts with {}, not with 00 61 73 6d (`\\0asm`)", shown.trim_end())
+            format!("expected magic bytes 00 61 73 6d (`\\0asm`), found {}", shown.trim_end())
         };
         return Err(KernelError::InvalidModule(why));
     }
@@ -105,38 +105,42 @@ fn check(what: &'static str, value: u64, limit: u64) -> Result<()> {
 fn record_payload(info: &mut ModuleInfo, payload: &Payload<'_>) -> Result<()> {
     match payload {
         Payload::Version { encoding: wasmparser::Encoding::Component, .. } => {
-            let why = "it is a component; this version runs core modules".to_owned();
+            let why = "components are not supported; expected a core module".to_owned();
             return Err(KernelError::InvalidModule(why));
         }
-        Payload::TypeSection(section) => check("types", section.count().into(), TYPES_MAX)?,
+        Payload::TypeSection(section) => {
+            check("number of types", section.count().into(), TYPES_MAX)?
+        }
         Payload::FunctionSection(section) => {
             info.functions = u64::from(section.count());
-            check("functions of the module", info.functions, FUNCTIONS_MAX)?;
+            check("number of functions", info.functions, FUNCTIONS_MAX)?;
         }
         Payload::CodeSectionEntry(body) => {
             let size = body.range().len() as u64;
             info.function_bytes_max = info.function_bytes_max.max(size);
-            check("bytes of one function", size, FUNCTION_BYTES_MAX)?;
+            check("function size in bytes", size, FUNCTION_BYTES_MAX)?;
         }
         Payload::MemorySection(section) => {
-            check("memories", section.count().into(), MEMORIES_PER_MODULE_MAX.into())?;
+            check("number of memories", section.count().into(), MEMORIES_PER_MODULE_MAX.into())?;
             for memory in section.clone() {
                 record_memory(info, &memory.map_err(invalid_module)?)?;
             }
         }
         Payload::TableSection(section) => {
-            check("tables", section.count().into(), TABLES_PER_MODULE_MAX.into())?;
+            check("number of tables", section.count().into(), TABLES_PER_MODULE_MAX.into())?;
             for table in section.clone() {
                 let table = table.map_err(invalid_module)?;
-                check("elements of a table", table.ty.initial, TABLE_ELEMENTS_MAX as u64)?;
+                check("number of table elements", table.ty.initial, TABLE_ELEMENTS_MAX as u64)?;
             }
         }
-        Payload::GlobalSection(section) => check("globals", section.count().into(), GLOBALS_MAX)?,
+        Payload::GlobalSection(section) => {
+            check("number of globals", section.count().into(), GLOBALS_MAX)?
+        }
         Payload::DataSection(section) => {
-            check("data segments", section.count().into(), SEGMENTS_MAX)?;
+            check("number of data segments", section.count().into(), SEGMENTS_MAX)?;
         }
         Payload::ElementSection(section) => {
-            check("element segments", section.count().into(), SEGMENTS_MAX)?;
+            check("number of element segments", section.count().into(), SEGMENTS_MAX)?;
         }
         Payload::ImportSection(section) => {
             for import in section.clone().into_imports() {
@@ -149,10 +153,8 @@ fn record_payload(info: &mut ModuleInfo, payload: &Payload<'_>) -> Result<()> {
                 info.has_start |= name == "_start";
                 if name.starts_with(RESERVED_PREFIX) {
                     let shown: String = name.chars().take(64).collect();
-                    let why = format!(
-                        "it exports `{shown}`: names that begin with `{RESERVED_PREFIX}` are the \
-                         hypervisor's"
-                    );
+                    let why =
+                        format!("export `{shown}` uses the reserved prefix `{RESERVED_PREFIX}`");
                     return Err(KernelError::InvalidModule(why));
                 }
             }
@@ -164,7 +166,7 @@ fn record_payload(info: &mut ModuleInfo, payload: &Payload<'_>) -> Result<()> {
 
 fn record_memory(info: &mut ModuleInfo, memory: &wasmparser::MemoryType) -> Result<()> {
     if memory.shared {
-        let why = "its memory is shared between threads; processes have one thread".to_owned();
+        let why = "shared memory is not supported; guests are single-threaded".to_owned();
         return Err(KernelError::InvalidModule(why));
     }
     info.memory_bytes_min = memory.initial.saturating_mul(PAGE_BYTES);
@@ -179,11 +181,11 @@ fn record_import(info: &mut ModuleInfo, import: &wasmparser::Import<'_>) -> Resu
         why,
     };
     if !matches!(import.ty, TypeRef::Func(_)) {
-        return Err(unknown("processes import functions only".to_owned()));
+        return Err(unknown("only functions can be imported".to_owned()));
     }
     if !host_calls::MODULES.contains(&import.module) {
         let known = host_calls::MODULES.join("`, `");
-        return Err(unknown(format!("processes may import from `{known}`")));
+        return Err(unknown(format!("supported import modules are `{known}`")));
     }
     info.imports.push(format!("{}.{}", import.module, import.name));
     Ok(())
@@ -196,7 +198,7 @@ fn check_entry(module: &Module) -> Result<()> {
     if function.is_some_and(|f| f.params().len() == 0 && f.results().len() == 0) {
         return Ok(());
     }
-    let why = "its `_start` is not a function without parameters and results".to_owned();
+    let why = "`_start` must be a function with no parameters or results".to_owned();
     Err(KernelError::InvalidModule(why))
 }
 
@@ -213,7 +215,7 @@ pub fn admit(
 ) -> Result<ModuleInfo> {
     let mut info = inspect(wasm)?;
     if !info.has_start {
-        let why = "it exports no `_start` function, so there is nothing to run".to_owned();
+        let why = "missing `_start` function export".to_owned();
         return Err(KernelError::InvalidModule(why));
     }
     let cache = cache_dir.map(open_cache).transpose()?;

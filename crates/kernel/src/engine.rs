@@ -69,7 +69,7 @@ pub fn engine(options: EngineOptions<'_>) -> Result<Engine> {
         .wasm_function_references(false)
         .wasm_exceptions(true)
         // Allow atomic operators on unshared memories, because real compilers emit them. Shared
-        // memories stay disabled (docs/decisions/0003-atomics-without-threads.md).
+        // memories stay disabled (docs/design/wasm-runtime.md).
         .wasm_threads(true)
         .shared_memory(false)
         .collector(Collector::DeferredReferenceCounting)

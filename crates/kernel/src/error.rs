@@ -20,7 +20,7 @@ pub enum KernelError {
         why: String,
     },
     /// The module exceeds an admission limit. Nothing changed; shrink it or raise the limit.
-    #[error("module is over a limit: {what} is {value}, the limit is {limit}")]
+    #[error("module exceeds a limit: {what} is {value}, the limit is {limit}")]
     OverLimit {
         /// Name of the limit.
         what: &'static str,

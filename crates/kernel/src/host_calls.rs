@@ -198,7 +198,7 @@ pub fn check_names(engine: &Engine, linker: &Linker<GuestState>, names: &[String
             continue;
         }
         let (module, name) = full.split_once('.').unwrap_or((MAXWELL, full));
-        let why = "this hypervisor does not define it".to_owned();
+        let why = "no such host function".to_owned();
         let (module, name) = (module.to_owned(), name.to_owned());
         return Err(KernelError::UnknownImport { module, name, why });
     }

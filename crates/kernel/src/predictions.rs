@@ -8,7 +8,7 @@
 //! Submitting a belief locks 16κ credits per symbol, where κ is the price per bit, so a loss can
 //! never cause debt. Scores are summed over aligned blocks of [`BLOCK_SYMBOLS`]. A negative sum is
 //! deducted from the stake immediately; the parent pays a positive sum from the sponsor's escrow.
-//! See `docs/decisions/0012-information.md`.
+//! See `docs/design/information.md`.
 //!
 //! Estimated cost per symbol with 256 outcomes: 100 ns to read and sum 1 KiB, 120 ns for two
 //! logarithms and 5 ns for the counts. That is 0.2 µs, against 10 µs for a model to predict.

@@ -2,7 +2,7 @@
 //!
 //! As with counted metering, a guest is a future that the scheduler polls. The signal handler
 //! injects a host call at the interrupted instruction, and that call yields like any blocking host
-//! call. `docs/decisions/0030-guests-at-native-speed.md` lists the assumptions this makes about
+//! call. `docs/design/wasm-runtime.md` lists the assumptions this makes about
 //! wasmtime and how to verify them.
 
 mod bulk_memory;

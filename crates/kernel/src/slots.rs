@@ -154,7 +154,11 @@ impl Slots {
     pub fn create(path: &Path, capacity: usize) -> Result<Self> {
         if capacity == 0 || capacity > SLOTS_MAX {
             let (value, limit) = (capacity as u64, SLOTS_MAX as u64);
-            return Err(KernelError::OverLimit { what: "processes of a node", value, limit });
+            return Err(KernelError::OverLimit {
+                what: "number of processes per node",
+                value,
+                limit,
+            });
         }
         let io = |what| move |source| KernelError::Io { what, path: path.to_owned(), source };
         let file = OpenOptions::new()
@@ -162,7 +166,7 @@ impl Slots {
             .write(true)
             .create_new(true)
             .open(path)
-            .map_err(io("cannot create the meters"))?;
+            .map_err(io("failed to create the meters file"))?;
         // Preallocate the file: touching a page that the file system cannot back would raise
         // SIGBUS.
         rustix::fs::fallocate(
@@ -171,7 +175,7 @@ impl Slots {
             0,
             bytes(capacity) as u64,
         )
-        .map_err(|errno| io("cannot reserve the meters")(errno.into()))?;
+        .map_err(|errno| io("failed to allocate the meters file")(errno.into()))?;
         let slots = Self::map(&file, capacity, path)?;
         slots.word(0).store(MAGIC, Ordering::Relaxed);
         slots.word(1).store(SLOTS_VERSION, Ordering::Relaxed);
@@ -190,11 +194,14 @@ impl Slots {
             .read(true)
             .write(true)
             .open(path)
-            .map_err(io("cannot open the meters"))?;
-        let length = file.metadata().map_err(io("cannot read the meters"))?.len();
+            .map_err(io("failed to open the meters file"))?;
+        let length = file.metadata().map_err(io("failed to read the meters file"))?.len();
         let words = usize::try_from(length).unwrap_or(0) / 8;
         if words < HEADER_WORDS + SLOT_WORDS {
-            return Err(KernelError::Protocol(format!("the meters `{}` are torn", path.display())));
+            return Err(KernelError::Protocol(format!(
+                "meters file `{}` is truncated",
+                path.display()
+            )));
         }
         let capacity = (words - HEADER_WORDS) / SLOT_WORDS;
         let slots = Self::map(&file, capacity, path)?;
@@ -203,7 +210,7 @@ impl Slots {
         if header != [MAGIC, SLOTS_VERSION, capacity as u64] {
             let shown = path.display();
             return Err(KernelError::Protocol(format!(
-                "the meters `{shown}` are of another version or torn"
+                "meters file `{shown}` is corrupt or has an unsupported version"
             )));
         }
         Ok(slots)
@@ -211,7 +218,7 @@ impl Slots {
 
     fn map(file: &File, capacity: usize, path: &Path) -> Result<Self> {
         let map = MmapOptions::new().len(bytes(capacity)).map_raw(file).map_err(|source| {
-            KernelError::Io { what: "cannot map the meters", path: path.to_owned(), source }
+            KernelError::Io { what: "failed to map the meters file", path: path.to_owned(), source }
         })?;
         Ok(Self { map, capacity, path: path.to_owned() })
     }

@@ -2,7 +2,7 @@
 //!
 //! `neg_ln` splits off the leading zeros, looks up one of 256 segments, and sums a four-term
 //! series of the rest. Every term is non-negative, so small results keep their relative
-//! accuracy: they are the draws that win. Error bounds: `docs/decisions/0010`.
+//! accuracy: they are the draws that win. Error bounds: `docs/design/economy.md`.
 
 /// Fractional bits of residuals and natural logarithms.
 pub(crate) const LN_BITS: u32 = 57;

@@ -5,17 +5,17 @@
 #[non_exhaustive]
 pub enum ProofError {
     /// The model breaks a rule of the proof-model format; the caller should fix the model.
-    #[error("model refused: {0}")]
+    #[error("invalid model: {0}")]
     InvalidModel(String),
     /// The input or output data does not match the registered model.
-    #[error("data refused: {0}")]
+    #[error("invalid data: {0}")]
     InvalidData(String),
     /// Verification failed: the proof is malformed, the statement is false, or the proof is for a
     /// different model, input, output or context. Treat the statement as unproved.
     #[error("proof rejected: {0}")]
     Rejected(&'static str),
     /// A hiding commitment has exhausted its opening budget and must be refreshed.
-    #[error("hiding budget spent: {0}")]
+    #[error("opening limit reached: {0}")]
     BudgetSpent(String),
 }
 

@@ -103,7 +103,7 @@ impl Trace {
 pub fn padded(tensor: &Tensor, batch: usize, values: &[i16]) -> Result<Vec<i16>> {
     if values.len() != tensor.len() * batch {
         return Err(ProofError::InvalidData(format!(
-            "{} values for a batch of {batch} tensors of shape {:?}",
+            "{} values do not match a batch of {batch} tensors of shape {:?}",
             values.len(),
             tensor.shape
         )));

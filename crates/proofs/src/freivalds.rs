@@ -35,7 +35,10 @@ impl Secret {
     pub fn new(weights: &[i16], bias: &[i64], seed: &[u8; 32]) -> Result<Self> {
         let n = bias.len();
         if n == 0 || weights.is_empty() || !weights.len().is_multiple_of(n) {
-            return Err(ProofError::model(format!("{} weights for {n} channels", weights.len())));
+            return Err(ProofError::model(format!(
+                "invalid weight count {} for {n} channels",
+                weights.len()
+            )));
         }
         let mut stream = blake3::Hasher::new_keyed(seed).finalize_xof();
         let r: Vec<F> = (0..n)

@@ -116,7 +116,7 @@ impl Header {
     /// # Errors
     /// [`ProofError::InvalidModel`] unless the bytes are the canonical encoding of a valid header.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self> {
-        let wrong = || ProofError::model("not a model header of version 1");
+        let wrong = || ProofError::model("expected a version 1 model header");
         let (magic, rest) = bytes.split_first_chunk::<4>().ok_or_else(wrong)?;
         let read = Profile::from_bytes(rest).filter(|_| magic == MAGIC);
         let (profile, rest) = read.ok_or_else(wrong)?;
@@ -185,7 +185,9 @@ impl Statement<'_> {
             (self.output.len(), architecture.output().len()),
         ];
         if lengths.iter().any(|(found, one)| *found != one * self.batch) {
-            return Err(ProofError::InvalidData("input or output of another size".into()));
+            return Err(ProofError::InvalidData(
+                "input or output size does not match the model".into(),
+            ));
         }
         Ok(())
     }
@@ -194,7 +196,9 @@ impl Statement<'_> {
     pub(crate) fn check_hidden(&self, architecture: &Architecture) -> Result<()> {
         check_hidden_batch(architecture, self.batch)?;
         if !self.input.is_empty() || self.output.len() != architecture.output().len() * self.batch {
-            return Err(ProofError::InvalidData("an input, or an output of another size".into()));
+            return Err(ProofError::InvalidData(
+                "expected no public input and an output of the model's size".into(),
+            ));
         }
         Ok(())
     }
@@ -228,7 +232,9 @@ pub(crate) fn check_hidden_batch(architecture: &Architecture, batch: usize) -> R
     if !(input.lo..=input.hi).contains(&0)
         || layout::all_segments(architecture, batch, true).len > limits::LEAVES
     {
-        return Err(ProofError::InvalidData(format!("a batch of {batch} hidden inputs")));
+        return Err(ProofError::InvalidData(format!(
+            "unsupported batch size {batch} for hidden inputs"
+        )));
     }
     Ok(())
 }
@@ -239,14 +245,18 @@ pub(crate) fn check_batch(architecture: &Architecture, batch: usize) -> Result<(
     let fits = (1..=limits::BATCH).contains(&batch)
         && architecture.tensors().iter().all(|t| layout::tensor_log_size(t, batch) <= largest)
         && layout::segments(architecture, batch).len <= limits::LEAVES;
-    if fits { Ok(()) } else { Err(ProofError::InvalidData(format!("a batch of {batch}"))) }
+    if fits {
+        Ok(())
+    } else {
+        Err(ProofError::InvalidData(format!("unsupported batch size {batch}")))
+    }
 }
 
 /// Checks that two hiding headers differ only in their roots, and returns their opening budget.
 pub(crate) fn check_link(old: &Header, new: &Header) -> Result<u32> {
     let same = old.profile == new.profile && old.architecture == new.architecture;
     old.profile.openings().filter(|_| same).ok_or_else(|| {
-        ProofError::model("a link is between two hiding registrations of one architecture")
+        ProofError::model("a link requires two hiding registrations of the same architecture")
     })
 }
 

@@ -8,7 +8,7 @@
 //! with `2^fold` positions per leaf. Each position is hashed separately so that unqueried positions
 //! stay hidden.
 //!
-//! See docs/design/proofs.md for the construction and docs/concepts/proofs.md for its soundness.
+//! See docs/design/proofs.md for the construction and its soundness.
 
 use crate::error::{ProofError, Result};
 use crate::extension::Extension;

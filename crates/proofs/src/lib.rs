@@ -1,6 +1,6 @@
 //! Proofs of inference: verify a registered quantised network's output without running it.
 //!
-//! See docs/concepts/proofs.md for the statement, assumptions and soundness error, and
+//! See docs/design/proofs.md for the statement, assumptions and soundness error, and
 //! docs/reference/proof-model.md for the integer semantics. The verifier does not depend on any
 //! prover code.
 

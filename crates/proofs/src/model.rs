@@ -201,13 +201,13 @@ impl Architecture {
         shape::check_tensor(&input)?;
         if ops.is_empty() || ops.len() > limits::OPS {
             return Err(ProofError::model(format!(
-                "1 to {} operations, not {}",
+                "expected 1 to {} operations, found {}",
                 limits::OPS,
                 ops.len()
             )));
         }
         if tables.is_empty() || tables.len() > limits::TABLES {
-            return Err(ProofError::model(format!("1 to {} tables", limits::TABLES)));
+            return Err(ProofError::model(format!("expected 1 to {} tables", limits::TABLES)));
         }
         for (id, table) in tables.iter().enumerate() {
             let span = i64::from(table.q_lo) + table.values.len() as i64;
@@ -241,12 +241,12 @@ impl Architecture {
     fn check_all_used(&self) -> Result<()> {
         for tensor in 0..self.ops.len() {
             if !self.ops.iter().any(|op| op.reads().any(|read| read == tensor)) {
-                return Err(ProofError::model(format!("tensor {tensor} is read by no operation")));
+                return Err(ProofError::model(format!("tensor {tensor} is unused")));
             }
         }
         for table in 0..self.tables.len() {
             if !self.ops.iter().any(|op| op.table == table) {
-                return Err(ProofError::model(format!("table {table} is used by no operation")));
+                return Err(ProofError::model(format!("table {table} is unused")));
             }
         }
         Ok(())

@@ -106,7 +106,7 @@ impl Prepared {
         if let Some(openings) = profile.openings()
             && !(1..=OPENINGS_MAX).contains(&openings)
         {
-            let text = format!("1 to {OPENINGS_MAX} openings, not {openings}");
+            let text = format!("expected 1 to {OPENINGS_MAX} openings, found {openings}");
             return Err(ProofError::InvalidModel(text));
         }
         check_bounds(&architecture, weights)?;
@@ -255,7 +255,7 @@ impl Prepared {
             model.packed.iter().map(|op| (op.weights.clone(), op.bias.clone())).collect()
         };
         if tamper.is_honest() && weights(self) != weights(newer) {
-            return Err(ProofError::model("two registrations of different weights"));
+            return Err(ProofError::model("the registrations have different weights"));
         }
         self.consume_opening(openings)?;
         newer.consume_opening(openings)?;

@@ -14,7 +14,7 @@ pub type Seed = [u8; 32];
 pub fn fresh_seed() -> crate::Result<Seed> {
     let mut seed = [0; 32];
     getrandom::fill(&mut seed).map_err(|error| {
-        crate::ProofError::InvalidData(format!("no randomness from the operating system: {error}"))
+        crate::ProofError::InvalidData(format!("failed to get random bytes from the OS: {error}"))
     })?;
     Ok(seed)
 }

@@ -71,7 +71,7 @@ fn verify_in<E: Extension>(
     match (header.profile.openings(), hidden_input) {
         (None, None) => verify_plain::<E>(header, statement, transcript, proof),
         (None, Some(_)) => {
-            Err(ProofError::InvalidData("a model that hides nothing hides no input".into()))
+            Err(ProofError::InvalidData("hidden inputs require a hiding model".into()))
         }
         (Some(openings), input) => {
             hiding::verify::<E>(header, statement, input, openings, transcript, proof)
@@ -164,7 +164,7 @@ impl<E: Extension, V: Value<E>> ReducedClaims<E, V> {
                 found.columns.push(Claim { block, point, value });
             } else if let Some(input) = input {
                 let claimed = V::public(public::evaluate(input, &point));
-                channel.require_zero(&(claimed - value), "the input is another one")?;
+                channel.require_zero(&(claimed - value), "input does not match the proof")?;
             } else {
                 let columns = layout::all_columns(&header.architecture, batch, true);
                 let block = layers::block(&columns, Column::Input)?;

@@ -43,7 +43,7 @@ pub(crate) fn proof_verify_hidden_input(
 ) -> PyResult<()> {
     call_without_gil(py, || {
         let header = Header::from_bytes(header)?;
-        let commitment: &Digest = fixed(commitment, "a commitment")?;
+        let commitment: &Digest = fixed(commitment, "commitment")?;
         let output = integers(output)?;
         let statement = Statement { batch, input: &[], output: &output, context };
         verifier::verify_hidden_input(&header, &statement, commitment, proof)
@@ -61,13 +61,13 @@ pub(crate) fn proof_commit_input<'py>(
 ) -> PyResult<Bound<'py, PyBytes>> {
     let commitment = call_without_gil(py, || {
         let header = Header::from_bytes(header)?;
-        let seed: &Seed = fixed(seed, "a seed")?;
+        let seed: &Seed = fixed(seed, "seed")?;
         commit_input(&header, &integers(input)?, batch, seed)
     })?;
     Ok(PyBytes::new(py, &commitment))
 }
 
 fn fixed<'a>(bytes: &'a [u8], what: &str) -> Result<&'a [u8; 32], ProofError> {
-    let wrong = |_| ProofError::InvalidData(format!("{what} of another length than 32 bytes"));
+    let wrong = |_| ProofError::InvalidData(format!("{what} must be 32 bytes long"));
     bytes.try_into().map_err(wrong)
 }

@@ -47,7 +47,7 @@ pub(crate) fn integers(bytes: &[u8]) -> Result<Vec<i16>, ProofError> {
     if rest.is_empty() {
         Ok(pairs.iter().map(|pair| i16::from_le_bytes(*pair)).collect())
     } else {
-        Err(ProofError::InvalidData("an odd number of bytes of int16".to_owned()))
+        Err(ProofError::InvalidData("int16 data must have an even number of bytes".to_owned()))
     }
 }
 
@@ -82,13 +82,14 @@ impl ProofModel {
     ) -> PyResult<Self> {
         let prepared = call_without_gil(py, || {
             let security = Security::of_bits(security).ok_or_else(|| {
-                ProofError::InvalidModel(format!("{security} bits of security are not offered"))
+                ProofError::InvalidModel(format!("unsupported security level: {security} bits"))
             })?;
             let (architecture, weights) = model::from_json(model_json, weights)?;
             let profile = Profile::new(security, seed.map(|_| openings));
-            let seed: &Seed = seed.unwrap_or(&[0; 32]).try_into().map_err(|_| {
-                ProofError::InvalidModel("a seed of another length than 32 bytes".to_owned())
-            })?;
+            let seed: &Seed = seed
+                .unwrap_or(&[0; 32])
+                .try_into()
+                .map_err(|_| ProofError::InvalidModel("seed must be 32 bytes long".to_owned()))?;
             let prepared = Prepared::registered(architecture, &weights, profile, seed)?;
             Ok(prepared.opened_before(opened))
         })?;

@@ -13,7 +13,7 @@ const PRODUCT_MAX: i128 = 1 << 62;
 /// [`ProofError::InvalidModel`] with the operation and channel.
 pub fn check_bounds(architecture: &Architecture, weights: &Weights) -> Result<()> {
     if weights.len() != architecture.ops.len() {
-        return Err(ProofError::model("weights of another number of operations"));
+        return Err(ProofError::model("weights do not match the number of operations"));
     }
     for (index, op_weights) in weights.iter().enumerate() {
         if architecture.weight_counts(index) != (op_weights.weights.len(), op_weights.bias.len()) {
@@ -87,7 +87,7 @@ fn check_channel(
     let last = first + table.values.len() as i128 - 1;
     if low < first || high > last {
         return Err(ProofError::model(format!(
-            "operation {index}, channel {channel}: q may be {low} to {high}, its table covers {first} to {last}"
+            "operation {index}, channel {channel}: q may be {low} to {high}, but the table covers {first} to {last}"
         )));
     }
     Ok(())

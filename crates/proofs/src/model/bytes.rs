@@ -48,7 +48,7 @@ impl Architecture {
     pub fn from_bytes(bytes: &[u8]) -> Result<Self> {
         let mut reader = Reader(bytes);
         if reader.take::<4>()? != *MAGIC {
-            return Err(ProofError::model("not a proof model of version 1"));
+            return Err(ProofError::model("expected a version 1 proof model"));
         }
         let rank = reader.take::<1>()?[0];
         let shape = (0..rank).map(|_| reader.number()).collect::<Result<Vec<_>>>()?;
@@ -58,7 +58,7 @@ impl Architecture {
         let count = reader.count(limits::OPS)?;
         let ops = (0..count).map(|_| read_op(&mut reader)).collect::<Result<Vec<_>>>()?;
         if !reader.0.is_empty() {
-            return Err(ProofError::model("bytes after the end of the model"));
+            return Err(ProofError::model("trailing bytes after the model"));
         }
         Self::new(Tensor { shape, lo, hi }, tables, ops)
     }
@@ -112,7 +112,11 @@ impl Reader<'_> {
 
     fn count(&mut self, max: usize) -> Result<usize> {
         let count = self.number()?;
-        if count > max { Err(ProofError::model("a count over its limit")) } else { Ok(count) }
+        if count > max {
+            Err(ProofError::model("element count exceeds the limit"))
+        } else {
+            Ok(count)
+        }
     }
 
     fn window(&mut self) -> Result<Window> {
@@ -126,7 +130,7 @@ impl Reader<'_> {
 }
 
 fn truncated_error() -> ProofError {
-    ProofError::model("the encoding ends early")
+    ProofError::model("unexpected end of model data")
 }
 
 fn read_table(reader: &mut Reader<'_>) -> Result<Table> {
@@ -149,7 +153,7 @@ fn read_op(reader: &mut Reader<'_>) -> Result<Op> {
         },
         4 => OpKind::AvgPool { window: reader.window()? },
         5 => OpKind::Table,
-        _ => return Err(ProofError::model("an unknown operation")),
+        _ => return Err(ProofError::model("unknown operation")),
     };
     let count = reader.number()?;
     if count > reader.0.len() / 4 {

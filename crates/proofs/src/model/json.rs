@@ -127,7 +127,10 @@ pub fn from_json(text: &str, weight_bytes: &[u8]) -> Result<(Architecture, Weigh
     let model: Model =
         serde_json::from_str(text).map_err(|error| ProofError::model(error.to_string()))?;
     if model.format != "maxwell-model/1" {
-        return Err(ProofError::model(format!("format {:?}, not maxwell-model/1", model.format)));
+        return Err(ProofError::model(format!(
+            "unsupported format {:?}: expected maxwell-model/1",
+            model.format
+        )));
     }
     let tables =
         model.tables.into_iter().map(|t| Table { q_lo: t.q_lo, values: t.values }).collect();
@@ -146,7 +149,7 @@ pub fn from_json(text: &str, weight_bytes: &[u8]) -> Result<(Architecture, Weigh
         let end = next + architecture.weight_counts(index).0;
         let op_weights = values.get(next..end).filter(|_| offset == next).ok_or_else(|| {
             ProofError::model(format!(
-                "operation {index}: its weights are not at {offset}, or too few"
+                "operation {index}: weights are truncated or not at offset {offset}"
             ))
         })?;
         weights.push(OpWeights {

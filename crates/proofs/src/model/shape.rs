@@ -7,7 +7,7 @@ pub(super) fn check_tensor(tensor: &Tensor) -> Result<()> {
     let rank = tensor.shape.len();
     let dimensions = tensor.shape.iter().all(|d| (1..=limits::DIMENSION).contains(d));
     if rank == 0 || rank > limits::RANK || !dimensions {
-        return Err(ProofError::model(format!("a tensor of shape {:?}", tensor.shape)));
+        return Err(ProofError::model(format!("unsupported tensor shape {:?}", tensor.shape)));
     }
     let cells =
         tensor.shape.iter().map(|d| d.next_power_of_two()).try_fold(1_usize, usize::checked_mul);
@@ -19,7 +19,7 @@ pub(super) fn check_tensor(tensor: &Tensor) -> Result<()> {
         )));
     }
     if tensor.lo > tensor.hi {
-        return Err(ProofError::model(format!("an empty range [{}, {}]", tensor.lo, tensor.hi)));
+        return Err(ProofError::model(format!("range [{}, {}] is empty", tensor.lo, tensor.hi)));
     }
     Ok(())
 }
@@ -43,15 +43,15 @@ fn output_length(
 fn output_size(shape: &[usize], window: &Window) -> Result<[usize; 2]> {
     let [top, left, bottom, right] = window.pads;
     let &[_, height, width] = shape else {
-        return Err(ProofError::model(format!("a window over a tensor of shape {shape:?}")));
+        return Err(ProofError::model(format!("cannot apply a window to shape {shape:?}")));
     };
     let rows = output_length(height, window.kernel[0], window.strides[0], top, bottom);
     let columns = output_length(width, window.kernel[1], window.strides[1], left, right);
     match (rows, columns) {
         (Some(rows), Some(columns)) => Ok([rows, columns]),
-        _ => {
-            Err(ProofError::model(format!("{window:?} does not fit shape {shape:?} or its limits")))
-        }
+        _ => Err(ProofError::model(format!(
+            "{window:?} exceeds shape {shape:?} or the window limits"
+        ))),
     }
 }
 
@@ -65,28 +65,30 @@ pub(super) fn output(architecture: &Architecture, op: &Op) -> Result<Tensor> {
     let table: &Table = architecture
         .tables
         .get(op.table)
-        .ok_or_else(|| invalid(format!("no table {}", op.table)))?;
+        .ok_or_else(|| invalid(format!("table {} not found", op.table)))?;
     if !op.shift.is_multiple_of(8) || !(8..=40).contains(&op.shift) {
-        return Err(invalid(format!("shift {}: one of 8, 16, 24, 32, 40", op.shift)));
+        return Err(invalid(format!("invalid shift {}: expected 8, 16, 24, 32 or 40", op.shift)));
     }
     let input = &architecture.tensors[op.input].shape;
     let (shape, channels) = match &op.kind {
         OpKind::Dense { row_axes, n } => {
             if *row_axes >= input.len() || !(1..=limits::DIMENSION).contains(n) {
-                return Err(invalid(format!("row_axes {row_axes} and n {n} of shape {input:?}")));
+                return Err(invalid(format!(
+                    "invalid row_axes {row_axes} or n {n} for shape {input:?}"
+                )));
             }
             ([&input[..*row_axes], &[*n]].concat(), *n)
         }
         OpKind::Conv2d { o, window } => {
             let [rows, columns] = output_size(input, window)?;
             if !(1..=limits::DIMENSION).contains(o) {
-                return Err(invalid(format!("{o} filters")));
+                return Err(invalid(format!("unsupported filter count {o}")));
             }
             (vec![*o, rows, columns], *o)
         }
         OpKind::Add { other, scales } => {
             if &architecture.tensors[*other].shape != input || scales.contains(&0) {
-                return Err(invalid("adds tensors of two shapes, or with a scale of 0".into()));
+                return Err(invalid("add requires equal shapes and non-zero scales".into()));
             }
             (input.clone(), 1)
         }
@@ -98,7 +100,9 @@ pub(super) fn output(architecture: &Architecture, op: &Op) -> Result<Tensor> {
     };
     let count = op.multipliers.len();
     if (count != 1 && count != channels) || op.multipliers.contains(&0) {
-        return Err(invalid(format!("{count} multipliers for {channels} channels, or one of 0")));
+        return Err(invalid(format!(
+            "expected 1 or {channels} multipliers, all non-zero; found {count}"
+        )));
     }
     let lo = table.values.iter().copied().min().unwrap_or(0);
     let hi = table.values.iter().copied().max().unwrap_or(0);

@@ -244,7 +244,7 @@ fn opening_budget(header: &Header) -> Result<u32> {
     header
         .profile
         .openings()
-        .ok_or_else(|| ProofError::InvalidData("a model that hides nothing hides no input".into()))
+        .ok_or_else(|| ProofError::InvalidData("hidden inputs require a hiding model".into()))
 }
 
 /// Recomputes a hidden input's commitment from the proof's seed. The input's owner can use this to

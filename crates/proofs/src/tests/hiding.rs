@@ -134,13 +134,13 @@ fn verify_tampered<E: Extension>(
     verify(prepared.header(), &statement, &proof.bytes)
 }
 
-const EQUATION_FAILURE: Result<()> = Err(ProofError::Rejected("an equation behind pads is false"));
+const EQUATION_FAILURE: Result<()> = Err(ProofError::Rejected("masked equation check failed"));
 /// The error for a witness column that contradicts the row combination or linear test.
 const WITNESS_MISMATCH: Result<()> =
-    Err(ProofError::Rejected("a column does not fit what was sent of it"));
+    Err(ProofError::Rejected("column does not match the claimed values"));
 /// The error for a masked weight column that contradicts the row combination.
 const EXTERNAL_MISMATCH: Result<()> =
-    Err(ProofError::Rejected("a column does not fit the combination"));
+    Err(ProofError::Rejected("column does not match the linear combination"));
 
 /// Control: inactive hooks do not invalidate a proof.
 fn inactive_hooks_produce_valid_proof<E: Extension>() {

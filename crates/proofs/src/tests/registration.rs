@@ -11,7 +11,7 @@ use crate::transcript::Transcript;
 use crate::verifier::verify;
 use crate::{Header, Profile, Statement};
 
-/// §4.11 and "registration" in docs/concepts/proofs.md: only the registrar checks weight padding.
+/// Only the registrar checks weight padding (see docs/design/proofs.md).
 /// Non-zero padding yields valid proofs for a model that differs from its files, which a verifier
 /// cannot detect from the root. Registering the files again exposes it, because the digest differs.
 #[test]

@@ -272,7 +272,7 @@ fn leak(text: &str) -> &'static str {
 /// §4.14: errors that cancel in an addition (3·5 − 5·3 = 0) or in a product are caught when the
 /// individual claims are checked.
 fn cancelling_claims_are_rejected<E: Extension>() {
-    let reason = "the columns do not add up";
+    let reason = "column sum mismatch";
     let cancel = |elements: &mut Vec<E>| {
         elements[0] += E::from_i64(5);
         elements[1] += E::from_i64(3);
@@ -289,7 +289,7 @@ fn cancelling_claims_are_rejected<E: Extension>() {
         elements[1] *= E::from_i64(2).inverse().unwrap();
     };
     // The left factor of the only layer is the public input.
-    let reason = "the input is another one";
+    let reason = "input does not match the proof";
     assert_message_rejected::<E>("factors", product, models::dense(4, 4, false), reason);
 }
 
@@ -348,7 +348,7 @@ fn rows_far_from_the_code_are_rejected<E: Extension>() {
         let mut tamper =
             MaliciousProver::<E> { words: Some(Box::new(corrupt)), ..MaliciousProver::default() };
         let result = verify_tampered(&prepared, &input, 1, &mut tamper);
-        let reason = "a column does not fit the combination";
+        let reason = "column does not match the linear combination";
         assert_eq!(result, Err(ProofError::Rejected(reason)), "row {row}");
     }
 }

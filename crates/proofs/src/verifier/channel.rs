@@ -50,7 +50,7 @@ pub(crate) trait Channel<E: Extension> {
     /// The next message of a known number of elements.
     fn receive_array<const N: usize>(&mut self, label: &'static str) -> Result<[Self::Value; N]> {
         let values = self.receive(label, N)?;
-        values.try_into().map_err(|_| ProofError::Rejected("a message of another length"))
+        values.try_into().map_err(|_| ProofError::Rejected("unexpected message length"))
     }
 
     /// Several challenges.
@@ -81,7 +81,7 @@ impl<'a> Reader<'a> {
         let (head, tail) = self
             .proof
             .split_at_checked(count)
-            .ok_or(ProofError::Rejected("the proof ends early"))?;
+            .ok_or(ProofError::Rejected("unexpected end of proof"))?;
         self.proof = tail;
         Ok(head)
     }
@@ -97,7 +97,7 @@ impl<'a> Reader<'a> {
     pub(crate) fn receive_digest(&mut self, label: &'static str) -> Result<crate::merkle::Digest> {
         let bytes = self.take(32)?;
         self.transcript.absorb(label, bytes);
-        bytes.try_into().map_err(|_| ProofError::Rejected("the proof ends early"))
+        bytes.try_into().map_err(|_| ProofError::Rejected("unexpected end of proof"))
     }
 
     /// Reads and absorbs `count` canonical field elements.
@@ -109,7 +109,7 @@ impl<'a> Reader<'a> {
         let bytes = self.take(E::BYTES * count)?;
         self.transcript.absorb(label, bytes);
         let read: Option<Vec<E>> = bytes.chunks_exact(E::BYTES).map(E::read).collect();
-        read.ok_or(ProofError::Rejected("an element that is not canonical"))
+        read.ok_or(ProofError::Rejected("non-canonical field element"))
     }
 
     /// Rejects trailing bytes.
@@ -117,7 +117,7 @@ impl<'a> Reader<'a> {
         if self.proof.is_empty() {
             Ok(())
         } else {
-            Err(ProofError::Rejected("bytes after the end"))
+            Err(ProofError::Rejected("trailing bytes after the proof"))
         }
     }
 }

@@ -37,13 +37,13 @@ pub(crate) fn verify<E: Extension, C: Channel<E>>(
         if level == 0 {
             // The sum is zero, and no denominator vanished: the root's denominator has an inverse.
             let [root, inverse] = channel.receive_array("look-up root")?;
-            channel.require_zero(&(denominator.clone() - root.clone()), "a false look-up root")?;
+            channel.require_zero(&(denominator.clone() - root.clone()), "invalid look-up root")?;
             let one = channel.product(&root, &inverse)?;
             channel
                 .require_zero(&(one - C::Value::public(E::ONE)), "a look-up denominator is zero")?;
         }
         let expected = numerator + denominator.times(lambda);
-        channel.require_zero(&(expected - claim), "the look-up tree does not add up")?;
+        channel.require_zero(&(expected - claim), "look-up tree sum mismatch")?;
         let low = channel.challenge();
         leaves.p = pl.clone() + (pr - pl).times(low);
         leaves.q = ql.clone() + (qr - ql).times(low);

@@ -201,7 +201,7 @@ pub(super) fn verify_link<E: Extension>(
     else {
         // A model without weights has only one possible commitment.
         let same = proof.is_empty() && old.weight_root == new.weight_root;
-        return if same { Ok(()) } else { Err(ProofError::Rejected("another empty model")) };
+        return if same { Ok(()) } else { Err(ProofError::Rejected("empty model mismatch")) };
     };
     let deferred = link_checks::<E>(old, &plan, transcript, proof)?;
     deferred.finish(&plan, &[old.weight_root, new.weight_root])
@@ -213,7 +213,7 @@ impl<E: Extension> DeferredChecks<'_, E> {
         let Self { mut reader, root, functional, target, columns, external } = self;
         let test: Vec<E> = reader.elements("linear test", plan.test_length())?;
         if test.get(plan.pad_columns() - 1) != Some(&target) {
-            return Err(ProofError::Rejected("an equation behind pads is false"));
+            return Err(ProofError::Rejected("masked equation check failed"));
         }
         let batching_challenge = reader.transcript.challenge();
         let positions = reader.transcript.positions(plan.queries, plan.log_query_domain());
@@ -239,7 +239,7 @@ fn constrain_pad_products<E: Extension>(
     channel: &mut MaskedReader<'_, E>,
     layout: &PadLayout,
 ) -> Result<()> {
-    let subgroup_error = || ProofError::Rejected("a challenge in a small subgroup");
+    let subgroup_error = || ProofError::Rejected("challenge lies in a small subgroup");
     let at = channel.challenge();
     let factors = channel.receive_clear("factors of products", 2)?;
     let weights = lagrange(layout.log_half(), at).ok_or_else(subgroup_error)?;

@@ -1,5 +1,5 @@
 //! Verifies the reduction from a claim on an operation's output to claims on its weights and
-//! inputs. See `prover/layers.rs` and docs/concepts/proofs.md.
+//! inputs. See `prover/layers.rs` and docs/design/proofs.md.
 
 use super::channel::{Channel, Value};
 use super::sumcheck;
@@ -92,7 +92,7 @@ pub(crate) fn verify<E: Extension, C: Channel<E>>(
             let [a, b] = channel.receive_array("addends")?;
             let scale = |value: &C::Value, scale: i32| value.times(E::from_i64(i64::from(scale)));
             let sum = scale(&a, scales[0]) + scale(&b, scales[1]);
-            channel.require_zero(&(sum - claim), "a sum of two tensors is wrong")?;
+            channel.require_zero(&(sum - claim), "tensor addition check failed")?;
             claims.tensors.push((op.input, point.clone(), a));
             claims.tensors.push((*other, point, b));
             Ok(())
@@ -129,7 +129,7 @@ fn bind_channel<E: Extension, C: Channel<E>>(
     let (eq_old, eq_new) = (mle::eq_table(own), mle::eq_table(&bound));
     let terms = eq_old.iter().zip(&eq_new).zip(&op.multipliers);
     let weight: E = terms.map(|((a, b), m)| (*a * *b).scale(F::from_u64(u64::from(*m)))).sum();
-    channel.require_zero(&(claim.times(weight) - last), "a requantisation is wrong")?;
+    channel.require_zero(&(claim.times(weight) - last), "requantisation check failed")?;
     own.copy_from_slice(&bound);
     Ok(claim)
 }
@@ -167,7 +167,7 @@ fn reduce_inner_product<E: Extension, C: Channel<E>>(
     let (last, k) = sumcheck::products(channel, "inner round", claim, k_bits)?;
     let [left, weight]: [C::Value; 2] = channel.receive_array("factors")?;
     let product = channel.product(&left, &weight)?;
-    channel.require_zero(&(product - last), "a matrix product is wrong")?;
+    channel.require_zero(&(product - last), "matrix product check failed")?;
     let block = weight_block(architecture, WeightBlock::Weights(index))?;
     claims.weights.push(Claim { block, point: [&k, channels].concat(), value: weight });
     Ok((k, left))
@@ -237,7 +237,7 @@ fn reduce_window<E: Extension, C: Channel<E>>(
     let pixel = channel.receive_one("pixel")?;
     let weight = mle::evaluate(horizontal, &pixel_point[..w_bits])
         * mle::evaluate(vertical, &pixel_point[w_bits..]);
-    channel.require_zero(&(pixel.times(weight) - last), "a window over an image is wrong")?;
+    channel.require_zero(&(pixel.times(weight) - last), "convolution or pooling check failed")?;
     let point = [&pixel_point, outer].concat();
     if point.len() != bits.iter().sum::<usize>() {
         return Err(ProofError::Rejected("BUG: a point of another length"));

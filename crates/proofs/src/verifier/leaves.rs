@@ -71,8 +71,8 @@ pub(crate) fn check<E: Extension, C: Channel<E>>(
     }
     // Leaves beyond the last are 0/1.
     denominator = denominator + public(E::ONE - covered);
-    channel.require_zero(&(numerator - leaves.p.clone()), "the look-up numerators are others")?;
-    channel.require_zero(&(denominator - leaves.q.clone()), "the look-up denominators are others")
+    channel.require_zero(&(numerator - leaves.p.clone()), "look-up numerator mismatch")?;
+    channel.require_zero(&(denominator - leaves.q.clone()), "look-up denominator mismatch")
 }
 
 /// Evaluates the multilinear extension of the sequence 0, 1, 2, …

@@ -106,7 +106,7 @@ pub(crate) fn reduce_to_combination<E: Extension, C: Channel<E>>(
     };
     let terms = groups.iter().map(weighted).zip(&values).map(|(weight, value)| value.times(weight));
     let found = terms.fold(zero(), |sum, term| sum + term);
-    channel.require_zero(&(found - last), "the columns do not add up")?;
+    channel.require_zero(&(found - last), "column sum mismatch")?;
 
     let random = mle::eq_table(&channel.challenges(log2_ceil(matrix.total_rows())));
     let proximity = channel.receive_one("proximity value")?;
@@ -123,7 +123,7 @@ pub(crate) fn reduce_to_combination<E: Extension, C: Channel<E>>(
     let expected = terms.fold(mask, |sum, (value, weight)| sum + value.times(*weight));
     let found = inner_product(&combination, &mle::eq_table(&point));
     channel
-        .require_zero(&(C::Value::public(found) - expected), "the combination has another value")?;
+        .require_zero(&(C::Value::public(found) - expected), "linear combination value mismatch")?;
     let factors =
         claims::all_factors(matrix, all, &groups, &claim_weights, &group_coefficients, &random);
     Ok(RowCombination { factors, combination })
@@ -152,7 +152,7 @@ pub(crate) fn column(bytes: &[u8]) -> Result<Vec<F>> {
     let (chunks, _) = bytes.as_chunks::<8>();
     let values = chunks.iter().map(|chunk| F::from_canonical(u64::from_le_bytes(*chunk)));
     let column: Option<Vec<F>> = values.collect();
-    column.ok_or(ProofError::Rejected("a column that is not canonical"))
+    column.ok_or(ProofError::Rejected("non-canonical column encoding"))
 }
 
 /// Decodes a column and returns its inner product with the row coefficients.
@@ -175,7 +175,7 @@ fn check_columns<E: Extension>(
         let bytes = channel.take(width)?;
         leaves.extend_from_slice(bytes);
         if combine(bytes, &factors)? != word {
-            return Err(ProofError::Rejected("a column does not fit the combination"));
+            return Err(ProofError::Rejected("column does not match the linear combination"));
         }
     }
     let leaves = merkle::leaves(&leaves, positions.len());

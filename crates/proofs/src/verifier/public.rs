@@ -41,6 +41,6 @@ pub(crate) fn bind_output<E: Extension, C: Channel<E>>(
         weight *= a.iter().zip(&b).take(dimension).map(|(a, b)| *a * *b).sum::<E>();
         from += bits;
     }
-    channel.require_zero(&(value.times(weight) - last), "the output is another one")?;
+    channel.require_zero(&(value.times(weight) - last), "output does not match the proof")?;
     Ok((architecture.ops().len(), point, value))
 }

@@ -54,12 +54,12 @@ pub(super) fn check_external<E: Extension>(
         for ((mask, (matrix, opened)), residuals) in each.zip(&residuals) {
             let factors = opened.factors.get(matrix.rows..).unwrap_or_default();
             if residuals.get(index) != Some(&dot(factors, mask)) {
-                return Err(ProofError::Rejected("a column does not fit the combination"));
+                return Err(ProofError::Rejected("column does not match the linear combination"));
             }
         }
         for _ in 0..depth {
             let sibling = reader.take_digest();
-            siblings.push(sibling.ok_or(ProofError::Rejected("the proof ends early"))?);
+            siblings.push(sibling.ok_or(ProofError::Rejected("unexpected end of proof"))?);
         }
     }
     let leaves = leaves.hash(merkle::mask_leaves);
@@ -166,7 +166,7 @@ pub(super) fn check_columns<E: Extension>(
         let combined = factors.dot(&column);
         if combined + batching_challenge * linear_test.at(domain.point(*position), &column) != word
         {
-            return Err(ProofError::Rejected("a column does not fit what was sent of it"));
+            return Err(ProofError::Rejected("column does not match the claimed values"));
         }
         let mut nodes =
             positions.iter().zip(mask_roots).filter(|(q, _)| **q >> plan.fold() == *position);

@@ -37,7 +37,7 @@ pub(crate) fn weighted<E: Extension, C: Channel<E>>(
     mut claim: C::Value,
     outer: &[E],
 ) -> Result<(C::Value, Vec<E>)> {
-    let inverse = batch_inverse(outer).ok_or(ProofError::Rejected("a challenge of zero"))?;
+    let inverse = batch_inverse(outer).ok_or(ProofError::Rejected("challenge is zero"))?;
     let mut point = Vec::with_capacity(outer.len());
     for (r, inverse) in outer.iter().zip(inverse) {
         let [at_0, leading] = channel.receive_array(label)?;
