@@ -1,4 +1,4 @@
-"""A delivery planner that pays for its own thinking: the CPython guest of the example fleet.
+"""A delivery route planner, run as the CPython guest of the example fleet.
 
 Plans one round trip over STOPS stops by simulated annealing with 2-opt moves. Each
 time the best plan is at least half a per cent shorter than the last one announced, it prints
@@ -8,7 +8,7 @@ runs unchanged under `python3 agent.py` and as a WebAssembly guest.
 Usage: python3 agent.py [STOPS [SEED [MOVES]]]  with at least 16 stops
 """
 
-# ruff: noqa: S311, T201  Annealing needs no secret randomness, and a program prints.
+# ruff: noqa: S311, T201  Annealing needs no secure randomness, and results go to stdout.
 from __future__ import annotations
 
 import math
@@ -16,16 +16,16 @@ import random
 import sys
 
 ANNOUNCE_RATIO = 0.995
-"""A plan is announced when it is at most this part of the last one announced."""
+"""A route is printed when its length is at most this fraction of the last one printed."""
 
 CITY_METRES = 10_000
-"""The stops lie in a square city of this side."""
+"""Side length of the square that contains the stops."""
 
 NEIGHBOURS = 12
 """Moves join a stop to one of this many nearest stops."""
 
 COLD_RATIO = 0.02
-"""The final temperature as a part of the first."""
+"""Ratio of the final temperature to the initial temperature."""
 
 
 def plan(stops: int, seed: int, moves: int) -> int:
@@ -83,7 +83,7 @@ def nearest_neighbour(distance: list[list[float]]) -> list[int]:
 
 
 def main() -> None:
-    """Reads the arguments and plans."""
+    """Parses the arguments and runs the planner."""
     defaults = [400, 7, 300_000]
     given = [int(text) for text in sys.argv[1:4]]
     stops, seed, moves = given + defaults[len(given) :]

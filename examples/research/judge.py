@@ -1,4 +1,4 @@
-"""The sponsor's judge of `research.toml`: an answer must do what the hidden program does.
+"""Result verifier for `research.toml`: an answer must match the hidden program's outputs.
 
 Programs are postfix, in 32-bit unsigned integers: `x1+x*` is (x + 1) * x.
 """
@@ -12,7 +12,7 @@ OPERATORS = {"+": add, "-": sub, "*": mul, "&": and_, "|": or_, "^": xor}
 
 
 def run(program: str, x: int) -> int:
-    """Runs a program; whatever is none raises."""
+    """Evaluates a postfix program. Raises an exception if it is invalid."""
     stack: list[int] = []
     for word in program:
         if word in OPERATORS:
@@ -26,13 +26,13 @@ def run(program: str, x: int) -> int:
 
 @cache
 def wanted() -> dict[str, tuple[int, ...]]:
-    """What each open task wants."""
+    """Returns the expected results for each open task."""
     lines = Path(__file__).with_name("hidden.txt").read_text().splitlines()
     return {name: tuple(run(text, x) for x in XS) for name, text in map(str.split, lines)}
 
 
 def passes(line: str) -> bool:
-    """Says whether `TASK PROGRAM` passes the hidden tests."""
+    """Returns whether `TASK PROGRAM` passes the hidden tests."""
     task, program = line.split()
     values = wanted().get(task)
     return values is not None and all(run(program, x) == y for x, y in zip(XS, values, strict=True))
