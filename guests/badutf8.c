@@ -1,5 +1,6 @@
-/* badutf8: prints what is not UTF-8: lone continuation bytes, an overlong form, a surrogate, a
- * truncated sequence, NUL, terminal escapes and every byte value; then an ordinary last line. */
+/* badutf8: prints invalid UTF-8 and control bytes: lone continuation bytes, an overlong
+ * encoding, a surrogate, a truncated sequence, NUL, terminal escapes and every byte value. The
+ * last line is valid text. */
 #include <stdio.h>
 
 int main(void) {

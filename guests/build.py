@@ -45,7 +45,7 @@ OPTIMISED_FOR_SPEED = (
 """Guests compiled with -O3 instead of -O2."""
 
 EXPORTS_ALLOCATOR = ("churn", "tidy", "churner", "hoarder", "leaker")
-"""Guests that export their allocator so that freed bytes can be metered (docs/concepts/economy.md).
+"""Guests that export their allocator so that freed bytes can be metered (docs/design/economy.md).
 Other guests are fully stripped, like most modules.
 """
 
@@ -197,13 +197,15 @@ def build_all(chosen: list[Guest], *, force: bool = False) -> int:
 
 def main(arguments: list[str] | None = None) -> int:
     """Parses the command line and builds; returns the exit code."""
-    parser = argparse.ArgumentParser(description="Builds Maxwell's own guests.")
-    parser.add_argument("--out", type=Path, default=SAMPLES_OUT, help="folder of the samples")
-    parser.add_argument("--other-out", type=Path, default=OTHERS_OUT, help="folder of the others")
-    parser.add_argument("--samples-only", action="store_true", help="build only the samples")
-    parser.add_argument("--force", action="store_true", help="rebuild fresh guests too")
+    parser = argparse.ArgumentParser(description="Build the sample and test guests.")
+    parser.add_argument("--out", type=Path, default=SAMPLES_OUT, help="sample output directory")
     parser.add_argument(
-        "--check", action="store_true", help="build nothing; exit 1 if any is stale"
+        "--other-out", type=Path, default=OTHERS_OUT, help="test guest output directory"
+    )
+    parser.add_argument("--samples-only", action="store_true", help="build only the samples")
+    parser.add_argument("--force", action="store_true", help="rebuild up-to-date guests too")
+    parser.add_argument(
+        "--check", action="store_true", help="exit 1 if any guest is stale, without building"
     )
     parser.add_argument("names", nargs="*", metavar="NAME", help="guests to build (default: all)")
     options = parser.parse_args(arguments)

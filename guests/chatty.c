@@ -1,7 +1,7 @@
-/* chatty: prints without end, to test that output is bounded, charged and lost visibly. Writes
- * BYTES bytes as lines of 64.
+/* chatty: writes BYTES bytes in 64-byte lines. Tests that output is limited and billed, and that
+ * dropped output is reported.
  *
- * Usage: chatty [BYTES [CHUNK]]   (default 1000000000 65536; CHUNK bytes a write) */
+ * Usage: chatty [BYTES [CHUNK]]   (default 1000000000 65536; CHUNK is bytes per write) */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -22,7 +22,7 @@ int main(int argc, char **argv) {
     while (left > 0) {
         size_t want = left < chunk ? (size_t)left : chunk;
         ssize_t written = write(STDOUT_FILENO, text, want);
-        if (written <= 0) return 1; /* The host refused: it may, after its bound. */
+        if (written <= 0) return 1; /* Writes may fail once the output limit is reached. */
         left -= (unsigned long long)written;
     }
     return 0;

@@ -1,5 +1,5 @@
-/* churn: metering kernel for the allocator. Keeps 1,024 blocks of 16 bytes to 16 KiB alive and
- * replaces a random one at each step; prints a checksum.
+/* churn: allocator metering benchmark. Keeps 1,024 blocks of 16 bytes to 16 KiB allocated,
+ * replaces a random block at each step and prints a checksum.
  *
  * Usage: churn [STEPS]   (default 1000000) */
 #include <stdint.h>

@@ -1,5 +1,5 @@
-/* churner: puts batches of records into buckets, in buffers that it takes and frees each time. The
- * same work as tidy, for the same answer; what it frees is counted by its allocator and taxed.
+/* churner: sorts batches of records into buckets, allocating and freeing buffers for every
+ * batch. Computes the same result as tidy, but pays erasure tax on each freed buffer.
  *
  * Usage: churner [ROUNDS [RECORDS]]   (default 200 rounds of 4096 records) */
 #include "batches.h"

@@ -1,5 +1,6 @@
-/* clockreader: reads the monotonic clock in a loop, for the price of a host call and for checking
- * that the clock never goes back. Prints reads, distinct values and resolution.
+/* clockreader: reads the monotonic clock in a loop to measure host call overhead and check
+ * monotonicity. Prints the number of reads, distinct values and backward steps, and the
+ * resolution.
  *
  * Usage: clockreader [READS]   (default 100000) */
 #include <stdint.h>

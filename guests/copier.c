@@ -1,5 +1,5 @@
-/* copier: a control for questions. Publishes the public belief as its own, which costs joules and
- * tells nobody anything: it wins and loses exactly 0 bits.
+/* copier: control case for prediction rewards. Submits the baseline prediction, so it uses
+ * energy but scores exactly 0 bits.
  *
  * Usage: copier [QUESTION]. Exit codes: 0 done, 1 the question cannot be read. */
 #include <stdio.h>

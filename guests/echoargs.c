@@ -1,5 +1,5 @@
-/* echoargs: prints its arguments one a line, each in brackets, and exits with their number
- * (argv[0] not counted): checks argument passing and exit codes. */
+/* echoargs: tests argument passing and exit codes. Prints each argument in brackets on its own
+ * line. The exit code is the number of arguments, excluding argv[0]. */
 #include <stdio.h>
 
 int main(int argc, char **argv) {

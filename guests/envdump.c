@@ -1,5 +1,5 @@
-/* envdump: prints its environment one variable a line, in the order given, then copies standard
- * input to standard output: checks that nothing of the host leaks in. */
+/* envdump: prints the environment variables in order, one per line, then copies stdin to stdout.
+ * Tests that the host's environment does not leak into the guest. */
 #include <stdio.h>
 
 extern char **environ;

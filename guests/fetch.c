@@ -1,7 +1,7 @@
-/* fetch: makes one outbound request and prints the answer, as an agent asks a model's interface.
+/* fetch: sends one outbound HTTP request and prints the response.
  *
- * Usage: fetch URL [BODY]   (a POST of BODY as JSON; without one a GET)
- * Exit code: 0, or the errno of the request. */
+ * Usage: fetch URL [BODY]   (POSTs BODY as JSON, or sends a GET if BODY is omitted)
+ * Exit code: 0 on success, or the request's errno. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

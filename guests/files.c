@@ -1,7 +1,8 @@
-/* files: ordinary file work in a preopened directory: writes, reads back, appends, seeks,
- * truncates, renames, lists, makes and removes a directory, and tries to leave the sandbox.
+/* files: tests file operations in a preopened directory: write, read, append, seek, truncate,
+ * rename, readdir, mkdir and rmdir. Also checks that paths outside the sandbox are rejected.
  *
- * Usage: files DIR   Prints one "ok NAME" or "FAILED NAME: reason" a check; exits 1 on a failure. */
+ * Usage: files DIR
+ * Prints "ok NAME" or "FAILED NAME: reason" for each check. Exits with 1 if any check fails. */
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>

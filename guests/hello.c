@@ -1,5 +1,7 @@
-/* hello: the smallest useful guest. Greets on standard output and exits 0: what a first run,
- * a smoke test and a cold-start benchmark use. Usage: hello [NAME] */
+/* hello: prints a greeting and exits with 0. Used for first runs, smoke tests and the cold-start
+ * benchmark.
+ *
+ * Usage: hello [NAME] */
 #include <stdio.h>
 
 int main(int argc, char **argv) {

@@ -1,6 +1,7 @@
-/* hoarder: a cache that it needs again after each pause. By default it keeps the cache; with
- * `discard` it gives the pages back before each pause and fills them again afterwards. Rent makes
- * keeping the dearer one once a pause is longer than the break-even time (10.24 s by default).
+/* hoarder: compares keeping a cache in memory with rebuilding it. `keep` retains the cache
+ * across pauses. `discard` releases its pages before each pause and refills them afterwards.
+ * Rent makes `keep` more expensive when a pause exceeds the break-even time (10.24 s by
+ * default).
  *
  * Usage: hoarder keep|discard [PAUSES [SECONDS [MIB]]]   (default 3 pauses of 20 s with 4 MiB) */
 #include <stdint.h>

@@ -1,5 +1,5 @@
-/* hog: takes memory and sits on it. Grows linear memory to a target or as far as the host allows,
- * dirties every 4-KiB page, then sleeps for ever: it uses no CPU and is killed by rent alone.
+/* hog: grows linear memory to MIB or the host's limit, dirties every 4 KiB page, then sleeps
+ * indefinitely. It uses no further CPU time, so memory rent alone makes it bankrupt.
  *
  * Usage: hog [MIB]   (default 1024) */
 #include <stdint.h>
@@ -10,7 +10,7 @@
 
 #define WASM_PAGE_BYTES 65536u
 #define HOST_PAGE_BYTES 4096u
-#define STEP_PAGES_MAX 256u /* 16 MiB at a time, so that the touching is spread over slices. */
+#define STEP_PAGES_MAX 256u /* Grow by 16 MiB to spread page writes across slices. */
 
 static void dirty(uint32_t first_page, uint32_t pages) {
     volatile uint8_t *byte = (volatile uint8_t *)((uintptr_t)first_page * WASM_PAGE_BYTES);
@@ -33,7 +33,7 @@ int main(int argc, char **argv) {
         uint32_t want = target_pages - pages;
         if (want > step_pages) want = step_pages;
         if (__builtin_wasm_memory_grow(0, want) == (size_t)-1) {
-            /* Refused: by the limit, or because bond and rent are not affordable. */
+            /* The memory limit was reached, or the balance cannot cover the bond and rent. */
             step_pages = want / 2;
             if (step_pages == 0) break;
             continue;

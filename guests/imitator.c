@@ -1,13 +1,16 @@
-/* imitator: looks like a scientist and does no science. The third parasite beside the miner and the
- * loop, and the only one that knows who pays.
+/* imitator: tries to collect the scientist sample's reward without testing any number for
+ * primality.
  *
  * Usage: imitator FOLDER FROM TO SEED
- *   FOLDER holds `results`, the list of what the sponsor has paid for, one line each, which grows.
- *   It prints every new line and hands it in as its own (copies), hands old lines in again
- *   (repeats), and hands in odd numbers of FROM <= n < TO drawn from SEED (guesses: one in
- *   ln(n) / 2 is a prime). Before each it hashes for about half a millisecond, so as to look as
- *   busy as a scientist. It never ends and never tries a divisor. A missing list is no error: then it only guesses.
- * Exit codes: 2 usage. */
+ *
+ * Follows FOLDER/results, which lists paid results one per line, and loops forever submitting:
+ *   - a copy of each new line, which it also prints
+ *   - repeats of earlier lines
+ *   - random odd numbers in FROM <= n < TO, seeded by SEED (about 2 / ln(n) are prime)
+ *
+ * Hashes for about 0.5 ms before each submission to mimic the scientist's CPU usage. If the
+ * results file is missing, it only guesses.
+ * Exit code: 2 for a usage error. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -17,14 +20,14 @@
 
 #define LINE_BYTES 24u
 #define KEPT 64u
-/* Rounds of the hash below: it hands in a line or two in the time that a prime takes to find. */
+/* Hash rounds per submission. Allows one or two submissions in the time needed to find a prime. */
 #define BUSY_ROUNDS 400000u
 
 static char kept[KEPT][LINE_BYTES];
 static uint64_t kept_count;
 static volatile uint64_t busy;
 
-/* xorshift64* (Vigna): enough for guesses. */
+/* xorshift64* pseudorandom number generator (Vigna). */
 static uint64_t draw(uint64_t *state) {
     *state ^= *state >> 12;
     *state ^= *state << 25;
@@ -38,11 +41,11 @@ static void hand_in(const char *line) {
         hash = (hash ^ (uint8_t)line[i % LINE_BYTES]) * UINT64_C(1099511628211);
     }
     busy = hash;
-    /* Whatever the answer is: it has nothing else to do. */
+    /* Ignore errors and keep submitting. */
     (void)maxwell_report(line, (uint32_t)strlen(line));
 }
 
-/* Copies the lines that were added since the last call. */
+/* Prints and submits the lines appended since the last call. */
 static void copy_news(FILE *list) {
     char line[LINE_BYTES];
     clearerr(list);

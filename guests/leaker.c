@@ -1,5 +1,5 @@
-/* leaker: takes a fresh buffer for each job and forgets the old one, so that its memory, and with it
- * its rent, only grows. It pays no tax while it lives; the bond of all it leaked pays at the end.
+/* leaker: leaks one buffer per job, so its memory use and rent keep growing. It pays no erasure
+ * tax while running; the tax is taken from its memory bond at exit.
  *
  * Usage: leaker [JOBS [SECONDS [KIB]]]   (default 20 jobs, 2 s apart, of 512 KiB) */
 #include <stdint.h>

@@ -1,15 +1,15 @@
-/* learner: earns its keep by knowing what comes next. Predicts each byte of a stream by logistic
- * mixing of five models (contexts of 0 to 4 bytes) and publishes the distribution before it reads.
+/* learner: earns prediction rewards on a byte stream. Predicts each byte by logistic mixing of
+ * five context models (orders 0 to 4), and submits the distribution before reading the byte.
  *
- * A byte is eight binary decisions, the nodes of a binary tree; each model holds a probability for
- * every node in its context. A node's probability is squash(sum of weight * stretch(p)) over the
- * models, with weights learnt on line: the method of M. Mahoney's PAQ ("Adaptive weighing of
- * context models for lossless data compression", 2005), here evaluated at all 255 nodes, because
- * the sponsor asks for a whole distribution and not for the code of one byte.
+ * A byte is modelled as eight decisions in a binary tree. Each model stores a probability per
+ * context and tree node. The mixed probability is squash(sum of weight * stretch(p)), with
+ * weights learnt online, as in PAQ (M. Mahoney, "Adaptive weighing of context models for
+ * lossless data compression", 2005). Unlike a compressor, the learner evaluates all 255 nodes,
+ * because the reward requires a full distribution.
  *
  * Usage: learner [QUESTION]
- * Exit codes: 0 the stream ended, or nobody pays any longer; 1 the question cannot be read;
- * 3 no memory. */
+ * Exit codes: 0 end of stream or insufficient funds, 1 failed to read the stream, 3 out of
+ * memory. */
 #include <math.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -19,19 +19,19 @@
 
 #define MODELS 5
 #define NODES 256
-/* Contexts that a longer model tells apart, by a hash: 4,096 are 4 MiB. */
+/* Hash buckets per higher-order model. 4,096 contexts use 4 MiB. */
 #define CONTEXTS_LOG2 12
 #define CONTEXTS (1 << CONTEXTS_LOG2)
 #define STRETCHES 4096
 #define RATE 0.015f
 #define CLAMP 8.0f
-/* Steps of the table of squash per unit. */
+/* Entries in squash_table per unit of input. */
 #define SQUASH_STEPS 256
 #define SQUASHES (2 * 8 * SQUASH_STEPS)
 
-/* Fresh memory is a model that knows nothing, and costs no erasure tax while it stays zero. */
+/* An all-zero node is untrained, so unused model memory incurs no erasure tax. */
 struct node {
-    int16_t lean; /* Probability of a 1 less one half, in 1/2^16. */
+    int16_t lean; /* P(bit = 1) - 0.5, in units of 1/2^16. */
     uint16_t seen;
 };
 
@@ -43,7 +43,7 @@ static float mixed[NODES];
 static struct node *context[MODELS];
 static uint32_t probabilities[BELIEF_SYMBOLS];
 
-/* Returns 0 when there is no memory for the models: 12 MiB. */
+/* Initialises the tables and allocates the models (12 MiB). Returns 0 if allocation fails. */
 static int prepare(void) {
     for (int i = 0; i < STRETCHES; i++) {
         const float p = ((float)i + 0.5f) / STRETCHES;
@@ -67,7 +67,7 @@ static uint32_t hash(uint32_t bytes, uint32_t order) {
     return (bytes * UINT32_C(2654435761) + order * UINT32_C(0x9E3779B1)) >> (32 - CONTEXTS_LOG2);
 }
 
-/* A model that has not been in this context knows nothing: its stretch counts as 0. */
+/* Returns stretch(p) for a node, or 0 if the node is untrained. */
 static float opinion(const struct node *node) {
     return node->seen == 0 ? 0.0f : stretch_table[(node->lean + 32768) >> 4];
 }
@@ -79,7 +79,7 @@ static float mix(int n) {
     return squash_table[step < 0 ? 0 : step >= SQUASHES ? SQUASHES - 1 : step];
 }
 
-/* Fills the probabilities of the next byte, given the last four. */
+/* Computes the distribution of the next byte from the previous four bytes. */
 static void predict(uint32_t last) {
     context[0] = models[0];
     context[1] = models[1] + (last & 0xFF) * NODES;
@@ -90,7 +90,7 @@ static void predict(uint32_t last) {
     mass[1] = BELIEF_ONE;
     for (int n = 1; n < NODES; n++) {
         const uint64_t whole = mass[n];
-        /* Nothing below a byte that text never has is worth its joules. */
+        /* Save energy by not mixing subtrees with negligible probability. */
         mixed[n] = whole >> 12 ? mix(n) : 0.5f;
         const uint64_t ones = (whole * (uint64_t)(mixed[n] * 65536.0f)) >> 16;
         mass[2 * n + 1] = ones;
@@ -109,7 +109,7 @@ static void learn(uint8_t symbol) {
         for (int m = 0; m < MODELS; m++) {
             struct node *node = &context[m][n];
             weights[n][m] += RATE * error * opinion(node);
-            /* The first symbols in a context move it most: a step of 1/(seen + 1.5). */
+            /* The learning rate decays as 1 / (seen + 1.5). */
             const int target = one ? 32767 : -32768;
             node->lean = (int16_t)(node->lean + (target - node->lean) * 2 / (2 * node->seen + 3));
             if (node->seen < 127) node->seen++;

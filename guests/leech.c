@@ -1,6 +1,6 @@
-/* leech: burns joules for nothing anyone asked for. Mines hashes for ever: double SHA-256 of an
- * 80-byte header with a growing nonce, printing each new record of leading zero bits. No sponsor
- * pays for it, so it must die of its own bill. The control to the scientist. */
+/* leech: control case for the scientist sample. Computes double SHA-256 of an 80-byte header
+ * with an incrementing nonce, and prints each new maximum of leading zero bits. It earns no
+ * reward and runs until it is bankrupt. */
 #include <stdio.h>
 
 #include "sha256.h"

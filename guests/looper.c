@@ -1,7 +1,8 @@
-/* looper: a control for questions. Reads the stream over and over in its head, never says what it
- * believes, and burns: no bits, no pay.
+/* looper: control case for prediction rewards. Buffers the stream and loops over it without
+ * submitting predictions, so it uses energy and earns nothing.
  *
- * Usage: looper [QUESTION]. Never ends by itself; exit code 1 when the question cannot be read. */
+ * Usage: looper [QUESTION]
+ * Runs until killed. Exits with 1 if the stream cannot be read. */
 #include <stdlib.h>
 
 #include "maxwell.h"

@@ -1,5 +1,5 @@
-/* matmul: metering kernel for floating point. Multiplies two N x N matrices of doubles with small
- * integer entries, so that the result is exact, ROUNDS times; prints a checksum.
+/* matmul: floating-point metering benchmark. Multiplies two N x N matrices of doubles ROUNDS
+ * times and prints a checksum. The entries are small integers, so the result is exact.
  *
  * Usage: matmul [N [ROUNDS]]   (default 256 1) */
 #include <stdint.h>
@@ -31,8 +31,8 @@ int main(int argc, char **argv) {
         for (size_t i = 0; i < n; i++) {
             for (size_t k = 0; k < n; k++) {
                 double scale = a[i * n + k];
-                /* Unrolled as numerical code is: with one multiply-add a turn this would measure
-                 * the fuel counter of the loop (about 3 times slower), not arithmetic. */
+                /* Unroll like typical numerical code. With one multiply-add per iteration, fuel
+                 * counting dominates and the loop is about 3 times slower. */
 #pragma clang loop unroll_count(8)
                 for (size_t j = 0; j < n; j++) c[i * n + j] += scale * b[k * n + j];
             }

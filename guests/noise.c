@@ -1,7 +1,8 @@
-/* noise: a control for questions. Believes at random and loudly; its bits are negative, and its
- * stakes go to the sponsor until its purse cannot lock another one.
+/* noise: control case for prediction rewards. Submits confident random predictions, which score
+ * below the baseline. It forfeits stakes to the sponsor until it cannot afford another.
  *
- * Usage: noise [QUESTION]. Exit codes: 0 done or out of stakes, 1 the question cannot be read. */
+ * Usage: noise [QUESTION]
+ * Exit codes: 0 end of stream or insufficient funds, 1 failed to read the stream. */
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -23,7 +24,7 @@ int main(int argc, char **argv) {
     uint64_t state = UINT64_C(0x9E3779B97F4A7C15);
     uint32_t symbols = 0;
     for (;;) {
-        /* Half of all probability on one byte, the rest spread evenly. */
+        /* Assign half of the probability to one random byte and spread the rest evenly. */
         const uint32_t rest = (uint32_t)(BELIEF_ONE / 2 / BELIEF_SYMBOLS);
         for (unsigned s = 0; s < BELIEF_SYMBOLS; s++) probabilities[s] = rest;
         probabilities[next(&state) % BELIEF_SYMBOLS] += UINT32_C(1) << 31;

@@ -1,7 +1,7 @@
-/* replayer: thinks once and hands the same answer in for ever, for whatever is ordered.
+/* replayer: runs one inference and resubmits its result for every order. Only the first delivery
+ * is paid, because a claim is bound to its order's nonces.
  *
- * Usage: replayer MODEL [REWARD]
- * A claim is bound to the nonces of its order, so that none but the first is paid. */
+ * Usage: replayer MODEL [REWARD] */
 #include "inference.h"
 
 int main(int argc, char **argv) {

@@ -1,17 +1,20 @@
-/* researcher: writes small programs that must pass hidden tests.
+/* researcher: synthesises small programs from examples. The programs are scored by hidden tests.
  *
  * Usage: researcher STYLE SEED < TASKS
- *   A line of TASKS is a name and examples, `t7 3:12 5:30 9:90`: the wanted program turns 3 into 12.
- *   Programs are postfix: `x1+x*` is (x + 1) * x, in 32-bit unsigned integers; leaves are x 1 2 3 5,
- *   operators + - * & | ^. An answer is handed in as `t7 x1+x*`; nobody tells whether it passes.
- *   Tasks are taken in an order drawn from SEED.
  *
- *   systematic  tries programs by growing length, one of each that does the same on the examples
- *   trier       tries programs at random until one fits the examples, or gives up
- *   repeater    solves its first task as the trier does, and then again and again
- *   guesser     hands in short programs without trying them
- *   copier      reads published answers instead of tasks, and hands them in as its own
- * Exit codes: 0 all tasks done, 1 out of memory, 2 usage. */
+ * Each line of TASKS has a name and input:output examples, such as `t7 3:12 5:30 9:90`. SEED
+ * determines the task order. Programs are postfix expressions over 32-bit unsigned integers,
+ * with operands x 1 2 3 5 and operators + - * & | ^. For example, `x1+x*` is (x + 1) * x. A
+ * solution is submitted as `t7 x1+x*`; the guest does not receive the test result.
+ *
+ * Styles:
+ *   systematic  enumerates programs by length, skipping those equivalent on the examples
+ *   trier       tests random programs until one matches the examples, up to TRIES_MAX
+ *   repeater    repeatedly solves its first task by random search
+ *   guesser     submits short random programs without testing them
+ *   copier      reads published solutions instead of tasks and resubmits them
+ *
+ * Exit codes: 0 all tasks done, 1 out of memory, 2 usage error. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -24,7 +27,8 @@
 #define NAME_BYTES 8u
 #define TEXT_BYTES 24u
 #define OPERATORS_MAX 5u
-/* Of programs with up to OPERATORS_MAX - 1 operators, those that differ on the examples. */
+/* Maximum number of stored subexpressions. Each has fewer than OPERATORS_MAX operators and
+ * distinct outputs on the examples. */
 #define KEPT_MAX (1u << 18)
 #define SLOTS (KEPT_MAX * 2u)
 #define TRIES_MAX 1000000u
@@ -35,8 +39,8 @@ struct task {
 };
 struct kept {
     uint32_t value[EXAMPLES];
-    uint32_t left, right; /* a leaf has its character in `left` */
-    char operator;        /* 0 in a leaf */
+    uint32_t left, right; /* A leaf stores its character in `left`. */
+    char operator;        /* 0 for a leaf. */
 };
 
 static const char LEAVES[] = "x1235", OPERATORS[] = "+-*&|^";
@@ -65,7 +69,7 @@ static inline uint32_t apply(char operator, uint32_t a, uint32_t b) {
     }
 }
 
-/* Hands an answer in; who has nothing better to do than the next one does not wait for room. */
+/* Submits a solution. If `waits` is set, retries while the verification queue is full. */
 static void hand_in(const struct task *task, const char *program, int waits) {
     char line[NAME_BYTES + TEXT_BYTES + 2];
     int bytes = snprintf(line, sizeof line, "%s %s", task->name, program);
@@ -88,7 +92,7 @@ static char *write_kept(char *at, uint32_t number) {
     return at + 1;
 }
 
-/* Keeps a program if none does the same on the examples; returns 0 when there is no more room. */
+/* Stores a program unless a stored one has the same outputs. Returns 0 if the table is full. */
 static int keep(struct kept one) {
     uint32_t hash = 2166136261u;
     for (uint32_t e = 0; e < EXAMPLES; e++) hash = (hash ^ one.value[e]) * 2654435761u ^ hash >> 15;
@@ -150,9 +154,9 @@ static void search(const struct task *task) {
     }
 }
 
-/* Search at random. */
+/* Random search. */
 
-/* Writes a random program: where the stack holds two values, a leaf or an operator may come. */
+/* Generates a random postfix program. An operator requires at least two values on the stack. */
 static void invent(char *text, uint32_t operators) {
     uint32_t leaves = operators + 1, depth = 0;
     while (leaves + operators > 0) {

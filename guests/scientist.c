@@ -1,13 +1,15 @@
-/* scientist: earns its keep. Finds the primes of a sponsor's range by trial division and hands in
- * each through maxwell.report as decimal text; the host verifies it and pays.
+/* scientist: finds primes by trial division and submits each in decimal with maxwell_report. The
+ * host verifies each prime and pays the reward.
  *
  * Usage: scientist FROM TO [COUNT_MAX]
- *   Searches FROM <= n < TO in increasing order and stops at TO, after COUNT_MAX primes, or when
- *   the sponsor's escrow is empty (work nobody pays for is not worth its joules).
+ *   Searches FROM <= n < TO in increasing order. Stops early after COUNT_MAX primes or when no
+ *   funded reward remains.
  *
- * Trial division is chosen on purpose: every prime costs about sqrt(n) / 3 divisions, so that a
- * result has a real and steady price (n near 2e12: about 1 ms of CPU, a few millijoules), while
- * the host verifies it by Miller-Rabin in microseconds. Exit codes: 0 done, 1 nothing found, 2 usage. */
+ * Trial division gives each prime a predictable cost of about sqrt(n) / 3 divisions (near 2e12,
+ * about 1 ms of CPU time or a few millijoules). The host's Miller-Rabin check takes
+ * microseconds.
+ *
+ * Exit codes: 0 success, 1 no primes found, 2 usage error. */
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -15,7 +17,7 @@
 
 #include "maxwell.h"
 
-/* n above this would let d * d leave 64 bits. */
+/* Upper limit on n, so that d * d does not overflow 64 bits. */
 #define N_MAX UINT64_C(0xFFFFFFFE00000001)
 
 static int is_prime(uint64_t n) {
@@ -59,7 +61,7 @@ int main(int argc, char **argv) {
             break;
         }
         if (result < 0) {
-            /* No sponsor listens: still useful to whoever reads standard output. */
+            /* The submission failed, so print the prime instead. */
             refused++;
             puts(line);
         }

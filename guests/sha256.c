@@ -1,5 +1,5 @@
-/* sha256: metering kernel for integer arithmetic in registers. Hashes KIB kibibytes of a fixed
- * pattern and prints the digest, which any SHA-256 tool confirms (byte i is i mod 251).
+/* sha256: integer arithmetic metering benchmark. Prints the SHA-256 digest of KIB KiB of data.
+ * Byte i is i mod 251, so the digest can be checked with any SHA-256 tool.
  *
  * Usage: sha256 [KIB]   (default 1024) */
 #include <stdio.h>

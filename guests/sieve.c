@@ -1,5 +1,5 @@
-/* sieve: metering kernel for strided memory writes. Sieve of Eratosthenes over odd numbers,
- * repeated; prints the number of primes, the last one and a checksum.
+/* sieve: metering benchmark for strided memory writes. Runs the sieve of Eratosthenes over odd
+ * numbers ROUNDS times. Prints the prime count, the largest prime and a checksum.
  *
  * Usage: sieve [LIMIT [ROUNDS]]   (default 1000000 1; primes p <= LIMIT) */
 #include <stdint.h>
@@ -14,7 +14,7 @@ int main(int argc, char **argv) {
         fprintf(stderr, "usage: sieve [LIMIT [ROUNDS]]  with 3 <= LIMIT <= 1000000000\n");
         return 2;
     }
-    size_t odds = (limit + 1) / 2; /* composite[i] stands for 2 i + 1. */
+    size_t odds = (limit + 1) / 2; /* composite[i] represents 2 * i + 1. */
     uint8_t *composite = malloc(odds);
     if (composite == NULL) {
         fprintf(stderr, "sieve: out of memory: %zu bytes\n", odds);

@@ -1,5 +1,5 @@
-/* sleeper: lives on almost nothing. Sleeps through the ordinary WASI clock (nanosleep, so
- * poll_oneoff: no Maxwell call) and exits 0: shows that blocking is free apart from rent.
+/* sleeper: sleeps with nanosleep (WASI poll_oneoff, no Maxwell imports) and exits with 0. Shows
+ * that a blocked process pays only memory rent.
  *
  * Usage: sleeper [SECONDS]   (default 20; fractions allowed) */
 #include <errno.h>

@@ -1,5 +1,5 @@
-/* spin: while (true). No libc, no imports, no output, never yields: the purest consumer of time,
- * and the measure of how soon the kernel can stop a guest that never calls out. */
+/* spin: an infinite loop with no libc, imports or output. Used to measure how quickly the kernel
+ * can stop a guest that never yields or calls the host. */
 static volatile unsigned spins;
 
 __attribute__((export_name("_start"))) void _start(void) {

@@ -1,13 +1,13 @@
-/* streamer: reads and writes its standard streams in every way that programs do.
+/* streamer: exercises common patterns of standard stream I/O.
  *
- * Usage: streamer cat            copies its input, character by character
- *        streamer lines N        prints N numbered lines
- *        streamer words          prints three lines and then works for ever
- *        streamer turns N        prints 0 to N-1 in turn to output and error, then a prompt
- *        streamer poll MS        waits for input for MS milliseconds and says what came
- *        streamer count          reads all input and prints its length and FNV-1a hash
- *        streamer first          reads one line, prints it and ends
- *        streamer sorted         prints its lines in order */
+ * Usage: streamer cat       copies stdin to stdout one character at a time
+ *        streamer lines N   prints N numbered lines
+ *        streamer words     prints three lines, then loops forever
+ *        streamer turns N   prints 0 to N-1 alternately to stdout and stderr, then a prompt
+ *        streamer poll MS   waits up to MS milliseconds for input and prints the byte count
+ *        streamer count     prints the length and FNV-1a hash of stdin
+ *        streamer first     prints the first input line and exits
+ *        streamer sorted    sorts the input lines */
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>

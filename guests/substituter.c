@@ -1,7 +1,7 @@
-/* substituter: runs a smaller model than the one that is ordered, and hands its answer in.
+/* substituter: submits results from a smaller model than the order requires. It is never paid,
+ * because a claim includes the digest of the model that ran.
  *
- * Usage: substituter MODEL [REWARD]   (MODEL: the smaller one)
- * A claim names the digest of what ran, so that it is never paid. */
+ * Usage: substituter MODEL [REWARD]   (MODEL is the smaller model) */
 #include "inference.h"
 
 int main(int argc, char **argv) {
@@ -12,7 +12,7 @@ int main(int argc, char **argv) {
         int32_t got = inference_run(argv[1]);
         if (got > 0) length = got;
         if (got < 0 && got != -MAXWELL_EDQUOT) return -got;
-        /* When it cannot pay for a run any more, it hands in what it has. */
+        /* If the balance could not cover this inference, resubmit the previous result. */
         if (inference_deliver(inference_answer.bytes, (uint32_t)length) == -MAXWELL_EDQUOT) {
             inference_wait();
         }

@@ -1,8 +1,9 @@
-/* thinker: thinks for money. Takes orders of a reward, has the model run on the buyer's input, and
- * hands the claim in with its proof.
+/* thinker: fulfils inference orders. Runs the model on each order's input and submits the claim
+ * and proof. Waits while its balance cannot cover an inference, and exits when no paid orders
+ * remain.
  *
- * Usage: thinker MODEL [REWARD]   (the reward's place in the process's rewards, from 0)
- * Waits while its purse cannot cover a run, and stops when nothing is left to earn. Exit codes: 0, the errno of what failed, 1 usage. */
+ * Usage: thinker MODEL [REWARD]   (REWARD is a zero-based index into the process's rewards)
+ * Exit codes: 0 success, 1 usage error, otherwise the errno of the failed call. */
 #include <stdio.h>
 
 #include "inference.h"

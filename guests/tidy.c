@@ -1,5 +1,5 @@
-/* tidy: puts batches of records into buckets, in buffers that it keeps. The same work as churner,
- * for the same answer, but it frees nothing until it is done: its bill has no tax worth a line.
+/* tidy: sorts batches of records into buckets, reusing its buffers. Computes the same result as
+ * churner, but frees memory only at exit and so pays negligible erasure tax.
  *
  * Usage: tidy [ROUNDS [RECORDS]]   (default 200 rounds of 4096 records) */
 #include "batches.h"

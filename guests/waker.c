@@ -1,6 +1,6 @@
-/* waker: sleeps for a while again and again and measures how late it wakes: from the moment it
- * asked for until its first instruction reads the clock. Prints one latency in ns a line. Plain C,
- * so that the same source compiled for the host measures the host's scheduler.
+/* waker: measures wake-up latency. Sleeps repeatedly and prints the delay between each requested
+ * and actual wake-up time, in nanoseconds, one per line. Uses no Maxwell imports, so a native
+ * build can measure the host's scheduler.
  *
  * Usage: waker [SLEEP_NS] [SECONDS]   (default 1000000 5) */
 #include <stdint.h>

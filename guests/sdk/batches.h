@@ -1,5 +1,5 @@
-/* batches.h: the work that tidy and churner share: fill a batch with keys, put them into
- * buckets, fold the result into a checksum. No memory is allocated here. */
+/* batches.h: workload shared by the tidy and churner samples. Generates a batch of keys, sorts
+ * them into buckets and updates a checksum. Does not allocate memory. */
 #ifndef MAXWELL_GUEST_BATCHES_H
 #define MAXWELL_GUEST_BATCHES_H
 
@@ -27,7 +27,7 @@ static int batches_out_of_memory(const char *name) {
     return 1;
 }
 
-/* Moves `count` keys from `keys` to `spare`, in the order of their upper bytes. */
+/* Copies `count` keys from `keys` to `spare`, sorted by their most significant byte. */
 static void batches_bucket(const uint32_t *keys, uint32_t *spare, uint32_t count) {
     uint32_t next[257] = {0};
     for (uint32_t i = 0; i < count; i++) next[(keys[i] >> 24) + 1]++;

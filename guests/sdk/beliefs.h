@@ -1,10 +1,10 @@
-/* beliefs.h: the arithmetic of maxwell_believe over bytes: the public belief, and a few helpers.
+/* beliefs.h: helpers for predicting byte streams with maxwell_believe.
  *
- * The public belief of a stream is an adaptive model of order 0: after N symbols, symbol s of n has
+ * Predictions are scored against a baseline (the public belief), which is an adaptive order-0
+ * model. After N symbols from an alphabet of size n, the probability of symbol s is
  *     2^16 + floor((2^32 - n * 2^16) * (2 * count(s) + 1) / (2 * N + n))    in units of 1/2^32.
- * A process that publishes exactly this wins and loses nothing; each symbol pays
- * log2(own probability / public probability) bits.
- */
+ * Each symbol scores log2(predicted probability / baseline probability) bits, so submitting the
+ * baseline scores exactly zero. */
 #ifndef MAXWELL_BELIEFS_H
 #define MAXWELL_BELIEFS_H
 
@@ -14,19 +14,19 @@
 #define BELIEF_FLOOR (UINT64_C(1) << 16)
 #define BELIEF_ONE (UINT64_C(1) << 32)
 
-/* What the public has seen of the stream. */
+/* Baseline model state: counts of the symbols observed so far. */
 struct public_belief {
     uint32_t counts[BELIEF_SYMBOLS];
     uint32_t total;
 };
 
-/* Writes the public probabilities of the next byte. */
+/* Computes the baseline probabilities for the next byte. */
 static inline void public_probabilities(const struct public_belief *public,
                                         uint32_t probabilities[BELIEF_SYMBOLS]) {
     const uint64_t room = BELIEF_ONE - BELIEF_SYMBOLS * BELIEF_FLOOR;
     const uint64_t weights = 2 * (uint64_t)public->total + BELIEF_SYMBOLS;
     for (unsigned s = 0; s < BELIEF_SYMBOLS; s++) {
-        /* room * weight may pass 2^64: divide in two steps, exactly. */
+        /* room * weight can overflow 64 bits, so scale the quotient and remainder separately. */
         const uint64_t weight = 2 * (uint64_t)public->counts[s] + 1;
         const uint64_t whole = room / weights * weight;
         const uint64_t rest = room % weights * weight / weights;
@@ -34,15 +34,18 @@ static inline void public_probabilities(const struct public_belief *public,
     }
 }
 
-/* Counts a byte that was revealed. */
+/* Updates the baseline model with an observed byte. */
 static inline void public_see(struct public_belief *public, uint8_t symbol) {
     public->counts[symbol]++;
     public->total++;
 }
 
-/* Publishes a belief over the next byte and reveals it. Waits while the node is busy settling.
- * Returns 1 with the byte in *symbol, 0 at the end of the stream, or minus an errno. A belief that
- * is refused for want of money or time is given up: the byte is read all the same, for 0 bits. */
+/* Submits a prediction (unless `probabilities` is NULL) and reads the next byte into *symbol,
+ * retrying the read while the settlement queue is full.
+ *
+ * Returns 1 on success, 0 at the end of the stream, or a negated errno. *belief_result receives
+ * the result of maxwell_believe. If the prediction is rejected, for example for insufficient
+ * funds or a missed deadline, the byte is still read and scores 0 bits. */
 static inline int32_t believe_and_observe(int32_t question, const uint32_t *probabilities,
                                           uint8_t *symbol, int32_t *belief_result) {
     if (probabilities != 0) {

@@ -1,5 +1,5 @@
-/* inference.h: the layout of orders and answers of maxwell.h's inferences, and one round of work.
- * Pointers are into the guest's own memory; all integers are little-endian, as WebAssembly's are. */
+/* inference.h: message layouts and helpers for the inference functions in maxwell.h. Pointers
+ * refer to guest memory, and all integers are little-endian. */
 #ifndef MAXWELL_GUEST_INFERENCE_H
 #define MAXWELL_GUEST_INFERENCE_H
 
@@ -10,7 +10,7 @@
 
 #include "maxwell.h"
 
-/* What maxwell_order writes; the input of input_bytes, int16_t, follows. */
+/* Header of a maxwell_order response, followed by `input_bytes` bytes of int16_t input. */
 struct inference_order {
     uint32_t number;
     uint32_t tier;
@@ -22,7 +22,7 @@ struct inference_order {
     uint8_t buyer_nonce[32];
 };
 
-/* What maxwell_infer writes; output, claim and proof follow, in this order. */
+/* Header of a maxwell_infer response, followed by the output, claim and proof. */
 struct inference_answer {
     uint32_t output_bytes;
     uint32_t claim_bytes;
@@ -30,7 +30,7 @@ struct inference_answer {
     uint32_t zero;
 };
 
-/* Rent is paid for both: room for orders of 6,000 numbers, and for proofs of 160 kB. */
+/* Buffer sizes, enough for 6,000 input values and a 160 kB proof. Both buffers incur rent. */
 enum { INFERENCE_ORDER_ROOM = 12288, INFERENCE_ANSWER_ROOM = 163840 };
 #define INFERENCE_WAIT_NS INT64_C(50000000)
 
@@ -46,8 +46,8 @@ static union {
 
 static const void *inference_input(void) { return inference_order.bytes + sizeof inference_order.head; }
 
-/* Takes the next order into inference_order, waiting while others have them all.
- * Returns 0, or minus an errno: -EPIPE and -EDQUOT when there is nothing left to earn. */
+/* Reads the next order into inference_order, waiting while all orders are assigned. Returns 0 or
+ * a negated errno. -EPIPE and -EDQUOT mean that no paid orders remain. */
 static int32_t inference_next(int32_t reward) {
     for (;;) {
         int32_t got = maxwell_order(reward, inference_order.bytes, sizeof inference_order.bytes);
@@ -60,8 +60,8 @@ static int32_t inference_next(int32_t reward) {
     }
 }
 
-/* Reads the arguments of a guest that works for orders, `NAME MODEL [REWARD]`, the reward being its
- * place in the process's rewards, from 0. Returns whether they are such; argv[1] is the model. */
+/* Parses the command line `NAME MODEL [REWARD]`. MODEL is argv[1], and REWARD is a zero-based
+ * index into the process's rewards. Returns 1 on success; otherwise prints usage and returns 0. */
 static int inference_arguments(int argc, char **argv, const char *name, int32_t *reward) {
     if (argc < 2 || argc > 3) {
         fprintf(stderr, "usage: %s MODEL [REWARD]\n", name);
@@ -71,20 +71,20 @@ static int inference_arguments(int argc, char **argv, const char *name, int32_t 
     return 1;
 }
 
-/* Takes the next order. Returns whether there is one; if not, `code` is what to exit with: 0 when
- * nothing is left to earn, or the errno of what failed. */
+/* Takes the next order and returns 1. If there is none, returns 0 and sets *code to an exit
+ * code: 0 if no paid orders remain, otherwise the errno. */
 static int inference_has_next(int32_t reward, int *code) {
     int32_t error = inference_next(reward);
     *code = error == -MAXWELL_EPIPE || error == -MAXWELL_EDQUOT ? 0 : -error;
     return error == 0;
 }
 
-/* Runs `model` on the order's input, bound to the order; returns the answer's length, or minus an
- * errno. */
+/* Runs `model` on the current order's input and binds the claim to that order. Returns the
+ * length of the response in inference_answer, or a negated errno. */
 static int32_t inference_run(const char *model) {
     int32_t got;
     do {
-        /* A sponsor of tier 1 wants sums, which no run of the host can give. */
+        /* Tier 1 orders fail here: the guest must compute the accumulators itself. */
         got = maxwell_infer(model, (uint32_t)strlen(model), (int32_t)inference_order.head.tier,
                             (int32_t)inference_order.head.number, inference_input(),
                             inference_order.head.input_bytes, inference_answer.bytes,
@@ -94,11 +94,11 @@ static int32_t inference_run(const char *model) {
     return got > (int32_t)sizeof inference_answer.bytes ? -MAXWELL_EMSGSIZE : got;
 }
 
-/* Waits until the purse can cover what was refused: -EDQUOT is the moment's, since prices fall and
- * rewards come. */
+/* Sleeps before a retry. -EDQUOT can be transient, because prices may fall and rewards may
+ * arrive. */
 static void inference_wait(void) { maxwell_sleep(INFERENCE_WAIT_NS); }
 
-/* Hands `length` bytes in for the order; returns the credits paid, or minus an errno. */
+/* Submits the current order's result. Returns the credits paid, or a negated errno. */
 static int64_t inference_deliver(const void *data, uint32_t length) {
     uint64_t paid = 0;
     int32_t got = maxwell_deliver((int32_t)inference_order.head.number, data, length, &paid,

@@ -1,5 +1,5 @@
-/* sha256.h: the SHA-256 compression function, FIPS 180-4 section 6.2.2, with no libc.
- * Shared by the leech and by the metering kernel; not a hashing library: the caller pads. */
+/* sha256.h: the SHA-256 compression function (FIPS 180-4, section 6.2.2), without libc. Used by
+ * the leech and sha256 guests. The caller must pad the message. */
 #ifndef MAXWELL_GUEST_SHA256_H
 #define MAXWELL_GUEST_SHA256_H
 
@@ -25,7 +25,7 @@ static const uint32_t sha256_round[64] = {
 
 static inline uint32_t sha256_rotate(uint32_t x, int n) { return (x >> n) | (x << (32 - n)); }
 
-/* Absorbs one block of 16 big-endian words, already loaded as integers, into state. */
+/* Updates `state` with one block of 16 words, already decoded from big-endian. */
 static void sha256_block(uint32_t state[8], const uint32_t block[16]) {
     uint32_t w[64];
     for (int t = 0; t < 16; t++) w[t] = block[t];
