@@ -46,7 +46,7 @@ def joules(metering: str) -> dict[str, float]:
 def main() -> int:
     """Prints one line per metering mode and returns the exit code."""
     print(
-        "\nThe two place-and-route runs once more, on one core, to compare `metering`:", flush=True
+        "\nRerunning both place-and-route jobs on one core to compare metering modes:", flush=True
     )
     totals: list[float] = []
     try:
@@ -55,7 +55,7 @@ def main() -> int:
             totals.append(sum(found.values()))
             each = "   ".join(f"{name} {value:5.1f} J" for name, value in found.items())
             less = f", {1 - totals[1] / totals[0]:.0%} less" if len(totals) > 1 else ""
-            print(f"  {metering:<8}  {each}   together {totals[-1]:5.1f} J{less}", flush=True)
+            print(f"  {metering:<8}  {each}   total {totals[-1]:5.1f} J{less}", flush=True)
     except MaxwellError as error:
         hint = f"\nhint: {error.hint}\n" if error.hint else ""
         sys.stderr.write(f"error: {error}\n{hint}")

@@ -90,7 +90,7 @@ class Reader:
     def raw(self, length: int) -> memoryview:
         """Reads `length` bytes."""
         if self.offset + length > len(self.data):
-            raise MalformedModule("truncated")
+            raise MalformedModule("truncated module")
         self.offset += length
         return self.data[self.offset - length : self.offset]
 
@@ -113,21 +113,21 @@ class Reader:
             self.unsigned()
 
 
-def _import_section(reader: Reader, shape: ModuleStats) -> None:
+def _import_section(reader: Reader, stats: ModuleStats) -> None:
     for _ in range(reader.unsigned()):
         module, name = reader.name(), reader.name()
         kind = reader.byte()
-        shape.imports.append(
+        stats.imports.append(
             f"{module}.{name}" if kind == 0 else f"{module}.{name} ({KINDS[kind]})"
         )
         if kind == 0:
             reader.unsigned()
-            shape.functions_imported += 1
+            stats.functions_imported += 1
         elif kind == 1:
             reader.reference_type()
-            shape.tables.append(reader.limits())
+            stats.tables.append(reader.limits())
         elif kind == 2:
-            shape.memories.append(reader.limits())
+            stats.memories.append(reader.limits())
         elif kind == 3:
             reader.reference_type()
             reader.byte()
@@ -136,53 +136,53 @@ def _import_section(reader: Reader, shape: ModuleStats) -> None:
             reader.unsigned()
 
 
-def _type_section(reader: Reader, shape: ModuleStats) -> None:
-    shape.types = reader.unsigned()
-    for _ in range(shape.types):
+def _type_section(reader: Reader, stats: ModuleStats) -> None:
+    stats.types = reader.unsigned()
+    for _ in range(stats.types):
         if reader.byte() != 0x60:
             return  # GC proposal types are counted but not parsed.
         for _parameter in range(reader.unsigned()):
             reader.reference_type()
         results = reader.unsigned()
-        shape.results_max = max(shape.results_max, results)
+        stats.results_max = max(stats.results_max, results)
         for _result in range(results):
             reader.reference_type()
 
 
-def _code_section(reader: Reader, shape: ModuleStats) -> None:
+def _code_section(reader: Reader, stats: ModuleStats) -> None:
     for index in range(reader.unsigned()):
         size = reader.unsigned()
-        shape.code_bytes += size
-        shape.bodies_over_64_kib += size > 65536
-        if size > shape.body_bytes_max:
-            shape.body_bytes_max, shape.body_index_max = size, index
+        stats.code_bytes += size
+        stats.bodies_over_64_kib += size > 65536
+        if size > stats.body_bytes_max:
+            stats.body_bytes_max, stats.body_index_max = size, index
         end = reader.offset + size
         declared = 0
         for _ in range(reader.unsigned()):
             declared += reader.unsigned()
             reader.reference_type()
-        shape.locals_max = max(shape.locals_max, declared)
+        stats.locals_max = max(stats.locals_max, declared)
         reader.offset = end
 
 
-def _data_section(reader: Reader, shape: ModuleStats) -> None:
-    shape.data_segments = reader.unsigned()
-    shape.data_bytes = len(reader.data) - reader.offset
+def _data_section(reader: Reader, stats: ModuleStats) -> None:
+    stats.data_segments = reader.unsigned()
+    stats.data_bytes = len(reader.data) - reader.offset
 
 
-def _table_section(reader: Reader, shape: ModuleStats) -> None:
+def _table_section(reader: Reader, stats: ModuleStats) -> None:
     for _ in range(reader.unsigned()):
         if reader.data[reader.offset] == 0x40:
             return  # Tables with an initializer are not parsed.
         reader.reference_type()
-        shape.tables.append(reader.limits())
+        stats.tables.append(reader.limits())
 
 
-def _custom_section(reader: Reader, shape: ModuleStats) -> None:
+def _custom_section(reader: Reader, stats: ModuleStats) -> None:
     if reader.name() == "target_features":
         for _ in range(reader.unsigned()):
             sign = chr(reader.byte())
-            shape.features.append(sign + reader.name())
+            stats.features.append(sign + reader.name())
 
 
 def inspect(data: bytes, name: str = "") -> ModuleStats:
@@ -193,7 +193,7 @@ def inspect(data: bytes, name: str = "") -> ModuleStats:
     """
     if data[:8] != b"\0asm\x01\0\0\0":
         raise MalformedModule("not a WebAssembly core module")
-    shape = ModuleStats(module=name, module_bytes=len(data))
+    stats = ModuleStats(module=name, module_bytes=len(data))
     reader = Reader(memoryview(data))
     reader.offset = 8
     readers = {"type": _type_section, "import": _import_section, "table": _table_section,
@@ -204,26 +204,26 @@ def inspect(data: bytes, name: str = "") -> ModuleStats:
             section = Reader(reader.raw(reader.unsigned()))
             kind = SECTIONS.get(identifier, "custom")
             if identifier == 0:
-                _custom_section(section, shape)
+                _custom_section(section, stats)
             elif kind in readers:
-                readers[kind](section, shape)
+                readers[kind](section, stats)
             elif kind == "memory":
-                shape.memories += [section.limits() for _ in range(section.unsigned())]
+                stats.memories += [section.limits() for _ in range(section.unsigned())]
             elif kind == "function":
-                shape.functions = section.unsigned()
+                stats.functions = section.unsigned()
             elif kind == "global":
-                shape.globals = section.unsigned()
+                stats.globals = section.unsigned()
             elif kind == "export":
-                shape.exports = section.unsigned()
+                stats.exports = section.unsigned()
             elif kind == "element":
-                shape.element_segments = section.unsigned()
+                stats.element_segments = section.unsigned()
             elif kind == "tag":
-                shape.tags = section.unsigned()
+                stats.tags = section.unsigned()
             elif kind == "start":
-                shape.has_start = True
+                stats.has_start = True
     except IndexError as error:
-        raise MalformedModule("truncated") from error
-    return shape
+        raise MalformedModule("truncated module") from error
+    return stats
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -235,12 +235,12 @@ def main(arguments: list[str] | None = None) -> int:
     bad = 0
     for path in paths:
         try:
-            shape = inspect(Path(path).read_bytes(), Path(path).name)
+            stats = inspect(Path(path).read_bytes(), Path(path).name)
         except (MalformedModule, OSError) as error:
             sys.stderr.write(f"error: {path}: {error}\n")
             bad = 1
             continue
-        sys.stdout.write(json.dumps(asdict(shape)) + "\n")
+        sys.stdout.write(json.dumps(asdict(stats)) + "\n")
     return bad
 
 

@@ -24,7 +24,7 @@ def main(arguments: list[str] | None = None) -> int:
     """Runs every stale step; returns the exit code."""
     parser = argparse.ArgumentParser(description="Prepares the inputs of the example fleet.")
     parser.add_argument("--engine", choices=("maxwell", "wasmtime"), default="maxwell")
-    parser.add_argument("--force", action="store_true", help="run fresh steps too")
+    parser.add_argument("--force", action="store_true", help="Rerun steps that are up to date.")
     options = parser.parse_args(arguments)
     runner = RUNNER if options.engine == "wasmtime" else None
     try:

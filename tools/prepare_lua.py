@@ -1,4 +1,4 @@
-"""Prepares Lua 5.4 for `make bench`: as a guest, and natively for 32 bits.
+"""Builds Lua 5.4 for `make bench`, as a Wasm module and as a native 32-bit executable.
 
 Usage: `python tools/prepare_lua.py [--archive FILE]`. `make lua` calls it when needed.
 
@@ -79,7 +79,7 @@ def download(urls: tuple[str, ...]) -> bytes:
                 return reply.read(ARCHIVE_BYTES_MAX)
         except OSError as error:
             failed.append(f"{url}: {error}")
-    raise OSError(f"no sources of Lua: {'; '.join(failed)}")
+    raise OSError(f"failed to download the Lua sources: {'; '.join(failed)}")
 
 
 def sources(archive: Path | None) -> bytes:
@@ -92,14 +92,14 @@ def sources(archive: Path | None) -> bytes:
     data = download(URLS) if archive is None else archive.read_bytes()
     found = hashlib.sha256(data).hexdigest()
     if found != SHA256:
-        raise ValueError(f"not the sources of Lua 5.4.4: SHA-256 is {found}")
+        raise ValueError(f"SHA-256 mismatch for Lua 5.4.4: expected {SHA256}, found {found}")
     return data
 
 
-def build(folder: Path, flags: tuple[str, ...], extra: tuple[Path, ...], output: Path) -> None:
+def build(directory: Path, flags: tuple[str, ...], extra: tuple[Path, ...], output: Path) -> None:
     """Compiles Lua with the host program and `extra`."""
-    files = [HERE / "lua_host.c", *extra, *(folder / f"{name}.c" for name in SOURCES)]
-    command = [sys.executable, "-m", "ziglang", "cc", *FLAGS, *flags, "-I", str(folder)]
+    files = [HERE / "lua_host.c", *extra, *(directory / f"{name}.c" for name in SOURCES)]
+    command = [sys.executable, "-m", "ziglang", "cc", *FLAGS, *flags, "-I", str(directory)]
     command += [*map(str, files), "-lm", "-o", str(output)]
     subprocess.run(command, check=True, timeout=COMPILER_TIMEOUT_S)
 
@@ -107,23 +107,25 @@ def build(folder: Path, flags: tuple[str, ...], extra: tuple[Path, ...], output:
 def main(arguments: list[str] | None = None) -> int:
     """Downloads and compiles; returns the exit code."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--archive", type=Path, help="the sources, if they are here already")
+    parser.add_argument(
+        "--archive", type=Path, help="Local source archive to use instead of downloading."
+    )
     options = parser.parse_args(arguments)
     try:
         data = sources(options.archive)
     except (OSError, ValueError) as error:
-        sys.stderr.write(f"error: {error}\n\nhint: name the archive: --archive FILE\n")
+        sys.stderr.write(f"error: {error}\n\nhint: pass a local archive with --archive FILE\n")
         return 1
     OUT.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory() as directory:
         with tarfile.open(fileobj=io.BytesIO(data)) as archive:
-            archive.extractall(folder, filter="data")
-        root = Path(folder) / "lua-5.4.4" / "src"
+            archive.extractall(directory, filter="data")
+        root = Path(directory) / "lua-5.4.4" / "src"
         # Including WASI's setjmp.h is a compile error. It is unused, so stub it out.
         (root / "setjmp.h").write_text("")
         build(root, WASM_FLAGS, (), OUT / "lua.wasm")
         build(root, NATIVE_FLAGS, (HERE / "counting_allocator.c",), OUT / "lua32")
-    sys.stderr.write(f"lua: in {OUT}\n")
+    sys.stderr.write(f"Built Lua in {OUT}\n")
     return 0
 
 

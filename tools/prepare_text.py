@@ -42,17 +42,17 @@ class PrepareError(Exception):
 
 def target() -> Path:
     """Returns the output path in the cache directory."""
-    given = os.environ.get("MAXWELL_CACHE_DIR", "")
-    root = Path(given) if given else REPOSITORY / ".cache" / "maxwell"
+    override = os.environ.get("MAXWELL_CACHE_DIR", "")
+    root = Path(override) if override else REPOSITORY / ".cache" / "maxwell"
     return root / "text" / "devil.txt"
 
 
-def run(command: list[str], folder: Path) -> None:
+def run(command: list[str], directory: Path) -> None:
     """Runs a command, raising `PrepareError` if it fails or times out."""
     try:
         subprocess.run(
             command,
-            cwd=folder,
+            cwd=directory,
             check=True,
             capture_output=True,
             text=True,
@@ -60,32 +60,32 @@ def run(command: list[str], folder: Path) -> None:
         )
     except FileNotFoundError as error:
         raise PrepareError(
-            f"no program {command[0]}", "this tool needs Debian's apt and dpkg"
+            f"command {command[0]!r} not found", "run this tool on a system with apt and dpkg"
         ) from error
     except subprocess.SubprocessError as error:
         details = getattr(error, "stderr", "") or str(error)
         raise PrepareError(
             f"{' '.join(command)} failed: {details.strip()[-200:]}",
-            f"the excerpt {EXCERPT.relative_to(REPOSITORY)} needs no download",
+            f"use the excerpt in {EXCERPT.relative_to(REPOSITORY)} to work offline",
         ) from error
 
 
-def fetch(folder: Path) -> bytes:
+def fetch(directory: Path) -> bytes:
     """Downloads the package and returns the verified dictionary text.
 
     Raises:
         PrepareError: The download failed or the hash does not match.
     """
-    run(["apt-get", "download", PACKAGE], folder)
-    packages = sorted(folder.glob(f"{PACKAGE}_*.deb"))
+    run(["apt-get", "download", PACKAGE], directory)
+    packages = sorted(directory.glob(f"{PACKAGE}_*.deb"))
     if not packages:
-        raise PrepareError(f"apt-get left no package of {PACKAGE}")
-    run(["dpkg-deb", "-x", str(packages[0]), "content"], folder)
-    data = gzip.decompress((folder / "content" / DATA).read_bytes())
+        raise PrepareError(f"apt-get did not download {PACKAGE}")
+    run(["dpkg-deb", "-x", str(packages[0]), "content"], directory)
+    data = gzip.decompress((directory / "content" / DATA).read_bytes())
     digest = hashlib.sha256(data).hexdigest()
     if digest != DATA_SHA256:
         raise PrepareError(
-            f"{PACKAGE} holds another text: sha256 {digest}",
+            f"SHA-256 mismatch for {PACKAGE}: expected {DATA_SHA256}, found {digest}",
             "check the new version and its licence, then change DATA_SHA256",
         )
     return data
@@ -97,11 +97,11 @@ def prepare(path: Path) -> None:
     Raises:
         PrepareError: `fetch` failed, or the text does not start with the repository's excerpt.
     """
-    with tempfile.TemporaryDirectory() as folder:
-        data = fetch(Path(folder))
+    with tempfile.TemporaryDirectory() as directory:
+        data = fetch(Path(directory))
     text = data[data.index(FIRST_ENTRY) + 1 :]
     if not text.startswith(EXCERPT.read_bytes()):
-        raise PrepareError(f"{EXCERPT} is not the beginning of the text")
+        raise PrepareError(f"{EXCERPT} does not match the start of the downloaded text")
     path.parent.mkdir(parents=True, exist_ok=True)
     partial = path.with_suffix(".partial")
     partial.write_bytes(text)
@@ -111,7 +111,9 @@ def prepare(path: Path) -> None:
 def main(arguments: list[str] | None = None) -> int:
     """Prepares the text if needed and returns the exit code."""
     parser = argparse.ArgumentParser(description="Prepares a public-domain text.")
-    parser.add_argument("--force", action="store_true", help="prepare it again")
+    parser.add_argument(
+        "--force", action="store_true", help="Download the text even if it is cached."
+    )
     options = parser.parse_args(arguments)
     path = target()
     try:

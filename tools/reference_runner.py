@@ -188,8 +188,8 @@ class Runner:
 
         def define(name: str, takes: list[wasmtime.ValType], gives: wasmtime.ValType) -> None:
             kind = wasmtime.FuncType(takes, [gives])
-            answer = STUB_RESULTS[name]
-            linker.define_func("maxwell", name, kind, lambda *_arguments: answer)
+            value = STUB_RESULTS[name]
+            linker.define_func("maxwell", name, kind, lambda *_arguments: value)
 
         define("balance", [], i64)
         define("price", [], i64)
@@ -250,11 +250,13 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument(
         "--cache", type=Path, default=Path(os.environ.get("MAXWELL_CACHE_DIR", DEFAULT_CACHE))
     )
-    parser.add_argument("--meters", type=Path, help="file for the meters, as JSON")
-    parser.add_argument("--pattern", help="regular expression with one group: the objective")
+    parser.add_argument("--meters", type=Path, help="Write metrics to this JSON file.")
+    parser.add_argument("--pattern", help="Regex with one group that captures the objective value.")
     parser.add_argument("--direction", choices=("down", "up"), default="down")
-    parser.add_argument("--sleeps", type=int, default=3, help="maxwell.sleep calls allowed")
-    parser.add_argument("--quiet", action="store_true", help="drop the guest's output")
+    parser.add_argument(
+        "--sleeps", type=int, default=3, help="Maximum number of maxwell.sleep calls."
+    )
+    parser.add_argument("--quiet", action="store_true", help="Discard the guest's output.")
     parser.add_argument("module", type=Path)
     parser.add_argument("arguments", nargs=argparse.REMAINDER)
     return parser.parse_args(arguments)

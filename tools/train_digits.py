@@ -235,8 +235,8 @@ def quantise_with_onnxruntime(source: Path, target: Path, images: Floats) -> Non
             image = next(self.left, None)
             return None if image is None else {"image": image[None]}
 
-    with tempfile.TemporaryDirectory() as folder:
-        made = Path(folder) / "quantised.onnx"
+    with tempfile.TemporaryDirectory() as directory:
+        made = Path(directory) / "quantised.onnx"
         quantisation.quantize_static(
             str(source),
             str(made),
@@ -271,7 +271,7 @@ def main() -> None:
     ):
         trained = train(params, forward, backward, x, y, SEED)
         accuracy = float((forward(trained, test_x)[0].argmax(1) == test_y).mean())
-        print(f"{name}: {accuracy:.4f} of the {len(test_y)} test images")
+        print(f"{name}: accuracy {accuracy:.4f} on {len(test_y)} test images")
         write(out / f"digits_{name}.onnx", trained)
     quantise_with_onnxruntime(
         out / "digits_mlp.onnx", out / "digits_mlp_int8.onnx", x[:CALIBRATION_IMAGES]

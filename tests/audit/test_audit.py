@@ -191,7 +191,7 @@ def test_run_without_report_has_no_summary(tmp_path: Path) -> None:
     run_fleet(fleet, out=tmp_path)
     code, message = violation(tmp_path)
     assert code == "MX1611"
-    assert "its receipts verify up to" in message
+    assert "receipts are valid up to" in message
 
 
 # Tampering. Each edit is applied to a fresh copy of the same run directory.
@@ -323,44 +323,49 @@ def drop_events(kind: str) -> Callable[[Path, Path], None]:
 
 EDITS: list[tuple[str, Callable[[Path, Path], None], str, str]] = [
     ("flip a bit of a receipt", flip_receipt, "MX1606", "'sl"),
-    ("drop a receipt", drop_receipt, "MX1606", "receipts where 3 were signed"),
-    ("drop a batch", drop_batch, "MX1608", "batch 0 is missing: batch 1 stands in its place"),
-    ("drop the last batch", drop_last_batch, "MX1612", "batches: the summary says"),
+    ("drop a receipt", drop_receipt, "MX1606", "receipts, expected 3"),
+    ("drop a batch", drop_batch, "MX1608", "batch 0 is missing: found batch 1 instead"),
+    ("drop the last batch", drop_last_batch, "MX1612", "batch count is"),
     ("reorder batches", reorder_batches, "MX1608", "batch 0 is missing"),
     ("swap receipts of two processes", swap_processes, "MX1606", "does not follow"),
     ("duplicate a batch", duplicate_batch, "MX1608", "is missing"),
-    ("cut the file", truncate_file, "MX1610", "torn after"),
+    ("cut the file", truncate_file, "MX1610", "truncated after"),
     ("another key", other_key, "MX1605", "the run was signed with ed25519:"),
-    ("receipts of another run", receipts_of_another_run, "MX1609", "the summary is of run"),
-    ("summary of another run", summary_of_another_run, "MX1609", "the summary is of run"),
+    ("receipts of another run", receipts_of_another_run, "MX1609", "the summary belongs to run"),
+    ("summary of another run", summary_of_another_run, "MX1609", "the summary belongs to run"),
     ("no summary", no_summary, "MX1611", "summary.cbor is missing"),
     ("no receipts", no_receipts, "MX1612", "is missing; the summary counts 6 receipts"),
-    ("flip a bit of the summary", flip_summary, "MX1604", "summary.cbor: its signature"),
+    ("flip a bit of the summary", flip_summary, "MX1604", "summary.cbor: invalid signature"),
     (
         "change a process's sum in the report",
         change_json("report.json", r'("loop",.*?"premium_credits": )"\d+"', r'\1"7"'),
         "MX1613",
-        "report.json: process 'loop': premium_credits is 7, signed was",
+        "report.json: process 'loop': premium_credits is 7, but the signed value is",
     ),
     (
         "change an outcome in the report",
         change_json("report.json", '"outcome": "bankrupt"', '"outcome": "finished"'),
         "MX1613",
-        "process 'loop': outcome is finished, signed was bankrupt",
+        "process 'loop': outcome is finished, but the signed value is bankrupt",
     ),
     (
         "change a total in the report",
         change_json("report.json", r'"burned": "\d+"', '"burned": "1"'),
         "MX1613",
-        "report.json: credits.burned is 1, signed was",
+        "report.json: credits.burned is 1, but the signed value is",
     ),
     (
         "change the report where receipts know nothing",
         change_json("report.json", '"warnings": ', '"warnings":  '),
         "MX1613",
-        "report.json is not the file that was signed",
+        "report.json does not match its signed hash",
     ),
-    ("damage the report", change_json("report.json", "^{", "["), "MX1613", "report.json: not a"),
+    (
+        "damage the report",
+        change_json("report.json", "^{", "["),
+        "MX1613",
+        "report.json: invalid report",
+    ),
     ("no report", no_file("report.json"), "MX1613", "report.json is missing"),
     (
         "change a death in the events",
@@ -372,15 +377,15 @@ EDITS: list[tuple[str, Callable[[Path, Path], None], str, str]] = [
         "change a payment in the events",
         change_json("events.jsonl", r'"paid_credits":"2000"', '"paid_credits":"2001"'),
         "MX1614",
-        "rewards of 'scientist' is 200001, signed was 200000",
+        "reward total of 'scientist' is 200001, but the signed value is 200000",
     ),
-    ("drop deaths from the events", drop_events("died"), "MX1614", "the end of 'scientist' is"),
-    ("drop the settlement", drop_events("settled"), "MX1614", "the settlement is missing"),
+    ("drop exit events", drop_events("died"), "MX1614", "missing exit event for 'scientist'"),
+    ("drop the settlement", drop_events("settled"), "MX1614", "missing settlement event"),
     (
         "change a sample of the events",
         change_json("events.jsonl", r'"sample","t_ns":"(\d+)"', r'"sample","t_ns":"1"'),
         "MX1614",
-        "events.jsonl is not the file that was signed",
+        "events.jsonl does not match its signed hash",
     ),
     ("damage the events", change_json("events.jsonl", "}\n", "\n"), "MX1614", "line 1"),
     ("no events", no_file("events.jsonl"), "MX1614", "events.jsonl is missing"),
@@ -484,7 +489,7 @@ def test_credits_shifted_between_summary_totals_are_detected(copy: Path) -> None
     figures = dict(summary_of(copy).credits)
     for source, target, says in (
         ("burned", "held", "not conserved: burned"),
-        ("commons", "held", "not conserved: the commons"),
+        ("commons", "held", "not conserved: commons"),
         ("held", "leased", "not conserved: leased"),
     ):
         changed = {**figures, source: figures[source] - 1, target: figures[target] + 1}
@@ -495,14 +500,14 @@ def test_credits_shifted_between_summary_totals_are_detected(copy: Path) -> None
 @pytest.mark.parametrize(
     ("fields", "code", "says"),
     [
-        ({"conserved": False}, "MX1612", "the node itself says that conservation failed"),
-        ({"lost_batches": 2}, "MX1610", "could not write 2 of"),
-        ({"seed": 9}, "MX1612", "the seed: the summary says 9"),
-        ({"receipts": 99}, "MX1612", "receipts: the summary says 99"),
-        ({"heads": ()}, "MX1612", "the processes"),
+        ({"conserved": False}, "MX1612", "the summary reports a failed conservation check"),
+        ({"lost_batches": 2}, "MX1610", "failed to write 2 of"),
+        ({"seed": 9}, "MX1612", "seed is 9 in the summary"),
+        ({"receipts": 99}, "MX1612", "receipt count is 99 in the summary"),
+        ({"heads": ()}, "MX1612", "process list"),
         ({"ended_ns": 1}, "MX1613", "wall_ns"),
-        ({"interrupted": True}, "MX1613", "interrupted is False, signed was True"),
-        ({"events_hash": None}, "MX1614", "was not there when the summary was signed"),
+        ({"interrupted": True}, "MX1613", "interrupted is False, but the signed value is True"),
+        ({"events_hash": None}, "MX1614", "did not exist when the summary was signed"),
     ],
 )
 def test_incorrect_summary_field_is_detected(
@@ -525,12 +530,12 @@ def test_unreadable_files_are_reported(copy: Path) -> None:
         retained = (copy / name).read_bytes()
         (copy / name).unlink()
         (copy / name).mkdir()
-        assert violation(copy) == (code, f"{name} cannot be read: Is a directory")
+        assert violation(copy) == (code, f"failed to read {name}: Is a directory")
         (copy / name).rmdir()
         (copy / name).write_bytes(retained)
     (copy / "receipts.cbor").unlink()
     (copy / "receipts.cbor").mkdir()
-    with pytest.raises(ConfigError, match="cannot read"):
+    with pytest.raises(ConfigError, match="failed to read"):
         audit_folder(copy)
 
 

@@ -236,13 +236,15 @@ def _append_event(segment_dir: Path) -> None:
 
 TAMPERING: dict[str, tuple[Callable[[Path], None], str, str]] = {
     "a segment is removed": (shutil.rmtree, "MX1608", "segment 000002 is missing"),
-    "two segments are swapped": (_swap, "MX1608", "this is segment 000003"),
-    "the seal is removed": (lambda at: (at / "seal.cbor").unlink(), "MX1611", "has no seal"),
+    "two segments are swapped": (_swap, "MX1608", "file belongs to segment 000003"),
+    "the seal is removed": (lambda at: (at / "seal.cbor").unlink(), "MX1611", "is not sealed"),
     "receipts are removed": (
         lambda at: (at / "receipts.cbor").unlink(), "MX1612", "receipts.cbor is missing"
     ),
-    "events are removed": (lambda at: (at / "events.jsonl").unlink(), "MX1614", "ends after 0"),
-    "the last batch is removed": (_cut_last_batch, "MX1612", "batches: signed was"),
+    "events are removed": (
+        lambda at: (at / "events.jsonl").unlink(), "MX1614", "truncated after 0"
+    ),
+    "the last batch is removed": (_cut_last_batch, "MX1612", "seal.cbor: batch count is"),
     "a receipt is edited": (
         lambda at: _edit(at / "receipts.cbor", b"simulated", b"silicon!!"), "MX1606", "batch"
     ),
@@ -254,7 +256,7 @@ TAMPERING: dict[str, tuple[Callable[[Path], None], str, str]] = {
         "MX1614",
         "outcome of 'p",
     ),
-    "an event is added": (_append_event, "MX1614", "nobody signed"),
+    "an event is added": (_append_event, "MX1614", "unsigned events"),
 }  # fmt: skip
 
 
@@ -297,7 +299,7 @@ def test_incorrect_signed_values_are_detected(tmp_path: Path) -> None:
     node.stop()
     violation = audit(node).violation
     assert violation is not None
-    assert "fuel went from 100 to 99" in violation.message
+    assert "fuel decreased from 100 to 99" in violation.message
     node = SimulatedNode(tmp_path / "made")
     pid = node.spawn()
     node.run_epoch(100)
@@ -306,7 +308,9 @@ def test_incorrect_signed_values_are_detected(tmp_path: Path) -> None:
     node.stop()
     violation = audit(node).violation
     assert violation is not None
-    assert violation.message.endswith("not conserved: minted credits: 1000000000 is not 1000000005")
+    assert violation.message.endswith(
+        "not conserved: minted credits: expected 1000000005, found 1000000000"
+    )
 
 
 def test_records_verify_after_retention_pruning(tmp_path: Path) -> None:

@@ -90,7 +90,7 @@ def test_decreasing_slot_counter_raises(ledger: Ledger, field: str) -> None:
     back.purse += 1
     if field == "burned":
         back.energy_uj -= 1
-    with pytest.raises(InternalError, match=f"went backwards: {field}") as caught:
+    with pytest.raises(InternalError, match=f"decreased: {field}") as caught:
         ledger.settle(1, back)
     assert caught.value.code == "MX1304"
     with pytest.raises(InternalError):
@@ -218,7 +218,7 @@ def test_rejected_operations_change_no_balance(ledger: Ledger) -> None:
 def test_admission_after_funding_is_rejected(ledger: Ledger) -> None:
     slot = leased(ledger)
     ledger.settle(1, slot)
-    with pytest.raises(LedgerError, match="admitted already"):
+    with pytest.raises(LedgerError, match="already admitted"):
         ledger.admission(1, 1)
 
 
@@ -269,9 +269,9 @@ def test_the_journal_replays_to_the_same_balances() -> None:
 @pytest.mark.parametrize("amount", [-1, 1.0, "1", True, None])
 def test_amounts_must_be_non_negative_integers(amount: object) -> None:
     book = BalanceBook()
-    with pytest.raises(InternalError, match="not an amount"):
+    with pytest.raises(InternalError, match="invalid credit amount"):
         book.mint(amount, kind="x")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
-    with pytest.raises(InternalError, match="not an amount"):
+    with pytest.raises(InternalError, match="invalid credit amount"):
         book.post(TREASURY, BURNED, amount, kind="x")  # type: ignore[arg-type]  # pyright: ignore[reportArgumentType]
     assert book.minted == 0
 
@@ -279,7 +279,7 @@ def test_amounts_must_be_non_negative_integers(amount: object) -> None:
 def test_insufficient_funds_error_includes_both_amounts() -> None:
     book = BalanceBook()
     book.mint(5, kind="x")
-    with pytest.raises(InsufficientEnergy, match="holds 5 credits, 6 are needed"):
+    with pytest.raises(InsufficientEnergy, match="has 5 credits, but needs 6"):
         book.post(TREASURY, BURNED, 6, kind="burn")
 
 
@@ -289,7 +289,7 @@ def test_check_detects_corrupt_balance() -> None:
     book.mint(5, kind="x")
     balances: dict[object, int] = book._balances  # type: ignore[assignment]  # pyright: ignore
     balances[BURNED] = 1
-    with pytest.raises(InternalError, match="sums are off"):
+    with pytest.raises(InternalError, match="ledger totals mismatch"):
         book.check()
     balances[BURNED] = -1
     with pytest.raises(InternalError, match="negative"):

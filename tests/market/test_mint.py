@@ -101,7 +101,7 @@ def test_decreasing_time_raises() -> None:
 
 @pytest.mark.parametrize("power", [0, 1_999, 2_000])
 def test_cap_not_above_idle_is_rejected(power: int) -> None:
-    with pytest.raises(ConfigError, match=r"not above the node's idle power of 2 W") as caught:
+    with pytest.raises(ConfigError, match=r"must exceed the node's idle power of 2 W") as caught:
         PowerMint(power, 2_000, {})
     assert caught.value.code == "MX1013"
 
@@ -141,7 +141,7 @@ def test_budget_below_opening_funds_is_rejected() -> None:
 
     result = fleet({"budget": "10 J"})
     node = msgspec.structs.replace(result.node, budget_uj=6_000_000)
-    with pytest.raises(ConfigError, match="6 J does not cover opening funds of 5 J") as caught:
+    with pytest.raises(ConfigError, match="6 J does not cover initial funds of 5 J") as caught:
         open_books(msgspec.structs.replace(result, node=node), Ledger(), idle_power_mw=0)
     assert caught.value.code == "MX1010"
 

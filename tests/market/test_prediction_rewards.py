@@ -204,10 +204,10 @@ def test_stake_requires_open_lease_with_enough_credits() -> None:
 @pytest.mark.parametrize(
     ("content", "options", "words"),
     [
-        (None, {}, ("is not there", "relative")),
+        (None, {}, ("not found", "relative")),
         (b"", {}, ("is empty",)),
         (b"0120", {"alphabet": "01"}, ("not in its alphabet: '2'", "bytes")),
-        (b"0101", {"alphabet": "01", "limit": 5}, ("has 4 symbols, limit is 5",)),
+        (b"0101", {"alphabet": "01", "limit": 5}, ("has 4 symbols, but limit is 5",)),
     ],
 )
 def test_invalid_stream_text_is_rejected(

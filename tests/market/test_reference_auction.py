@@ -331,7 +331,7 @@ def test_leaving_and_sleeping_keep_the_clock() -> None:
     auction.bid(0, 2_000_000)
     auction.wake(0)
     assert auction.bidders[0].e == before
-    with pytest.raises(ValueError, match="already has a clock"):
+    with pytest.raises(ValueError, match="already in the auction"):
         auction.enter(0)
 
 

@@ -264,13 +264,13 @@ def test_function_is_imported_from_fleet_directory(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("reference", "says"),
     [
-        ("python:absent_module_x:f", "cannot import"),
+        ("python:absent_module_x:f", "failed to import"),
         ("python:broken:f", "ZeroDivisionError"),
-        ("python:exits:f", "cannot import"),
+        ("python:exits:f", "failed to import"),
         ("python:good:absent", "no function 'absent'"),
         ("python:good:VALUE", "no function 'VALUE'"),
-        ("python:good", "not a reference"),
-        ("python:../x:f", "not a reference"),
+        ("python:good", "invalid function reference"),
+        ("python:../x:f", "invalid function reference"),
     ],
 )
 def test_invalid_function_reference_is_rejected(reference: str, says: str, tmp_path: Path) -> None:
@@ -343,10 +343,10 @@ def test_several_rewards_for_one_line() -> None:
 
 def test_unknown_reward_or_sponsor_is_rejected() -> None:
     made, _ = book(reward("prime"))
-    with pytest.raises(ConfigError, match="no reward 'x'"):
+    with pytest.raises(ConfigError, match="reward 'x' not found"):
         made.subscribe(1, ["x"])
     books = Ledger()
-    with pytest.raises(LedgerError, match="no sponsor 's'"):
+    with pytest.raises(LedgerError, match="sponsor 's' not found"):
         RewardBook([reward("prime")], books)
     assert made.on_report(3, b"2") == []
     assert made.on_output(3, "stdout", b"2\n") == []

@@ -100,7 +100,7 @@ def test_key_readable_by_others_is_rejected(tmp_path: Path, mode: int) -> None:
     node_signer(path)
     path.chmod(mode)
     error = assert_key_rejected(path)
-    assert "can be read by others" in error.message
+    assert "is accessible to other users" in error.message
     assert error.hint == f"chmod 600 {path}"
 
 
@@ -113,7 +113,7 @@ def test_unusable_key_path_is_rejected(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
     (tmp_path / "pipe").chmod(0o600)
     # A blocking open of the FIFO would hang.
-    assert "is not a file" in assert_key_rejected(tmp_path / "pipe").message
+    assert "is not a regular file" in assert_key_rejected(tmp_path / "pipe").message
 
 
 def test_key_path_honours_data_dir(tmp_path: Path) -> None:

@@ -175,18 +175,18 @@ def test_full_batch_is_sealed_automatically(
     [
         (
             "bit of a receipt flipped",
-            "batch 1 (until 2 s): receipt 1 of 'p2' was changed: what follows",
+            "batch 1 (until 2 s): receipt 1 of 'p2' was modified: a later record",
         ),
-        ("receipt dropped", "2 receipts where 3 were signed; none of 'p2'"),
-        ("receipts in another order", "its receipts are in another order than was signed"),
-        ("receipt repeated", "receipt 1 of 'p3' is there twice (4 receipts where 3 were signed)"),
-        ("batch dropped", "batch 1 is missing: batch 2 stands in its place"),
-        ("batches in another order", "batch 1 is missing: batch 2 stands in its place"),
-        ("batch repeated", "batch 2 is missing: batch 1 stands in its place"),
-        ("opening repeated", "batch 0 is the opening again"),
-        ("cut within a batch", "torn after"),
-        ("byte after the end", "no batch of receipts at byte"),
-        ("empty", "it is empty"),
+        ("receipt dropped", "found 2 receipts, expected 3; no receipt for 'p2'"),
+        ("receipts in another order", "receipts were reordered after signing"),
+        ("receipt repeated", "receipt 1 of 'p3' is a duplicate (found 4 receipts, expected 3)"),
+        ("batch dropped", "batch 1 is missing: found batch 2 instead"),
+        ("batches in another order", "batch 1 is missing: found batch 2 instead"),
+        ("batch repeated", "batch 2 is missing: found batch 1 instead"),
+        ("opening repeated", "batch 0 duplicates the opening statement"),
+        ("cut within a batch", "truncated after"),
+        ("byte after the end", "invalid batch at byte"),
+        ("empty", "file is empty"),
     ],
 )
 def test_tampering_is_reported(made: Path, what: str, says: str) -> None:
@@ -231,7 +231,7 @@ def test_modified_receipt_is_located_by_next_hash(made: Path) -> None:
 
     error = assert_rejected(repacked(data, change))
     assert error.code == "MX1606"
-    assert "receipt 0 of 'p2' was changed" in error.message
+    assert "receipt 0 of 'p2' was modified" in error.message
 
 
 def test_receipts_swapped_between_processes(made: Path) -> None:
@@ -245,7 +245,7 @@ def test_receipts_swapped_between_processes(made: Path) -> None:
 
     error = assert_rejected(repacked(data, change))
     assert error.code == "MX1606"
-    assert "receipt 1 of 'p2' does not follow number 0 of its process" in error.message
+    assert "receipt 1 of 'p2' does not follow receipt 0" in error.message
 
 
 def test_wrong_key_is_rejected(made: Path, tmp_path: Path) -> None:
@@ -272,12 +272,12 @@ def test_batch_from_another_run_is_rejected(made: Path, tmp_path: Path) -> None:
 
     error = assert_rejected(repacked((made / "receipts.cbor").read_bytes(), change))
     assert error.code == "MX1609"
-    assert "batch 1 is of run" in error.message
+    assert "batch 1 belongs to run" in error.message
 
 
 def test_modified_signature_or_statement_is_rejected(made: Path) -> None:
     data = (made / "receipts.cbor").read_bytes()
-    for index, what in ((0, "the opening"), (2, "batch 1")):
+    for index, what in ((0, "opening statement"), (2, "batch 1")):
         for at in (-1, -70):
 
             def change(items: list[list[Any]], index: int = index, at: int = at) -> None:
@@ -325,11 +325,11 @@ def run_with_invalid_receipt(tmp_path: Path, change: Callable[[dict[int, Any]], 
 @pytest.mark.parametrize(
     ("place", "by", "says"),
     [
-        ((17, 5), 1, "given 1000 credits and accounts for 1001"),
-        ((17, 11), -1, "given 1000 credits and accounts for 999"),
+        ((17, 5), 1, "received 1000 credits, but accounts for 1001"),
+        ((17, 11), -1, "received 1000 credits, but accounts for 999"),
         ((18, 1), 1, "metered 201 uJ, burned 200, uncollected 0"),
-        ((16, 1), -1_500, "fuel went from 1000 to 500"),
-        ((17, 12), 10_000, "escrow and bond exceed its balance"),
+        ((16, 1), -1_500, "fuel decreased from 1000 to 500"),
+        ((17, 12), 10_000, "escrow and bond exceed the balance"),
     ],
 )
 def test_incorrect_signed_values_are_rejected(
@@ -353,7 +353,7 @@ def test_receipt_after_final_receipt_is_rejected(tmp_path: Path) -> None:
     file.close()
     error = assert_rejected((tmp_path / "receipts.cbor").read_bytes())
     assert error.code == "MX1607"
-    assert "its process had ended (finished)" in error.message
+    assert "the process had already exited (finished)" in error.message
 
 
 @pytest.mark.parametrize("version", [0, 2, 2**64 - 1])
@@ -445,7 +445,7 @@ def test_full_disk_keeps_complete_batches_and_warns(tmp_path: Path, torn: bool) 
     file.close()
     verifier = Verifier()
     if torn:
-        with pytest.raises(BadReceipt, match="torn after") as caught:
+        with pytest.raises(BadReceipt, match="truncated after") as caught:
             verifier.read(bytes(disk.data))
         assert caught.value.code == "MX1610"
     else:
@@ -469,7 +469,7 @@ def test_writer_stops_at_size_limit(tmp_path: Path) -> None:
 
 
 def test_file_creation_failure_raises(tmp_path: Path) -> None:
-    with pytest.raises(ConfigError, match="cannot write receipts"):
+    with pytest.raises(ConfigError, match="failed to write receipts"):
         ReceiptFile(tmp_path / "absent" / "receipts.cbor")
 
 

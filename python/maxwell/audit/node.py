@@ -45,7 +45,7 @@ class AuditState(msgspec.Struct):
 
     first: SegmentResult | None = None
     before: SegmentResult | None = None
-    books: LedgerSnapshot | None = None
+    snapshot: LedgerSnapshot | None = None
     segments: int = 0
     batches: int = 0
     receipts: int = 0
@@ -59,20 +59,21 @@ class AuditState(msgspec.Struct):
     has_checkpoint: bool = False
 
 
-def segment_files(folder: Path) -> list[Path]:
+def segment_files(directory: Path) -> list[Path]:
     """Returns the receipt files of a node's records, the newest first."""
     return [
-        folder / segment_name(number) / RECEIPTS_FILE for number in reversed(list_segments(folder))
+        directory / segment_name(number) / RECEIPTS_FILE
+        for number in reversed(list_segments(directory))
     ]
 
 
 def audit_records(
-    folder: Path, audit: Audit, *, key: bytes | None, since: Checkpoint | None = None
+    directory: Path, audit: Audit, *, key: bytes | None, since: Checkpoint | None = None
 ) -> None:
     """Verifies a node's records and adds the passed checks to `audit`.
 
     Args:
-        folder: the records directory.
+        directory: the records directory.
         audit: receives the results.
         key: the expected public key; None trusts the key in the records.
         since: a checkpoint from an earlier audit. History up to it must be unchanged.
@@ -82,7 +83,7 @@ def audit_records(
     """
     state = AuditState()
     try:
-        for read in _read_all(folder, key, since):
+        for read in _read_all(directory, key, since):
             _add_segment(state, read)
         if since is not None:
             _check_checkpoint(state, since)
@@ -90,7 +91,7 @@ def audit_records(
         _add_receipt_checks(audit, state)
         raise
     if state.first is None:
-        raise BadReceipt(f"{folder.name}: nothing in it is signed yet", code="MX1610")
+        raise BadReceipt(f"{directory.name}: no signed records found", code="MX1610")
     _add_receipt_checks(audit, state)
     _add_final_checks(audit, state)
 
@@ -109,20 +110,22 @@ def _check_checkpoint(state: AuditState, since: Checkpoint) -> None:
         return
     name = segment_name(since.segment)
     if since.segment < state.first.number:
-        why = f"segment {name} is gone by now: keep a newer one"
+        why = f"segment {name} has been deleted; use a newer checkpoint"
     elif since.segment > state.before.number:
-        why = f"the records end before segment {name}, where it is from"
+        why = f"the records end before segment {name}"
     else:
-        why = f"segment {name} was cut or written anew since"
-    raise BadReceipt(f"the checkpoint is not in the records: {why}", code="MX1608")
+        why = f"segment {name} was truncated or rewritten"
+    raise BadReceipt(f"checkpoint not found in the records: {why}", code="MX1608")
 
 
-def _read_all(folder: Path, key: bytes | None, since: Checkpoint | None) -> Iterator[SegmentResult]:
+def _read_all(
+    directory: Path, key: bytes | None, since: Checkpoint | None
+) -> Iterator[SegmentResult]:
     """Verifies every segment and yields the results in order."""
-    read = partial(_read_one, folder, key=key, since=since)
-    numbers = list_segments(folder)
+    read = partial(_read_one, directory, key=key, since=since)
+    numbers = list_segments(directory)
     cores = len(os.sched_getaffinity(0))
-    size = sum(path.stat().st_size for path in segment_files(folder) if path.is_file())
+    size = sum(path.stat().st_size for path in segment_files(directory) if path.is_file())
     if cores == 1 or len(numbers) == 1 or size < SHARED_BYTES:
         yield from filter(None, map(read, numbers))
         return
@@ -140,16 +143,16 @@ def _read_all(folder: Path, key: bytes | None, since: Checkpoint | None) -> Iter
 
 
 def _read_one(
-    folder: Path, number: int, *, key: bytes | None, since: Checkpoint | None
+    directory: Path, number: int, *, key: bytes | None, since: Checkpoint | None
 ) -> SegmentResult | None:
     """Verifies a segment; returns None if the daemon just deleted it or is still creating it."""
     try:
-        return read_segment(folder, number, key, since)
+        return read_segment(directory, number, key, since)
     except ConfigError:
-        numbers = list_segments(folder)
+        numbers = list_segments(directory)
         if not numbers or number < numbers[0] or (number == numbers[-1] and len(numbers) > 1):
             return None
-        name = f"{folder.name}/{segment_name(number)}/{RECEIPTS_FILE}"
+        name = f"{directory.name}/{segment_name(number)}/{RECEIPTS_FILE}"
         return SegmentResult(number, violation=(SUMS_CODE, f"{name} is missing"))
 
 
@@ -167,7 +170,7 @@ def _add_segment(state: AuditState, read: SegmentResult) -> None:
             _check_continuity(before, read, opening.previous, gap=opening.gap)
         if opening.gap:
             state.gaps.append(f"before segment {segment_name(read.number)}: {opening.gap}")
-            state.books = None  # restoring a backup rolls the ledger totals back
+            state.snapshot = None  # restoring a backup rolls the ledger totals back
     state.first = state.first or read
     state.before = read
     state.segments += 1
@@ -181,21 +184,23 @@ def _add_segment(state: AuditState, read: SegmentResult) -> None:
         raise BadReceipt(message, code=code)
     for process, overrun in read.overruns.items():
         add_overrun(state.overruns, process, overrun)
-    if read.first_books is not None:
-        if read.number == 1 and read.first_books.apart:
+    if read.first_snapshot is not None:
+        if read.number == 1 and read.first_snapshot.unaccounted:
             raise BadReceipt(
-                f"{read.first_books.what}: not conserved: {read.first_books.apart} credits were "
-                "burned that no receipt knows of",
+                f"{read.first_snapshot.what}: not conserved: "
+                f"{read.first_snapshot.unaccounted} credits were burned without a receipt",
                 code=SUMS_CODE,
             )
-        if state.books is not None:
-            read.first_books.check_follows(state.books)
-        state.books = read.last_books
-    counts = [b and MintSnapshot(b.minted, b.t_ns) for b in (read.first_books, read.last_books)]
+        if state.snapshot is not None:
+            read.first_snapshot.check_follows(state.snapshot)
+        state.snapshot = read.last_snapshot
+    counts = [
+        b and MintSnapshot(b.minted, b.t_ns) for b in (read.first_snapshot, read.last_snapshot)
+    ]
     what = f"segment {segment_name(read.number)}"
     state.supply.add_segment(read.allowed, *counts, is_first=read.number == 1, what=what)
     is_complete = not (read.is_interrupted or (opening is not None and opening.gap))
-    state.grants.add_segment(read.grants, read.held, is_whole=is_complete, what=what)
+    state.grants.add_segment(read.grants, read.held, is_complete=is_complete, what=what)
 
 
 def _check_continuity(
@@ -204,12 +209,12 @@ def _check_continuity(
     name, earlier = segment_name(read.number), segment_name(before.number)
     if read.key != before.key:
         raise BadReceipt(
-            f"segment {name} was signed with {format_public_key(read.key)}, those before it with "
+            f"segment {name} was signed with {format_public_key(read.key)}, expected "
             f"{format_public_key(before.key)}",
             code="MX1605",
         )
     if not (before.is_sealed or gap):
-        raise BadReceipt(f"segment {earlier} has no seal", code="MX1611")
+        raise BadReceipt(f"segment {earlier} is not sealed", code="MX1611")
     if previous != before.last:
         raise BadReceipt(
             f"segment {name} does not follow the last statement of {earlier}", code="MX1608"
@@ -221,13 +226,14 @@ def _check_continuity(
         if ended.heads.get(process) != begun.heads.get(process):
             process_name = (ended.heads.get(process) or begun.heads[process])[0]
             raise BadReceipt(
-                f"segment {name} begins with another last receipt of {process_name!r} than "
-                f"{earlier} ends",
+                f"the latest receipt of {process_name!r} differs between the end of segment "
+                f"{earlier} and the start of segment {name}",
                 code="MX1607",
             )
     if (ended.ended, ended.sums) != (begun.ended, begun.sums):
         raise BadReceipt(
-            f"segment {name} states other totals than those before it come to", code=SUMS_CODE
+            f"the initial totals of segment {name} do not match the previous segment",
+            code=SUMS_CODE,
         )
 
 
@@ -251,9 +257,9 @@ def _add_receipt_checks(audit: Audit, state: AuditState) -> None:
 
 def _add_final_checks(audit: Audit, state: AuditState) -> None:
     """Adds to `audit` the checks that are valid only once every segment has passed."""
-    assert state.first is not None, "something was read"
-    assert state.before is not None, "likewise"
-    assert state.before.opening is not None, "it holds"
+    assert state.first is not None, "expected at least one segment"
+    assert state.before is not None, "expected at least one segment"
+    assert state.before.opening is not None, "a verified segment must have a header"
     segments = f"{state.segments:,} that follow each other" if state.segments > 1 else "1"
     older = state.first.number - 1
     if older:
@@ -261,8 +267,8 @@ def _add_final_checks(audit: Audit, state: AuditState) -> None:
         segments += f"; {older:,} older ones are gone, with {ended:,} processes"
     starts = _times(state.before.opening.starts)
     audit.checks.append(Check("segments", f"{segments}; the node was started {starts}"))
-    if state.books is not None:
-        minted = state.books.minted
+    if state.snapshot is not None:
+        minted = state.snapshot.minted
         audit.checks.append(Check("books", f"sums agree; {minted} credits minted are conserved"))
     if state.grants.open_count or state.grants.ended:
         grants = f"{state.grants.open_count:,} stand and {state.grants.ended:,} have ended"

@@ -49,7 +49,7 @@ def audit_folder(path: Path, *, key: bytes | None = None, since: Checkpoint | No
     Raises:
         ConfigError: MX1002 if there are no receipts, or `since` is given for a run directory.
     """
-    folder = RunDirectory(path)
+    directory = RunDirectory(path)
     audit = Audit(folder=str(path), pinned=key is not None)
     records = find_records(path)
     if records is not None:
@@ -60,33 +60,33 @@ def audit_folder(path: Path, *, key: bytes | None = None, since: Checkpoint | No
         return audit
     if since is not None:
         raise ConfigError(
-            f"{path} is the folder of a run, and checkpoints are of a node's records",
+            f"checkpoints require a node's records, but {path} is a run directory",
             code="MX1002",
         )
-    if not any(file.exists() for file in (folder.receipts, folder.summary)):
+    if not any(file.exists() for file in (directory.receipts, directory.summary)):
         raise ConfigError(
-            f"no receipts: {path} holds no {folder.receipts.name}",
+            f"no receipts found: {path} does not contain {directory.receipts.name}",
             code="MX1002",
-            hint="name the folder of a run, such as runs/fleet-1",
+            hint="pass a run directory, such as runs/fleet-1",
         )
     try:
-        _run_checks(folder, key, audit)
+        _run_checks(directory, key, audit)
     except BadReceipt as error:
         audit.violation = Violation(error.code, error.message)
     return audit
 
 
-def _run_checks(folder: RunDirectory, key: bytes | None, audit: Audit) -> None:
-    summary = read_summary_file(folder) if folder.summary.exists() else None
-    if not folder.receipts.exists():
+def _run_checks(directory: RunDirectory, key: bytes | None, audit: Audit) -> None:
+    summary = read_summary_file(directory) if directory.summary.exists() else None
+    if not directory.receipts.exists():
         count = 0 if summary is None else summary.receipts
         raise BadReceipt(
-            f"{folder.receipts.name} is missing; the summary counts {count} receipts",
+            f"{directory.receipts.name} is missing; the summary counts {count} receipts",
             code="MX1612",
         )
     heads = {} if summary is None else {head.process: head.hash for head in summary.heads}
     verifier = Verifier(key=key, heads=heads)
-    data = read_file(folder.receipts)
+    data = read_file(directory.receipts)
     try:
         verified = verifier.read(data)
     except BadReceipt as error:
@@ -98,8 +98,8 @@ def _run_checks(folder: RunDirectory, key: bytes | None, audit: Audit) -> None:
     _add_receipt_checks(audit, verified)
     if summary is None:
         raise BadReceipt(
-            f"{folder.summary.name} is missing: the run was ended from outside, or the file was "
-            f"removed; its receipts verify up to {verified.t_ns / NS_PER_S:g} s",
+            f"{directory.summary.name} is missing: the run was killed or the file was "
+            f"removed; receipts are valid up to {verified.t_ns / NS_PER_S:g} s",
             code="MX1611",
         )
     check_summary(summary, verified)
@@ -107,27 +107,27 @@ def _run_checks(folder: RunDirectory, key: bytes | None, audit: Audit) -> None:
     audit.checks.append(
         Check("summary", f"heads, counts and sums agree; {minted} credits minted are conserved")
     )
-    report = _read(folder.report, "MX1613")
+    report = _read(directory.report, "MX1613")
     # Compare values before the file hash, so that the error names the modified field.
     accounts = ReceiptIndex(verified)
     record = check_report(report, summary, verified, accounts)
-    _check_hash(sha256(report).digest(), summary.report_hash, folder.report.name, "MX1613")
-    audit.checks.append(Check("report", f"{folder.report.name} is the one that was signed"))
+    _check_hash(sha256(report).digest(), summary.report_hash, directory.report.name, "MX1613")
+    audit.checks.append(Check("report", f"{directory.report.name} is the one that was signed"))
     audit.warnings = overrun_warnings(overruns_in(record))
     if summary.events_hash is None:
-        if folder.events.is_file():
+        if directory.events.is_file():
             raise BadReceipt(
-                f"{folder.events.name} was not there when the summary was signed", code="MX1614"
+                f"{directory.events.name} did not exist when the summary was signed", code="MX1614"
             )
         audit.checks.append(Check("events", "the run kept none"))
         return
-    if not folder.events.is_file():
-        raise BadReceipt(f"{folder.events.name} is missing", code="MX1614")
-    lines = check_events(folder.events, summary, verified, record, accounts)
-    with folder.events.open("rb") as file:
+    if not directory.events.is_file():
+        raise BadReceipt(f"{directory.events.name} is missing", code="MX1614")
+    lines = check_events(directory.events, summary, verified, record, accounts)
+    with directory.events.open("rb") as file:
         digest = file_digest(file, "sha256").digest()
-    _check_hash(digest, summary.events_hash, folder.events.name, "MX1614")
-    audit.checks.append(Check("events", f"{lines:,} lines of {folder.events.name} agree"))
+    _check_hash(digest, summary.events_hash, directory.events.name, "MX1614")
+    audit.checks.append(Check("events", f"{lines:,} lines of {directory.events.name} agree"))
 
 
 def _add_receipt_checks(audit: Audit, state: VerifiedState | None) -> None:
@@ -146,14 +146,14 @@ def _add_receipt_checks(audit: Audit, state: VerifiedState | None) -> None:
     )
 
 
-def read_summary_file(folder: RunDirectory) -> Summary:
-    """Reads a summary and checks its signature against the key that it names.
+def read_summary_file(directory: RunDirectory) -> Summary:
+    """Reads a summary and verifies its signature with the embedded public key.
 
     Raises:
         BadReceipt: MX1602, MX1603 or MX1604.
     """
-    what = folder.summary.name
-    data = _read(folder.summary, "MX1602", bytes_max=SUMMARY_BYTES_MAX)
+    what = directory.summary.name
+    data = _read(directory.summary, "MX1602", bytes_max=SUMMARY_BYTES_MAX)
     signed = read_sign1(data, what=what)
     summary = read_summary(signed.payload, what=what)
     check_sign1(signed, summary.public_key, what=what)
@@ -170,30 +170,30 @@ def check_summary(summary: Summary, verified: VerifiedState) -> None:
     if summary.public_key != opening.public_key:
         raise BadReceipt(
             f"the summary is signed by {format_public_key(summary.public_key)}, "
-            f"the receipts by {format_public_key(opening.public_key)}",
+            f"but the receipts are signed by {format_public_key(opening.public_key)}",
             code="MX1604",
         )
     if summary.run_id != verified.run_id:
         raise BadReceipt(
-            f"the summary is of run {summary.run_id.hex()[:16]}, "
-            f"the receipts are of run {verified.run_id.hex()[:16]}",
+            f"the summary belongs to run {summary.run_id.hex()[:16]}, "
+            f"but the receipts belong to run {verified.run_id.hex()[:16]}",
             code="MX1609",
         )
     if summary.lost_batches:
         raise _incomplete(summary)
-    _require(summary.batches, verified.batches, "batches")
-    _require(summary.receipts, verified.receipts, "receipts")
-    _require(summary.last.hex()[:16], verified.last.hex()[:16], "the last statement")
-    _require((summary.seed), opening.seed, "the seed")
-    _require(summary.fleet_hash.hex()[:16], opening.fleet_hash.hex()[:16], "the fleet")
+    _require(summary.batches, verified.batches, "batch count")
+    _require(summary.receipts, verified.receipts, "receipt count")
+    _require(summary.last.hex()[:16], verified.last.hex()[:16], "last statement hash")
+    _require(summary.seed, opening.seed, "seed")
+    _require(summary.fleet_hash.hex()[:16], opening.fleet_hash.hex()[:16], "fleet hash")
     heads = {head.process: head for head in summary.heads}
-    named = [head.process for head in summary.heads]
-    _require(named, sorted(verified.chains), "the processes")
+    process_ids = [head.process for head in summary.heads]
+    _require(process_ids, sorted(verified.chains), "process list")
     for process, chain in verified.chains.items():
-        _require(heads[process].count, chain.count, f"the number of receipts of {chain.name!r}")
-        _require(heads[process].hash, chain.head, f"the last receipt of {chain.name!r}")
+        _require(heads[process].count, chain.count, f"receipt count of {chain.name!r}")
+        _require(heads[process].hash, chain.head, f"final receipt of {chain.name!r}")
         if chain.last.ending is None:
-            raise BadReceipt(f"{chain.name!r} has no last receipt", code="MX1612")
+            raise BadReceipt(f"process {chain.name!r} has no final receipt", code="MX1612")
     _check_sums(summary, verified)
 
 
@@ -201,7 +201,7 @@ def _check_sums(summary: Summary, verified: VerifiedState) -> None:
     last = [chain.last for chain in verified.chains.values()]
     for field in CREDITS.fields:
         total = sum(receipt.value(CREDITS.key, field.key) for receipt in last)
-        _require(summary.sums.get(field.key), total, f"the sum of {field.name}")
+        _require(summary.sums.get(field.key), total, f"sum of {field.name}")
     credits, energy = summary.credits, summary.energy
     sums = {field.name: summary.sums[field.key] for field in CREDITS.fields}
     parts = ("held", "leased", "escrowed", "burned", "commons", "expired")
@@ -209,9 +209,9 @@ def _check_sums(summary: Summary, verified: VerifiedState) -> None:
     for what, stated, expected in (
         ("minted", credits["minted"], sum(credits[name] for name in parts)),
         ("burned", credits["burned"], sums["burned"]),
-        ("the commons", credits["commons"], inflow - credits["income"]),
+        ("commons", credits["commons"], inflow - credits["income"]),
         ("leased", credits["leased"], sums["balance"]),
-        ("what was sent", sums["sent"], sums["received"]),
+        ("sent credits", sums["sent"], sums["received"]),
         (
             "metered joules",
             energy["metered"],
@@ -221,24 +221,26 @@ def _check_sums(summary: Summary, verified: VerifiedState) -> None:
         ("uncollected joules", energy["uncollected"], energy["processes"] - credits["burned"]),
     ):
         if stated != expected:
-            raise BadReceipt(f"not conserved: {what}: {stated} is not {expected}", code="MX1612")
+            raise BadReceipt(
+                f"not conserved: {what}: expected {expected}, found {stated}", code="MX1612"
+            )
     if min(credits.values()) < 0:
         raise BadReceipt("the summary has negative credits", code="MX1612")
     if not summary.conserved:
-        raise BadReceipt("the node itself says that conservation failed", code="MX1612")
+        raise BadReceipt("the summary reports a failed conservation check", code="MX1612")
 
 
 def _require(stated: object, expected: object, what: str) -> None:
     if stated != expected:
         shown = [x.hex()[:16] if isinstance(x, bytes) else x for x in (stated, expected)]
         raise BadReceipt(
-            f"{what}: the summary says {shown[0]}, the receipts {shown[1]}", code="MX1612"
+            f"{what} is {shown[0]} in the summary, but {shown[1]} in the receipts", code="MX1612"
         )
 
 
 def _incomplete(summary: Summary) -> BadReceipt:
     return BadReceipt(
-        f"receipts.cbor is incomplete: the node could not write {summary.lost_batches} of "
+        f"receipts.cbor is incomplete: the node failed to write {summary.lost_batches} of "
         f"{summary.batches} batches",
         code="MX1610",
     )
@@ -250,12 +252,12 @@ def _read(path: Path, code: str, *, bytes_max: int = REPORT_BYTES_MAX) -> bytes:
     except FileNotFoundError as error:
         raise BadReceipt(f"{path.name} is missing", code=code) from error
     except OSError as error:
-        raise BadReceipt(f"{path.name} cannot be read: {error.strerror}", code=code) from error
+        raise BadReceipt(f"failed to read {path.name}: {error.strerror}", code=code) from error
 
 
 def _check_hash(digest: bytes, expected: bytes, name: str, code: str) -> None:
     if digest != expected:
         raise BadReceipt(
-            f"{name} is not the file that was signed, though no figure that receipts know differs",
+            f"{name} does not match its signed hash, although its values match the receipts",
             code=code,
         )

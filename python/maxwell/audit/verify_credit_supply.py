@@ -96,7 +96,7 @@ class SupplyAuditor:
         minted_max = start.minted + allowed.credits - before.credits + power_pj // _PJ_PER_UJ
         if last.minted > minted_max:
             raise BadReceipt(
-                f"{what}: {last.minted} credits were minted, and at most {minted_max} were allowed",
+                f"{what}: {last.minted} credits were minted, but the limit is {minted_max}",
                 code=CODE,
             )
 

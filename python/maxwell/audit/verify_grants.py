@@ -78,11 +78,11 @@ def apply_event(grants: dict[str, GrantUsage], event: Event) -> str:
     usage = grants.setdefault(grant, GrantUsage())
     if event.name == "granted":
         if usage.granted is not None:
-            return f"{grant} is made a second time"
+            return f"{grant} was created twice"
         usage.granted = event.integer("credits")
     elif event.name == "grant_ended":
         if usage.left is not None:
-            return f"{grant} ends a second time"
+            return f"{grant} was closed twice"
         usage.left = event.integer("credits")
     elif event.text("step") == "settled" and not event.fields.get("in_receipts"):
         usage.calls += event.integer("paid_credits")
@@ -108,31 +108,31 @@ class GrantAuditor:
         return sum(usage.granted is not None for usage in self._open.values())
 
     def add_segment(
-        self, found: dict[str, GrantUsage], living: dict[str, int], *, is_whole: bool, what: str
+        self, found: dict[str, GrantUsage], running: dict[str, int], *, is_complete: bool, what: str
     ) -> None:
         """Accumulates and checks one segment's grant usage.
 
         Args:
             found: the segment's usage by grant.
-            living: credits drawn by processes still running at the end of the segment, by grant.
-            is_whole: False if the node crashed during the segment or earlier records are missing.
+            running: credits drawn by processes still running at the end of the segment, by grant.
+            is_complete: False if the node crashed in this segment or earlier records are missing.
             what: names the segment in error messages.
 
         Raises:
             BadReceipt: MX1612 if a grant's usage is inconsistent.
         """
-        if not is_whole:
+        if not is_complete:
             self._incomplete |= self._open.keys() | found.keys()
         for grant, segment_usage in found.items():
             usage = self._open.setdefault(grant, GrantUsage())
             if segment_usage.granted is not None and usage.granted is not None:
-                raise BadReceipt(f"{what}: {grant} is made a second time", code=CODE)
+                raise BadReceipt(f"{what}: {grant} was created twice", code=CODE)
             usage.granted = (
                 usage.granted if segment_usage.granted is None else segment_usage.granted
             )
             usage.processes += segment_usage.processes
             usage.calls += segment_usage.calls
-            self._check(grant, usage, segment_usage, living.get(grant, 0), what)
+            self._check(grant, usage, segment_usage, running.get(grant, 0), what)
             if segment_usage.left is not None:
                 del self._open[grant]
                 self._incomplete.discard(grant)
@@ -142,13 +142,13 @@ class GrantAuditor:
         self, grant: str, usage: GrantUsage, segment_usage: GrantUsage, held: int, what: str
     ) -> None:
         if segment_usage.is_late:
-            raise BadReceipt(f"{what}: {grant} was spent after its end", code=CODE)
+            raise BadReceipt(f"{what}: {grant} was charged after it was closed", code=CODE)
         if usage.granted is None:
             return  # the grant predates the oldest retained segment
         spent = usage.spent + held
         if spent > usage.granted:
             raise BadReceipt(
-                f"{what}: of {grant} {spent} credits were spent, granted were {usage.granted}",
+                f"{what}: {grant} is overspent: used {spent} of {usage.granted} credits",
                 code=CODE,
             )
         if segment_usage.left is None:
@@ -156,8 +156,7 @@ class GrantAuditor:
         consumed = usage.granted - segment_usage.left
         if consumed < usage.spent or (consumed != usage.spent and grant not in self._incomplete):
             raise BadReceipt(
-                f"{what}: of {grant} {segment_usage.left} of {usage.granted} credits came back, "
-                f"and "
-                f"{usage.spent} were spent",
+                f"{what}: {grant} does not balance: {usage.granted} credits granted, "
+                f"{usage.spent} spent, {segment_usage.left} refunded",
                 code=CODE,
             )

@@ -72,7 +72,9 @@ class SegmentEvents:
         """
         count = batch_state.events_bytes - self.size
         if count < 0:
-            raise BadReceipt(f"{self._what}: a batch signs less than the one before", code="MX1614")
+            raise BadReceipt(
+                f"{self._what}: signed length decreased between batches", code="MX1614"
+            )
         data = b"" if self._file is None or not count else self._file.read(count)
         # An exit event may be signed one batch after the process's final receipt.
         known = [*self._ended, *ended]
@@ -83,7 +85,7 @@ class SegmentEvents:
             self.lines += 1
             event = parse_event(line)
             if event is None:
-                raise BadReceipt(f"{self._what}, line {self.lines}: not an event", code="MX1614")
+                raise BadReceipt(f"{self._what}, line {self.lines}: invalid event", code="MX1614")
             if event.name == "died":
                 self._check_exit(event, known)
             elif event.name in EVENTS:
@@ -94,13 +96,13 @@ class SegmentEvents:
         self.size += len(data)
         if len(data) < count:
             raise BadReceipt(
-                f"{self._what}: it ends after {self.size:,} bytes, signed were "
+                f"{self._what}: truncated after {self.size:,} bytes, expected "
                 f"{batch_state.events_bytes:,}",
                 code="MX1614",
             )
         if self._digest.digest() != batch_state.events_hash:
             raise BadReceipt(
-                f"{self._what}: lines {first} to {self.lines} are not those that were signed",
+                f"{self._what}: lines {first} to {self.lines} do not match the signed hash",
                 code="MX1614",
             )
 
@@ -111,7 +113,7 @@ class SegmentEvents:
             BadReceipt: MX1614 if it does.
         """
         if self._file is not None and self._file.read(1):
-            raise BadReceipt(f"{self._what}: events follow that nobody signed", code="MX1614")
+            raise BadReceipt(f"{self._what}: unsigned events after the last batch", code="MX1614")
 
     def _check_exit(self, event: Event, ended: list[Chain]) -> None:
         """Checks that an exit event matches one of the final receipts with its process name."""
@@ -128,11 +130,11 @@ class SegmentEvents:
 
 def _difference(event: Event, chain: Chain) -> str:
     """Describes the first mismatch between an exit event and a final receipt; empty if none."""
-    last, figures = expected_values([chain])
-    assert last is not None, "of one chain"
+    last, values = expected_values([chain])
+    assert last is not None, "a chain must have a receipt"
     known = [key for key in (*NAMES, *DERIVED) if key in event.fields]
-    pairs = [(key, event.integer(key), figures[key]) for key in known if key != _PAID]
+    pairs = [(key, event.integer(key), values[key]) for key in known if key != _PAID]
     for key, stated, expected in [("outcome", event.text("outcome"), last.ending), *pairs]:
         if stated != expected:
-            return f"{key} of {chain.name!r} is {stated}, signed was {expected}"
+            return f"{key} of {chain.name!r} is {stated}, but the signed value is {expected}"
     return ""

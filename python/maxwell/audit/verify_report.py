@@ -123,7 +123,7 @@ def check_report(
     except MaxwellError as error:
         raise BadReceipt(f"report.json: {error.message}", code="MX1613") from error
     except (RecursionError, ValueError) as error:
-        raise BadReceipt(f"report.json: not a report: {error}", code="MX1613") from error
+        raise BadReceipt(f"report.json: invalid report: {error}", code="MX1613") from error
     opening = verified.opening
     for what, stated, signed in (
         ("seed", record.seed, opening.seed),
@@ -145,7 +145,7 @@ def check_report(
     names = {process.name for process in record.processes}
     for chain in verified.chains.values():
         if chain.name not in names:
-            _fail(f"it leaves out process {chain.name!r}, which has receipts")
+            _fail(f"missing process {chain.name!r}, which has receipts")
     for process in record.processes:
         _check_process(process, accounts)
     return record
@@ -174,7 +174,7 @@ def _check_process(process: ProcessRecord, accounts: ReceiptIndex) -> None:
 
 def _require(what: str, stated: object, signed: object) -> None:
     if stated != signed:
-        _fail(f"{what} is {stated}, signed was {signed}")
+        _fail(f"{what} is {stated}, but the signed value is {signed}")
 
 
 def _fail(why: str) -> None:

@@ -53,18 +53,22 @@ def check_events(
         ) from error
     except (RecursionError, ValueError) as error:
         raise BadReceipt(
-            f"events.jsonl, line {number + 1}: not an event: {error}", code="MX1614"
+            f"events.jsonl, line {number + 1}: invalid event: {error}", code="MX1614"
         ) from error
     if any(text.startswith(INCOMPLETE) for text in record.warnings):
         return number
     for process in record.processes:
         earned = tally.paid.get(process.name, 0)
         if earned != process.earned_credits:
-            _fail("events.jsonl", f"rewards of {process.name!r}", earned, process.earned_credits)
+            _fail(
+                "events.jsonl", f"reward total of {process.name!r}", earned, process.earned_credits
+            )
         if process.name not in tally.died and process.name in accounts:
-            raise BadReceipt(f"events.jsonl: the end of {process.name!r} is missing", code="MX1614")
+            raise BadReceipt(
+                f"events.jsonl: missing exit event for {process.name!r}", code="MX1614"
+            )
     if not tally.settled:
-        raise BadReceipt("events.jsonl: the settlement is missing", code="MX1614")
+        raise BadReceipt("events.jsonl: missing settlement event", code="MX1614")
     return number
 
 
@@ -81,12 +85,12 @@ def _check_event(
         case "run_started":
             _require(where, "seed", event.integer("seed"), verified.opening.seed)
         case "admitted":
-            last, figures = accounts.lookup(name)
+            last, metrics = accounts.lookup(name)
             if last is not None:
                 digest = f"sha256:{last.identity.module_digest.hex()}"
                 _require(where, f"module of {name!r}", event.text("module_digest"), digest)
                 paid = event.integer("admission_credits")
-                _require(where, f"admission of {name!r}", paid, figures["admission_credits"])
+                _require(where, f"admission of {name!r}", paid, metrics["admission_credits"])
         case "result" | "belief" | "claim" | "inference_paid":
             tally.paid[name] = tally.paid.get(name, 0) + event.integer("paid_credits")
         case "died":
@@ -95,8 +99,8 @@ def _check_event(
         case "settled":
             tally.settled = True
             for key, values in (("credits", summary.credits), ("energy_uj", summary.energy)):
-                figures = event.fields.get(key)
-                items = cast("dict[str, object]", figures) if isinstance(figures, dict) else {}
+                metrics = event.fields.get(key)
+                items = cast("dict[str, object]", metrics) if isinstance(metrics, dict) else {}
                 for part, value in items.items():
                     stated = as_integer(value, what=f"settled.{part}")
                     _require(where, f"{key}.{part}", stated, values.get(part))
@@ -105,14 +109,14 @@ def _check_event(
 
 
 def _check_exit(event: Event, where: str, name: str, accounts: ReceiptIndex) -> None:
-    last, figures = accounts.lookup(name)
+    last, metrics = accounts.lookup(name)
     if last is None:
         return
     outcome = event.text("outcome")
     _require(where, f"outcome of {name!r}", outcome, last.ending)
     for key in (*NAMES, *DERIVED):
         if key in event.fields:
-            _require(where, f"{key} of {name!r}", event.integer(key), figures[key])
+            _require(where, f"{key} of {name!r}", event.integer(key), metrics[key])
 
 
 def _require(where: str, what: str, stated: object, expected: object) -> None:
@@ -121,4 +125,6 @@ def _require(where: str, what: str, stated: object, expected: object) -> None:
 
 
 def _fail(where: str, what: str, stated: object, expected: object) -> None:
-    raise BadReceipt(f"{where}: {what} is {stated}, signed was {expected}", code="MX1614")
+    raise BadReceipt(
+        f"{where}: {what} is {stated}, but the signed value is {expected}", code="MX1614"
+    )

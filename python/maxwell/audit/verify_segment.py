@@ -55,7 +55,7 @@ class LedgerSnapshot(msgspec.Struct, frozen=True):
     """Names the batch in error messages."""
     minted: int
     t_ns: int
-    apart: int
+    unaccounted: int
     """Burned credits that no receipt accounts for."""
     calls: int
     """Credits that accounts paid directly to the commons for model calls, outside receipts."""
@@ -66,13 +66,13 @@ class LedgerSnapshot(msgspec.Struct, frozen=True):
         Raises:
             BadReceipt: MX1612 if they were not.
         """
-        if self.apart != before.apart:
+        if self.unaccounted != before.unaccounted:
             raise_not_conserved(
-                self.what, "burned credits beyond the receipts", self.apart, before.apart
+                self.what, "burned credits without a receipt", self.unaccounted, before.unaccounted
             )
         for name, previous, actual in (
             ("minted credits", before.minted, self.minted),
-            ("what accounts paid by themselves", before.calls, self.calls),
+            ("direct payments by accounts", before.calls, self.calls),
         ):
             if actual < previous:
                 raise_not_conserved(self.what, name, actual, previous)
@@ -111,8 +111,8 @@ class SegmentResult(msgspec.Struct):
     overruns: dict[str, Amount] = {}
     """Limit overruns by process name."""
     allowed: MintLimits | None = None
-    first_books: LedgerSnapshot | None = None
-    last_books: LedgerSnapshot | None = None
+    first_snapshot: LedgerSnapshot | None = None
+    last_snapshot: LedgerSnapshot | None = None
     batches: int = 0
     receipts: int = 0
     lines: int = 0
@@ -122,27 +122,31 @@ class SegmentResult(msgspec.Struct):
 
 
 def read_segment(
-    folder: Path, number: int, key: bytes | None, since: Checkpoint | None = None
+    directory: Path, number: int, key: bytes | None, since: Checkpoint | None = None
 ) -> SegmentResult:
     """Verifies one segment of a node's records. Violations are returned, not raised.
 
     Args:
-        folder: the records directory.
+        directory: the records directory.
         number: the segment number.
         key: the expected public key; None trusts the key in the segment.
         since: a checkpoint from an earlier audit to look for.
     """
     result = SegmentResult(number)
     checkpoint_hash = since.hash if since is not None and since.segment == number else b""
-    segment_dir = folder / segment_name(number)
-    what = f"{folder.name}/{segment_dir.name}"
+    segment_dir = directory / segment_name(number)
+    what = f"{directory.name}/{segment_dir.name}"
     try:
         # Read in reverse write order, to get a consistent view of a segment being written.
         seal = _read_seal(segment_dir / SEAL_FILE, f"{what}/{SEAL_FILE}")
         data = read_file(segment_dir / RECEIPTS_FILE)
         with SegmentEvents(segment_dir / EVENTS_FILE, f"{what}/{EVENTS_FILE}") as events:
             reader = SegmentVerifier(
-                result, events, key=key, awaited=checkpoint_hash, what=f"{what}/{RECEIPTS_FILE}"
+                result,
+                events,
+                key=key,
+                checkpoint_hash=checkpoint_hash,
+                what=f"{what}/{RECEIPTS_FILE}",
             )
             try:
                 reader.read(data)
@@ -151,7 +155,7 @@ def read_segment(
                 # the next segment declares as a gap.
                 if error.code != "MX1610" or seal is not None or reader.state is None:
                     raise
-            assert reader.state is not None, "BUG: a segment without an opening; please report"
+            assert reader.state is not None, "BUG: segment has no header; please report"
             result.last, result.end.heads = reader.state.last, _heads(reader.state)
             result.signed = reader.state.signed
             for chain in reader.state.chains.values():
@@ -183,15 +187,15 @@ def _check_seal(
     data, seal = signed
     check_sign1(read_sign1(data, what=what), state.opening.public_key, what=what)
     for name, stated, actual in (
-        ("segment", seal.run_id.hex()[:16], state.run_id.hex()[:16]),
-        ("batches", seal.batches, state.batches),
-        ("receipts", seal.receipts, state.receipts),
-        ("the last statement", seal.last.hex()[:16], state.last.hex()[:16]),
-        ("bytes of events", seal.events_bytes, events.size),
+        ("segment ID", seal.run_id.hex()[:16], state.run_id.hex()[:16]),
+        ("batch count", seal.batches, state.batches),
+        ("receipt count", seal.receipts, state.receipts),
+        ("last statement hash", seal.last.hex()[:16], state.last.hex()[:16]),
+        ("event log size", seal.events_bytes, events.size),
     ):
         if stated != actual:
             raise BadReceipt(
-                f"{what}: {name}: signed was {stated}, here is {actual}", code=SUMS_CODE
+                f"{what}: {name} is {actual}, but the signed value is {stated}", code=SUMS_CODE
             )
     events.check_end()
 
@@ -203,7 +207,7 @@ class SegmentVerifier(Verifier):
         result: receives the results.
         events: the segment's event reader.
         key: see `Verifier`.
-        awaited: the hash of a checkpoint statement to look for; empty if there is none.
+        checkpoint_hash: the hash of a checkpoint statement to look for; empty if there is none.
         what: names the file in error messages.
     """
 
@@ -213,11 +217,11 @@ class SegmentVerifier(Verifier):
         events: SegmentEvents,
         *,
         key: bytes | None,
-        awaited: bytes,
+        checkpoint_hash: bytes,
         what: str,
     ) -> None:
         super().__init__(key=key, what=what)
-        self._checkpoint_hash = awaited
+        self._checkpoint_hash = checkpoint_hash
         self._result = result
         self._events = events
         self._ended: list[Chain] = []
@@ -227,10 +231,13 @@ class SegmentVerifier(Verifier):
         state = super()._open(item)
         result, segment = self._result, state.opening.segment
         if segment is None:
-            raise BadReceipt(f"{self._what}: of a run, not of a node", code="MX1602")
+            raise BadReceipt(
+                f"{self._what}: expected a node's receipts, found a run's", code="MX1602"
+            )
         if segment.number != result.number:
             raise BadReceipt(
-                f"{self._what}: this is segment {segment_name(segment.number)}", code="MX1608"
+                f"{self._what}: file belongs to segment {segment_name(segment.number)}",
+                code="MX1608",
             )
         result.opening, result.key = segment, state.opening.public_key
         result.has_checkpoint = state.last == self._checkpoint_hash
@@ -248,7 +255,7 @@ class SegmentVerifier(Verifier):
         result, batch_state = self._result, batch.standing
         what = f"{self._what}: batch {batch.number}"
         if batch_state is None:
-            raise BadReceipt(f"{what}: it does not say how the node stood", code="MX1602")
+            raise BadReceipt(f"{what}: missing event log position", code="MX1602")
         ended, self._ended = self._ended, []
         self._events.read_to(batch_state, ended)
         result.has_checkpoint |= state.last == self._checkpoint_hash
@@ -266,9 +273,9 @@ class SegmentVerifier(Verifier):
             books = _check_ledger_totals(
                 batch_state.books, result.end.sums, state.chains, batch.t_ns, what
             )
-            if result.last_books is not None:
-                books.check_follows(result.last_books)
-            result.first_books, result.last_books = result.first_books or books, books
+            if result.last_snapshot is not None:
+                books.check_follows(result.last_snapshot)
+            result.first_snapshot, result.last_snapshot = result.first_snapshot or books, books
         result.batches, result.receipts = state.batches, state.receipts
         result.lines, result.t_ns = self._events.lines, batch.t_ns
 
@@ -299,7 +306,7 @@ def _check_ledger_totals(
         what=what,
         minted=books["minted"],
         t_ns=t_ns,
-        apart=books["burned"] - sums[CREDITS.key_of("burned")],
+        unaccounted=books["burned"] - sums[CREDITS.key_of("burned")],
         calls=books["commons"] + books["income"] - sum(sums[key] for key in _INFLOW),
     )
 
@@ -310,4 +317,6 @@ def raise_not_conserved(what: str, name: str, stated: int, actual: int) -> None:
     Raises:
         BadReceipt: MX1612, always.
     """
-    raise BadReceipt(f"{what}: not conserved: {name}: {stated} is not {actual}", code=SUMS_CODE)
+    raise BadReceipt(
+        f"{what}: not conserved: {name}: expected {actual}, found {stated}", code=SUMS_CODE
+    )

@@ -51,7 +51,7 @@ class AccountLedger:
         """Opens an account with a balance of zero.
 
         Raises:
-            LedgerError: MX1300 when it is open already.
+            LedgerError: MX1300 if the name is already in use.
         """
         self._book.open(("account", name))
 
@@ -67,7 +67,7 @@ class AccountLedger:
         """Creates an empty escrow for a sponsor: the balance from which it pays rewards.
 
         Raises:
-            LedgerError: MX1300 when it is open already.
+            LedgerError: MX1300 if the name is already in use.
         """
         self._book.open(("sponsor", name))
 
@@ -101,8 +101,8 @@ class AccountLedger:
         credits = allowance.energy_uj or 0
         if self._book.balance(("account", payer)) < credits:
             raise InsufficientEnergy(
-                f"account {payer!r} holds {self.balance(payer)} credits, a grant of {credits} is "
-                "asked for"
+                f"account {payer!r} has {self.balance(payer)} credits, "
+                f"but the grant requires {credits}"
             )
         self.grants.open(name, allowance)
         self._book.open(("account", name))
@@ -216,7 +216,7 @@ class AccountLedger:
             LedgerError: MX1300 if the sponsor does not exist or has too few unreserved credits.
         """
         if not 0 <= credits <= self.free_balance(sponsor):
-            raise LedgerError(f"sponsor {sponsor!r} cannot promise {credits} credits")
+            raise LedgerError(f"failed to reserve {credits} credits from sponsor {sponsor!r}")
         self._promised[sponsor] = self._promised.get(sponsor, 0) + credits
 
     def release(self, sponsor: str, credits: int) -> None:
@@ -226,5 +226,5 @@ class AccountLedger:
             LedgerError: MX1300 if `credits` exceeds the reserved amount.
         """
         if not 0 <= credits <= self._promised.get(sponsor, 0):
-            raise LedgerError(f"sponsor {sponsor!r} has not promised {credits} credits")
+            raise LedgerError(f"sponsor {sponsor!r} has not reserved {credits} credits")
         self._promised[sponsor] -= credits

@@ -6,11 +6,11 @@ An auction score is bid times quality. Quality depends only on settled usage, ne
 
 I is the number of bits gained (at least zero) over the last J joules, up to `WINDOW_UJ`. The prior
 is J0 joules at a quarter of the reference rate. It gives a new account a quality of 1/2, so a fresh
-identity ranks below an average one. docs/decisions/0012-information.md explains when to use
-quality.
+identity ranks below an average one. docs/design/information.md explains when to use quality.
 
 An account that works for no sponsor has no verified bits. Its window restarts whenever it prints
-novel output (`maxwell.market.repeated_output`), so it keeps the initial quality until it repeats itself.
+novel output (`maxwell.market.repeated_output`), so the account keeps the initial quality until
+its output becomes repetitive.
 """
 
 from __future__ import annotations

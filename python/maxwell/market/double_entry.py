@@ -97,7 +97,7 @@ class BalanceBook:
             LedgerError: MX1300 if it already exists.
         """
         if key in self._balances:
-            raise LedgerError(f"{key[0]} {key[1]!r} exists already")
+            raise LedgerError(f"{key[0]} {key[1]!r} already exists")
         self._balances[key] = 0
         if self.changed is not None:
             self.changed.add(key)
@@ -109,7 +109,9 @@ class BalanceBook:
             LedgerError: MX1300 if it is non-zero or does not exist.
         """
         if self.balance(key):
-            raise LedgerError(f"{key[0]} {key[1]!r} holds {self.balance(key)} credits")
+            raise LedgerError(
+                f"cannot close {key[0]} {key[1]!r}: {self.balance(key)} credits remain"
+            )
         del self._balances[key]
         if self.changed is not None:
             self.changed.add(key)
@@ -122,7 +124,7 @@ class BalanceBook:
         """
         balance = self._balances.get(key)
         if balance is None:
-            raise LedgerError(f"no {key[0]} {key[1]!r}")
+            raise LedgerError(f"{key[0]} {key[1]!r} not found")
         return balance
 
     def total(self, kind: BalanceClass) -> int:
@@ -158,7 +160,7 @@ class BalanceBook:
             self.balance(target)
         if held < credits:
             raise InsufficientEnergy(
-                f"{kind}: {source[0]} {source[1]!r} holds {held} credits, {credits} are needed"
+                f"{kind}: {source[0]} {source[1]!r} has {held} credits, but needs {credits}"
             )
         if credits == 0:
             return
@@ -169,7 +171,7 @@ class BalanceBook:
         totals[target[0]] += credits
         if sum(totals.values()) != self._minted or balances[source] < 0:
             self._assert_conserved()
-            raise InternalError(f"{source[0]} {source[1]!r} is negative", code="MX1302")
+            raise InternalError(f"{source[0]} {source[1]!r} has a negative balance", code="MX1302")
         if self.changed is not None:
             self.changed.add(source)
             self.changed.add(target)
@@ -204,19 +206,23 @@ class BalanceBook:
         recount = dict.fromkeys(self._totals, 0)
         for (kind, name), balance in self._balances.items():
             if balance < 0:
-                raise InternalError(f"{kind} {name!r} is negative: {balance}", code="MX1302")
+                raise InternalError(
+                    f"{kind} {name!r} has a negative balance: {balance}", code="MX1302"
+                )
             recount[kind] += balance
         if recount != self._totals:
-            raise InternalError(f"sums are off: {self._totals} not {recount}", code="MX1302")
+            raise InternalError(
+                f"ledger totals mismatch: expected {recount}, found {self._totals}", code="MX1302"
+            )
         self._assert_conserved()
 
     def _assert_conserved(self) -> None:
         if sum(self._totals.values()) != self._minted:
             raise InternalError(
-                f"minted {self._minted}, accounted for {self._totals}", code="MX1302"
+                f"minted {self._minted} credits, but the balances are {self._totals}", code="MX1302"
             )
 
 
 def _check_amount(credits: object) -> None:
     if not isinstance(credits, int) or isinstance(credits, bool) or credits < 0:
-        raise InternalError(f"not an amount of credits: {credits!r}")
+        raise InternalError(f"invalid credit amount {credits!r}: expected a non-negative integer")

@@ -2,7 +2,7 @@
 
 The kernel scores streams as it delivers them (`crates/kernel/src/predictions`). This module mirrors
 that arithmetic for predicates, which the parent process resolves, and for verifying a run from its
-events without the kernel. See docs/decisions/0012-information.md.
+events without the kernel. See docs/design/information.md.
 """
 
 from __future__ import annotations

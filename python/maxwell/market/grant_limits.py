@@ -75,7 +75,7 @@ class Allowances:
         """
         found = self._by_name.get(name)
         if found is None:
-            raise LedgerError(f"no grant {name!r}")
+            raise LedgerError(f"grant {name!r} not found")
         return found
 
     def open(self, name: str, allowance: Allowance) -> None:
@@ -85,7 +85,9 @@ class Allowances:
             LedgerError: MX1300 if the name is taken or the parent does not exist.
         """
         if name in self._by_name or (allowance.parent and allowance.parent not in self._by_name):
-            raise LedgerError(f"{name!r} exists, or {allowance.parent!r} does not")
+            raise LedgerError(
+                f"grant {name!r} already exists or its parent {allowance.parent!r} was not found"
+            )
         self._by_name[name] = allowance
         self._by_root.setdefault(self.root_account(name), {})[name] = None
         self.changed.add(name)
@@ -171,9 +173,9 @@ class Allowances:
         remaining = self.remaining_uj(account)
         if remaining is not None and remaining < credits:
             raise InsufficientEnergy(
-                f"{account}: {format_energy(max(0, remaining))} of this grant are left, "
-                f"{format_energy(credits)} are asked for",
-                hint="ask for less, or for a larger grant",
+                f"{account}: the grant has {format_energy(max(0, remaining))} left, "
+                f"but {format_energy(credits)} was requested",
+                hint="request less energy or use a larger grant",
             )
         for name in self.ancestry(account):
             self._by_name[name].drawn_uj += credits
@@ -186,7 +188,7 @@ class Allowances:
             one.drawn_uj -= credits
             self.changed.add(name)
             if one.drawn_uj < 0:
-                raise InternalError(f"{name}: more came back than was drawn", code="MX1302")
+                raise InternalError(f"{name}: refund exceeds the amount withdrawn", code="MX1302")
 
     # Dollar spend.
 
@@ -205,8 +207,7 @@ class Allowances:
         remaining = self.remaining_microusd(account)
         if remaining is not None and remaining < microusd:
             raise InsufficientEnergy(
-                f"{account}: {format_cost(max(0, remaining))} of this grant are left for model "
-                f"calls"
+                f"{account}: the grant has {format_cost(max(0, remaining))} left for model calls"
             )
         self.release_cost(account, -microusd)
 

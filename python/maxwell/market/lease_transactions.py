@@ -1,9 +1,8 @@
 """Ledger entries that fund, charge and close process leases.
 
-A **lease** holds the credits lent to a running process. Its cell reports usage through a
-shared-memory slot, and `settle` posts the change since the previous call. Settlement is monotonic
-and idempotent: settling an unchanged slot posts nothing, and a decreasing counter raises
-`InternalError`.
+A **lease** holds the credits lent to a running process. The worker that runs the process reports
+usage through shared-memory counters (a **slot**), and `settle` posts the change since the previous
+call. Settling an unchanged slot posts nothing, and a decreasing counter raises `InternalError`.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ class LeaseLedger(AccountLedger):
     """The `Ledger` operations on leases, which hold the credits lent to running processes."""
 
     def open_lease(self, process: ProcessId) -> Lease | None:
-        """Returns the process's lease if it is open, otherwise None."""
+        """Returns the record of credits lent to a process, or None if it is closed or missing."""
         lease = self._leases.get(process)
         return lease if lease is not None and lease.is_open else None
 
@@ -86,7 +85,7 @@ class LeaseLedger(AccountLedger):
         """
         known = self._leases.get(process)
         if known is not None and (not known.is_open or known.account != account):
-            why = "closed" if not known.is_open else f"of account {known.account!r}"
+            why = "closed" if not known.is_open else f"owned by account {known.account!r}"
             raise LedgerError(f"lease of process {process!r} is {why}")
         if self.balance(account) < credits:
             raise InsufficientEnergy(
@@ -133,7 +132,7 @@ class LeaseLedger(AccountLedger):
         """
         lease = self._require_open_lease(process)
         if lease.funded_seen:
-            raise LedgerError(f"process {process!r} was admitted already")
+            raise LedgerError(f"process {process!r} was already admitted")
         if self.lease_balance(process) < credits:
             raise InsufficientEnergy(
                 f"admission of process {process!r} costs {credits} credits, "
@@ -172,7 +171,9 @@ class LeaseLedger(AccountLedger):
         """
         lease = self._require_open_lease(process)
         if self.lease_balance(process) < credits:
-            raise InsufficientEnergy(f"process {process!r} staked {credits} credits it lacks")
+            raise InsufficientEnergy(
+                f"process {process!r} cannot cover a stake of {credits} credits"
+            )
         lease.staked += credits
         lease.granted += credits
 
@@ -189,7 +190,7 @@ class LeaseLedger(AccountLedger):
         lease.stakes_lost += credits
         if lease.granted < lease.funded_seen:
             raise InternalError(
-                f"process {process!r} lost {credits} credits that its purse was told of",
+                f"process {process!r} forfeited {credits} credits already added to its balance",
                 code="MX1304",
             )
 
@@ -227,8 +228,8 @@ class LeaseLedger(AccountLedger):
         held = slot.purse + slot.escrow + slot.bond + slot.stake
         if self.lease_balance(process) < held:
             raise InternalError(
-                f"slot of process {process!r} holds {held} credits, "
-                f"its lease {self.lease_balance(process)}",
+                f"process {process!r} reports {held} credits, "
+                f"but its lease has {self.lease_balance(process)}",
                 code="MX1304",
             )
 
@@ -257,7 +258,7 @@ class LeaseLedger(AccountLedger):
         self._refund(("lease", process), lease, left, kind="return")
         if self.lease_balance(process) != 0:
             raise InternalError(
-                f"lease of process {process!r} is closed with {self.lease_balance(process)} left",
+                f"closed lease of process {process!r} has {self.lease_balance(process)} credits",
                 code="MX1302",
             )
         lease.is_open = False

@@ -99,7 +99,7 @@ class Ledger(ReservationLedger):
         return self._sums.income_paid
 
     def basic_income(self, accounts: Sequence[str]) -> int:
-        """Splits 3/10 of the fee pool's (commons) inflow since the last call equally by account.
+        """Distributes 3/10 of the fees collected since the last call equally among `accounts`.
 
         Call once per epoch. Both divisions round down, and the remainder stays in the commons. If
         `accounts` is empty, the epoch's inflow stays in the commons permanently.
@@ -114,7 +114,7 @@ class Ledger(ReservationLedger):
             LedgerError: MX1300 if an account is unknown or duplicated. Nothing is paid.
         """
         if len(set(accounts)) != len(accounts):
-            raise LedgerError(f"basic income: an account is named twice: {list(accounts)}")
+            raise LedgerError(f"basic income: duplicate account in {list(accounts)}")
         for name in accounts:
             self.balance(name)
         inflow = self._sums.commons_inflow - self._sums.income_paid_up_to
@@ -125,7 +125,8 @@ class Ledger(ReservationLedger):
         each = pool // len(accounts)
         if not each * len(accounts) <= pool <= inflow:
             raise InternalError(
-                f"basic income: {each} to each of {len(accounts)} from {pool} of {inflow}",
+                f"basic income: paying {each} credits to each of {len(accounts)} accounts "
+                f"is inconsistent with a pool of {pool} and an inflow of {inflow}",
                 code="MX1302",
             )
         for name in accounts:
@@ -208,7 +209,7 @@ class Ledger(ReservationLedger):
         for sponsor in self._promised:
             if self.free_balance(sponsor) < 0:
                 raise InternalError(
-                    f"sponsor {sponsor!r} promised {self._promised[sponsor]} credits and has "
+                    f"sponsor {sponsor!r} reserved {self._promised[sponsor]} credits but has only "
                     f"{self.sponsor_balance(sponsor)}",
                     code="MX1302",
                 )

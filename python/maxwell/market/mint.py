@@ -64,16 +64,16 @@ class PowerMint:
     def __init__(self, power_mw: int, idle_power_mw: int, shares_ppm: Mapping[str, int]) -> None:
         if power_mw <= idle_power_mw:
             raise ConfigError(
-                f"power cap of {format_power(power_mw, exact=True)} is not above the node's idle "
+                f"power cap of {format_power(power_mw, exact=True)} must exceed the node's idle "
                 f"power of {format_power(idle_power_mw, exact=True)}",
                 code="MX1013",
-                hint="raise --power, or set idle_power under [node] to what this machine draws",
+                hint="increase --power, or set idle_power under [node] to the measured idle power",
             )
         if min(shares_ppm.values(), default=0) < 0 or sum(shares_ppm.values()) > PPM:
             raise ConfigError(
                 f"income shares sum to {sum(shares_ppm.values()) / PPM:g}",
                 code="MX1014",
-                hint="each from 0 on, at most 1 in all",
+                hint="use non-negative shares that sum to at most 1",
             )
         self._power_mw = power_mw
         self._net_mw = power_mw - idle_power_mw
@@ -99,7 +99,7 @@ class PowerMint:
 
     def set_shares(self, shares_ppm: Mapping[str, int]) -> None:
         """Sets the accounts' income shares, effective from the end of the last epoch."""
-        assert sum(shares_ppm.values()) <= PPM, "at most all of it"
+        assert sum(shares_ppm.values()) <= PPM, "income shares must sum to at most 1"
         self._base_pj = max(self._base_pj, self._granted_pj - self._system_uj * _PJ_PER_UJ)
         self._minted_before += sum(self._minted.values())
         self._shares_ppm = {name: share for name, share in shares_ppm.items() if share > 0}
@@ -107,11 +107,11 @@ class PowerMint:
 
     def set_cap(self, ppm: int) -> None:
         """Sets the fraction of the power cap to mint, effective from the end of the last epoch."""
-        assert 0 <= ppm <= PPM, "a share"
+        assert 0 <= ppm <= PPM, "the cap fraction must be between 0 and 1"
         self._cap_ppm = ppm
 
     def set_idle(self, idle_power_mw: int) -> None:
-        """Sets idle power as of the last epoch's end. A value above the power cap stops minting."""
+        """Updates the node's idle power. Minting stops while it exceeds the power cap."""
         self._net_mw = max(0, self._power_mw - idle_power_mw)
 
     def epoch(self, ledger: Ledger, *, elapsed_ns: int, system_uj: int) -> dict[str, int]:
@@ -130,7 +130,9 @@ class PowerMint:
             InternalError: MX1900 if `elapsed_ns` decreased.
         """
         if elapsed_ns < self._elapsed_ns:
-            raise InternalError(f"mint: time went from {self._elapsed_ns} to {elapsed_ns} ns")
+            raise InternalError(
+                f"mint: elapsed time decreased from {self._elapsed_ns} to {elapsed_ns} ns"
+            )
         # One milliwatt for one nanosecond is one picojoule.
         delta_ns = elapsed_ns - self._elapsed_ns
         cap_uj, self._cap_pj = divmod(self._cap_pj + self._power_mw * delta_ns, _PJ_PER_UJ)
@@ -207,11 +209,11 @@ def open_books(
         budget = needed if fleet.node.budget_uj is None else fleet.node.budget_uj
         if budget < needed:
             raise ConfigError(
-                f"a budget of {format_energy(budget, exact=True)} does not cover opening funds of "
+                f"a budget of {format_energy(budget, exact=True)} does not cover initial funds of "
                 f"{format_energy(fleet.opening_uj, exact=True)} and escrows of "
                 f"{format_energy(fleet.escrows_uj, exact=True)}",
                 code="MX1010",
-                hint=f"the sum is {format_energy(needed, exact=True)}",
+                hint=f"increase the budget to at least {format_energy(needed, exact=True)}",
             )
         ledger.mint(budget, line="budget")
     for account in fleet.accounts:

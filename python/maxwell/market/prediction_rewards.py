@@ -8,7 +8,7 @@ escrow; negative scores forfeit at most the stake to that escrow.
 A sponsor pays for each bit once. A stream block pays only its value beyond earlier payments for the
 same block, and a predicate pays only the first claim about a number. Total payments therefore stay
 below kappa · log2(1 / p0(outcome)) for any set of participants, and are deterministic. See
-docs/decisions/0012-information.md.
+docs/design/information.md.
 """
 
 from __future__ import annotations
@@ -118,7 +118,7 @@ class _ClaimRejected(Exception):
 
 
 class PaymentHistory(ResolverState):
-    """The payment history of one question, used to prevent duplicate payments.
+    """The payment history of one prediction reward, used to prevent duplicate payments.
 
     Attributes:
         credits: for a stream, the credits paid per block, keyed by start offset. For a predicate,
@@ -184,7 +184,7 @@ class QuestionBook:
         return tuple(q for q in self._questions.values() if isinstance(q, Predicate))
 
     def ask(self, process: int, reward_names: Sequence[str]) -> None:
-        """Subscribes a process to questions, numbered by their index in `reward_names`."""
+        """Subscribes a process to prediction rewards, identified by index in `reward_names`."""
         self._subscriptions[process] = {
             number: self._questions[name]
             for number, name in enumerate(reward_names)
@@ -379,7 +379,7 @@ def _question(reward: RewardConfig, base_dir: Path) -> Stream | Predicate:
 
 def _read(options: StreamOptions, base_dir: Path, what: str) -> bytes:
     def bad(why: str, hint: str) -> ConfigError:
-        return ConfigError(f"{what}: file: {options.file!r} {why}", code="MX1012", hint=hint)
+        return ConfigError(f"{what}: file {options.file!r} {why}", code="MX1012", hint=hint)
 
     try:
         path = resolve_file(options.file, base_dir)
@@ -387,20 +387,22 @@ def _read(options: StreamOptions, base_dir: Path, what: str) -> bytes:
         with path.open("rb") as file:
             text = file.read(TEXT_BYTES_MAX + 1 if options.limit is None else options.limit)
     except ModuleError as error:
-        raise bad("is not there", error.hint or "paths are relative to the fleet file") from error
+        raise bad("not found", error.hint or "use a path relative to the fleet file") from error
     except OSError as error:
-        raise bad(f"cannot be read: {error.strerror}", "give a file that you can read") from error
+        raise bad(f"cannot be read: {error.strerror}", "check the path and permissions") from error
     if len(text) > TEXT_BYTES_MAX:
-        raise bad(f"is larger than {TEXT_BYTES_MAX >> 20} MiB", "give limit = 1000000 or less")
+        raise bad(
+            f"is larger than {TEXT_BYTES_MAX >> 20} MiB", "set a limit, such as limit = 1000000"
+        )
     if options.limit is not None and size < options.limit:
-        raise bad(f"has {size} symbols, limit is {options.limit}", "lower limit, or leave it out")
+        raise bad(f"has {size} symbols, but limit is {options.limit}", "reduce or remove `limit`")
     if not text:
-        raise bad("is empty", "a stream needs at least one symbol")
+        raise bad("is empty", "use a file with at least one symbol")
     unknown_symbols = set(text) - set(options.alphabet) if options.alphabet else set[int]()
     if unknown_symbols:
         shown = ", ".join(repr(chr(symbol)) for symbol in sorted(unknown_symbols)[:4])
         raise bad(
             f"has symbols that are not in its alphabet: {shown}",
-            'alphabet = "bytes" takes any file',
+            'set alphabet = "bytes" to accept any file',
         )
     return text

@@ -117,13 +117,13 @@ def check_slot(process: ProcessId, slot: SlotLike) -> None:
     accounted = held + spent + slot.sent + slot.staked + slot.returned
     if slot.funded != accounted:
         raise InternalError(
-            f"slot of process {process!r}: funded {slot.funded}, accounted for {accounted}",
+            f"process {process!r} received {slot.funded} credits, but accounts for {accounted}",
             code="MX1303",
         )
     if slot.energy_uj != slot.burned + slot.uncollected_uj:
         raise InternalError(
-            f"slot of process {process!r}: metered {slot.energy_uj} uJ, burned {slot.burned}, "
-            f"uncollected {slot.uncollected_uj}",
+            f"energy mismatch for process {process!r}: metered {slot.energy_uj} uJ, "
+            f"burned {slot.burned}, uncollected {slot.uncollected_uj}",
             code="MX1303",
         )
 
@@ -161,10 +161,10 @@ def check_monotone(process: ProcessId, lease: Lease, slot: SlotLike) -> None:
     ):
         if now < before:
             raise InternalError(
-                f"slot of process {process!r} went backwards: {name} {before} to {now}",
+                f"counter of process {process!r} decreased: {name} went from {before} to {now}",
                 code="MX1304",
             )
     raise InternalError(
-        f"slot of process {process!r} was funded {slot.funded}, the ledger granted {lease.granted}",
+        f"process {process!r} received {slot.funded} credits, but was granted {lease.granted}",
         code="MX1304",
     )

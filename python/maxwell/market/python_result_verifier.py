@@ -84,19 +84,19 @@ class CallableResolver(ResolverState):
         if len(self._paid) >= DISTINCT_MAX:
             return Verdict(accepted=False, why=f"this reward has paid {DISTINCT_MAX} results")
         try:
-            answer = self._function(line)
+            value = self._function(line)
         except Exception as error:
             # The sponsor's function may raise anything; treat that as a rejection.
             return self._refuse(process, _shorten(f"{type(error).__name__}: {error}"))
-        if isinstance(answer, bool):
+        if isinstance(value, bool):
             reported_bits = None
         else:
-            reported_bits = reported_bits_q32(answer)
+            reported_bits = reported_bits_q32(value)
             if reported_bits is None:
-                kind = type(answer).__name__
+                kind = type(value).__name__
                 why = f"the function returned {kind}, not a bool or 0 to {REPORTED_BITS_MAX} bits"
                 return Verdict(accepted=False, why=why)
-        if not answer:
+        if not value:
             return self._refuse(process, "refused by the function")
         self._paid.add(result)
         self._record_change(result, "")

@@ -75,7 +75,7 @@ def recompute_bits(events: Iterable[Event]) -> dict[str, Recomputed]:
         question = event.text("question")
         kappa = kappas.get(question)
         if kappa is None:
-            raise _corrupt_event_error(event, f"no question {question!r} was announced")
+            raise _corrupt_event_error(event, f"unknown question {question!r}")
         own, public = _probabilities(event)
         bits = sum(bits_q32(o, p) for o, p in zip(own, public, strict=True) if o)
         paid = event.integer("paid_credits")
@@ -83,7 +83,7 @@ def recompute_bits(events: Iterable[Event]) -> dict[str, Recomputed]:
         what = (question, position)
         due = max(0, gain_credits(kappa, bits) - already_paid.get(what, 0))
         if paid > due:
-            raise _corrupt_event_error(event, f"{paid} credits were paid, {due} were due")
+            raise _corrupt_event_error(event, f"{paid} credits were paid, but only {due} were due")
         already_paid[what] = already_paid.get(what, 0) + paid
         total = totals.setdefault(event.text("process"), Recomputed())
         total.bits_q32 += bits
@@ -123,7 +123,7 @@ def _result_bits(event: Event) -> int:
     bits = sum(map(bits_q32, own, public)) if own else logged_bits
     if bits != logged_bits:
         raise _corrupt_event_error(
-            event, f"its probabilities give {bits}, not {logged_bits} / 2^32 bits"
+            event, f"bits_q32 is {logged_bits}, but the probabilities give {bits}"
         )
     return bits
 
@@ -137,14 +137,14 @@ def _probabilities(event: Event) -> tuple[Sequence[int], Sequence[int]]:
         own, public = _unpack(event, "own"), _unpack(event, "public")
     bad = [p for p in (*own, *public) if not PROBABILITY_MIN <= p < ONE and p != 0]
     if len(own) != len(public) or bad or 0 in public:
-        raise _corrupt_event_error(event, "its probabilities do not fit")
+        raise _corrupt_event_error(event, "probabilities are out of range or differ in count")
     return own, public
 
 
 def _integers(event: Event, key: str) -> Sequence[int]:
     values = event.fields.get(key)
     if not isinstance(values, list):
-        raise _corrupt_event_error(event, f"{key} holds no probabilities")
+        raise _corrupt_event_error(event, f"invalid probabilities in field {key!r}")
     return [as_integer(value, what=f"result.{key}") for value in cast("list[object]", values)]
 
 
@@ -153,12 +153,12 @@ def _unpack(event: Event, key: str) -> Sequence[int]:
         packed = base64.b64decode(event.text(key), validate=True)
         return struct.unpack(f"<{len(packed) // 4}I", packed)
     except (binascii.Error, struct.error) as error:
-        raise _corrupt_event_error(event, f"{key} holds no probabilities") from error
+        raise _corrupt_event_error(event, f"invalid probabilities in field {key!r}") from error
 
 
 def _corrupt_event_error(event: Event, why: str) -> ConfigError:
     return ConfigError(
         f"event {event.name} at {event.t_ns} ns: {why}",
         code="MX1002",
-        hint="the file was changed after the run, or is not whole",
+        hint="check whether the event log was modified or truncated after the run",
     )

@@ -21,12 +21,12 @@ _NEW_RATIO: Final = 8
 class NoveltyDetector:
     r"""Detects repetition in one program's output.
 
-    >>> said = NoveltyDetector()
-    >>> said.feed(b"the same line, again and again, as it was the first time, and the next\n")
-    >>> said.evaluate()
+    >>> detector = NoveltyDetector()
+    >>> detector.feed(b"warning: failed to connect to the database, retrying in five seconds\n")
+    >>> detector.evaluate()
     True
-    >>> said.feed(b"the same line, again and again, as it was the first time, and the next\n")
-    >>> said.evaluate()
+    >>> detector.feed(b"warning: failed to connect to the database, retrying in five seconds\n")
+    >>> detector.evaluate()
     False
     """
 

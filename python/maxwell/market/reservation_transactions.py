@@ -14,7 +14,7 @@ from maxwell.market.lease_transactions import LeaseLedger
 
 
 class ReservationLedger(LeaseLedger):
-    """The reservation operations of `Ledger`."""
+    """The `Ledger` operations that reserve credits for a request and charge its actual cost."""
 
     def hold_request(self, process: ProcessId, credits: int) -> None:
         """Reserves credits for an outbound request. `slot.sent` must already include them.
@@ -46,7 +46,9 @@ class ReservationLedger(LeaseLedger):
         """
         lease = self._leases.get(process)
         if lease is None or not 0 <= price <= held:
-            raise LedgerError(f"request of process {process!r}: {price} of {held} credits")
+            raise LedgerError(
+                f"invalid request charge for process {process!r}: {price} credits, {held} reserved"
+            )
         self._book.post(REQUESTS, COMMONS, price, kind="request")
         self._sums.commons_inflow += price
         refund = held - price
@@ -79,7 +81,9 @@ class ReservationLedger(LeaseLedger):
             LedgerError: MX1300 if `price` exceeds `held`, or the lease is not open.
         """
         if not 0 <= price <= held:
-            raise LedgerError(f"call of account {account!r}: {price} of {held} credits")
+            raise LedgerError(
+                f"invalid model call charge for {account!r}: {price} credits, {held} reserved"
+            )
         source: Key = REQUESTS
         if process is not None:
             lease = self._require_open_lease(process)
@@ -116,7 +120,7 @@ class ReservationLedger(LeaseLedger):
         """
         for lease in self._leases.values():
             if lease.is_open:
-                raise LedgerError("a lease is open")
+                raise LedgerError("cannot charge outstanding reservations while a lease is open")
             lease.requests_paid += lease.requests_open
             lease.requests_open = 0
         credits = self._book.balance(REQUESTS)
@@ -143,7 +147,8 @@ class ReservationLedger(LeaseLedger):
         lease = self._leases.get(process)
         if lease is None or min(burned, premium) < 0 or burned + premium > held:
             raise LedgerError(
-                f"inference of process {process!r}: {burned} and {premium} of {held} credits"
+                f"invalid inference charge for process {process!r}: {burned} credits "
+                f"plus a premium of {premium}, {held} reserved"
             )
         self._book.post(REQUESTS, BURNED, burned, kind="burn inference")
         self._book.post(REQUESTS, COMMONS, premium, kind="premium")

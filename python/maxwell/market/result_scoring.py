@@ -1,8 +1,10 @@
 """Scores verified results in bits, relative to a public base rate.
 
 Submitting a result is treated as a prediction that it will pass. `public` is the base rate, and
-`own` is estimated from the process's history. As in `maxwell.market.fixed_point_log`, an attempt scores
-log2(own / public) if it passes and log2((1 - own) / (1 - public)), which is negative, if it fails.
+`own` is estimated from the process's history. As in `maxwell.market.fixed_point_log`, a submission
+scores log2(own / public) if it passes. A failure scores log2((1 - own) / (1 - public)), which is
+negative.
+
 A process that does no better than guessing gains nothing on average, however often it tries. One
 that always passes gains nearly log2(1 / base rate) per result.
 
@@ -55,7 +57,7 @@ class _AttemptHistory:
         self.public: list[int] = []
 
     def pass_probability(self, public: int) -> int:
-        """Returns the probability that the next try passes."""
+        """Returns the probability that the next submitted result passes verification."""
         if len(self.own) >= MISSES_MAX:
             return public
         return max(public, clip(ONE * (2 * self.passed + 1) // (2 * self.tried + 2)))
@@ -105,10 +107,10 @@ class SuccessRates:
         self._by_process.pop(process, None)
 
 
-def reported_bits_q32(answer: object) -> int | None:
+def reported_bits_q32(value: object) -> int | None:
     """Converts a score in bits to fixed point with 32 fractional bits, rounding down.
 
-    `answer` is the return value of a user-defined scoring function. Returns None unless it is a
+    `value` is the return value of a user-defined scoring function. Returns None unless it is a
     number between 0 and `REPORTED_BITS_MAX`.
 
     >>> reported_bits_q32(1.5) == 3 * ONE // 2
@@ -116,10 +118,10 @@ def reported_bits_q32(answer: object) -> int | None:
     >>> reported_bits_q32(True), reported_bits_q32(float("nan"))
     (None, None)
     """
-    if isinstance(answer, bool) or not isinstance(answer, int | float | Fraction):
+    if isinstance(value, bool) or not isinstance(value, int | float | Fraction):
         return None
     try:
-        bits = Fraction(answer)
+        bits = Fraction(value)
     except (ValueError, OverflowError):  # NaN or infinity
         return None
     return int(bits * ONE) if 0 <= bits <= REPORTED_BITS_MAX else None

@@ -34,7 +34,7 @@ def import_function(reference: str, *, what: str, base_dir: Path | None) -> Call
     except Exception as error:
         # Importing runs the sponsor's code, which may raise anything.
         raise ConfigError(
-            f"{what}: cannot import {module_name!r}: {type(error).__name__}: {error}",
+            f"{what}: failed to import {module_name!r}: {type(error).__name__}: {error}",
             code="MX1012",
             hint=f"put {module_name}.py beside the fleet file, or install its package",
         ) from error
@@ -43,7 +43,7 @@ def import_function(reference: str, *, what: str, base_dir: Path | None) -> Call
         raise ConfigError(
             f"{what}: {module_name!r} has no function {function_name!r}",
             code="MX1012",
-            hint="the function takes one line as text and returns True, False or bits",
+            hint="define a function that takes a line of text and returns True, False or bits",
         )
     return cast("Callable[[str], object]", function)
 

@@ -99,7 +99,7 @@ class RewardBook:
         self._rewards: dict[str, _Reward] = {}
         self.add(rewards, base_dir=base_dir, resolvers=resolvers)
         self._subscriptions: dict[ProcessId, tuple[_Reward, ...]] = {}
-        self._joiners: dict[tuple[ProcessId, Stream], LineSplitter] = {}
+        self._splitters: dict[tuple[ProcessId, Stream], LineSplitter] = {}
         self._results: dict[ProcessId, int] = {}
         self._earned: dict[ProcessId, int] = {}
         self._refusals: list[Refusal] = []
@@ -178,7 +178,7 @@ class RewardBook:
         for name in reward_names:
             if name not in self._rewards:
                 raise ConfigError(
-                    f"process {process!r}: no reward {name!r}",
+                    f"process {process!r}: reward {name!r} not found",
                     code="MX1008",
                     hint=choices_hint(name, self._rewards),
                 )
@@ -210,8 +210,8 @@ class RewardBook:
         """
         if not self._reads_stream(process, stream):
             return []
-        joiner = self._joiners.setdefault((process, stream), LineSplitter())
-        lines = joiner.iter_lines(data, after_gap=(process, stream) in self._gaps)
+        splitter = self._splitters.setdefault((process, stream), LineSplitter())
+        lines = splitter.iter_lines(data, after_gap=(process, stream) in self._gaps)
         if self._queue.add(process, stream, len(data), lines):
             self._gaps.discard((process, stream))
         else:
@@ -230,9 +230,9 @@ class RewardBook:
         if left:
             self._refuse_all(process, None, "", f"it ended before its last lines: {left} chunks")
         for stream in ("stdout", "stderr"):
-            joiner = self._joiners.pop((process, stream), None)
-            if joiner is not None and not left:
-                for line in joiner.finish():
+            splitter = self._splitters.pop((process, stream), None)
+            if splitter is not None and not left:
+                for line in splitter.finish():
                     self._judge(process, stream, line)
         return self._take_payouts(process)
 
@@ -313,7 +313,7 @@ class RewardBook:
         paid = self._ledger.reward(process, config.sponsor, config.pays_credits)
         if not 0 < paid <= config.pays_credits:
             raise InternalError(
-                f"reward {config.name!r} pays {config.pays_credits} credits, {paid} were paid",
+                f"reward {config.name!r} paid {paid} credits, expected 1 to {config.pays_credits}",
                 code="MX1302",
             )
         self._results[process] = self._results.get(process, 0) + 1

@@ -11,7 +11,7 @@ from typing import Final
 from maxwell.heat.price import reserve_ppm
 
 STEP_PPM: Final = 10_000
-"""Minimum change in the reserve price: 1%, about one step of the auction's bid grid."""
+"""Minimum change in the reserve price: 1%, about the auction's smallest bid increment."""
 
 
 class ThermalReserve:

@@ -58,9 +58,9 @@ def decode(data: bytes, *, what: str) -> Value:
     try:
         value, end = decode_first(data, 0, what=what)
     except TruncatedError as error:
-        raise BadReceipt(f"{what}: it ends too early: {error}", code="MX1602") from error
+        raise BadReceipt(f"{what}: unexpected end of input: {error}", code="MX1602") from error
     if end != len(data):
-        raise BadReceipt(f"{what}: {len(data) - end} bytes follow its end", code="MX1602")
+        raise BadReceipt(f"{what}: {len(data) - end} trailing bytes", code="MX1602")
     return value
 
 
@@ -86,7 +86,7 @@ class _Reader:
 
     def item(self, depth: int) -> Value:
         if depth > DEPTH_MAX:
-            self._fail(f"nested deeper than {DEPTH_MAX}")
+            self._fail(f"nested deeper than {DEPTH_MAX} levels")
         offset = self.offset
         major, argument = self._head()
         if major == 0:  # fast path: most receipt values are unsigned integers
@@ -106,20 +106,20 @@ class _Reader:
                 return self._tagged(argument, depth, offset)
             case _:
                 if argument not in _SIMPLE or self.offset != offset + 1:
-                    self._fail("neither false, true nor null", offset)
+                    self._fail("expected false, true or null", offset)
                 return _SIMPLE[argument]
 
     def _head(self) -> tuple[int, int]:
         offset = self.offset
         if offset >= self._end:
-            raise TruncatedError(f"1 bytes are announced at {offset}, 0 left")
+            raise TruncatedError(f"expected 1 byte at offset {offset}, found 0")
         first = self._data[offset]
         self.offset = offset + 1
         major, small = first >> 5, first & 31
         if small < _ONE_BYTE:
             return major, small
         if small > _ONE_BYTE + 3:
-            self._fail("an indefinite length or a reserved form", offset)
+            self._fail("unsupported indefinite length or reserved encoding", offset)
         width = 1 << (small - _ONE_BYTE)
         if width == 1 and self.offset < self._end:
             argument = self._data[self.offset]
@@ -128,14 +128,14 @@ class _Reader:
             argument = int.from_bytes(self._take(width), "big")
         minimum = _ONE_BYTE if width == 1 else 1 << (4 * width)
         if argument < minimum:
-            self._fail("a number in a longer form than it needs", offset)
+            self._fail("non-minimal integer encoding", offset)
         return major, argument
 
     def _take(self, count: int) -> bytes:
         end = self.offset + count
         if end > self._end:
             raise TruncatedError(
-                f"{count} bytes are announced at {self.offset}, {self._end - self.offset} left"
+                f"expected {count} bytes at offset {self.offset}, found {self._end - self.offset}"
             )
         taken = bytes(self._data[self.offset : end])
         self.offset = end
@@ -145,12 +145,12 @@ class _Reader:
         try:
             return data.decode()
         except UnicodeDecodeError:
-            self._fail("a text that is not UTF-8", offset)
+            self._fail("invalid UTF-8", offset)
 
     def _check_count(self, count: int) -> None:
         # Each element needs at least one byte, so an impossible count can be rejected up front.
         if count > self._end - self.offset:
-            raise TruncatedError(f"{count} elements are announced at {self.offset}")
+            raise TruncatedError(f"expected {count} elements at offset {self.offset}")
 
     def _array(self, count: int, depth: int) -> list[Value]:
         self._check_count(count)
@@ -175,7 +175,7 @@ class _Reader:
                 continue
             major, key = self._head()
             if major != 0 or key <= last:
-                self._fail("keys of a map that are not ascending unsigned integers", offset)
+                self._fail("map keys must be ascending unsigned integers", offset)
             last = key
             found[key] = self.item(depth + 1)
         return found
@@ -183,7 +183,7 @@ class _Reader:
     def _tagged(self, tag: int, depth: int, offset: int) -> Tagged:
         value = self.item(depth + 1) if tag == SIGN1_TAG else None
         if not isinstance(value, list) or isinstance(value, Tagged):
-            self._fail(f"tag {tag} where only a signed statement may be", offset)
+            self._fail(f"expected a COSE_Sign1 array, found another value with tag {tag}", offset)
         return Tagged(value)
 
     def _fail(self, reason: str, offset: int | None = None) -> NoReturn:

@@ -48,7 +48,7 @@ def read_checkpoint(text: str) -> Checkpoint:
         return Checkpoint(int(number), base64.b64decode(statement, b"-_", validate=True))
     except (ValueError, binascii.Error) as error:
         raise ConfigError(
-            f"not a checkpoint: {text[:40]!r}",
+            f"invalid checkpoint {text[:40]!r}",
             code="MX1002",
-            hint="`maxwell audit DIR --checkpoint FILE` writes one",
+            hint="create a checkpoint with `maxwell audit DIR --checkpoint FILE`",
         ) from error

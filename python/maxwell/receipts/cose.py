@@ -64,7 +64,7 @@ def read_sign1(data: bytes, *, what: str) -> Sign1:
     """
     value = decode(data, what=what)
     if not isinstance(value, Tagged) or len(value) != 4:
-        raise BadReceipt(f"{what}: not a COSE_Sign1", code="MX1602")
+        raise BadReceipt(f"{what}: expected a COSE_Sign1 message", code="MX1602")
     protected, unprotected, payload, signature = value
     if (
         not isinstance(protected, bytes)
@@ -73,13 +73,15 @@ def read_sign1(data: bytes, *, what: str) -> Sign1:
         or not isinstance(signature, bytes)
         or len(signature) != SIGNATURE_BYTES
     ):
-        raise BadReceipt(f"{what}: not a COSE_Sign1 with an attached payload", code="MX1602")
-    header: Value = decode(protected, what=f"{what}: its header")
+        raise BadReceipt(
+            f"{what}: expected a COSE_Sign1 message with an attached payload", code="MX1602"
+        )
+    header: Value = decode(protected, what=f"{what}: protected header")
     kid = header.get(_KID) if isinstance(header, dict) else None
     if not isinstance(header, dict) or header.get(_ALGORITHM) != EDDSA or len(header) != 2:
         raise BadReceipt(f"{what}: not signed with Ed25519", code="MX1602")
     if not isinstance(kid, bytes):
-        raise BadReceipt(f"{what}: it names no key", code="MX1602")
+        raise BadReceipt(f"{what}: missing key ID", code="MX1602")
     return Sign1(protected, payload, signature, kid)
 
 
@@ -92,7 +94,7 @@ def check_sign1(statement: Sign1, public_key: bytes, *, what: str) -> None:
     expected_kid = key_id(public_key)
     if statement.kid != expected_kid:
         raise BadReceipt(
-            f"{what} is signed by key {statement.kid.hex()}, the run by {expected_kid.hex()}",
+            f"{what} is signed by key {statement.kid.hex()}, expected {expected_kid.hex()}",
             code="MX1604",
         )
     signed = _to_be_signed(statement.protected, statement.payload)
@@ -100,7 +102,7 @@ def check_sign1(statement: Sign1, public_key: bytes, *, what: str) -> None:
         Ed25519PublicKey.from_public_bytes(public_key).verify(statement.signature, signed)
     except (InvalidSignature, ValueError) as error:
         raise BadReceipt(
-            f"{what}: its signature is not of key {expected_kid.hex()} over this content",
+            f"{what}: invalid signature for key {expected_kid.hex()}",
             code="MX1604",
         ) from error
 

@@ -41,8 +41,8 @@ _GROUP_OTHER_BITS: Final = stat.S_IRWXG | stat.S_IRWXO
 
 def key_path(environ: Mapping[str, str] | None = None) -> Path:
     """Returns the path of the node's key, which may not exist yet."""
-    given = (os.environ if environ is None else environ).get(DATA_VARIABLE)
-    directory = Path(given) if given else platformdirs.user_data_path("maxwell")
+    override = (os.environ if environ is None else environ).get(DATA_VARIABLE)
+    directory = Path(override) if override else platformdirs.user_data_path("maxwell")
     return directory / KEY_FILE
 
 
@@ -110,14 +110,16 @@ def read_public_key(text: str) -> bytes:
         if len(key) == KEY_BYTES:
             return key
     path = Path(text)
-    hint = f"give {PREFIX} and 64 hexadecimal digits, as `maxwell key` prints, or a PEM file"
+    hint = f"pass a PEM file or the key from `maxwell key` ({PREFIX} and 64 hexadecimal digits)"
     try:
         with path.open("rb") as file:
             key = load_pem_public_key(file.read(_FILE_BYTES_MAX))
     except (OSError, ValueError, UnsupportedAlgorithm) as error:
-        raise ConfigError(f"not a public key: {text!r}", code="MX1601", hint=hint) from error
+        raise ConfigError(f"invalid public key {text!r}", code="MX1601", hint=hint) from error
     if not isinstance(key, Ed25519PublicKey):
-        raise ConfigError(f"not an Ed25519 key: {text!r}", code="MX1601", hint=hint)
+        raise ConfigError(
+            f"invalid public key {text!r}: expected Ed25519", code="MX1601", hint=hint
+        )
     return key.public_bytes_raw()
 
 
@@ -127,7 +129,7 @@ def read_private_key(path: Path) -> Ed25519PrivateKey:
     Raises:
         ConfigError: MX1601 if it is unreadable or not a private Ed25519 key.
     """
-    hint = f"use a copy of the {KEY_FILE} that `maxwell key --json` names on the original machine"
+    hint = f"copy {KEY_FILE} from the original machine; `maxwell key --json` shows its path"
     try:
         with path.open("rb") as file:
             data = file.read(_FILE_BYTES_MAX)
@@ -140,7 +142,7 @@ def install_key(key: Ed25519PrivateKey, path: Path) -> None:
     """Writes a key atomically with mode 0600. An existing key is left in place.
 
     Raises:
-        OSError: it cannot be written.
+        OSError: the key file cannot be written.
     """
     pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -163,13 +165,15 @@ def _read(path: Path) -> Ed25519PrivateKey:
     try:
         mode = os.fstat(descriptor).st_mode
         if not stat.S_ISREG(mode):
-            raise _key_error(path, "is not a file", "move it away; a new one is made")
+            raise _key_error(
+                path, "is not a regular file", "rename or remove it to generate a new key"
+            )
         if mode & _GROUP_OTHER_BITS:
-            raise _key_error(path, "can be read by others than its owner", f"chmod 600 {path}")
+            raise _key_error(path, "is accessible to other users", f"chmod 600 {path}")
         data = os.read(descriptor, _FILE_BYTES_MAX)
     finally:
         os.close(descriptor)
-    return _parse(data, path, "restore it, or move it away; a new one is made")
+    return _parse(data, path, "restore the key from a backup, or rename it to generate a new key")
 
 
 def _parse(data: bytes, path: Path, hint: str) -> Ed25519PrivateKey:

@@ -44,7 +44,7 @@ class WritableTable(Protocol[_K, _T]):
 
 
 class ChainRow(msgspec.Struct):
-    """The persisted receipt state of a process with an open lease."""
+    """The persisted receipt state of a process whose final receipt is not signed yet."""
 
     identity: bytes
     """The output of `Identity.encoded`."""
@@ -80,7 +80,7 @@ class LogPosition(msgspec.Struct, kw_only=True):
 
 
 class _Chain(ReceiptChain, kw_only=True):
-    """A receipt chain with its persisted row."""
+    """A process's receipt chain, with its record in the state database."""
 
     row: ChainRow
 
@@ -185,7 +185,7 @@ class NodeReceiptWriter:
     def seal(self, t_ns: int, *, interrupted: bool) -> bytes:
         """Closes the current audit log segment and returns its signed closing record."""
         position = self.position
-        assert self.is_idle or interrupted, "BUG: receipts are left over; please report"
+        assert self.is_idle or interrupted, "BUG: unsigned receipts remain; please report"
         seal = Seal(
             run_id=position.run_id,
             batches=position.batches,
@@ -204,7 +204,7 @@ class NodeReceiptWriter:
     # Receipts.
 
     def start_chain(self, process: int, identity: bytes, t_ns: int) -> None:
-        """Starts a process's receipt chain. Call when its lease opens."""
+        """Starts a process's receipt chain. Call when the process is first funded."""
         row = self._rows[process] = ChainRow(identity, t_ns)
         self._chains[process] = _chain(row)
 
@@ -263,5 +263,5 @@ class NodeReceiptWriter:
 def _chain(row: ChainRow) -> _Chain:
     if not row.receipt:
         return _Chain(row.identity, row.since_ns, row=row)
-    last = decode_receipt(row.receipt, what="a receipt of the node's store")
+    last = decode_receipt(row.receipt, what="receipt in the state database")
     return _Chain(row.identity, last.to_ns, leaf_hash(row.receipt), last.number + 1, row=row)

@@ -1,4 +1,4 @@
-"""Encodes, decodes and validates receipts: a process's usage and charges as of an epoch.
+"""Encodes, decodes and validates receipts: a process's usage and charges at a point in time.
 
 Values are cumulative, so the final receipt is the complete bill and a missing receipt cannot hide
 usage. Each receipt includes the hash of its predecessor, forming one chain per process.
@@ -132,10 +132,10 @@ def decode_receipt(data: bytes, *, what: str) -> Receipt:
         BadReceipt: MX1602 if it is malformed, MX1603 if its version is unsupported.
     """
     if len(data) > RECEIPT_BYTES_MAX:
-        raise BadReceipt(f"{what}: {len(data):,} bytes are too many", code="MX1602")
+        raise BadReceipt(f"{what}: receipt is too large ({len(data):,} bytes)", code="MX1602")
     fields = decode(data, what=what)
     if not isinstance(fields, dict):
-        raise BadReceipt(f"{what}: not a receipt", code="MX1602")
+        raise BadReceipt(f"{what}: invalid receipt: expected a map", code="MX1602")
     check_version(fields.get(0), what=what)
     previous = byte_string(fields, 8, what=what, size=HASH_BYTES)
     ending = text(fields, 11, what=what) if 11 in fields else None
@@ -163,13 +163,13 @@ def _decode_components(fields: dict[int, Value], what: str) -> ReceiptValues:
     for key, component in BY_KEY.items():
         values = fields.get(key)
         if not isinstance(values, dict):
-            raise BadReceipt(f"{what}: it has no {component.name}", code="MX1602")
+            raise BadReceipt(f"{what}: missing component {component.name!r}", code="MX1602")
         for field in component.fields:
             value = values.get(field.key)
             is_valid = isinstance(value, str) if field.kind == "text" else _is_unsigned(value)
             if not is_valid:
                 raise BadReceipt(
-                    f"{what}: no {field.name} among its {component.name}", code="MX1602"
+                    f"{what}: missing or invalid field {component.name}.{field.name}", code="MX1602"
                 )
         if len(values) == len(component.fields):
             found[key] = cast("dict[int, int | str]", values)
@@ -191,19 +191,23 @@ def check_sums(receipt: Receipt, *, what: str) -> None:
     paid_in = sum(receipt.credits(name) for name in PAID_IN)
     paid_out = sum(receipt.credits(name) for name in PAID_OUT)
     if paid_in != paid_out:
-        raise BadReceipt(f"{what}: it was given {paid_in} credits and accounts for {paid_out}")
+        raise BadReceipt(
+            f"{what}: the process received {paid_in} credits, but accounts for {paid_out}"
+        )
     burned, uncollected = receipt.credits("burned"), receipt.energy("uncollected_uj")
     if receipt.energy("energy_uj") != burned + uncollected:
         raise BadReceipt(
-            f"{what}: metered {receipt.energy('energy_uj')} uJ, burned {burned}, "
+            f"{what}: energy mismatch: metered {receipt.energy('energy_uj')} uJ, burned {burned}, "
             f"uncollected {uncollected}"
         )
     if receipt.credits("escrow") + receipt.credits("bond") > receipt.credits("balance"):
-        raise BadReceipt(f"{what}: its escrow and bond exceed its balance")
+        raise BadReceipt(f"{what}: escrow and bond exceed the balance")
     if receipt.to_ns < receipt.from_ns:
-        raise BadReceipt(f"{what}: it ends before it begins")
+        raise BadReceipt(f"{what}: end time is before start time")
     if receipt.ending is not None and receipt.credits("balance"):
-        raise BadReceipt(f"{what}: it ended with {receipt.credits('balance')} credits left")
+        raise BadReceipt(
+            f"{what}: the process exited with {receipt.credits('balance')} credits left"
+        )
 
 
 def check_monotonic(before: Receipt, after: Receipt, *, what: str) -> None:
@@ -214,13 +218,13 @@ def check_monotonic(before: Receipt, after: Receipt, *, what: str) -> None:
             contiguous.
     """
     if before.identity != after.identity:
-        raise BadReceipt(f"{what}: its module, account or engine is not that of the one before")
+        raise BadReceipt(f"{what}: module, account or engine differs from the previous receipt")
     if before.to_ns != after.from_ns:
-        raise BadReceipt(f"{what}: it begins at {after.from_ns} ns, not at {before.to_ns}")
+        raise BadReceipt(f"{what}: start time is {after.from_ns} ns, expected {before.to_ns} ns")
     for component, key, name in _COUNTERS:
         earlier, later = before.value(component, key), after.value(component, key)
         if later < earlier:
-            raise BadReceipt(f"{what}: {name} went from {earlier} to {later}")
+            raise BadReceipt(f"{what}: {name} decreased from {earlier} to {later}")
 
 
 def check_version(value: Value, *, what: str) -> None:
@@ -230,12 +234,12 @@ def check_version(value: Value, *, what: str) -> None:
         BadReceipt: MX1602 if it is not an unsigned integer, MX1603 if it is not `VERSION`.
     """
     if not _is_unsigned(value):
-        raise BadReceipt(f"{what}: it has no version", code="MX1602")
+        raise BadReceipt(f"{what}: missing or invalid format version", code="MX1602")
     if value != VERSION:
         raise BadReceipt(
-            f"{what}: it is of version {value}, this Maxwell knows {VERSION}",
+            f"{what}: unsupported format version {value}, expected {VERSION}",
             code="MX1603",
-            hint="verify it with the version of Maxwell that wrote it, or a later one",
+            hint="upgrade to the Maxwell version that wrote this file, or later",
         )
 
 
@@ -255,7 +259,7 @@ def unsigned(fields: Mapping[int, Value], key: int, *, what: str) -> int:
     """
     value = fields.get(key)
     if not _is_unsigned(value):
-        raise BadReceipt(f"{what}: key {key} is no unsigned integer", code="MX1602")
+        raise BadReceipt(f"{what}: key {key} must be an unsigned integer", code="MX1602")
     return cast("int", value)
 
 
@@ -267,7 +271,7 @@ def text(fields: Mapping[int, Value], key: int, *, what: str) -> str:
     """
     value = fields.get(key)
     if not isinstance(value, str):
-        raise BadReceipt(f"{what}: key {key} is no text", code="MX1602")
+        raise BadReceipt(f"{what}: key {key} must be a text string", code="MX1602")
     return value
 
 
@@ -279,5 +283,5 @@ def byte_string(fields: Mapping[int, Value], key: int, *, what: str, size: int) 
     """
     value = fields.get(key)
     if not isinstance(value, bytes) or len(value) != size:
-        raise BadReceipt(f"{what}: key {key} is no string of {size} bytes", code="MX1602")
+        raise BadReceipt(f"{what}: key {key} must be a string of {size} bytes", code="MX1602")
     return value

@@ -15,9 +15,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def last_statement_hash(folder: Path, segment: int) -> bytes:
+def last_statement_hash(directory: Path, segment: int) -> bytes:
     """Returns the SHA-256 of a log segment's last complete signed record, or zeros if none."""
-    segment_dir = folder / segment_name(segment)
+    segment_dir = directory / segment_name(segment)
     try:
         return sha256((segment_dir / SEAL_FILE).read_bytes()).digest()
     except OSError:

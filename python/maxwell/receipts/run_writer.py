@@ -2,7 +2,7 @@
 
 `benches/receipts.py` measures about 20 µs per receipt and 100 µs per batch (one signature and one
 write). Larger fleets use longer settlement epochs, which limits the average rate to
-`RECEIPTS_PER_S` and the cost to under 0.1% of one core. See docs/decisions/0011.
+`RECEIPTS_PER_S` and the cost to under 0.1% of one core. See docs/reference/receipts.md.
 """
 
 from __future__ import annotations

@@ -168,7 +168,7 @@ def read_seal(payload: bytes, *, what: str) -> Seal:
     fields = _map(decode(payload, what=what), what)
     check_version(fields.get(0), what=what)
     if fields.get(1) != SEAL or not isinstance(fields.get(9), bool):
-        raise BadReceipt(f"{what}: it seals no segment", code="MX1602")
+        raise BadReceipt(f"{what}: invalid segment seal", code="MX1602")
     return Seal(
         run_id=byte_string(fields, 2, what=what, size=HASH_BYTES),
         batches=unsigned(fields, 3, what=what),
@@ -196,14 +196,14 @@ def add_credits(sums: CreditTotals, figures: Mapping[int, Mapping[int, int | str
 
 def _map(value: Value, what: str) -> dict[int, Value]:
     if not isinstance(value, dict):
-        raise BadReceipt(f"{what}: not a map", code="MX1602")
+        raise BadReceipt(f"{what}: expected a map", code="MX1602")
     return value
 
 
 def _read_totals(value: Value, keys: Iterable[int], what: str) -> dict[int, int]:
     fields = _map(value, what)
     found = {key: fields.get(key) for key in keys}
-    for key, figure in found.items():
-        if not isinstance(figure, int) or isinstance(figure, bool) or figure < 0:
-            raise BadReceipt(f"{what}: no sum under key {key}", code="MX1602")
+    for key, total in found.items():
+        if not isinstance(total, int) or isinstance(total, bool) or total < 0:
+            raise BadReceipt(f"{what}: missing or invalid total for key {key}", code="MX1602")
     return cast("dict[int, int]", found)

@@ -28,7 +28,7 @@ PATH_MAX: Final = 32
 
 
 class StandaloneReceipt(msgspec.Struct, frozen=True, kw_only=True):
-    """A verified standalone receipt, with its opening and batch statements."""
+    """A verified standalone receipt, with the signed file header and batch that authenticate it."""
 
     opening: Opening
     batch: Batch
@@ -90,9 +90,9 @@ def find_receipt(
     if found is None:
         which = "receipt" if number is None else f"receipt {number}"
         raise ConfigError(
-            f"no {which} of process {process!r} in {what}",
+            f"{which} of process {process!r} not found in {what}",
             code="MX1001",
-            hint="`maxwell receipt show FILE` lists the processes",
+            hint="run `maxwell receipt show FILE` to list the processes",
         )
     return found.receipt, found.export()
 
@@ -106,7 +106,7 @@ def read_standalone(data: bytes, *, what: str) -> Receipt:
     value = decode(data, what=what)
     raw = value[-1] if isinstance(value, list) and len(value) == 6 else None
     if not isinstance(raw, bytes):
-        raise BadReceipt(f"{what}: not a receipt with its path", code="MX1602")
+        raise BadReceipt(f"{what}: expected a receipt with an inclusion path", code="MX1602")
     return decode_receipt(raw, what=what)
 
 
@@ -124,7 +124,7 @@ def verify_standalone(data: bytes, *, key: bytes | None, what: str) -> Standalon
     value = decode(data, what=what)
     fields: list[Value] = value if isinstance(value, list) else []
     if len(fields) != 6 or fields[0] != MAGIC:
-        raise BadReceipt(f"{what}: not a receipt", code="MX1602")
+        raise BadReceipt(f"{what}: invalid standalone receipt", code="MX1602")
     _, opening_, batch_, index, path_, raw = fields
     path = [entry for entry in path_ if _is_hash(entry)] if isinstance(path_, list) else None
     if (
@@ -138,17 +138,20 @@ def verify_standalone(data: bytes, *, key: bytes | None, what: str) -> Standalon
         or len(path) > PATH_MAX
         or not isinstance(raw, bytes)
     ):
-        raise BadReceipt(f"{what}: not a receipt with its path", code="MX1602")
-    opening, run_id = verify_opening(opening_, key=key, what=f"{what}: the opening")
-    signed = read_sign1(batch_, what=f"{what}: the batch")
-    batch = read_batch(signed.payload, what=f"{what}: the batch")
-    check_sign1(signed, opening.public_key, what=f"{what}: the batch")
+        raise BadReceipt(f"{what}: expected a receipt with an inclusion path", code="MX1602")
+    opening, run_id = verify_opening(opening_, key=key, what=f"{what}: opening statement")
+    signed = read_sign1(batch_, what=f"{what}: batch")
+    batch = read_batch(signed.payload, what=f"{what}: batch")
+    check_sign1(signed, opening.public_key, what=f"{what}: batch")
     if batch.run_id != run_id:
-        raise BadReceipt(f"{what}: its batch is of another run than its opening", code="MX1609")
+        raise BadReceipt(
+            f"{what}: the batch and opening statement belong to different runs", code="MX1609"
+        )
     hashes = [entry for entry in path if isinstance(entry, bytes)]
     if root_from_path(leaf_hash(raw), index, batch.size, hashes) != batch.root:
         raise BadReceipt(
-            f"{what}: it is not receipt {index} of batch {batch.number}", code="MX1606"
+            f"{what}: invalid inclusion proof for receipt {index} of batch {batch.number}",
+            code="MX1606",
         )
     receipt = decode_receipt(raw, what=what)
     check_sums(receipt, what=what)

@@ -209,7 +209,7 @@ def read_opening(payload: bytes, *, what: str) -> Opening:
 
 
 def read_batch(payload: bytes, *, what: str) -> Batch:
-    """Reads the payload of a batch.
+    """Parses the CBOR payload of the signed statement that covers a batch of receipts.
 
     Raises:
         BadReceipt: MX1602 or MX1603.
@@ -227,7 +227,7 @@ def read_batch(payload: bytes, *, what: str) -> Batch:
 
 
 def read_summary(payload: bytes, *, what: str) -> Summary:
-    """Reads the payload of a summary.
+    """Parses the CBOR payload of a run's signed summary.
 
     Raises:
         BadReceipt: MX1602 or MX1603.
@@ -261,19 +261,21 @@ def read_summary(payload: bytes, *, what: str) -> Summary:
 def _fields(payload: bytes, kind: int, what: str) -> dict[int, Value]:
     fields = decode(payload, what=what)
     if not isinstance(fields, dict):
-        raise BadReceipt(f"{what}: not a statement", code="MX1602")
+        raise BadReceipt(f"{what}: invalid statement: expected a map", code="MX1602")
     check_version(fields.get(0), what=what)
     found = fields.get(1)
     if found != kind or isinstance(found, bool):
         name = _KINDS.get(found, "unknown") if isinstance(found, int) else "unknown"
-        raise BadReceipt(f"{what}: of kind {name}, not {_KINDS[kind]}", code="MX1602")
+        raise BadReceipt(
+            f"{what}: statement kind is {name}, expected {_KINDS[kind]}", code="MX1602"
+        )
     return fields
 
 
 def _flag(fields: Mapping[int, Value], key: int, what: str) -> bool:
     value = fields.get(key)
     if not isinstance(value, bool):
-        raise BadReceipt(f"{what}: key {key} is neither true nor false", code="MX1602")
+        raise BadReceipt(f"{what}: key {key} must be a boolean", code="MX1602")
     return value
 
 
@@ -283,7 +285,9 @@ def _heads(value: Value, what: str) -> tuple[ChainHead, ...]:
         try:
             found.append(msgspec.convert(entry, ChainHead))
         except msgspec.ValidationError as error:
-            raise BadReceipt(f"{what}: key 9 is no list of heads", code="MX1602") from error
+            raise BadReceipt(
+                f"{what}: key 9 must be a list of chain heads", code="MX1602"
+            ) from error
     return tuple(found)
 
 
@@ -292,7 +296,7 @@ def _integers(fields: Mapping[int, Value], key: int, what: str) -> dict[int, int
     found: dict[int, int] = {}
     for name, value in values.items() if isinstance(values, dict) else [(0, None)]:
         if not isinstance(value, int) or isinstance(value, bool):
-            raise BadReceipt(f"{what}: key {key} is no map of integers", code="MX1602")
+            raise BadReceipt(f"{what}: key {key} must be a map of integers", code="MX1602")
         found[name] = value
     return found
 
@@ -310,5 +314,5 @@ def _named(
     values = _integers(fields, key, what)
     for number, name in names.items():
         if number not in values:
-            raise BadReceipt(f"{what}: key {key} has no {name}", code="MX1602")
+            raise BadReceipt(f"{what}: key {key} is missing field {name!r}", code="MX1602")
     return {name: values[number] for number, name in names.items()}

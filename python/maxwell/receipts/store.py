@@ -63,8 +63,8 @@ class ReceiptFile:
             self._sink: Sink | None = path.open("wb", buffering=0) if sink is None else sink
         except OSError as error:
             raise ConfigError(
-                f"cannot write receipts: {path}: {error.strerror}",
-                hint="choose a folder that you can write to with `--out`",
+                f"failed to write receipts to {path}: {error.strerror}",
+                hint="choose a writable directory with `--out`",
             ) from error
         self._name = path.name
         self._bytes = 0
@@ -74,7 +74,7 @@ class ReceiptFile:
         self._failure: str | None = None
 
     def append(self, statement: bytes, receipts: Sequence[bytes]) -> None:
-        """Writes one item, or counts it as lost."""
+        """Appends a signed statement and its receipts. A failed write increments `lost`."""
         sink = self._sink
         if sink is None:
             self.lost += 1
@@ -134,12 +134,12 @@ def read_items(data: bytes | memoryview, *, what: str) -> Iterator[Item]:
         BadReceipt: MX1602 if an item is malformed; MX1610 if the file is empty or truncated.
     """
     if not data:
-        raise BadReceipt(f"{what}: it is empty", code="MX1610")
+        raise BadReceipt(f"{what}: file is empty", code="MX1610")
     if data[0] != ITEM_HEAD:
         raise BadReceipt(
-            f"{what}: not a receipt file: it begins with {bytes(data[:8])!r}",
+            f"{what}: not a receipt file: unexpected header {bytes(data[:8])!r}",
             code="MX1602",
-            hint="name receipts.cbor of a run's folder, or a receipt that was exported",
+            hint="pass a run's receipts.cbor or an exported receipt",
         )
     at = 0
     while at < len(data):
@@ -147,14 +147,15 @@ def read_items(data: bytes | memoryview, *, what: str) -> Iterator[Item]:
             value, end = decode_first(data, at, what=what)
         except TruncatedError as error:
             raise BadReceipt(
-                f"{what}: torn after {at:,} whole bytes of {len(data):,}: {error}", code="MX1610"
+                f"{what}: truncated after {at:,} valid bytes of {len(data):,}: {error}",
+                code="MX1610",
             ) from error
         statement, receipts = value if isinstance(value, list) and len(value) == 2 else (None, None)
         if not isinstance(statement, bytes) or not isinstance(receipts, list):
-            raise BadReceipt(f"{what}: no batch of receipts at byte {at}", code="MX1602")
+            raise BadReceipt(f"{what}: invalid batch at byte {at}", code="MX1602")
         found = [entry for entry in receipts if isinstance(entry, bytes)]
         if len(found) != len(receipts) or len(found) > BATCH_RECEIPTS_MAX:
-            raise BadReceipt(f"{what}: no list of receipts at byte {at}", code="MX1602")
+            raise BadReceipt(f"{what}: invalid receipt list at byte {at}", code="MX1602")
         yield Item(statement, found, at)
         at = end
 
@@ -171,7 +172,7 @@ def read_file(path: Path) -> bytes:
         return files.read_file(path, FILE_BYTES_MAX)
     except OSError as error:
         raise ConfigError(
-            f"cannot read {path}: {error.strerror}",
+            f"failed to read {path}: {error.strerror}",
             code="MX1002",
-            hint="name the folder of a run that kept its files",
+            hint="pass a run directory that contains receipts",
         ) from error

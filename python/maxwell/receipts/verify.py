@@ -90,16 +90,16 @@ class Verifier:
                 self.state = self._open(item)
             else:
                 self._batch(self.state, item, data)
-        assert self.state is not None, "BUG: an item opens the file; please report"
+        assert self.state is not None, "BUG: receipt file has no header; please report"
         return self.state
 
     def _open(self, item: Item) -> VerifiedState:
-        what = f"{self._what}: the opening"
+        what = f"{self._what}: opening statement"
         opening, run_id = verify_opening(item.statement, key=self._key, what=what)
         state = VerifiedState(opening=opening, run_id=run_id, last=run_id, signed=item.statement)
         segment = opening.segment
         if segment is None and item.receipts:
-            raise BadReceipt(f"{what} holds receipts", code="MX1602")
+            raise BadReceipt(f"{what} must not contain receipts", code="MX1602")
         if segment is not None:
             self._load_carried_receipts(state, segment, item.receipts, what)
         return state
@@ -111,7 +111,7 @@ class Verifier:
         leaves = [leaf_hash(raw) for raw in receipts]
         if len(leaves) != segment.carried or merkle_root(leaves) != segment.root:
             raise BadReceipt(
-                f"{what}: the receipts in it are not the {segment.carried} that were signed",
+                f"{what}: carried-over receipts do not match the {segment.carried} signed receipts",
                 code="MX1606",
             )
         for raw, leaf in zip(receipts, leaves, strict=True):
@@ -127,19 +127,19 @@ class Verifier:
         check_sign1(statement, state.opening.public_key, what=what)
         if batch.run_id != state.run_id:
             raise BadReceipt(
-                f"{what} is of run {batch.run_id.hex()[:16]}, "
-                f"the file of {state.run_id.hex()[:16]}",
+                f"{what} belongs to run {batch.run_id.hex()[:16]}, "
+                f"expected {state.run_id.hex()[:16]}",
                 code="MX1609",
             )
         if batch.number != state.batches or batch.previous != state.last:
             raise BadReceipt(
-                f"{what} is missing: batch {batch.number} stands in its place"
+                f"{what} is missing: found batch {batch.number} instead"
                 if batch.number != state.batches
-                else f"{what} does not follow the statement before it",
+                else f"{what} does not follow the previous statement",
                 code="MX1608",
             )
         if batch.t_ns < state.t_ns:
-            raise BadReceipt(f"{what}: it was signed before the one before it")
+            raise BadReceipt(f"{what}: timestamp is earlier than the previous batch")
         what = f"{what} (until {batch.t_ns / NS_PER_S:g} s)"
         leaves = [leaf_hash(receipt) for receipt in item.receipts]
         if len(leaves) != batch.size or merkle_root(leaves) != batch.root:
@@ -170,7 +170,7 @@ class Verifier:
         versions = (identity.engine, identity.price_table)
         # In a daemon's log, a process may predate the segment and the current Maxwell version.
         if opening.segment is None and versions != (opening.engine, opening.price_table):
-            raise BadReceipt(f"{what}: its engine or price table is not the run's")
+            raise BadReceipt(f"{what}: engine or price table does not match the run")
         if chain is not None:
             check_monotonic(chain.last, receipt, what=what)
         chain = Chain(last=receipt, count=receipt.number + 1, head=leaf)
@@ -186,7 +186,7 @@ class Verifier:
         data: bytes | memoryview,
     ) -> str:
         """Describes how a batch's receipts differ from those that were signed."""
-        counted = f"{len(leaves)} receipts where {batch.size} were signed"
+        counted = f"found {len(leaves)} receipts, expected {batch.size}"
         known = {process: (c.count, c.head) for process, c in state.chains.items()}
         found: dict[int, tuple[str, bytes]] = {}
         for index, (raw, leaf) in enumerate(zip(item.receipts, leaves, strict=True)):
@@ -194,16 +194,14 @@ class Verifier:
                 receipt = decode_receipt(raw, what=f"receipt {index}")
                 check_sums(receipt, what=describe_receipt(receipt))
             except BadReceipt as error:
-                return f"not what was signed: {error.message}"
+                return f"modified after signing: {error.message}"
             process = receipt.identity.process
             count, head = known.get(process, (0, state.run_id))
             if receipt.number != count or receipt.previous != head:
-                reason = (
-                    f"{describe_receipt(receipt)} does not follow number {count - 1} of its process"
-                )
+                reason = f"{describe_receipt(receipt)} does not follow receipt {count - 1}"
                 if receipt.number < count:
-                    reason = f"{describe_receipt(receipt)} is there twice"
-                return f"not what was signed: {reason}" + (
+                    reason = f"{describe_receipt(receipt)} is a duplicate"
+                return f"modified after signing: {reason}" + (
                     f" ({counted})" if len(leaves) != batch.size else ""
                 )
             known[process] = (count + 1, leaf)
@@ -214,17 +212,17 @@ class Verifier:
                 for process, chain in state.chains.items()
                 if process not in found and chain.last.ending is None
             )
-            listed = f"; none of {', '.join(map(repr, absent[:5]))}" if absent else ""
+            listed = f"; no receipt for {', '.join(map(repr, absent[:5]))}" if absent else ""
             return f"{counted}{listed}"
         following = self._expected_hashes(item, data)
         for process, (name, leaf) in found.items():
             expected = following.get(process)
             if expected is not None and expected != leaf:
-                return f"{name} was changed: what follows it was made after another one"
+                return f"{name} was modified: a later record refers to a different hash"
         unknown = [name for process, (name, _) in found.items() if process not in following]
         if not unknown:
-            return "its receipts are in another order than was signed"
-        return f"one of its receipts was changed or moved: {', '.join(unknown[:5])}"
+            return "receipts were reordered after signing"
+        return f"one of these receipts was modified or moved: {', '.join(unknown[:5])}"
 
     def _expected_hashes(self, item: Item, data: bytes | memoryview) -> dict[int, bytes]:
         """Returns the expected hash of each process's latest receipt as of the batch `item`.
@@ -252,7 +250,7 @@ def _read_batch(payload: bytes, what: str, state: VerifiedState) -> Batch:
         return read_batch(payload, what=what)
     except BadReceipt as error:
         if sha256(payload).digest() == sha256(state.opening.encoded()).digest():
-            raise BadReceipt(f"{what} is the opening again", code="MX1608") from error
+            raise BadReceipt(f"{what} duplicates the opening statement", code="MX1608") from error
         raise
 
 
@@ -260,13 +258,13 @@ def _chain_error(chain: Chain | None, receipt: Receipt, run_id: bytes) -> str | 
     """Returns why a receipt does not continue its chain, or None if it does."""
     count = 0 if chain is None else chain.count
     if receipt.number > count:
-        return f"number {count} is missing"
+        return f"receipt {count} is missing"
     if receipt.number < count:
-        return "it is there twice"
+        return "the receipt is a duplicate"
     if receipt.previous != (run_id if chain is None else chain.head):
-        return "it does not follow the receipt before it"
+        return "the hash link does not match the previous receipt"
     if chain is not None and chain.last.ending is not None:
-        return f"its process had ended ({chain.last.ending})"
+        return f"the process had already exited ({chain.last.ending})"
     return None
 
 
@@ -286,10 +284,10 @@ def verify_opening(statement: bytes, *, key: bytes | None, what: str) -> tuple[O
     opening = read_opening(signed.payload, what=what)
     if key is not None and opening.public_key != key:
         raise BadReceipt(
-            f"the run was signed with {format_public_key(opening.public_key)}, not "
+            f"the run was signed with {format_public_key(opening.public_key)}, expected "
             f"{format_public_key(key)}",
             code="MX1605",
-            hint="`maxwell explain MX1605` says what that can mean",
+            hint="run `maxwell explain MX1605` for possible causes",
         )
     check_sign1(signed, opening.public_key, what=what)
     return opening, sha256(statement).digest()
