@@ -19,13 +19,13 @@ from maxwell.daemon.http.responses import json_response
 from maxwell.errors import ConfigError, NodeError
 from support.guests import REPOSITORY
 
-PAGE = REPOSITORY / "docs/how-to/run-a-cluster.md"
+PAGE = REPOSITORY / "docs/guides/cluster.md"
 
 
 def documented_config() -> str:
     """Returns the manual's NATS configuration, without the server setup lines."""
     found = re.search(
-        r'```text\nlisten: "0.0.0.0:4222"\n.*?\n(SAY.*?)```', PAGE.read_text(), re.DOTALL
+        r'```text\nlisten: "0.0.0.0:4222"\n.*?\n(NODE_PUBLISH.*?)```', PAGE.read_text(), re.DOTALL
     )
     assert found is not None
     return found[1].replace("…", "secret")

@@ -19,7 +19,7 @@ def test_plain_streamed_and_concurrent_calls(mode):
     assert result.statuses == [200] * 12
     assert len(result.invoice.lines) == 12
     assert all(ANSWER in call["text"] for call in result.run.events("call")[:3])
-    for text in ("overrun", "cut short", "joules unknown", "no model call", "bypass"):
+    for text in ("overrun", "truncated", "joules unknown", "no model call", "bypass"):
         assert text not in result.summary.replace(str(mode.root), "")
 
 

@@ -108,6 +108,6 @@ def test_repeated_output_lowers_share_and_is_explained(tmp_path: Path) -> None:
               if e.name == "repeated"}  # fmt: skip
     assert events == {"parrot"}
     why = maxwell("why", "parrot", "--run", str(tmp_path / "weighed"), cwd=tmp_path)
-    assert "printed what it had printed before" in " ".join(why.out.decode().split())
+    assert "the process repeated earlier output" in " ".join(why.out.decode().split())
     why = maxwell("why", "reader", "--run", str(tmp_path / "weighed"), cwd=tmp_path)
-    assert "printed before" not in " ".join(why.out.decode().split())
+    assert "repeated earlier output" not in " ".join(why.out.decode().split())

@@ -373,7 +373,7 @@ def test_run_continues_when_disk_fills_up(tmp_path: Path) -> None:
         if result.code == 0:
             assert report_of(small / "run")["conservation_ok"] is True
         else:
-            assert "cannot write the report" in result.err
+            assert "failed to write report" in result.err
     finally:
         subprocess.run(["umount", str(small)], check=True)
 

@@ -263,7 +263,7 @@ def assert_partial_receipts_verify(cwd: Path) -> None:
     assert result.code == 0, result.err
     data = (cwd / "run/receipts.cbor").read_bytes()
     (cwd / "run/receipts.cbor").write_bytes(data[:-3])
-    assert_refused(maxwell("audit", "run", cwd=cwd), 1, "MX1610", "torn after")
+    assert_refused(maxwell("audit", "run", cwd=cwd), 1, "MX1610", "truncated after")
 
 
 def count_events(directory: Path, name: str) -> int:

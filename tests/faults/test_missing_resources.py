@@ -66,7 +66,7 @@ def test_module_runs_without_home_directory(tmp_path: Path, home: str) -> None:
     assert result.code == 0, result.err
     assert result.out == b"hello, world\n"
     if home:
-        assert "warning: cannot write the cache folder: " in result.err
+        assert "warning: failed to write to cache directory " in result.err
         assert "MAXWELL_CACHE_DIR" in result.err
         assert "warning: the node's key cannot be read or made: " in result.err
     assert_no_traceback(result.err)
@@ -87,7 +87,7 @@ def test_deleted_working_directory_is_reported(tmp_path: Path) -> None:
             check=False,
         )
         assert result.returncode == 2, result.stderr
-        assert b"error: the current folder does not exist any more" in result.stderr
+        assert b"error: the current directory no longer exists" in result.stderr
 
 
 def test_stdin_read_error_is_distinguished_from_eof(tmp_path: Path) -> None:
@@ -138,7 +138,7 @@ def test_error_names_configured_cache_directory(tmp_path: Path) -> None:
     ("limit", "words"),
     [
         ("-n 12", "Too many open files"),
-        ("-f 0", "no folder for temporary files"),
+        ("-f 0", "failed to find a writable temporary directory"),
         ("-f 1", "cannot write compiled code"),
     ],
 )
