@@ -10,7 +10,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -95,7 +95,7 @@ def test_a_narrow_terminal_drops_columns(
     monkeypatch.setenv("COLUMNS", "40")
     lines = maxwell("ps").out.splitlines()
     assert max(map(len, lines)) <= 40
-    assert "purse" in lines[0]
+    assert "balance" in lines[0]
 
 
 def test_ps_hides_account_column_when_all_accounts_match(
@@ -114,12 +114,12 @@ def test_ps_hides_account_column_when_all_accounts_match(
 def test_fund_bid_and_kill(node: ApiFixture, maxwell: Maxwell) -> None:
     node.engine.add("a")
     node.engine.add("b")
-    assert "purse 7.00 J" in maxwell("fund", "a", "2J").out
-    assert "bids 1.500" in maxwell("bid", "a", "1.5").out
+    assert "balance 7.00 J" in maxwell("fund", "a", "2J").out
+    assert "bid 1.500" in maxwell("bid", "a", "1.5").out
     assert json.loads(maxwell("bid", "a", "--urgency", "0.5", "--json").out)["name"] == "a"
     assert maxwell("bid", "a").code == 2
     idle = maxwell("bid", "a", "0.5").out
-    assert "bids 0.500, below the lowest price of 1.000: it gets no slice" in idle
+    assert "bid 0.500, below the minimum price of 1.000, so the process will not run" in idle
     # An unknown name does not prevent killing the other processes.
     result = maxwell("kill", "nobody", "a", "b", "--reason", "enough")
     assert (result.code, result.out) == (1, "a\nb\n")
@@ -139,7 +139,7 @@ def test_bid_prints_new_value_before_it_takes_effect(node: ApiFixture, maxwell: 
 
     thread = threading.Thread(target=answer)
     thread.start()
-    assert "bids 1.500" in maxwell("bid", "a", "1.5").out
+    assert "bid 1.500" in maxwell("bid", "a", "1.5").out
     thread.join()
 
 
@@ -150,8 +150,8 @@ def test_wait_returns_exit_code_of_last_process(node: ApiFixture, maxwell: Maxwe
     result = maxwell("wait", "b", "a")
     assert result.code == 120
     assert result.out.splitlines() == [
-        "b finished (exit code 3) after 1.5 s",
-        "a bankrupt after 1.5 s: it bankrupt",
+        "b failed (exit 3) after 1.5 s",
+        "a stopped after 1.5 s: it bankrupt",
     ]
     assert maxwell("wait", "a", "b").code == 3
     assert [p["name"] for p in json.loads(maxwell("wait", "a", "b", "--json").out)] == ["a", "b"]
@@ -263,12 +263,12 @@ def test_fleet_commands_run_in_fleet_file_directory(
 
 def test_an_attached_process_has_input_output_and_exit_code(node: ApiFixture) -> None:
     with spawn_cli("submit", "--wait", "cat.wasm", stdin=subprocess.PIPE) as client:
-        wait_for_request(node, messages.Submit, lambda verb: verb.attach)
+        wait_for_request(node, messages.Submit, lambda request: request.attach)
         assert client.stdin is not None
         client.stdin.write(b"typed")
         client.stdin.close()
         client.stdin = None
-        wait_for_request(node, messages.WriteStdin, lambda verb: verb.is_last)
+        wait_for_request(node, messages.WriteStdin, lambda request: request.is_last)
         node.engine.write("cat", b"\x00out\xff")
         node.engine.write("cat", b"err\n", STDERR)
         node.engine.end("cat", exit_code=7)
@@ -333,7 +333,7 @@ def test_why_and_logs_select_newer_of_daemon_process_and_run(
     assert maxwell("why", "elsewhere").out == "elsewhere lives\n"
     for request in ("why", "logs"):
         unknown = maxwell(request, "elsewere")
-        assert "neither on the node nor in runs/demo-1" in unknown.err
+        assert "not found on the node or in runs/demo-1" in unknown.err
         assert "did you mean 'elsewhere'?" in unknown.err
     assert maxwell("logs", "-f", "leech").code == 2
 
@@ -382,14 +382,18 @@ def test_top_renders_and_handles_keys(node: ApiFixture) -> None:
 
     drawn = bytearray()
     leader, follower = pty.openpty()
-    with subprocess.Popen(
-        [sys.executable, "-c", CODE, "top"],
-        env=environment({"TERM": "xterm", "COLUMNS": "100", "LINES": "20"}),
-        stdin=follower,
-        stdout=follower,
-        stderr=follower,
-        start_new_session=True,
-    ) as top:
+    with (
+        subprocess.Popen(
+            [sys.executable, "-c", CODE, "top"],
+            env=environment({"TERM": "xterm", "COLUMNS": "100", "LINES": "20"}),
+            stdin=follower,
+            stdout=follower,
+            stderr=follower,
+            start_new_session=True,
+        ) as top,
+        ExitStack() as cleanup,
+    ):
+        cleanup.callback(top.kill)  # After a failed assertion, `top` would never exit.
         os.close(follower)
         reader = threading.Thread(target=_read_all, args=(leader, drawn))
         reader.start()
@@ -407,21 +411,21 @@ def test_top_renders_and_handles_keys(node: ApiFixture) -> None:
 
         shows(b"busy")
         os.write(leader, b"k")
-        shows(b"end busy? y/n")
+        shows(b"kill busy? y/n")
         os.write(leader, b"n")
-        shows(b"? all keys", without=b"y/n")
+        shows(b"? help", without=b"y/n")
         os.write(leader, b"?")
         shows(b"sort by time")
         os.write(leader, b" ky")
-        wait_for_request(node, messages.Kill, lambda verb: verb.name == "busy")
+        wait_for_request(node, messages.Kill, lambda request: request.name == "busy")
         shows(b"idle", without=b"busy")
         os.write(leader, b"f")
-        shows(b"energy for idle")
+        shows(b"energy to add to idle")
         os.write(leader, b"2J\r")
-        wait_for_request(node, messages.Give, lambda verb: verb.credits == 2_000_000)
-        shows(b"idle: purse 7.00 J, bids 2.000")
+        wait_for_request(node, messages.Give, lambda request: request.credits == 2_000_000)
+        shows(b"idle: balance 7.00 J, bid 2.000")
         os.write(leader, b"b0.5\r")
-        shows(b"bids 0.500, below the lowest price")
+        shows(b"bid 0.500, below the minimum price")
         os.write(leader, b"w")
         shows(b"idle lives")
         os.write(leader, b" q")
@@ -499,6 +503,6 @@ def test_subcommands_suggest_up_when_no_daemon_runs(
 ) -> None:
     result = maxwell(*arguments)
     assert result.code == 1
-    assert "no node runs at " in result.err
+    assert "no node is running at " in result.err
     assert "[MX2001]" in result.err
-    assert "hint: `maxwell up` starts one" in result.err
+    assert "hint: start a node with `maxwell up`" in result.err

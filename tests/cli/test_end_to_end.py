@@ -74,7 +74,7 @@ def report_of(directory: Path) -> dict[str, Any]:
 def test_hello(tmp_path: Path) -> None:
     result = subprocess_maxwell("run", "samples:hello.wasm", "--", "Ada", cwd=tmp_path)
     assert (result.returncode, result.stdout) == (0, "hello, Ada\n")
-    assert result.stderr.startswith("maxwell: hello finished (exit code 0) after ")
+    assert result.stderr.startswith("maxwell: hello finished after ")
     assert result.stderr.rstrip().endswith("conservation ok")
     assert list(tmp_path.iterdir()) == []
 
@@ -91,7 +91,7 @@ def test_leech_goes_bankrupt_and_why_explains_it(tmp_path: Path) -> None:
     why = subprocess_maxwell("why", "leech", "--run", "run", cwd=tmp_path)
     assert why.returncode == 0
     assert why.stdout.startswith("leech: bankrupt at ")
-    assert "Money: " in why.stdout
+    assert "Budget: " in why.stdout
 
 
 @pytest.mark.alone
@@ -110,7 +110,8 @@ def test_the_demo(tmp_path: Path) -> None:
     assert (tmp_path / "run/output/leech.stdout").exists()
     # Every exit is printed, including those in the last epoch.
     for name, outcome in outcomes.items():
-        assert f"{name} {outcome.replace('_', ' ')}" in result.stderr
+        label = "stopped" if outcome == "bankrupt" else outcome.replace("_", " ")
+        assert f"{name} {label}" in result.stderr
 
 
 @pytest.mark.extended
@@ -276,10 +277,10 @@ def test_verbose_logs_compilation_and_events(tmp_path: Path) -> None:
         for flag in ("-v", "-vv")
     )
     assert "hello.wasm: compiled in " in cold
-    assert f"hello.wasm: ready in the cache {tmp_path / 'cache'}" in warm
+    assert f"hello.wasm: loaded compiled code from cache {tmp_path / 'cache'}" in warm
     for text in (cold, warm):
-        assert "cell 0: process " in text
-        assert "run folder run\n" in text
+        assert "started cell 0 (pid " in text
+        assert "run directory run\n" in text
     assert " spawned hello" in warm
     assert " spawned hello" not in cold
 

@@ -34,14 +34,14 @@ def test_grant_is_created_listed_and_revoked(node: ApiFixture, maxwell: Maxwell)
         "grant", "new", "50J", "--for", "alice", "--expires", "7d", "--spend-max", "1USD"
     )
     assert (created.code, created.out) == (0, "grant\n")
-    (request,) = (verb for verb in node.engine.requests if isinstance(verb, messages.MakeGrant))
+    (request,) = (sent for sent in node.engine.requests if isinstance(sent, messages.MakeGrant))
     assert (request.energy_uj, request.lasts_s, request.cost_microusd) == (
         50_000_000,
         604_800,
         1_000_000,
     )
     listed = maxwell("grant", "ls").out.splitlines()
-    assert listed[0].split() == ["id", "for", "left", "of", "until", "processes", "account"]
+    assert listed[0].split() == ["id", "holder", "left", "total", "expires", "processes", "account"]
     assert listed[1].startswith("00aa  alice")
     assert maxwell("grant", "revoke", "00aa").out == "00aa\n"
     assert json.loads(maxwell("grant", "ls", "--json").out)[0]["left_uj"] == 4_000_000
@@ -62,7 +62,7 @@ def test_a_grant_is_narrowed_without_a_node(
     shown = maxwell("grant", "show")
     assert shown.code == 0
     assert "energy   at most 50 J" in shown.out
-    assert "balance  unknown: no node runs at" in shown.out
+    assert "balance  unknown: no node is running at" in shown.out
     monkeypatch.delenv("MAXWELL_GRANT")
     refused = maxwell("grant", "narrow", "--energy", "5J")
     assert refused.code == 2
@@ -72,14 +72,14 @@ def test_a_grant_is_narrowed_without_a_node(
 def test_the_supply_is_shown(node: ApiFixture, maxwell: Maxwell) -> None:
     assert maxwell("mint").out.splitlines() == [
         "minted",
-        "  opening      300 J  allowed by the operator",
-        "  power         21 J  of 40 J that the cap allowed; joules are modelled",
-        "are now",
+        "  opening      300 J  set by the operator",
+        "  power         21 J  of 40 J allowed by the power cap; energy is modelled",
+        "now held in",
         "  accounts     250 J",
         "  grants        50 J",
         "  processes      1 J",
         "  burned        15 J",
-        "  commons        5 J  premium, rent, taxes and calls, less basic income",
+        "  commons        5 J  premiums, rent, taxes and calls, minus basic income",
     ]
     supply = json.loads(maxwell("mint", "--json").out)
     assert supply["cap_uj"] == 40_000_000
@@ -100,5 +100,5 @@ def test_malformed_grant_is_rejected_before_submission(
     monkeypatch.setenv("MAXWELL_GRANT", text)
     refused = maxwell("submit", "samples:hello.wasm")
     assert refused.code == 2
-    assert "not a grant" in refused.err
+    assert "invalid grant" in refused.err
     assert not node.engine.requests

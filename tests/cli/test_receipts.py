@@ -56,7 +56,7 @@ def test_show_export_and_verify_one(maxwell: Maxwell, folder: Path) -> None:
     assert result.code == 0
     assert "p2" in result.out
     result = maxwell("receipt", "verify", "one.receipt", "--key", KEY)
-    assert (result.code, result.out) == (0, "receipt 3 of 'p2' verifies\n")
+    assert (result.code, result.out) == (0, "verified receipt 3 of 'p2'\n")
     data = bytearray(Path("one.receipt").read_bytes())
     data[-1] ^= 1
     Path("one.receipt").write_bytes(data)
@@ -75,14 +75,14 @@ def test_show_export_and_verify_one(maxwell: Maxwell, folder: Path) -> None:
         (("receipt", "show", "run", "p1", "--out", "absent/x"), 2, "failed to write"),
         (("receipt", "verify", "absent"), 2, "MX1002"),
         (("receipt", "verify", "run", "--key", "nonsense"), 2, "MX1601"),
-        (("receipt", "verify", "text"), 1, "begins with"),
+        (("receipt", "verify", "text"), 1, "unexpected header"),
         (("receipt", "verify", "empty"), 1, "MX1610"),
         (("receipt", "show", "empty"), 1, "MX1610"),
         (("receipt", "verify", "bomb"), 1, "MX1602"),
         (("receipt", "show", "bomb"), 1, "MX1602"),
         (("receipt", "erase"), 2, "no such command"),
         (("audit", "absent"), 2, "MX1002"),
-        (("audit",), 2, "no run: "),
+        (("audit",), 2, "no runs found in runs"),
         (("audit", "run", "--key", "5"), 2, "MX1601"),
         (("audit", "run"), 1, "MX1613"),
     ],
@@ -110,7 +110,7 @@ def test_failed_audit_lists_passed_checks(maxwell: Maxwell, folder: Path) -> Non
     assert result.err.startswith(
         f"error: audit of {folder} failed: report.json is missing [MX1613]"
     )
-    assert "hint: `maxwell explain MX1613`" in result.err
+    assert "hint: run `maxwell explain MX1613`" in result.err
     found = json.loads(maxwell("audit", str(folder), "--json").out)
     assert (found["schema"], found["ok"]) == ("maxwell.audit/1", False)
     assert found["violation"] == {"code": "MX1613", "message": "report.json is missing"}
@@ -157,11 +157,11 @@ def test_audit_why_and_receipt_accept_state_directory(maxwell: Maxwell, here: Pa
     assert (result.code, result.err) == (0, "")
     assert "credits minted are conserved" in result.out
     result = maxwell("why", name, "--run", "node")
-    assert f"{name}: lost at 90.0 s (it was killed)" in result.out, result
-    assert "burned 4.50 mJ" in result.out
+    assert f"{name}: lost at 90.0 s\n  it was killed\n" in result.out, result
+    assert "used 4.50 mJ" in result.out
     shown = maxwell("receipt", "show", "node", name, "--json", "--out", "one.receipt")
     assert json.loads(shown.out)["ending"] == "lost"
     verified = maxwell("receipt", "verify", "one.receipt", "--key", KEY, "-q")
-    assert verified.out == f"receipt 1 of {name!r} verifies\n", verified.err
+    assert verified.out == f"verified receipt 1 of {name!r}\n", verified.err
     result = maxwell("why", "nobody", "--run", "node")
     assert (result.code, "[MX1001]" in result.err) == (2, True)

@@ -107,8 +107,8 @@ def test_input_files_are_mounted_at_requested_paths(
     assert all(entry.read_only for entry in config.dirs)
     assert len(UploadStore(node.path.parent / "uploads").digests_of([config])) == 3
     for line, words in (
-        (("--input", "x:/in/"), "absolute path with a name at its end"),
-        (("--input", "x:/in/.."), "absolute path with a name at its end"),
+        (("--input", "x:/in/"), "absolute paths that end in a file name"),
+        (("--input", "x:/in/.."), "absolute paths that end in a file name"),
         (("--input", "x:/a", "--input", "y:/a"), "duplicate guest path /a"),
         (("--input", "x", "--input", "y"), "only one file can be standard input"),
         (("--input", "none:/a"), "no such file"),
@@ -144,7 +144,7 @@ def test_fleet_file_modules_are_uploaded(node: ApiFixture, maxwell: Maxwell, her
     assert other.module == "samples:hello.wasm"
     fleet.write_text('[[process]]\nname = "a"\nmodule = "bin/a.wasm"\ndirs = {"/d" = "bin"}\n')
     refused = maxwell("submit", "fleet.toml")
-    assert "fleet.toml: process 'a': dirs: 'bin' is a folder of this machine" in refused.err
+    assert "fleet.toml: process 'a': dirs: cannot mount the local directory 'bin'" in refused.err
     fleet.write_text('[[process]]\nname = "a"\nmodul = "bin/a.wasm"\n')
     assert "fleet.toml:3" in maxwell("submit", "fleet.toml").err
 
@@ -156,9 +156,9 @@ def test_local_directories_and_missing_files_are_rejected(
     (here / "a.py").write_text("")
     before = uploads(node) if (node.path.parent / "uploads").exists() else set()
     for line, words in (
-        (("a.wasm", "--dir", "data:/data"), "--dir: 'data:/data' is a folder of this machine"),
-        (("--", "make", "test"), "a command works in a folder"),
-        (("--folder", "here", "--", "make"), "a command works in a folder"),
+        (("a.wasm", "--dir", "data:/data"), "--dir: cannot mount the local directory 'data:/data'"),
+        (("--", "make", "test"), "requires an absolute working directory"),
+        (("--folder", "here", "--", "make"), "requires an absolute working directory"),
         (("a.py",), "cannot run local script a.py"),
         (("none.wasm",), "no such module"),
         (("a.wasm", "--input", "none.txt"), "no such file"),
@@ -220,7 +220,9 @@ def test_daemon_keeps_credentials_and_uploads_across_restart(tmp_path: Path) -> 
             )
             assert (result.code, result.out) == (0, b"3 1 2\n"), result.err
             truncated = {"MAXWELL_NODE": found[1][:-9]}
-            assert_refused(program("ps", cwd=tmp_path, env=truncated), 2, "not a fingerprint")
+            assert_refused(
+                program("ps", cwd=tmp_path, env=truncated), 2, "invalid certificate fingerprint"
+            )
             if number == 0:
                 # An uploaded module must still be available after the daemon restarts.
                 spin = write(tmp_path, "agent", guest(SLEEP_FOREVER))

@@ -70,8 +70,8 @@ def test_date_range_without_usage(maxwell: Maxwell) -> None:
     [
         (("--since", "today", "--until", "2019"), "after --until"),
         (("--since", "1/2/2020"), "invalid date"),
-        (("--csv", "--json"), "exclude"),
-        ((), "no node runs"),
+        (("--csv", "--json"), "mutually exclusive"),
+        ((), "no node is running"),
     ],
 )
 def test_invalid_request_prints_error_and_hint(

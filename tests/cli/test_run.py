@@ -50,8 +50,8 @@ def test_a_fleet_run(maxwell: Maxwell, hypervisor: FakeHypervisor, here: Path, f
         "events.jsonl", "output", "prices.svg", "processes.csv", "report.json",
     ]  # fmt: skip
     assert (directory / "output/worker.stdout").read_bytes() == b"found it\n"
-    assert "run folder: runs/fleet-1" in result.err
-    assert "hint: `maxwell why leech --run runs/fleet-1`" in result.err
+    assert "run directory: runs/fleet-1" in result.err
+    assert "hint: run `maxwell why leech --run runs/fleet-1`" in result.err
     assert maxwell("run", fleet).code == 0
     assert (here / "runs/fleet-2/report.json").exists()
 
@@ -62,7 +62,7 @@ def test_progress_is_plain_lines_without_a_terminal(
     del hypervisor
     err = maxwell("run", fleet).err
     assert "    1.0 s  price " in err
-    assert "s  leech bankrupt: the purse could not pay" in err
+    assert "s  leech stopped: the purse could not pay" in err
     assert "\x1b" not in err
 
 
@@ -122,7 +122,7 @@ def test_exit_codes_of_a_fleet(
     result = maxwell("run", fleet)
     assert result.code == code
     if code == 125:
-        assert "FAILED: do not trust any figure of this run" in result.out
+        assert "FAILED: the results of this run are unreliable" in result.out
 
 
 def test_conservation_failure_takes_precedence_over_interrupt(
@@ -152,7 +152,7 @@ def test_replacing_a_run_prints_a_note(
     del hypervisor
     assert "replacing" not in maxwell("run", fleet, "--out", "out").err
     err = maxwell("run", fleet, "--out", "out").err
-    assert re.match(r"out: replacing the run of \d\d:\d\d\n", err)
+    assert re.match(r"out: replacing the run from \d\d:\d\d\n", err)
     assert maxwell("run", fleet, "--out", "out", "--quiet").err == ""
 
 
@@ -171,8 +171,8 @@ def test_slow_compilation_prints_progress_line(
     """The start message follows compilation, which can still reject the fleet."""
     hypervisor.compiling = Compiling(file="a.wasm", number=3, total=6, cache=here)
     lines = maxwell("run", fleet).err.splitlines()
-    assert lines[0] == f"compiling a.wasm (3 of 6, kept in {here})"
-    assert lines[1] == "running fleet.toml: 2 processes, at most 8.0 s"
+    assert lines[0] == f"compiling a.wasm (3 of 6, cached in {here})"
+    assert lines[1] == "running fleet.toml: 2 processes, time limit 8.0 s"
     assert "compiling" not in maxwell("run", fleet, "--quiet").err
     assert "compiling" not in maxwell("run", "samples:hello.wasm").err
 
@@ -203,7 +203,7 @@ def test_output_directory_with_unrelated_files_is_rejected(
     (here / "thesis.tex").write_text("precious")
     result = maxwell("run", fleet, "--out", ".")
     assert result.code == 2
-    assert "not a run folder" in result.err
+    assert "not a run directory" in result.err
     assert hypervisor.seen is None
 
 
@@ -236,7 +236,7 @@ def test_single_module_output_goes_to_stdout(
     receipt = result.err.splitlines()
     assert len(receipt) == 3
     assert all(line.startswith("maxwell: ") for line in receipt)
-    assert receipt[0].startswith("maxwell: hello finished (exit code 0) after ")
+    assert receipt[0].startswith("maxwell: hello finished after ")
     assert "modelled, ±40 %" in receipt[1]
     assert receipt[2].endswith("conservation ok")
     assert hypervisor.seen is not None
@@ -260,7 +260,7 @@ def test_why_works_for_module_run_with_output_directory(
     del hypervisor
     result = maxwell("run", "samples:leech.wasm", "--budget", "2J", "--out", "out")
     assert result.code == 120
-    assert result.err.splitlines()[-1] == "maxwell: `maxwell why leech --run out`"
+    assert result.err.splitlines()[-1] == "maxwell: for details, run `maxwell why leech --run out`"
     assert (here / "out/report.json").exists()
     assert maxwell("why", "leech", "--run", "out").code == 0
 

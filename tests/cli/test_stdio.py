@@ -65,7 +65,7 @@ def test_stdout_write_failure_is_reported(
     result = shell(tmp_path, arguments, ">/dev/full", PYTHONUNBUFFERED=unbuffered)
     assert result.returncode == 125
     error = result.stderr.decode()
-    assert "error: cannot write to standard output: No space left on device [MX1903]" in error
+    assert "error: failed to write to standard output: No space left on device [MX1903]" in error
     assert_no_traceback(error)
 
 
@@ -90,7 +90,7 @@ def test_non_utf8_path_is_printed_verbatim(tmp_path: Path) -> None:
 def test_report_precedes_hints_in_merged_output(tmp_path: Path) -> None:
     (tmp_path / "fleet.toml").write_text('[[process]]\nname = "p"\nmodule = "samples:hello.wasm"\n')
     result = shell(tmp_path, ("run", "fleet.toml"), "2>&1", PYTHONUNBUFFERED="")
-    assert result.stdout.decode().splitlines()[-1] == "run folder: runs/fleet-1"
+    assert result.stdout.decode().splitlines()[-1] == "run directory: runs/fleet-1"
 
 
 @pytest.mark.extended

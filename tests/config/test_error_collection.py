@@ -44,7 +44,7 @@ dirs = ["gone:/w"]
 stdin = "gone"
 """
 ERRORS_BY_LINE = {
-    2: "budgte", 5: "fund", 6: "escrow", 10: "no sponsor 't'", 11: "prim", 12: "no unit",
+    2: "budgte", 5: "fund", 6: "escrow", 10: "unknown sponsor 't'", 11: "prim", 12: "no unit",
     14: "invalid name", 16: "no unit", 17: "unknown reward 'q'",
         20: "unknown account 'labs'", 21: "empty",
     22: "out of range", 23: "a list of strings", 24: "'5x'", 25: "gone", 26: "gone",
@@ -130,7 +130,7 @@ def test_rejecting_too_many_tables_adds_little_to_parse_cost(tmp_path: Path) -> 
     (tmp_path / "f.toml").write_text(text)
 
     def refuse() -> None:
-        with pytest.raises(ConfigError, match=r"5,000 tables \[\[account\]\]"):
+        with pytest.raises(ConfigError, match=r"too many \[\[account\]\] tables: 5,000"):
             load_fleet(tmp_path / "f.toml")
 
     assert calls_of(refuse) < 1.2 * calls_of(lambda: tomllib.loads(text))
@@ -167,7 +167,7 @@ def test_table_limit_is_checked_before_validation(tmp_path: Path, kind: str) -> 
         errors.append(caught.value)
 
     assert calls_of(parse) < 1_000
-    assert f"4,097 tables [[{kind}]]" in errors[0].message
+    assert f"too many [[{kind}]] tables: 4,097" in errors[0].message
     assert "4,096" in (errors[0].hint or "")
 
 

@@ -89,7 +89,7 @@ def test_near_miss(word: str, known: list[str], expected: str | None) -> None:
     if expected:
         assert hint == f"did you mean {expected!r}?"
     else:
-        assert hint in {"known here: funds, name", "there are none here"}
+        assert hint in {"expected one of: funds, name", "none are defined"}
 
 
 def test_catalog_is_loaded_on_first_use() -> None:

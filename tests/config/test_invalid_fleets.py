@@ -107,9 +107,9 @@ CASES: dict[str, tuple[str, str, str, str]] = {
     ),
     "no account": (PROCESS + 'account = "lib"\n[[account]]\nname = "lab"\n', "MX1008",
                    "unknown account 'lib'", "'lab'"),
-    "no reward": (PROCESS + 'rewards = ["q"]\n', "MX1008", "unknown reward 'q'", "none here"),
+    "no reward": (PROCESS + 'rewards = ["q"]\n', "MX1008", "unknown reward 'q'", "none are defined"),
     "reward twice": (PROCESS + 'rewards = ["r", "r"]\n' + SPONSOR + REWARD, "MX1007", "duplicate reward 'r'", ""),
-    "no sponsor": (PROCESS + REWARD, "MX1008", "unknown sponsor 's'", "none here"),
+    "no sponsor": (PROCESS + REWARD, "MX1008", "unknown sponsor 's'", "none are defined"),
     "sponsor without escrow": (PROCESS + '[[sponsor]]\nname = "s"\n', "MX1003", "'escrow'", "J"),
     "reward without pays": (
         PROCESS + SPONSOR + REWARD.replace('pays = "1 mJ"\n', ""), "MX1003", "'pays'", "mJ"

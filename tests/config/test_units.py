@@ -118,13 +118,13 @@ def test_other_kinds(parse: Callable[..., int], text: str, expected: int) -> Non
         (units.parse_energy_uj, ["5 J"], "MX1004", "list", "5 J"),
         (units.parse_bytes, "64 MB", "MX1005", "'MB'", '"64 MiB"'),
         (units.parse_bytes, "64 mib", "MX1005", "'mib'", '"64 MiB"'),
-        (units.parse_duration_ns, "5 M", "MX1005", "'M'", "units: ns"),
+        (units.parse_duration_ns, "5 M", "MX1005", "'M'", "use one of ns"),
         (units.parse_duration_ns, "30m1h", "MX1005", "'30m1h'", "number and a unit"),
         (units.parse_duration_ns, "1h1h", "MX1005", "'1h1h'", "number and a unit"),
         (units.parse_duration_ns, "277777h777m", "MX1006", "exceeds the maximum", "unit"),
         (units.parse_power_mw, "5 J", "MX1005", "'J'", "measures energy"),
         (units.parse_cost_microusd, "0.50", "MX1005", "'0.50' has no unit", '"0.50 USD"'),
-        (units.parse_cost_microusd, "5 EUR", "MX1005", "'EUR'", "units: uUSD"),
+        (units.parse_cost_microusd, "5 EUR", "MX1005", "'EUR'", "use one of uUSD"),
     ],
 )
 def test_invalid_quantity_is_rejected(

@@ -269,7 +269,7 @@ def _compile(pattern: object, *, what: str) -> regex.Pattern[str]:
         raise ConfigError(
             f"{what}: invalid pattern {pattern[:80]!r}: {error}",
             code="MX1012",
-            hint="use single quotes in TOML to preserve backslashes: pattern = 'wirelen = ([0-9]+)'",
+            hint="use single quotes in TOML to keep backslashes: pattern = 'wirelen = ([0-9]+)'",
         ) from error
     if compiled.groups != 1:
         raise ConfigError(

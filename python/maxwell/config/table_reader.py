@@ -330,7 +330,7 @@ class Table:
         texts: list[str] = []
         for item in items:
             if not isinstance(item, str):
-                self._wrong_type(key, item, expected="a string as list item")
+                self._wrong_type(key, item, expected="a list of strings only")
                 return ()
             self._check_string(key, item)
             texts.append(item)
