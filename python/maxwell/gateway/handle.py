@@ -406,7 +406,7 @@ class Gateway:
         return not self._uncommitted
 
     def _record_step(self, step: CallStep) -> None:
-        """Updates the bill and invokes the `on_step` callback."""
+        """Adds a finished model call to the command's bill, and passes every event to `on_step`."""
         if step.step != "reserved":
             cost = NOTHING if step.step == "refused" else step.amount
             self._bill.add(step.call, cost, step.overrun)

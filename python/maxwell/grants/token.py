@@ -93,7 +93,7 @@ class Grant(msgspec.Struct, frozen=True):
 
     @property
     def accounts(self) -> list[str]:
-        """The ledger account names of the grant and its sub-grants, root first."""
+        """The ledger account names in this grant's delegation chain, root first."""
         first, *rest = (block.id for block in self.blocks)
         return [f"{PREFIX}{first}", *(f"{PREFIX}{first}.{part}" for part in rest)]
 

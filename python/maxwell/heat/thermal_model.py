@@ -78,7 +78,7 @@ def recirculation_matrix(
     """Returns the matrix of each node's inlet temperature rise per watt of each node, in K/W.
 
     Args:
-        interference: (n, n) matrix; A[i, j] is the fraction of i's exhaust that enters j.
+        interference: (n, n) matrix; entry [i, j] is the fraction of i's exhaust that enters j.
         flow_m3_per_s: (n,) airflow of each node.
     """
     k = np.diag(AIR_J_PER_M3_K * flow_m3_per_s)

@@ -83,7 +83,8 @@ def restore(
     """Restore a stopped node's state database from the backup FILE.
 
     Everything earned, spent and submitted since the backup is lost. The previous database is kept
-    as node.db.replaced. Without FILE, accepts an older database that was copied into place.
+    as node.db.replaced. If you replaced node.db with an older copy yourself, omit FILE to confirm
+    the rollback.
 
     The node's signing key must be on this machine or be given with --key.
     """

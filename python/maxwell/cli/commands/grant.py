@@ -235,7 +235,7 @@ def _lines(grant: Grant, status: GrantStatus | None, refusal: str) -> list[str]:
         f"energy   at most {format_energy(grant.energy_uj)}",
         f"models   {'no cost limit' if cost is None else f'at most {format_cost(cost)}'}",
         f"expires  {expiry}",
-        f"runs     {'anything' if modules is None else ', '.join(modules) or 'nothing'}",
+        f"runs     {'any module' if modules is None else ', '.join(modules) or 'nothing'}",
     ]
     if status is None:
         return [*lines, f"balance  unknown: {refusal}"]
