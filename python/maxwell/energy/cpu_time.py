@@ -111,14 +111,14 @@ class CpuMeter:
         self._running_helper_ns: Callable[[], int] | None = None
         self._trees_ns: Callable[[], int] = int
 
-    def watch_helper(self, read_cpu_ns: Callable[[], int]) -> None:
+    def watch_helper(self, living_ns: Callable[[], int]) -> None:
         """Includes the CPU time of a long-running helper process.
 
         Args:
-            read_cpu_ns: returns the helper's CPU time, or 0 once it is reaped and therefore counted
+            living_ns: returns the helper's CPU time, or 0 once it is reaped and therefore counted
                 in `RUSAGE_CHILDREN`.
         """
-        self._running_helper_ns = read_cpu_ns
+        self._running_helper_ns = living_ns
 
     def watch_trees(self, trees_ns: Callable[[], int]) -> None:
         """Adds the CPU time of command workloads and their descendants to the meter.
