@@ -119,7 +119,7 @@ def test_frames_are_atomic_and_overwrite_each_other(tmp_path: Path) -> None:
 def test_verbose_disables_live_table(tmp_path: Path) -> None:
     _, shown = run_on_a_terminal(tmp_path, "demo", "-v")
     assert "\x1b[?2026h" not in shown
-    assert "run directory runs/demo-1" in strip_ansi(shown)
+    assert "run directory: runs/demo-1" in strip_ansi(shown)
 
 
 def test_no_progress_prints_only_the_report(tmp_path: Path) -> None:

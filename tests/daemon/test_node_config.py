@@ -152,7 +152,7 @@ def test_process_with_removed_resource_is_not_resumed(tmp_path: Path) -> None:
             )
     with running_daemon(tmp_path, text.replace("search", "other")) as node:
         await_true("one process continues", lambda: [p.name for p in node.processes()] == ["kept"])
-        assert "stranded does not go on" in (tmp_path / "stderr").read_text()
+        assert "failed to restart stranded" in (tmp_path / "stderr").read_text()
 
 
 @pytest.mark.parametrize(

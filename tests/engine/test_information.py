@@ -345,7 +345,7 @@ def test_information_example_matches_documentation(tmp_path: Path) -> None:
     assert "bits/J" in shown
     assert "52,364" in shown
     why = maxwell("why", "noise", "--run", str(out), cwd=tmp_path)
-    assert "of stakes went to the sponsor" in " ".join(why.out.decode().split())
+    assert "of collateral to the sponsor" in " ".join(why.out.decode().split())
 
 
 def test_quality_lets_the_learner_outbid_an_equal_loop(tmp_path: Path) -> None:

@@ -115,7 +115,10 @@ def test_orphans_are_killed_on_exit(meter: str, tmp_path: Path) -> None:
     tree = recorded_pids(tmp_path)
     assert len(tree) == SIZE - 1
     assert not any(map(is_running, tree))
-    assert "4 processes that it had left running ended with it" in (tmp_path / "stderr").read_text()
+    assert (
+        "killed 4 remaining child processes when the command exited"
+        in (tmp_path / "stderr").read_text()
+    )
 
 
 WAIT_FOR_ALL = """

@@ -47,7 +47,7 @@ def test_fleet_cell_count_is_capped_at_available_processors(tmp_path: Path) -> N
         cwd=tmp_path, env=environment(), capture_output=True, timeout=HANG_S, check=False,
     )  # fmt: skip
     assert result.returncode == 2
-    assert b"this machine offers 1 processor" in result.stderr
+    assert b"only 1 CPU is available" in result.stderr
 
 
 @pytest.mark.extended
@@ -113,7 +113,7 @@ def test_deleted_run_directory_is_reported(tmp_path: Path) -> None:
         shutil.rmtree(tmp_path / "run")
         assert child.wait(HANG_S) == 124
     error = (tmp_path / "stderr").read_text()
-    assert "run was removed while the run wrote to it" in error
+    assert "run was removed during the run" in error
     assert_no_traceback(error)
 
 
