@@ -264,7 +264,7 @@ def test_unwritable_cache_is_a_configuration_error(tmp_path: Path, kind: str) ->
     assert "failed to write to cache directory" in doctor.stdout
     measured = subprocess_maxwell("calibrate", cwd=tmp_path, env=environment)
     for text in (measured.stdout, doctor.stdout):
-        assert "and not kept" in " ".join(text.split())
+        assert "but not cached" in " ".join(text.split())
     assert doctor.returncode == 125
 
 

@@ -180,7 +180,7 @@ def test_doctor(maxwell: Maxwell) -> None:
 
 def test_doctor_finds_sensors(tmp_path: Path) -> None:
     host = HostPaths(sysfs=tmp_path, procfs=tmp_path)
-    assert "none" in check_rapl(host).detail
+    assert "not found" in check_rapl(host).detail
     assert "no power" in check_hwmon(host).detail
     zone = tmp_path / "class/powercap/intel-rapl:0"
     zone.mkdir(parents=True)
@@ -226,9 +226,9 @@ def test_doctor_reports_whether_commands_can_be_confined(
 
 
 def test_doctor_reports_missing_devices(tmp_path: Path) -> None:
-    assert "absent" in check_kvm(tmp_path / "kvm").detail
+    assert "not found" in check_kvm(tmp_path / "kvm").detail
     (tmp_path / "kvm").touch()
-    assert "no guest was tried" in check_kvm(tmp_path / "kvm").detail
+    assert "accessible but untested" in check_kvm(tmp_path / "kvm").detail
     assert check_shared_memory(tmp_path / "shm").status == "failed"
     assert check_shared_memory(tmp_path).status in {"ok", "warning"}
 

@@ -98,7 +98,7 @@ def check_cores() -> Check:
             name="cores",
             status="note",
             detail=detail,
-            hint="the control plane shares the one core with the guests",
+            hint="the engine and its workloads will share one core",
         )
     return Check(name="cores", status="ok", detail=detail)
 
@@ -117,7 +117,7 @@ def check_rapl(host: HostPaths) -> Check:
         reading = source.read()
         detail = f"readable: {', '.join(zone.domain for zone in source.zones)}"
         if reading.energy_uj is None:
-            hint = f"without a figure just now, so that joules are modelled: {reading.gaps[0]}"
+            hint = f"no valid reading, so energy is modelled: {reading.gaps[0]}"
             return Check(name="RAPL", status="note", detail=detail, hint=hint)
         return Check(name="RAPL", status="ok", detail=detail)
     directory = host.powercap
@@ -127,12 +127,12 @@ def check_rapl(host: HostPaths) -> Check:
             name="RAPL",
             status="note",
             detail=f"present but not readable: {directory}",
-            hint="reading it takes root; without it joules are modelled",
+            hint="run as root to read the counters; otherwise energy is modelled",
         )
     return Check(
         name="RAPL",
         status="note",
-        detail="none: usual in virtual machines; joules are modelled, and every figure says so",
+        detail="not found (common in virtual machines); energy is modelled and labelled as such",
     )
 
 
@@ -160,7 +160,7 @@ def check_temperature(host: HostPaths) -> Check:
     t_c = sensor()
     if math.isfinite(t_c):
         return Check(name="temperature", status="ok", detail=f"{t_c:.0f} °C, {sensor.name}")
-    detail = "none: usual in virtual machines; `--heat simulated` stands in"
+    detail = "no sensor (common in virtual machines); use `--heat simulated`"
     return Check(name="temperature", status="note", detail=detail)
 
 
@@ -176,7 +176,7 @@ def check_model() -> Check:
         name="energy model",
         status="ok",
         detail=model_text(found),
-        hint="others worked on this machine while it was measured: `maxwell calibrate` does so anew"
+        hint="rerun `maxwell calibrate`; the CPU was busy during the last calibration"
         if found.disturbed
         else None,
     )
@@ -188,7 +188,7 @@ def model_text(found: Calibration) -> str:
     from maxwell.engine.drivers.wasm.calibration import is_cached
 
     cache_status = (
-        "and kept" if is_cached(found) else "and not kept, as the cache cannot be written to"
+        "and cached" if is_cached(found) else "but not cached (the cache is not writable)"
     )
     model = found.model(cells=len(os.sched_getaffinity(0)))
     return (
@@ -202,10 +202,10 @@ def model_text(found: Calibration) -> str:
 def check_kvm(device: Path) -> Check:
     """Checks whether the KVM device is accessible."""
     if not device.exists():
-        detail = "absent: guests are WebAssembly only, which is all that this version runs"
+        detail = "not found; not used in this version"
     elif os.access(device, os.R_OK | os.W_OK):
         # Access is not sufficient: some hosts create a vCPU, but every guest hangs.
-        detail = f"{device} may be opened, no guest was tried: this version runs WebAssembly only"
+        detail = f"{device} is accessible but untested; not used in this version"
     else:
         detail = f"{device} present, not accessible; not needed in this version"
     return Check(name="KVM", status="note", detail=detail)
@@ -225,7 +225,7 @@ def check_clock(host: HostPaths) -> Check:
             name="clock",
             status="warning",
             detail=detail,
-            hint="reading the clock is a system call here: slices are metered at a higher cost",
+            hint="reading the clock requires a system call, which adds metering overhead",
         )
     return Check(name="clock", status="ok", detail=detail)
 
@@ -265,12 +265,12 @@ def check_cgroup(host: HostPaths) -> Check:
     if found.cores is not None:
         limits.append(f"{float(found.cores):.2f} cores")
     if not limits:
-        return Check(name="cgroup", status="ok", detail="no limit on memory or CPU time seen")
+        return Check(name="cgroup", status="ok", detail="no memory or CPU limit detected")
     return Check(
         name="cgroup",
         status="note",
         detail=f"limited to {' and '.join(limits)}",
-        hint="throttled time counts as idle; cells beyond the quota gain nothing",
+        hint="use no more cells than the CPU quota allows; throttled time counts as idle",
     )
 
 
@@ -284,7 +284,7 @@ def check_confine() -> Check:
             attempt.check()
     except ConfigError as error:
         return Check(name="--confine", status="note", detail=error.message, hint=error.hint)
-    detail = f"bubblewrap at {attempt.bubblewrap[0]} makes namespaces for this user"
+    detail = f"bubblewrap at {attempt.bubblewrap[0]} can create namespaces for this user"
     return Check(name="--confine", status="ok", detail=detail)
 
 
