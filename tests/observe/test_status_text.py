@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import base64
+import hashlib
 import json
 import re
 import shutil
 import subprocess
-from importlib.resources import files
 from typing import NamedTuple, get_args
 
 import pytest
 from msgspec.structs import replace
 
+from maxwell.daemon.http.web_ui import page_response
 from maxwell.observe.exit_summary import exit_summary_lines
 from maxwell.observe.explain import explain_process, explanation_json
 from maxwell.observe.notebook import report_html
@@ -19,7 +21,7 @@ from maxwell.observe.report import Report
 from maxwell.observe.status_text import WORDING, exit_text, outcome_label, reason_text, state_label
 from maxwell.records.states import ProcessState
 
-PAGE = files("maxwell.daemon.http").joinpath("page.html").read_text("utf-8")
+PAGE = bytes(page_response().body).decode()
 RESERVED = "(the rest is reserved for shutdown)"
 
 
@@ -145,9 +147,15 @@ def test_nonzero_exit_is_displayed_as_failed_but_stored_as_finished(report: Repo
 
 
 def test_web_ui_embeds_current_wording() -> None:
-    expected = f"const WORDING = {json.dumps(WORDING, indent=2)};"
-    if expected not in PAGE:
-        pytest.fail(f"replace WORDING in page.html with:\n{expected}")
+    (embedded,) = re.findall(r"const WORDING = (.*);", PAGE)
+    assert json.dumps(json.loads(embedded)) == json.dumps(WORDING)
+
+
+def test_csp_hash_covers_the_inserted_wording() -> None:
+    scripts = re.findall(r"<script>(.*?)</script>", PAGE, re.DOTALL)
+    (script,) = (script for script in scripts if "const WORDING" in script)
+    digest = base64.b64encode(hashlib.sha256(script.encode()).digest()).decode()
+    assert f"'sha256-{digest}'" in page_response().headers["content-security-policy"]
 
 
 def test_web_ui_produces_the_same_text() -> None:

@@ -13,6 +13,7 @@ import click
 
 from maxwell.cli.options.job import files_to_mask, read_variables
 from maxwell.cli.ui.console import print_note
+from maxwell.observe.status_text import warning_text
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -119,7 +120,7 @@ def _run(
             for note in budget_notes(entry.config):
                 _print_status(note)
             for warning in entry.warnings:
-                _print_status(f"warning: {warning}")
+                _print_status(f"warning: {warning_text(warning)}")
 
     def start() -> None:
         if run_dir is not None:
@@ -165,7 +166,7 @@ def _show(
         for line in exit_summary_lines(report):
             _print_status(line)
     for warning in report.warnings:
-        print_note(f"warning: {warning}")
+        print_note(f"warning: {warning_text(warning)}")
     return saved
 
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from maxwell.observe.report import Report
     from maxwell.records.status_snapshot import NodeView
 
-RUNS_FOLDER: Final = Path("runs")
+RUNS_DIRECTORY: Final = Path("runs")
 """Default parent of run directories: `runs/NAME-1`, `runs/NAME-2` and so on."""
 
 EXIT_OK: Final = 0
@@ -126,7 +126,7 @@ def run_and_show(
 
 def select_run_directory(out: Path | None, name: str) -> RunDirectory:
     """Returns `out` as the run directory, or the next unused `runs/NAME-N`."""
-    return RunDirectory(out) if out is not None else next_run_directory(RUNS_FOLDER, name)
+    return RunDirectory(out) if out is not None else next_run_directory(RUNS_DIRECTORY, name)
 
 
 def claim_run_directory(run_dir: RunDirectory, settings: Settings) -> str | None:

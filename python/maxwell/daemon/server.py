@@ -68,13 +68,13 @@ class Daemon:
     Args:
         config: node settings. Without a power cap or budget, the cap is the full-load power.
         state: the state directory.
-        given: the remaining sections of the node's configuration file.
-        doors: the TCP listeners, a loopback port for the web UI, or None for no TCP listener.
+        file_config: the remaining sections of the node's configuration file.
+        listeners: the TCP listeners, a loopback port for the web UI, or None for no TCP listener.
         on_ready: called with the web UI's URL once the daemon accepts requests.
         on_measure: called if startup has to wait for calibration.
         usage_days: days of usage history to retain.
-        records_kept: retention policy for events and receipts.
-        logs_kept: retention policy for the logs of exited processes.
+        audit_retention: retention policy for events and receipts.
+        log_retention: retention policy for the logs of exited processes.
         cluster: cluster settings; see `ApiProcess`.
 
     Raises:
@@ -86,23 +86,23 @@ class Daemon:
         config: NodeConfig,
         state: StateDirectory,
         *,
-        given: FleetConfig | None = None,
-        doors: Listeners | int | None = None,
+        file_config: FleetConfig | None = None,
+        listeners: Listeners | int | None = None,
         on_ready: Callable[[str | None], None] = lambda url: None,
         on_measure: Callable[[], None] | None = None,
         usage_days: int = RETENTION_DAYS,
-        records_kept: RetentionPolicy | None = None,
-        logs_kept: RetentionPolicy | None = None,
+        audit_retention: RetentionPolicy | None = None,
+        log_retention: RetentionPolicy | None = None,
         cluster: Mapping[str, object] | None = None,
     ) -> None:
         self._state = state
-        self._file_config = given
-        self._listeners = doors
+        self._file_config = file_config
+        self._listeners = listeners
         self._on_ready = on_ready
         self._on_measure = on_measure
         self._usage_days = usage_days
-        self._audit_retention = records_kept
-        self._log_retention = logs_kept
+        self._audit_retention = audit_retention
+        self._log_retention = log_retention
         self._notifier = SystemdNotifier()
         model = energy_model(config, cells=config.cells, on_measure=on_measure)
         full_mw = model.idle_power_mw + config.cells * model.core_power_mw
@@ -110,7 +110,7 @@ class Daemon:
             config = msgspec.structs.replace(config, power_mw=full_mw)
         self._cluster = cluster
         if cluster is not None:
-            heat = None if given is None else given.heat
+            heat = None if file_config is None else file_config.heat
             draws = {"idle_mw": model.idle_power_mw, "full_mw": full_mw}
             self._cluster = {**cluster, **draws, "heat": heat}
         self.config: Final = config

@@ -1,8 +1,8 @@
-"""Converts stored process states, outcomes and exit reasons into text for display.
+"""Converts stored process states, outcomes, exit reasons and warnings into text for display.
 
 The stored values are part of the report, event and API formats and never change. Only output that
-people read goes through this module. The web UI (`daemon/http/page.html`) embeds a copy of
-`WORDING`, and a test keeps the two identical.
+people read goes through this module. The daemon inserts `WORDING` into the web UI when it serves
+the page.
 """
 
 from __future__ import annotations
@@ -130,6 +130,114 @@ Expressions must be valid in both Python and JavaScript. Reasons that are alread
 rule. Only `killed` reasons can come from a user, so those expressions must stay narrow.
 """
 
+_WARNINGS: Final = {
+    "some of what it printed is lost: (.+)": "failed to write process output to the log: {1}",
+    r"(\S+) does not go on: (.+)": "failed to restart {1}: {2}",
+    r"--funds \(--budget\) is the opening purse and (.+)": (
+        "--funds (--budget) sets the initial balance and {1}"
+    ),
+    "its (stdout|stderr) could not be written: (.+)": "failed to write to {1}: {2}",
+    r"(\S+ \S+) of its output were not read": "discarded {1} of unread process output",
+    "its standard input could not be read to its end: (.+)": (
+        "failed to read all of standard input: {1}"
+    ),
+    r"(\d+) (process|processes) that it had left running ended with it": (
+        "killed {1} remaining child {2} when the command exited"
+    ),
+    r"(a process|\d+ processes) of another user could not be ended": (
+        "failed to kill {1} owned by another user"
+    ),
+    r"cell (\d+) ended \((.+)\); its processes are lost": (
+        "a worker process (cell {1}) failed ({2}); the processes on it were lost"
+    ),
+    r"cell (\d+) is given up": "a worker process (cell {1}) failed and will not be restarted",
+    r"(\d+) of (\d+) cells: this machine offers no more processors": (
+        "using {1} of the {2} requested cells because no more CPUs are available"
+    ),
+    "power mints nothing: no account has an income_share; opening funds and escrows of (.+)"
+    " are minted whatever the power is": (
+        "the power cap mints no credits because no account has an income_share; initial funds "
+        "and escrows of {1} are minted regardless of the cap"
+    ),
+    "no sensor was read, and (.+) at full power is what the fleet file says": (
+        "no sensor was read; the fleet file specifies {1} at full power"
+    ),
+    "idle power was (.+) when others worked on this machine: a cap of (.+) mints nothing "
+    "until it falls": (
+        "idle power was measured at {1} while the host was busy; no credits are minted until it"
+        " falls below the cap of {2}"
+    ),
+    "[-−]?(.+) was charged beyond what the meter saw: slices are timed .+": (
+        "charges exceed the metered energy by {1}: slices use wall-clock time, which includes "
+        "interruptions of less than 1 ms by other programs"
+    ),
+    "the counter covers the whole machine, other programs included, or the calibration no "
+    "longer fits": (
+        "the hardware counter includes other programs on this host, or the calibration is out "
+        "of date"
+    ),
+    r"CPU time of the cells outside slices \(decisions, settlement, messages\) and the tick "
+    "of the operating system's accounting": (
+        "the causes are scheduler overhead (auctions, billing and messaging) and the limited "
+        "resolution of the kernel's CPU accounting"
+    ),
+    "the temperature sensor says nothing usable: power cap and prices go to the safe side": (
+        "the temperature sensor has no valid reading; using the fail-safe power cap and prices"
+    ),
+    "power cap and prices go to the safe side": "using the fail-safe power cap and prices",
+    "a process's meter was not used: (.+)": (
+        "ignored a process's usage counters because they conflict with the ledger: {1}"
+    ),
+    "there was no time to judge all results: lines of (.+) were refused unread; .+": (
+        "result verification ran out of time and dropped lines from {1}; use a simpler pattern "
+        "or submit fewer lines"
+    ),
+    "sponsor (.+) lacks (.+) of its escrow: the account (.+) holds no more. The rest comes "
+    "when the node starts again": (
+        "the escrow of sponsor {1} is {2} short because account {3} is empty; funding is "
+        "retried when the node restarts"
+    ),
+    "each run compiles anew; (.+)": "modules will be recompiled on every run; {1}",
+    "this run's receipts have a key of their own; (.+)": (
+        "this run's receipts are signed with a temporary key; {1}"
+    ),
+    "(.+) was removed while the run wrote to it: its events, .+": (
+        "{1} was removed during the run; its events, receipts and process output were lost"
+    ),
+    "the node's records cannot be written: (.+); they wait in its database": (
+        "failed to write the audit log: {1}; records are buffered in the state database"
+    ),
+    "the node's records are written again; nothing of them is lost": (
+        "the audit log is writable again; no records were lost"
+    ),
+    "the node's records have a gap: (.+)": "the audit log has a gap: {1}",
+    "not seen by guests of this deterministic run, since it cannot be copied: .+": (
+        "hidden from guests in this deterministic run: only readable files, directories and "
+        "links can be copied"
+    ),
+    "changed during the run, so kept, though (.+) removed it": (
+        "deleted by {1}, but kept because the original changed during the run"
+    ),
+    "not removed, though (.+) removed it: (.+)": "failed to apply the deletion by {1}: {2}",
+    "written by somebody else and by (.+), whose version is beside it": (
+        "write conflict with another program; the version from {1} was saved under the name in "
+        "parentheses"
+    ),
+    "written by (.+) and by (.+), whose version is beside it": (
+        "write conflict with {1}; the version from {2} was saved under the name in parentheses"
+    ),
+    r"not written \((.+)\); what (.+) made of it is in (.+)": (
+        "write-back failed ({1}); the version from {2} was saved in {3}"
+    ),
+    r"not written \((.+)\); what (.+) made of it is lost": (
+        "write-back failed ({1}); the version from {2} was lost"
+    ),
+}
+"""Maps regular expressions for stored warnings to templates, in the same format as `_REASONS`.
+
+An expression matches the whole warning, or everything after a prefix such as `NAME: `.
+"""
+
 WORDING: Final = {"labels": _LABELS, "startFailures": _START_FAILURES, "reasons": _REASONS}
 """The tables that the web UI needs to produce the same text."""
 
@@ -177,6 +285,18 @@ def reason_text(outcome: str | None, reason: str | None) -> str:
         if match := re.fullmatch(pattern, reason, re.DOTALL):
             return _expand(template, match)
     return reason
+
+
+def warning_text(warning: str) -> str:
+    """Rewords a stored warning, keeping any prefix. Unknown warnings are returned unchanged.
+
+    >>> warning_text("job: its stdout could not be written: File too large")
+    'job: failed to write to stdout: File too large'
+    """
+    for pattern, template in _WARNINGS.items():
+        if match := re.search(rf"(?:^|(?<=: ))(?:{pattern})\Z", warning, re.DOTALL):
+            return warning[: match.start()] + _expand(template, match)
+    return warning
 
 
 def _expand(template: str, match: re.Match[str]) -> str:

@@ -26,6 +26,7 @@ from maxwell.engine.drivers.wasm.calibration import TRIAL_KIND
 from maxwell.engine.drivers.wasm.dir_copies import DirectoryCopies
 from maxwell.errors import ConfigError
 from maxwell.market.python_result_verifier import CallableResolver
+from maxwell.observe.status_text import exit_text
 from maxwell.runner.trial_cache_key import TrialInputs, trial_key
 
 if TYPE_CHECKING:
@@ -225,7 +226,7 @@ def _run_trial(
         process = record.processes[0]
         raise _pricing_error(
             reward,
-            f"{worker.name!r} earned no reward in the trial ({process.outcome}: {process.reason})",
+            f"{worker.name!r} earned no reward in the trial ({exit_text(process)})",
         )
     return measured
 

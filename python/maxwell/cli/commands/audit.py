@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.run_fleet import RUNS_FOLDER
+from maxwell.cli.run_fleet import RUNS_DIRECTORY
 from maxwell.cli.ui.console import print_data, print_error
 from maxwell.errors import ConfigError
 from maxwell.records.run_directory import latest_run_directory
@@ -61,7 +61,7 @@ def command(
     from maxwell.receipts.key import read_public_key
 
     public_key = None if key is None else read_public_key(key)
-    path = latest_run_directory(RUNS_FOLDER).path if directory is None else directory
+    path = latest_run_directory(RUNS_DIRECTORY).path if directory is None else directory
     audit = audit_folder(path, key=public_key, since=None if since is None else _read(since))
     if checkpoint is not None and audit.holds:
         _write(checkpoint, audit)

@@ -191,12 +191,12 @@ def command(
         server = Daemon(
             fleet.node,
             state_dir,
-            given=fleet,
-            doors=listeners,
+            file_config=fleet,
+            listeners=listeners,
             on_ready=ready,
             usage_days=usage_days,
-            records_kept=retention,
-            logs_kept=retention,
+            audit_retention=retention,
+            log_retention=retention,
             cluster=cluster,
         )
         server.run(Path.cwd())

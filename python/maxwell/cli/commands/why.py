@@ -11,7 +11,7 @@ from click.shell_completion import CompletionItem
 
 from maxwell.cli.daemon_connection import complete_node_process, connect, node_option, print_json
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.run_fleet import RUNS_FOLDER, format_timestamp
+from maxwell.cli.run_fleet import RUNS_DIRECTORY, format_timestamp
 from maxwell.cli.ui.console import print_data, print_note, print_warning, printable, stdout_console
 from maxwell.errors import ConfigError, MaxwellError, NodeError, choices_hint
 from maxwell.observe.status_text import outcome_label
@@ -207,8 +207,8 @@ def _resolve_run_directory(run: Path | None) -> RunDirectory:
     if here.report.is_file():
         return here
     # The working directory may be `runs` itself.
-    inside = Path.cwd().name == RUNS_FOLDER.name and not RUNS_FOLDER.is_dir()
-    return latest_run_directory(Path() if inside else RUNS_FOLDER)
+    inside = Path.cwd().name == RUNS_DIRECTORY.name and not RUNS_DIRECTORY.is_dir()
+    return latest_run_directory(Path() if inside else RUNS_DIRECTORY)
 
 
 def _no_run_error(path: Path) -> ConfigError:

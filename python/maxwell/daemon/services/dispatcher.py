@@ -392,7 +392,7 @@ class RequestDispatcher:
         assert inputs is not None, "the daemon requires stdin forwarding"
         entry = self._require_active(operation.name)
         can_continue = inputs.write(
-            entry, operation.data, is_last=operation.is_last, question=number
+            entry, operation.data, is_last=operation.is_last, request_number=number
         )
         if can_continue is None:
             raise ConfigError(f"process {operation.name!r} was not submitted with stdin attached")

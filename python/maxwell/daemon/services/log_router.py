@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.api.log_files import STDERR, STDOUT, LogWriter
 from maxwell.daemon.rpc.messages import LogAppended
 from maxwell.engine.core.event_sink import Journal
+from maxwell.observe.status_text import warning_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -90,6 +91,6 @@ class DaemonJournal(Journal):
     def warn(self, t_ns: int, text: str) -> None:
         """Logs a warning unless it duplicates a recent one."""
         if text not in self.warnings:
-            _LOG.warning("%s", text)
+            _LOG.warning("%s", warning_text(text))
         super().warn(t_ns, text)
         del self.warnings[:-100]

@@ -245,6 +245,7 @@ class ProcessEntry:
             bankrupt_in_s=bankrupt_in_s,
             outcome=self.exit_status.outcome if self.exit_status else None,
             reason=self.exit_status.reason if self.exit_status else None,
+            exit_code=self.exit_status.exit_code if self.exit_status else None,
         )
 
     def _trends(self) -> tuple[int, float | None]:

@@ -85,7 +85,7 @@ class StdinSubsystem(Subsystem):
         self._write(stream)
 
     def write(
-        self, entry: ProcessEntry, data: bytes, *, is_last: bool, question: int
+        self, entry: ProcessEntry, data: bytes, *, is_last: bool, request_number: int
     ) -> bool | None:
         """Buffers input from a client.
 
@@ -103,7 +103,7 @@ class StdinSubsystem(Subsystem):
         self._write(stream)
         if stream.buffered_bytes <= BUFFER_BYTES_MAX:
             return True
-        stream.blocked_writes.append(question)
+        stream.blocked_writes.append(request_number)
         return False
 
     def take_unblocked(self) -> list[int]:
