@@ -30,9 +30,9 @@ def test_command_is_paid_for_reported_results(tmp_path: Path) -> None:
     assert (found["shell"].results, found["shell"].earned_credits) == (3, 15_000)
     why = maxwell("why", "shell", "--run", str(tmp_path / "run"), cwd=tmp_path)
     text = " ".join(why.out.decode().split())
-    assert "earned 15.0 mJ with 3 results" in text
-    assert "Its 3 results were worth" in text
-    assert "2 results of it were refused" in text
+    assert "earned 15.0 mJ for 3 results" in text
+    assert "Its 3 results scored" in text
+    assert "2 results were rejected" in text
 
 
 def test_pricing_trial_rejects_commands(tmp_path: Path) -> None:
@@ -52,4 +52,4 @@ def test_pricing_trial_rejects_commands(tmp_path: Path) -> None:
 
 
 def test_guest_report_outside_a_job_is_rejected(tmp_path: Path) -> None:
-    assert_refused(maxwell("guest", "report", "7", cwd=tmp_path), 1, "nobody here pays")
+    assert_refused(maxwell("guest", "report", "7", cwd=tmp_path), 1, "MAXWELL_GUEST is not set")

@@ -38,5 +38,7 @@ def test_resolver_timeout_is_reported(tmp_path: Path) -> None:
     assert "'slow' (1)" in warning
     assert "quick" not in warning
     facts = " ".join(explain_process(result.report, "slow").what_happened)
-    assert "1 result of it was refused; the last: the pattern took longer than 0.05 s." in facts
-    assert "refused" not in " ".join(explain_process(result.report, "quick").what_happened)
+    assert (
+        "1 result was rejected. Most recent reason: the pattern took longer than 0.05 s." in facts
+    )
+    assert "rejected" not in " ".join(explain_process(result.report, "quick").what_happened)

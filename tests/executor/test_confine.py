@@ -119,7 +119,7 @@ def test_working_directory_is_writable(workspace: Workspace) -> None:
     result = workspace.confined("--", sys.executable, "-c", program, input="7")
     assert result.returncode == 3, result.stderr
     assert (workspace.work / "out").read_text() == "57"
-    assert "no network but model calls" in result.stderr
+    assert "no network except model calls" in result.stderr
 
 
 def test_only_allowed_variables_are_passed(workspace: Workspace) -> None:

@@ -53,7 +53,7 @@ def test_memory_limit_is_enforced(workspace: Workspace) -> None:
         "--memory-max", "200MiB", "--", sys.executable, "-S", "-c", ALLOCATE_MEMORY
     )
     assert result.returncode == 137, result.stderr
-    assert "its limit is 200 MiB" in result.stderr
+    assert "the limit is 200 MiB" in result.stderr
 
 
 @pytest.mark.parametrize(("word", "code"), [("exit 7", 7), ("kill -SEGV $$", -11)])

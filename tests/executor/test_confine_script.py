@@ -42,8 +42,8 @@ def test_a_script_runs_confined_on_the_active_environment(workspace: Workspace) 
     assert result.stdout == f"['./agent.py', '-v', 'x y'] {active} text typed\n"
     first = result.stderr.splitlines()[0]
     assert first.startswith("maxwell: agent: ")
-    assert "confined: " in first
-    assert first.endswith(f"on {active}/bin/python")
+    assert "confined to this directory" in first
+    assert first.endswith(f"using {active}/bin/python")
 
 
 def test_interpreter_defaults_to_path(workspace: Workspace) -> None:
@@ -51,7 +51,7 @@ def test_interpreter_defaults_to_path(workspace: Workspace) -> None:
     path = f"{directory}:{os.environ['PATH']}"
     result = workspace.script("agent.py", env={"VIRTUAL_ENV": "", "PATH": path}, input="")
     assert result.returncode == 3, result.stderr
-    assert f"on {directory}/python3\n" in result.stderr
+    assert f"using {directory}/python3\n" in result.stderr
 
 
 @pytest.mark.extended
@@ -78,15 +78,15 @@ def test_wasm_sees_only_read_only_script_directory(workspace: Workspace) -> None
     [
         (["agnt.py"], 127, "no such file: agnt.py"),
         (["--wasm", "agnt.py"], 127, "no such file: agnt.py"),
-        (["../other.py"], 2, "does not see ../other.py"),
+        (["../other.py"], 2, "cannot run ../other.py in the sandbox"),
         (["--wasm", "../other.py"], 2, "it holds your home folder"),
-        (["--wasm", "--confine", "agent.py"], 2, "exclude each other"),
-        (["--wasm", "--", "python3", "agent.py"], 2, "--wasm is for a SCRIPT.py"),
-        (["--confine", "fleet.toml"], 2, "--confine is for a command"),
-        (["--confine", "samples:hello.wasm"], 2, "--confine is for a command"),
-        (["--spend-max", "1 USD", "fleet.toml"], 2, "--spend-max is for a command"),
-        (["--dir", "a:b", "agent.py"], 2, "--dir is for a module"),
-        (["--env", "MISSING", "agent.py"], 2, "no such variable: 'MISSING'"),
+        (["--wasm", "--confine", "agent.py"], 2, "mutually exclusive"),
+        (["--wasm", "--", "python3", "agent.py"], 2, "--wasm requires a SCRIPT.py"),
+        (["--confine", "fleet.toml"], 2, "--confine applies only to commands"),
+        (["--confine", "samples:hello.wasm"], 2, "--confine applies only to commands"),
+        (["--spend-max", "1 USD", "fleet.toml"], 2, "--spend-max applies only to commands"),
+        (["--dir", "a:b", "agent.py"], 2, "--dir requires a Wasm module"),
+        (["--env", "MISSING", "agent.py"], 2, "variable 'MISSING' is not set"),
         (["--confine", "--", "../tool"], 2, "does not see its program"),
     ],
     ids=str,

@@ -75,4 +75,4 @@ def test_terminal_signals_arrive_once(terminal: Terminal) -> None:
     output = terminal.read_until("ready> ")
     assert "SIGTERM" in output
     assert "SIGTERM SIGTERM" not in output
-    assert "finished (exit code 0)" in output
+    assert "finished after" in output

@@ -99,7 +99,7 @@ def test_tree_dies_with_any_supervising_process(victims: str, meter: str, tmp_pa
     else:
         assert code == 125
         text = (tmp_path / "stderr").read_text()
-        assert "its keeper was ended from outside" in text
+        assert "its supervisor process was killed" in text
         assert "conservation ok" in text
 
 

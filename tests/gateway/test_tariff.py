@@ -117,7 +117,11 @@ def test_custom_tariff_file(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "code", "says"),
     [
-        ('gpt-4.1 = { output_energy = "1 J" }', "MX1001", 'quotes: "gpt-4.1"'),
+        (
+            'gpt-4.1 = { output_energy = "1 J" }',
+            "MX1001",
+            'quote names that contain a dot: "gpt-4.1"',
+        ),
         ('m = { input = "1 USD" }', "MX1003", "output"),
         ('m = { input = 1, output = "1 USD" }', "MX1005", "1 USD"),
         ('m = { outputenergy = "1 J" }', "MX1001", "output_energy"),
@@ -170,7 +174,7 @@ def test_tariff_file_location(tmp_path: Path) -> None:
     assert tariff_file({"MAXWELL_TARIFF": "/a/b.toml"}) == Path("/a/b.toml")
     assert tariff_file({}).name == "tariff.toml"
     assert read_tariff_file(tmp_path / "none.toml", wanted=False) == {}
-    with pytest.raises(ConfigError, match="cannot read tariff"):
+    with pytest.raises(ConfigError, match="failed to read tariff"):
         read_tariff_file(tmp_path / "none.toml", wanted=True)
 
 

@@ -228,8 +228,8 @@ def test_requests_are_rejected_in_deterministic_mode(tmp_path: Path) -> None:
     [
         ({"url": "ftp://x.example/"}, "http or https"),
         ({"url": "http://x.example/?q"}, "query"),
-        ({"methods": ["get"]}, "not a method"),
-        ({"methods": ["CONNECT"]}, "not a method"),
+        ({"methods": ["get"]}, "unsupported HTTP method"),
+        ({"methods": ["CONNECT"]}, "unsupported HTTP method"),
         ({"timeout": "1 h"}, "timeout"),
         ({"answer_max": "1 GiB"}, "answer_max"),
         ({"urll": "x"}, "urll"),

@@ -129,7 +129,7 @@ def test_cli_prints_model_bill(provider: Provider) -> None:
     )
     assert (done.returncode, done.stdout) == (0, f"{SENTENCE}\n"), done.stderr
     lines = done.stderr.splitlines()
-    (total,) = [line for line in lines if "elsewhere, by estimate" in line]
+    (total,) = [line for line in lines if "remotely (estimated)" in line]
     assert total.endswith("and cost 0.00045 USD of 0.50 USD")
     (model,) = [line for line in lines if "gpt-4o-mini" in line]
     assert "1 call, 1,000 tokens in, 500 out" in model
@@ -221,7 +221,7 @@ def test_run_killed_during_call_records_the_reservation(provider: Provider, tmp_
         parent.send_signal(signal.SIGKILL)
     facts = "\n".join(explain_unfinished(tmp_path / "events.jsonl", "agent").what_happened)
     assert "gpt-4o-mini: 2 calls, 1,000 tokens in, 500 out" in facts
-    assert "1 without usage, charged what was set aside" in facts
+    assert "1 without usage data, charged the reserved amount" in facts
 
 
 @pytest.mark.parametrize(

@@ -68,8 +68,8 @@ def test_warm_start_spawns_only_a_cell(traced_cli):
     # The fast path still prints the complete receipt.
     lines = result.stderr.splitlines()
     assert len(lines) == 3
-    assert "hello finished (exit code 0)" in lines[0]
-    assert "burned" in lines[1]
+    assert "hello finished after" in lines[0]
+    assert "maxwell: used " in lines[1]
     assert lines[2].endswith("conservation ok")
 
 
