@@ -320,7 +320,7 @@ def test_sigint_while_reader_is_stalled(tmp_path: Path) -> None:
         assert child.wait(HANG_S) == 130
         err = child.stderr.read().decode()
     assert "conservation ok" in err
-    assert "were not read" in err
+    assert "of unread process output" in err
     assert_no_traceback(err)
 
 
@@ -336,7 +336,7 @@ def test_full_disk_on_stdout_is_reported(tmp_path: Path) -> None:
             timeout=HANG_S,
             check=False,
         )
-    assert b"warning: its stdout could not be written: No space left on device" in result.stderr
+    assert b"warning: failed to write to stdout: No space left on device" in result.stderr
     assert result.returncode == 125
 
 

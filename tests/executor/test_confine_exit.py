@@ -44,7 +44,7 @@ def test_low_budget_sends_one_sigterm(workspace: Workspace) -> None:
 def test_orphans_are_killed_and_reported(workspace: Workspace) -> None:
     result = workspace.confined("--", "sh", "-c", "sleep 1000 & exit 4")
     assert result.returncode == 4
-    assert "warning: 1 process that it had left running ended with it" in result.stderr
+    assert "warning: killed 1 remaining child process when the command exited" in result.stderr
     assert "warning" not in workspace.confined("--", "sh", "-c", "exit 4").stderr
 
 

@@ -102,7 +102,7 @@ def test_stdin_read_error_is_distinguished_from_eof(tmp_path: Path) -> None:
             timeout=HANG_S,
             check=False,
         )
-    text = b"warning: its standard input could not be read to its end: Input/output error"
+    text = b"warning: failed to read all of standard input: Input/output error"
     assert text in result.stderr
 
 

@@ -111,7 +111,7 @@ def scenario(*steps: Callable[[GrantNode], object]) -> Callable[[GrantNode], Non
 FRAUDS: dict[str, tuple[Callable[[GrantNode], None], str]] = {
     "more was spent than was granted": (
         scenario(lambda n: n.create_grant(says=9_000), GrantNode.run),
-        "9999 credits were spent|10000 credits",
+        "used 10000 of 9999 credits",
     ),
     "a living process holds more than was granted": (
         scenario(
@@ -119,19 +119,19 @@ FRAUDS: dict[str, tuple[Callable[[GrantNode], None], str]] = {
             lambda n: n.spawn(30_000, SUB_GRANT),
             lambda n: n.run_epoch(70),
         ),
-        "30000 credits were spent, granted were 20000",
+        "used 30000 of 20000 credits",
     ),
     "calls cost more than was granted": (
         scenario(lambda n: n.create_grant(says=4_000), lambda n: n.call(5_000)),
-        "5000 credits were spent",
+        "used 5000 of",
     ),
     "less came back than was left": (
         scenario(GrantNode.create_grant, GrantNode.run, lambda n: n.close_grant(says=80_000)),
-        "80000 of 100000",
+        "100000 credits granted, 10000 spent, 80000 refunded",
     ),
     "more came back than was left": (
         scenario(GrantNode.create_grant, GrantNode.run, lambda n: n.close_grant(says=95_000)),
-        "95000 of 100000",
+        "100000 credits granted, 10000 spent, 95000 refunded",
     ),
     "a call is counted twice": (
         scenario(
@@ -142,7 +142,7 @@ FRAUDS: dict[str, tuple[Callable[[GrantNode], None], str]] = {
             ),
             GrantNode.close_grant,
         ),
-        "95000 of 100000 credits came back, and 10000 were spent",
+        "100000 credits granted, 10000 spent, 95000 refunded",
     ),
     "more was minted than the cap allowed": (
         scenario(
@@ -152,7 +152,7 @@ FRAUDS: dict[str, tuple[Callable[[GrantNode], None], str]] = {
             lambda n: n.run_epoch(70),
             lambda n: n.ledger.mint(800_000, line="power"),
         ),
-        "1000800000 credits were minted, and at most 1000",
+        "1000800000 credits were minted, but the limit is 1000",
     ),
     "more was minted than the operator allowed": (
         scenario(
@@ -160,11 +160,11 @@ FRAUDS: dict[str, tuple[Callable[[GrantNode], None], str]] = {
                 "allowed", {"opening_credits": 10**9 - 1, "budget_credits": 0, "power_mw": 0}
             ),
         ),
-        "1000000000 credits were minted, and at most 999999999 were allowed",
+        "1000000000 credits were minted, but the limit is 999999999",
     ),
     "a grant is made twice": (
         scenario(GrantNode.create_grant, lambda n: n.log_event("granted", GRANT_UJ)),
-        "a second time",
+        "was created twice",
     ),
     "a grant is made twice, in two segments": (
         scenario(
@@ -173,19 +173,19 @@ FRAUDS: dict[str, tuple[Callable[[GrantNode], None], str]] = {
             SimulatedNode.start,
             lambda n: n.log_event("granted", GRANT_UJ),
         ),
-        "is made a second time",
+        "was created twice",
     ),
     "a grant ends twice": (
         scenario(
             GrantNode.create_grant, GrantNode.close_grant, lambda n: n.log_event("grant_ended", 5)
         ),
-        "ends a second",
+        "was closed twice",
     ),
     "a grant is spent after its end": (
         scenario(
             GrantNode.create_grant, lambda n: n.log_event("grant_ended", GRANT_UJ), GrantNode.run
         ),
-        "was spent after its end",
+        "was charged after it was closed",
     ),
 }
 
@@ -235,7 +235,7 @@ def test_checkpoint_detects_rewritten_history(tmp_path: Path) -> None:
     violation = second.audit(since=saved).violation
     assert violation is not None
     assert violation.code == "MX1608"
-    assert "is not in the records" in violation.message
+    assert "checkpoint not found in the records" in violation.message
 
 
 def test_checkpoint_detects_truncated_records(node: GrantNode) -> None:
@@ -264,5 +264,5 @@ def test_forged_checkpoint_is_rejected(node: GrantNode) -> None:
 
 @pytest.mark.parametrize("text", ["", "maxwell-checkpoint:x:", "maxwell-checkpoint:1:?", "{}"])
 def test_malformed_checkpoint_is_rejected(text: str) -> None:
-    with pytest.raises(ConfigError, match="not a checkpoint"):
+    with pytest.raises(ConfigError, match="invalid checkpoint"):
         read_checkpoint(text)
