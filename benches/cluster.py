@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from harness import emit, note, parse_options
-from maxwell.client.local import LocalNode
+from maxwell.client.temporary_node import LocalNode
 from maxwell.cluster.node_api_models import nodes
-from maxwell.cluster.transport.local_server import LocalServer
+from maxwell.cluster.transport.local_nats_server import LocalServer
 from node import cpu_s, daemon_pids
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from concurrent.futures import ProcessPoolExecutor
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from harness import emit, emit_machine, note
-from maxwell.heat.sim.metric_bounds import TARGETS, rounds_limit
+from maxwell.heat.sim.metric_targets import TARGETS, rounds_limit
 from maxwell.heat.sim.run import CORES_NODES_MAX, run_config, sim_config
 from maxwell.heat.sim.scenarios import SCENARIOS
 from maxwell.util.machine_label import cores

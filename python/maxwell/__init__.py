@@ -18,8 +18,8 @@ from maxwell.version import __version__
 
 if TYPE_CHECKING:
     from maxwell.client.aio import connect
-    from maxwell.client.local import local_node
     from maxwell.client.sync import connect_sync
+    from maxwell.client.temporary_node import local_node
     from maxwell.config import FleetConfig, load_fleet
     from maxwell.errors import (
         AuctionError,
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from maxwell.records.status_snapshot import NodeView, ProcessView
     from maxwell.runner.command.api import CompletedCommand, run, run_async
     from maxwell.runner.fleet import run_fleet
-    from maxwell.runner.hypervisor import Hypervisor, Process
+    from maxwell.runner.fleet_api import Hypervisor, Process
 
 _LAZY_EXPORTS: Final = {
     "maxwell.runner.command.api": ("CompletedCommand", "run", "run_async"),
@@ -67,14 +67,14 @@ _LAZY_EXPORTS: Final = {
         "NodeError",
         "ProofError",
     ),
-    "maxwell.runner.hypervisor": ("Hypervisor", "Process"),
+    "maxwell.runner.fleet_api": ("Hypervisor", "Process"),
     "maxwell.runner.fleet": ("run_fleet",),
     "maxwell.records.run": ("CellRecord", "ProcessRecord", "RunRecord"),
     "maxwell.records.status_snapshot": ("NodeView", "ProcessView"),
     "maxwell.observe.report": ("Report",),
     "maxwell.client.aio": ("connect",),
     "maxwell.client.sync": ("connect_sync",),
-    "maxwell.client.local": ("local_node",),
+    "maxwell.client.temporary_node": ("local_node",),
 }
 __getattr__, __dir__ = lazy_names(__name__, _LAZY_EXPORTS, also=("__version__",))
 

@@ -4,7 +4,7 @@ from maxwell.engine.drivers.wasm.calibration import energy_model
 from maxwell.errors import MaxwellError
 from maxwell.observe.report import Report
 from maxwell.runner.fleet import OnCompile, OnOutput, OnTrial, OnView, priced_fleet, run_fleet
-from maxwell.runner.hypervisor import (
+from maxwell.runner.fleet_api import (
     BUDGET_DEFAULT,
     FUNDS_UJ_DEFAULT,
     Hypervisor,

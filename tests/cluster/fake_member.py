@@ -9,7 +9,7 @@ from typing import Any, cast
 from cluster.simulation import FakeStore
 from maxwell.cluster.core import actions
 from maxwell.cluster.core.reconciler import Reconciler
-from maxwell.cluster.core.rows import JobRow, NodeRow
+from maxwell.cluster.core.state_schema import JobRow, NodeRow
 from maxwell.cluster.member import Member
 
 

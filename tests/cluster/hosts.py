@@ -18,7 +18,7 @@ from typing import Final, Literal
 import pytest
 
 from cluster.nodes import Member, cluster
-from maxwell.cluster.transport.local_server import find_server
+from maxwell.cluster.transport.local_nats_server import find_server
 
 NETWORK: Final = "192.0.2"
 """Reserved for documentation by RFC 5737."""

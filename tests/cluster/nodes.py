@@ -14,7 +14,7 @@ from types import MappingProxyType
 from maxwell.api.state_dir import read_connection_info
 from maxwell.client.sync import SyncNode, connect_sync
 from maxwell.cluster.node_api_models import ClusterNode, nodes
-from maxwell.cluster.transport.local_server import LocalServer
+from maxwell.cluster.transport.local_nats_server import LocalServer
 from support.program import await_true
 
 

@@ -11,7 +11,7 @@ from nats.errors import Error as NatsError
 
 from cluster.nodes import Member, cluster
 from maxwell.cluster.transport.jetstream import STREAM, connect
-from maxwell.cluster.transport.local_server import LocalServer, local_servers
+from maxwell.cluster.transport.local_nats_server import LocalServer, local_servers
 from maxwell.errors import MaxwellError
 
 

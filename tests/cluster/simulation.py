@@ -13,7 +13,7 @@ from random import Random
 
 from maxwell.cluster.core import actions
 from maxwell.cluster.core.reconciler import Reconciler
-from maxwell.cluster.core.rows import JobRow, NodeRow
+from maxwell.cluster.core.state_schema import JobRow, NodeRow
 
 END_MS = 600_000
 

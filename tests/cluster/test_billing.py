@@ -9,8 +9,8 @@ from typing import Any, cast
 import pytest
 
 from cluster.fake_member import FakeMember
-from maxwell.cluster.core.rows import JobRow
-from maxwell.cluster.jobs.billing import Bill, RemoteBilling
+from maxwell.cluster.core.state_schema import JobRow
+from maxwell.cluster.jobs.remote_billing import Bill, RemoteBilling
 from maxwell.daemon.http.engine_client import EngineClient
 from maxwell.daemon.rpc import messages
 

@@ -15,7 +15,7 @@ import pytest
 from cluster.accounting import check_accounting
 from cluster.nodes import Member, cluster
 from cluster.probe_job import ProbeJob
-from maxwell.cluster.transport.local_server import LocalServer
+from maxwell.cluster.transport.local_nats_server import LocalServer
 from support.program import await_true
 
 pytestmark = pytest.mark.slow

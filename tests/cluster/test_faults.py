@@ -17,7 +17,7 @@ from cluster.nodes import Member, cluster, tree
 from maxwell.api.models import Process
 from maxwell.client.requests import process_path
 from maxwell.client.sync import SyncProcess
-from maxwell.cluster.transport.local_server import LocalServer
+from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import MaxwellError
 from support.program import await_true
 

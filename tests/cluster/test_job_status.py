@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from maxwell.cluster.core.job_status import describe_status, process_of
-from maxwell.cluster.core.rows import JobRow, Restart
+from maxwell.cluster.core.state_schema import JobRow, Restart
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ import pytest
 
 from cluster.nodes import Member, cluster
 from maxwell.cluster.node_api_models import drain
-from maxwell.cluster.transport.local_server import LocalServer
+from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import MaxwellError
 from support.program import await_true
 

@@ -10,8 +10,8 @@ import pytest
 from maxwell.cluster.core import actions
 from maxwell.cluster.core.placement import choose_node
 from maxwell.cluster.core.reconciler import Reconciler
-from maxwell.cluster.core.rows import JobRow, NodeRow
 from maxwell.cluster.core.state_cache import NameClaim
+from maxwell.cluster.core.state_schema import JobRow, NodeRow
 from maxwell.cluster.jobs.attempt_journal import AttemptJournal
 
 OTHER = NodeRow(name="b", id="id-b", epoch=1, bound=("same",))

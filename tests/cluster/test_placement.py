@@ -7,7 +7,7 @@ from random import Random
 
 from maxwell.cluster.core.actions import Start
 from maxwell.cluster.core.reconciler import Reconciler
-from maxwell.cluster.core.rows import JobRow, NodeRow
+from maxwell.cluster.core.state_schema import JobRow, NodeRow
 
 
 def test_burst_of_jobs_is_spread_across_nodes() -> None:

@@ -11,11 +11,11 @@ from nats.js.errors import APIError
 
 from cluster.fake_member import FakeMember
 from cluster.nodes import cluster
-from maxwell.cluster.core.rows import JobRow
+from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.http.job_registration import JobRegistration
 from maxwell.cluster.node_api_models import drain
 from maxwell.cluster.transport.jetstream import connect
-from maxwell.cluster.transport.local_server import LocalServer
+from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import MaxwellError, NodeError
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from maxwell.cluster.transport import relay
 from maxwell.cluster.transport.jetstream import connect
-from maxwell.cluster.transport.local_server import LocalServer
+from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.daemon.http.responses import json_response
 
 

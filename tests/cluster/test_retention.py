@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from maxwell.cluster.core.rows import JobRow
+from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.jobs import file_transfer
 from maxwell.cluster.jobs.directories import JobDirectories
 from maxwell.daemon.storage.uploads import UploadStore

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from maxwell.cluster.core.actions import WriteNode
-from maxwell.cluster.core.rows import NodeRow
+from maxwell.cluster.core.state_schema import NodeRow
 from maxwell.cluster.transport.jetstream import STREAM, ClusterStore, connect
-from maxwell.cluster.transport.local_server import LocalServer, verify_checksum
+from maxwell.cluster.transport.local_nats_server import LocalServer, verify_checksum
 from maxwell.cluster.transport.relay import Relay
 from maxwell.daemon.http.certificate import self_signed_certificate
 from maxwell.daemon.http.responses import json_response

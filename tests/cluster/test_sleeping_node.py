@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from cluster.fake_member import FakeMember
 from maxwell.cluster.core.config import ClusterConfig
-from maxwell.cluster.core.rows import JobRow
-from maxwell.cluster.jobs.heat import ThermalMigration
+from maxwell.cluster.core.state_schema import JobRow
+from maxwell.cluster.jobs.thermal_migration import ThermalMigration
 
 
 def test_low_power_job_migrates_off_sleeping_node() -> None:

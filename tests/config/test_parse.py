@@ -20,7 +20,7 @@ from maxwell.config import (
 )
 from maxwell.config.schema import DirConfig
 from maxwell.errors import ConfigError
-from maxwell.runner.hypervisor import Hypervisor
+from maxwell.runner.fleet_api import Hypervisor
 
 FULL = """
 [node]

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from conformance.job import toml_table
 from maxwell.api.state_dir import read_connection_info
-from maxwell.cluster.transport.local_server import LocalServer
+from maxwell.cluster.transport.local_nats_server import LocalServer
 from support.program import HANG_S, CliResult, assert_no_traceback, await_true, environment
 
 CORE_POWER_MW = 5_000

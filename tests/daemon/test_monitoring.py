@@ -74,7 +74,7 @@ def test_watchdog_abort_prints_traceback(tmp_path: Path) -> None:
         )
         node.send_signal(signal.SIGABRT)
         assert node.wait(HANG_S) == -signal.SIGABRT
-    assert "maxwell/daemon/server.py" in (tmp_path / "stderr").read_text()
+    assert "maxwell/daemon/main_loop.py" in (tmp_path / "stderr").read_text()
 
 
 def test_usage_matches_ledger_after_crash(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.event_sink import Journal
 from maxwell.engine.core.process import ProcessEntry
 from maxwell.engine.core.temp_dirs import child_environment
-from maxwell.engine.drivers.wasm.module_validation import ModuleCompiler
+from maxwell.engine.drivers.wasm.module_compiler import ModuleCompiler
 from maxwell.errors import LedgerError
 from maxwell.module_resolver import resolve_module
 from maxwell.util.cache_dir import cache_dir

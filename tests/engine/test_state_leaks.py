@@ -22,7 +22,7 @@ from maxwell.engine.auction_engine import AuctionEngine
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.event_sink import Journal
 from maxwell.engine.core.temp_dirs import child_environment
-from maxwell.engine.drivers.wasm.module_validation import ModuleCompiler
+from maxwell.engine.drivers.wasm.module_compiler import ModuleCompiler
 from maxwell.util.cache_dir import cache_dir
 from outbound.conftest import Server, server
 from support.guests import write

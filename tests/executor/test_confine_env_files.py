@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 
 from executor.sandbox import Workspace, skip_without_sandbox
 from maxwell.errors import ConfigError
-from maxwell.executor.confine import env_files
-from maxwell.executor.confine.env_files import mask, mask_env_files
+from maxwell.executor.confine import env_secret_masking
+from maxwell.executor.confine.bubblewrap_sandbox import Confinement, GatewayAddress
+from maxwell.executor.confine.env_secret_masking import mask, mask_env_files
 from maxwell.executor.confine.mounts import MountPlan
-from maxwell.executor.confine.policy import Confinement, GatewayAddress
 from maxwell.gateway.environment import KEY_PREFIX, new_key
 from maxwell.gateway.providers import PROVIDERS
 
@@ -120,7 +120,7 @@ def test_too_many_files_are_rejected(workspace, limit, content):
 
 
 def test_dotenv_is_found_in_a_directory_too_large_to_list(workspace, monkeypatch):
-    monkeypatch.setattr(env_files, "ENTRIES_MAX", 1)
+    monkeypatch.setattr(env_secret_masking, "ENTRIES_MAX", 1)
     (workspace.work / "data").mkdir()
     (workspace.work / "data/.env").write_text(CONTENT)
     mounts = MountPlan(workspace.work, {})

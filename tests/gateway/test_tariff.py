@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 from maxwell.errors import ConfigError
 from maxwell.gateway.cost_bounds import CostBound
 from maxwell.gateway.error_responses import Refusal
+from maxwell.gateway.model_rate_lookup import Tariff
 from maxwell.gateway.model_request import parse_request
 from maxwell.gateway.protocols.base import ApiAdapter
 from maxwell.gateway.routes import CHAT, MESSAGES
-from maxwell.gateway.tariff import Tariff
 from maxwell.gateway.tariff_file import read_tariff_file, tariff_file
 
 from .test_parsers import body

@@ -111,7 +111,7 @@ def scenario(*steps: Callable[[GrantNode], object]) -> Callable[[GrantNode], Non
 FRAUDS: dict[str, tuple[Callable[[GrantNode], None], str]] = {
     "more was spent than was granted": (
         scenario(lambda n: n.create_grant(says=9_000), GrantNode.run),
-        "used 10000 of 9999 credits",
+        "used 10000 of 9000 credits",
     ),
     "a living process holds more than was granted": (
         scenario(

@@ -21,7 +21,7 @@ from maxwell.heat.settings import (
     VIEW_MAX,
 )
 from maxwell.heat.sim.alarm_propagation import spread_alarm
-from maxwell.heat.sim.metric_bounds import rounds_limit
+from maxwell.heat.sim.metric_targets import rounds_limit
 from maxwell.heat.transport.memory import MemoryNetwork
 from maxwell.heat.wire import HEADER_BYTES, PACKET_BYTES_MAX, PROBE, Kind
 

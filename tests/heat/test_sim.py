@@ -9,7 +9,7 @@ import pytest
 
 from maxwell.errors import ConfigError
 from maxwell.heat.sim.engine import SimConfig, Simulation
-from maxwell.heat.sim.metric_bounds import TIGHT, rounds_limit
+from maxwell.heat.sim.metric_targets import TIGHT, rounds_limit
 from maxwell.heat.sim.metrics import HeatReport
 from maxwell.heat.sim.run import run_config, sim_config
 from maxwell.heat.sim.scenarios import SCENARIOS

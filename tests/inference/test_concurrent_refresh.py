@@ -10,7 +10,7 @@ import pytest
 
 from inference.fleet_helpers import inputs, network
 from maxwell.errors import ProofError
-from maxwell.inference.worker import RECENT_HEADERS_MAX, _LoadedModel  # pyright: ignore[reportPrivateUsage]
+from maxwell.inference.prover_main import RECENT_HEADERS_MAX, _LoadedModel  # pyright: ignore[reportPrivateUsage]
 from maxwell.proofs import Model, ModelStore, Proof
 
 pytestmark = pytest.mark.native

@@ -21,7 +21,7 @@ from inference.fleet_helpers import MLP, inference_process, inputs, network, run
 from maxwell.config import ModelConfig
 from maxwell.engine.subsystems.inference_jobs import batch_max
 from maxwell.errors import ConfigError
-from maxwell.inference.costs import ModelDimensions
+from maxwell.inference.cpu_estimates import ModelDimensions
 from maxwell.inference.memory_estimates import BASE_BYTES, job_bytes, registered_bytes
 from maxwell.inference.model_loader import RunModel, load_models
 from maxwell.inference.prover_client import Prover

@@ -23,7 +23,7 @@ from maxwell.config import ModelConfig, RewardConfig
 from maxwell.config.proof_reward_options import parse_proof
 from maxwell.errors import ConfigError, LedgerError, ProofError
 from maxwell.inference.claim_signer import ClaimSigner
-from maxwell.inference.costs import ModelDimensions
+from maxwell.inference.cpu_estimates import ModelDimensions
 from maxwell.inference.guest_abi import pack_response, parse_delivery
 from maxwell.inference.model_loader import RunModel, load_models
 from maxwell.inference.orders import (
@@ -37,15 +37,15 @@ from maxwell.inference.orders import (
     payee_id,
     read_inputs,
 )
+from maxwell.inference.prover_main import Worker
 from maxwell.inference.prover_protocol import Job
-from maxwell.inference.worker import Worker
 from maxwell.market.ledger import Ledger
 from maxwell.proofs.claims import SignedClaim, commit_tensor
 from maxwell.proofs.freivalds_check import SecretVectors, sums_of
 from maxwell.proofs.model import ProofModel
+from maxwell.proofs.model_store import ModelStore
 from maxwell.proofs.native_backend import to_bytes
 from maxwell.proofs.prover import Model
-from maxwell.proofs.store import ModelStore
 from maxwell.proofs.verification_tiers import Tier
 
 pytestmark = pytest.mark.native
@@ -484,7 +484,7 @@ def test_failed_audit_regenerates_secret_in_same_job(
         made.append(SecretVectors(model))
         return made[-1]
 
-    monkeypatch.setattr("maxwell.inference.worker.SecretVectors", make)
+    monkeypatch.setattr("maxwell.inference.prover_main.SecretVectors", make)
     digest = load_models([ModelConfig(name="digits", onnx=MLP.name)], MLP.parent, tmp_path)[
         "digits"
     ].digest
@@ -543,7 +543,7 @@ def test_a_digest_without_a_file_pins_the_model(
     def find(*_: object) -> str:
         return found.digest
 
-    monkeypatch.setattr("maxwell.proofs.store.ModelStore.find", find)
+    monkeypatch.setattr("maxwell.proofs.model_store.ModelStore.find", find)
     with pytest.raises(ConfigError) as other:
         load_models([config], tmp_path, tmp_path / "run")
     assert other.value.code == "MX1731"

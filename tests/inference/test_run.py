@@ -334,7 +334,7 @@ def provers() -> list[int]:
             words = (entry / "cmdline").read_bytes().split(b"\0")
         except (OSError, IndexError):
             continue
-        if parent == str(os.getpid()) and b"maxwell.inference.worker" in words:
+        if parent == str(os.getpid()) and b"maxwell.inference.prover_main" in words:
             found.append(int(entry.name))
     return found
 

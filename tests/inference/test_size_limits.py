@@ -10,7 +10,7 @@ from maxwell.engine.core.worker_protocol import FRAME_BYTES_MAX, Message, encode
 from maxwell.engine.subsystems.inference_jobs import CALL_NS_MAX, batch_max
 from maxwell.engine.workers.handle import batches_of
 from maxwell.errors import ProofError
-from maxwell.inference.costs import ModelDimensions
+from maxwell.inference.cpu_estimates import ModelDimensions
 from maxwell.inference.guest_abi import CALL_BYTES_MAX
 from maxwell.inference.model_loader import RunModel
 from maxwell.proofs.claims import SignedClaim

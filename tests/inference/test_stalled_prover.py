@@ -26,7 +26,7 @@ from inference.fleet_helpers import (
     run_inference_fleet,
 )
 from inference.test_run import ENOENT, price, provers, spent
-from maxwell.inference.costs import ModelDimensions
+from maxwell.inference.cpu_estimates import ModelDimensions
 from maxwell.inference.prover_client import Prover
 from maxwell.inference.prover_protocol import Job
 from maxwell.observe.interrupted_run import unfinished_process
@@ -53,7 +53,7 @@ def prover_pid(pid: int) -> int | None:
         children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
         for child in children:
             words = Path(f"/proc/{child}/cmdline").read_bytes().split(b"\0")
-            if b"maxwell.inference.worker" in words:
+            if b"maxwell.inference.prover_main" in words:
                 return int(child)
     except OSError:
         pass

@@ -21,9 +21,9 @@ from maxwell.lab.auction_fairness import (
     market,
     stride,
 )
-from maxwell.lab.finding import Finding
-from maxwell.lab.finding_plot import figure_svg
-from maxwell.lab.jevons import ELASTICITIES, jevons, simulate_demand
+from maxwell.lab.market_experiment_plot import figure_svg
+from maxwell.lab.market_experiment_report import Finding
+from maxwell.lab.rebound_effect import ELASTICITIES, jevons, simulate_demand
 from support.program import assert_refused, maxwell
 
 

@@ -13,7 +13,7 @@ from fractions import Fraction
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from maxwell.market.fixed_point_log import (
+from maxwell.market.fixed_point_math import (
     PROBABILITY_MIN,
     BaselineModel,
     bits_q32,

@@ -13,9 +13,8 @@ from typing import Any
 import pytest
 
 from maxwell.errors import ConfigError
-from maxwell.market.fixed_point_log import PROBABILITY_MIN, log2_q32
+from maxwell.market.fixed_point_math import PROBABILITY_MIN, log2_q32
 from maxwell.market.python_result_verifier import CallableResolver
-from maxwell.market.resolvers import Resolver
 from maxwell.market.result_scoring import (
     MISSES_MAX,
     REPORTED_BITS_MAX,
@@ -24,6 +23,7 @@ from maxwell.market.result_scoring import (
     reported_bits_q32,
 )
 from maxwell.market.result_verifier_factory import build_resolver
+from maxwell.market.result_verifier_interface import Resolver
 from maxwell.util.fixed_point import ONE
 from maxwell.util.primes import is_prime
 

@@ -13,7 +13,7 @@ from maxwell.config.result_verifier_options import Stream
 from maxwell.errors import LedgerError
 from maxwell.market import regex_result_verifier, verification_queue
 from maxwell.market.process_counter_checks import ProcessId
-from maxwell.market.resolvers import Verdict
+from maxwell.market.result_verifier_interface import Verdict
 from maxwell.market.rewards import RewardBook
 from maxwell.market.verification_queue import (
     BACKLOG_BYTES_MAX,

@@ -13,7 +13,7 @@ import pytest
 
 from maxwell.audit.run import audit_folder
 from maxwell.config import load_fleet
-from maxwell.engine.drivers.wasm.module_validation import MODULE_BYTES_MAX, ModuleCompiler
+from maxwell.engine.drivers.wasm.module_compiler import MODULE_BYTES_MAX, ModuleCompiler
 from maxwell.errors import MaxwellError
 from maxwell.heat.demo_node import read_secret
 from maxwell.observe.report import Report

@@ -10,8 +10,8 @@ from rich.console import Console, Group, RenderableType
 
 from maxwell.energy import EnergySplit
 from maxwell.observe.number_format import joules
+from maxwell.observe.process_tables import energy_line, live_table, report_table, run_line, summary
 from maxwell.observe.report import Report
-from maxwell.observe.table import energy_line, live_table, report_table, run_line, summary
 from maxwell.records.status_snapshot import NodeView
 from observe.synthetic_run import SyntheticRun, large_fleet
 

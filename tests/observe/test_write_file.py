@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from maxwell.observe.prometheus import PrometheusFile
-from maxwell.proofs.input_opening import InputOpening
+from maxwell.observe.prometheus_textfile import PrometheusFile
+from maxwell.proofs.input_commitment_secret import InputOpening
 from maxwell.util.files import write_file
 
 

@@ -20,8 +20,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from maxwell.config import RequestConfig
-from maxwell.outbound.broker import Broker, RequestResult
 from maxwell.outbound.errors import ECONNREFUSED, EPROTO, ETIMEDOUT
+from maxwell.outbound.request_executor import Broker, RequestResult
 
 OK = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nhi"
 

@@ -12,7 +12,7 @@ from maxwell.config import RequestConfig
 from maxwell.engine.core.worker_protocol import Message, encode_frame
 from maxwell.engine.workers.handle import batches_of
 from maxwell.errors import ConfigError
-from maxwell.outbound.broker import Broker, RequestResult
+from maxwell.outbound.request_executor import Broker, RequestResult
 from outbound.conftest import Server
 from support.fleets import Run, process, run
 from support.guests import REPOSITORY, wasm, write
@@ -281,7 +281,7 @@ def test_request_that_times_out_in_queue_is_not_sent(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The guest has already timed out, so sending its request would only waste credits."""
-    monkeypatch.setattr("maxwell.outbound.broker.THREADS", 1)
+    monkeypatch.setattr("maxwell.outbound.request_executor.THREADS", 1)
     slow = RequestConfig(name="slow", url=server.url, local=True, timeout_ns=300_000_000)
     hasty = RequestConfig(name="hasty", url=server.url, local=True, timeout_ns=1_000_000)
     broker = Broker({})

@@ -8,9 +8,9 @@ from typing import Any, cast
 import numpy as np
 from onnx import NodeProto, TensorProto, helper, numpy_helper
 
-from maxwell.proofs.calibrate import Options
 from maxwell.proofs.importer import Network, from_graph
 from maxwell.proofs.onnx_file import parse_onnx
+from maxwell.proofs.quantisation_calibration import Options
 from proofs.onnx_oracle import evaluate
 
 Array = Any

@@ -13,8 +13,8 @@ import pytest
 from maxwell.errors import ProofError
 from maxwell.proofs import proof_file
 from maxwell.proofs.importer import Network, load_onnx
+from maxwell.proofs.model_store import ModelStore
 from maxwell.proofs.proof import Proof
-from maxwell.proofs.store import ModelStore
 
 MODELS = Path(__file__).resolve().parents[2] / "examples/models"
 DIGEST, OTHER = "ab" * 32, "abcd" + "01" * 30

@@ -12,7 +12,7 @@ import pytest
 
 from maxwell.errors import ConfigError
 from maxwell.observe.report import Report
-from maxwell.records.overwrite_check import check_files
+from maxwell.records.generated_file_detection import check_files
 from maxwell.records.run_directory import RunDirectory
 from observe.synthetic_run import write_run
 

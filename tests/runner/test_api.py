@@ -54,17 +54,17 @@ def test_report_str_renders_tables() -> None:
 def test_on_compile_reports_compilation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """With a minimal progress delay, every compilation triggers `on_compile`."""
     from maxwell.config import single_module
-    from maxwell.engine.drivers.wasm import module_validation
+    from maxwell.engine.drivers.wasm import module_compiler
     from maxwell.runner.fleet import run_fleet
 
-    monkeypatch.setattr(module_validation, "PROGRESS_DELAY_S", 0.001)
+    monkeypatch.setattr(module_compiler, "PROGRESS_DELAY_S", 0.001)
     monkeypatch.setenv("MAXWELL_CACHE_DIR", str(tmp_path))
     notifications: list[object] = []
     fleet = single_module("samples:hello.wasm", node={"budget": "1 J", "deterministic": True})
     run_fleet(fleet, on_compile=notifications.append)
     cache = tmp_path / "compiled"
     assert notifications == [
-        module_validation.Compiling(file="hello.wasm", number=1, total=1, cache=cache)
+        module_compiler.Compiling(file="hello.wasm", number=1, total=1, cache=cache)
     ]
 
 

@@ -13,12 +13,12 @@ CODE = """
 import sys
 from pathlib import Path
 from maxwell.errors import MaxwellError
-from maxwell.engine.drivers.wasm import module_validation
+from maxwell.engine.drivers.wasm import module_compiler
 
 called = []
 sys.setprofile(lambda frame, event, arg: called.append(frame.f_code.co_name))
 try:
-    module_validation._read_reply("p", Path("m.wasm"), 1, b"{}", b"no")
+    module_compiler._read_reply("p", Path("m.wasm"), 1, b"{}", b"no")
 except MaxwellError:
     pass
 sys.setprofile(None)

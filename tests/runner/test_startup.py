@@ -11,7 +11,7 @@ import sys
 import pytest
 
 from maxwell.engine.core.temp_dirs import child_environment
-from maxwell.engine.drivers.wasm.module_validation import ModuleCompiler
+from maxwell.engine.drivers.wasm.module_compiler import ModuleCompiler
 from maxwell.module_resolver import resolve_module
 
 TRACING_SCRIPT = """

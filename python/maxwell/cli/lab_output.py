@@ -18,7 +18,7 @@ def prepare_directory(directory: Path, names: Iterable[str]) -> None:
         ConfigError: MX1020 if an unrelated file would be overwritten; MX1002 if the directory
             cannot be created.
     """
-    from maxwell.records.overwrite_check import check_files
+    from maxwell.records.generated_file_detection import check_files
 
     try:
         directory.mkdir(parents=True, exist_ok=True)

@@ -16,7 +16,7 @@ from maxwell.cli.ui.console import (
     print_warning,
     stdout_console,
 )
-from maxwell.cli.ui.live import header, observer_for
+from maxwell.cli.ui.run_progress import header, observer_for
 from maxwell.errors import MaxwellError
 from maxwell.observe.number_format import joules, watts
 from maxwell.records.output import OutputFiles
@@ -66,7 +66,7 @@ def run_and_show(
 
     exported = None
     if metrics is not None:
-        from maxwell.observe.prometheus import PrometheusFile
+        from maxwell.observe.prometheus_textfile import PrometheusFile
 
         exported = PrometheusFile(metrics)
     replaced = claim_run_directory(run_dir, settings)
@@ -209,7 +209,7 @@ def show_report(
     if json:
         sys.stdout.write(report.to_text())
     else:
-        from maxwell.observe.table import report_table, run_line, summary
+        from maxwell.observe.process_tables import report_table, run_line, summary
 
         width = stdout_console().width
         print_data(run_line(report.record))

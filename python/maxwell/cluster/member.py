@@ -20,13 +20,13 @@ from msgspec.structs import replace
 
 from maxwell.cluster.core import actions
 from maxwell.cluster.core.reconciler import Reconciler
-from maxwell.cluster.jobs.billing import RemoteBilling
 from maxwell.cluster.jobs.directories import JOBS_DIR, JobDirectories
 from maxwell.cluster.jobs.error_boundary import log, supervise
 from maxwell.cluster.jobs.file_transfer import JobFiles
-from maxwell.cluster.jobs.heat import ThermalMigration
 from maxwell.cluster.jobs.local import LocalJobs
 from maxwell.cluster.jobs.name_reservations import PinnedProcesses
+from maxwell.cluster.jobs.remote_billing import RemoteBilling
+from maxwell.cluster.jobs.thermal_migration import ThermalMigration
 from maxwell.cluster.transport.jetstream import ClusterStore, connect, redact_url
 from maxwell.cluster.transport.relay import Relay
 from maxwell.daemon.rpc import messages
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
     from maxwell.api import models as api
     from maxwell.cluster.core.config import ClusterConfig
-    from maxwell.cluster.core.rows import JobRow, NodeRow
+    from maxwell.cluster.core.state_schema import JobRow, NodeRow
     from maxwell.cluster.transport.jetstream import Client, Subscription
     from maxwell.daemon.http.engine_client import EngineClient
     from maxwell.daemon.storage.uploads import UploadStore

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.config.daemon_config import check_node_file
+from maxwell.config.daemon_config_validation import check_node_file
 from maxwell.config.default_funds import (
     fit_budget,
     fund_default_budgets,

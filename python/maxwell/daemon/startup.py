@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from maxwell.daemon.orphans import kill_orphans
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
-from maxwell.daemon.services.sponsors import fund_configured_sponsors
+from maxwell.daemon.services.reward_funding import fund_configured_sponsors
 from maxwell.daemon.storage.audit_log import AuditLog
 from maxwell.daemon.storage.backups import RollbackFence
 from maxwell.daemon.storage.database import Store
 from maxwell.daemon.storage.recovery import CRASH_REASON, recover
-from maxwell.daemon.storage.shared_memory_meters import MeterFiles
+from maxwell.daemon.storage.shared_usage_counters import MeterFiles
 from maxwell.daemon.storage.state import PersistentState
 from maxwell.daemon.storage.usage import UsageTracker
 

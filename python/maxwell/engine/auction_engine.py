@@ -21,7 +21,7 @@ from maxwell.engine.drivers.wasm.calibration import select_energy_model
 from maxwell.engine.drivers.wasm.driver import WasmDriver
 from maxwell.engine.engine import Engine
 from maxwell.engine.placement import Placement
-from maxwell.engine.subsystems.income import IncomeSubsystem
+from maxwell.engine.subsystems.credit_distribution import IncomeSubsystem
 from maxwell.engine.subsystems.outbound import OutboundSubsystem
 from maxwell.engine.subsystems.output_and_payouts import ResultSubsystem
 from maxwell.engine.subsystems.prediction_scoring import PredictionSubsystem
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from maxwell.engine.subsystems.thermal import ThermalSubsystem
     from maxwell.engine.workers.handle import Cell
     from maxwell.market.ledger import Ledger
-    from maxwell.market.resolvers import Resolver
+    from maxwell.market.result_verifier_interface import Resolver
     from maxwell.records.states import Outcome
 
 

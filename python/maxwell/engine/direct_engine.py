@@ -14,7 +14,7 @@ from maxwell.engine.drivers.process.direct_driver import DirectDriver
 from maxwell.engine.drivers.process.launch_setup import needs_gateway
 from maxwell.engine.drivers.process.single_command_fleet import command_model
 from maxwell.engine.engine import Engine
-from maxwell.engine.subsystems.income import DirectIncome
+from maxwell.engine.subsystems.credit_distribution import DirectIncome
 from maxwell.engine.subsystems.stats import StatsSampler
 
 if TYPE_CHECKING:

@@ -12,9 +12,9 @@ from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.core.driver import driver_name
-from maxwell.engine.core.hooks import UsageStore
-from maxwell.engine.core.job_limits import admit_credits, apply_limits
 from maxwell.engine.core.process import MOVED, ExitStatus, ProcessEntry
+from maxwell.engine.core.spending_limits import admit_credits, apply_limits
+from maxwell.engine.core.subsystem_interface import UsageStore
 from maxwell.errors import GuestError
 from maxwell.records.run import exit_event_fields
 
@@ -30,10 +30,10 @@ if TYPE_CHECKING:
     from maxwell.engine.core.economy import Economy
     from maxwell.engine.core.energy_attribution import NodeEnergy
     from maxwell.engine.core.event_sink import Journal
-    from maxwell.engine.core.hooks import Subsystem
     from maxwell.engine.core.prepared_workload import Admitted
     from maxwell.engine.core.process_table import ProcessTable
-    from maxwell.engine.core.scheduler import Scheduler
+    from maxwell.engine.core.scheduler_interface import Scheduler
+    from maxwell.engine.core.subsystem_interface import Subsystem
     from maxwell.engine.core.worker_protocol import CellEvent, Message
     from maxwell.engine.subsystems.stats import StatsSampler
 

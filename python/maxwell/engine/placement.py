@@ -5,18 +5,18 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.config.schema import HORIZON_DIVISOR
-from maxwell.engine.core.hooks import Subsystem
-from maxwell.engine.core.job_limits import energy_exhausted
 from maxwell.engine.core.process import MOVED, ExitStatus
+from maxwell.engine.core.spending_limits import energy_exhausted
+from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import Revoked, Started
 from maxwell.errors import InsufficientEnergy, InternalError
 
 if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.config import NodeConfig
-    from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
+    from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import CellEvent, Message
     from maxwell.engine.workers.handle import Cell
     from maxwell.engine.workers.pool import CellPool

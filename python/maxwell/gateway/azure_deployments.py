@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
 from maxwell.gateway.billing_protocol import TariffEntry
+from maxwell.gateway.model_rate_lookup import ModelRates
 from maxwell.gateway.model_request import ModelRequest
 from maxwell.gateway.paid_call_lifecycle import Call
 from maxwell.gateway.prices import prices_from_tariff
 from maxwell.gateway.published_rates import EnergyRates
 from maxwell.gateway.routes import CHAT, EMBEDDINGS, Route
-from maxwell.gateway.tariff import ModelRates
 
 if TYPE_CHECKING:
     from aiohttp import web

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.gateway.shortfall import shortfall_text
+from maxwell.gateway.insufficient_funds_message import shortfall_text
 from maxwell.records.energy_cost_pair import NOTHING
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from datetime import datetime
 
-    from maxwell.gateway.tariff import ModelRates
+    from maxwell.gateway.model_rate_lookup import ModelRates
 
 SHORTEST_TOKENS: Final = 256
 """Minimum output token limit, excluding thinking. A call that cannot afford it is rejected."""

@@ -11,9 +11,9 @@ import msgspec
 from aiohttp import web
 
 from maxwell.gateway.error_responses import Refusal
+from maxwell.gateway.http_helpers import client_headers, read_request, read_response
 from maxwell.gateway.json_values import as_object, as_text, decode
 from maxwell.gateway.model_request import parse_request
-from maxwell.gateway.proxy_http import client_headers, read_request, read_response
 from maxwell.gateway.routes import RESPONSES, Route
 
 if TYPE_CHECKING:

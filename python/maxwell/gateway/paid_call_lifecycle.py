@@ -11,10 +11,10 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from maxwell.gateway.error_responses import Refusal
+from maxwell.gateway.http_helpers import client_headers, read_response
 from maxwell.gateway.json_values import as_object, as_objects, decode
 from maxwell.gateway.parameter_fallback import OutgoingBody
 from maxwell.gateway.protocols.base import StreamState
-from maxwell.gateway.proxy_http import client_headers, read_response
 from maxwell.gateway.reservation import Reserved, Reserver
 from maxwell.gateway.stream_parser import EventSplitter, TooLong, UsageTracker
 from maxwell.gateway.usage_pricing import cache_response_metadata, price_usage
@@ -24,9 +24,9 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable
 
     from maxwell.gateway.budget_client import BudgetClient
+    from maxwell.gateway.model_rate_lookup import ModelRates
     from maxwell.gateway.model_request import ModelRequest
     from maxwell.gateway.routes import Route
-    from maxwell.gateway.tariff import ModelRates
     from maxwell.gateway.upstream import Upstream
 
 DRAIN_TIMEOUT_S: Final = 60.0

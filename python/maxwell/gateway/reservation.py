@@ -21,9 +21,9 @@ if TYPE_CHECKING:
 
     from maxwell.gateway.billing_protocol import ReserveMode
     from maxwell.gateway.budget_client import BudgetClient
+    from maxwell.gateway.model_rate_lookup import ModelRates
     from maxwell.gateway.model_request import ModelRequest
     from maxwell.gateway.routes import Route
-    from maxwell.gateway.tariff import ModelRates
     from maxwell.gateway.upstream import Upstream
     from maxwell.records.model_bill import CallRecord
 

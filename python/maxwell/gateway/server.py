@@ -14,15 +14,15 @@ from maxwell.gateway.budget_client import BudgetClient
 from maxwell.gateway.environment import KEY_PREFIX
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.free_calls import forward_free
+from maxwell.gateway.http_helpers import KEY_HEADERS, read_request, refusal_response
 from maxwell.gateway.json_values import as_object, as_text, decode
+from maxwell.gateway.model_rate_lookup import Tariff
 from maxwell.gateway.model_request import parse_request
 from maxwell.gateway.paid_call_lifecycle import Call
 from maxwell.gateway.providers import PROVIDERS
-from maxwell.gateway.proxy_http import KEY_HEADERS, read_request, refusal_response
 from maxwell.gateway.published_rates import NAME_LENGTH_MAX, load
 from maxwell.gateway.routes import SERVED, Route, find_route
 from maxwell.gateway.sub_budgets import PATH, Account, SubBudgets
-from maxwell.gateway.tariff import Tariff
 from maxwell.gateway.upstream import Upstream
 from maxwell.records.model_bill import CallRecord
 

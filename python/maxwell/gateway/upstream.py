@@ -13,9 +13,9 @@ import aiohttp
 import msgspec
 
 from maxwell.gateway.error_responses import Refusal
+from maxwell.gateway.http_helpers import find_proxy, read_response, upstream_headers
 from maxwell.gateway.json_values import as_count, as_object, decode
 from maxwell.gateway.providers import AZURE, OPENAI, OPENROUTER, PROVIDERS
-from maxwell.gateway.proxy_http import find_proxy, read_response, upstream_headers
 from maxwell.gateway.published_rates import most_expensive_model
 from maxwell.gateway.token_count_cache import TokenHistory
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from maxwell.gateway.billing_protocol import Provider
     from maxwell.gateway.json_values import Json
-    from maxwell.gateway.tariff import ModelRates, Tariff
+    from maxwell.gateway.model_rate_lookup import ModelRates, Tariff
 
 _MODELS_MAX: Final = 1_000
 _COUNT_TIMEOUT_S: Final = 30.0

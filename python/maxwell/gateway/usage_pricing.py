@@ -13,9 +13,9 @@ from maxwell.records.model_bill import CallRecord
 if TYPE_CHECKING:
     from datetime import datetime
 
+    from maxwell.gateway.model_rate_lookup import ModelRates
     from maxwell.gateway.model_request import ModelRequest
     from maxwell.gateway.protocols.base import Usage
-    from maxwell.gateway.tariff import ModelRates
     from maxwell.gateway.upstream import Upstream
 
 

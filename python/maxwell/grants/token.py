@@ -269,9 +269,9 @@ class Token:
         self, programs: list[Program], ids: list[str], plain: list[Block | None]
     ) -> list[Block]:
         """Checks that the token is cheap enough to authorize, and returns each block's limits."""
-        from maxwell.grants.datalog import cost, expiry
+        from maxwell.grants.datalog import complexity_limits, expiry
 
-        self._facts_max = cost.fact_limit(programs)
+        self._facts_max = complexity_limits.fact_limit(programs)
         self._timeline = expiry.periods(programs)
         return [
             plain[index]
@@ -311,7 +311,7 @@ class Token:
             return
         from biscuit_auth import AuthorizationError, AuthorizerBuilder
 
-        from maxwell.grants.datalog.cost import ITERATIONS_MAX
+        from maxwell.grants.datalog.complexity_limits import ITERATIONS_MAX
 
         facts = f"time({_date(now_s)});\n"
         if module is not None:

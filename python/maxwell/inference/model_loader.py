@@ -8,7 +8,7 @@ import msgspec
 import numpy as np
 
 from maxwell.errors import ConfigError, ProofError
-from maxwell.inference.costs import ModelDimensions
+from maxwell.inference.cpu_estimates import ModelDimensions
 from maxwell.inference.memory_estimates import (
     BASE_BYTES,
     MEMORY_BYTES_MAX,
@@ -16,11 +16,11 @@ from maxwell.inference.memory_estimates import (
     registered_bytes,
 )
 from maxwell.proofs.importer import Network, load_onnx
+from maxwell.proofs.model_store import ModelStore
 from maxwell.proofs.npy_reader import load_array
 from maxwell.proofs.openings import TOTAL_DEFAULT
 from maxwell.proofs.profiles import SECURITY_DEFAULT
 from maxwell.proofs.prover import Model
-from maxwell.proofs.store import ModelStore
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

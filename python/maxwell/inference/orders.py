@@ -25,7 +25,7 @@ import numpy as np
 from maxwell.config.proof_reward_options import is_proof, parse_proof
 from maxwell.errors import ConfigError, InternalError, ProofError
 from maxwell.inference.model_loader import RunModel
-from maxwell.market.resolvers import ResolverState
+from maxwell.market.result_verifier_interface import ResolverState
 from maxwell.proofs.claims import Claim, Order, Payments, commit_tensor
 from maxwell.proofs.native_backend import to_bytes
 from maxwell.proofs.npy_reader import load_array, load_npz_array

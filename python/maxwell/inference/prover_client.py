@@ -165,7 +165,7 @@ class Prover:
                 [
                     sys.executable,
                     "-m",
-                    "maxwell.inference.worker",
+                    "maxwell.inference.prover_main",
                     str(child_socket.fileno()),
                     *self._arguments,
                 ],

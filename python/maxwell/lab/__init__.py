@@ -11,13 +11,13 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from maxwell.lab.experiment import scientist_vs_leech
     from maxwell.lab.experiment_workload import Kind, Plan
     from maxwell.lab.result import Experiment, GuestResult, Side
+    from maxwell.lab.scheduler_comparison import scientist_vs_leech
     from maxwell.lab.sweep import Sweep, leech_sweep
 
 _LAZY_EXPORTS: Final = {
-    "scientist_vs_leech": "maxwell.lab.experiment",
+    "scientist_vs_leech": "maxwell.lab.scheduler_comparison",
     "Kind": "maxwell.lab.experiment_workload",
     "Plan": "maxwell.lab.experiment_workload",
     "Experiment": "maxwell.lab.result",

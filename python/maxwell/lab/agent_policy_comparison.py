@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
 
 import msgspec
 
-from maxwell.lab.finding import Column, Finding, Row, mean
+from maxwell.lab.market_experiment_report import Column, Finding, Row, mean
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
 
-from maxwell.lab.finding import Column, Finding, Row, mean
+from maxwell.lab.market_experiment_report import Column, Finding, Row, mean
 from maxwell.reference import PPM, Auction
 
 if TYPE_CHECKING:

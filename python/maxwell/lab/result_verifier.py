@@ -14,7 +14,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final, Self
 
 from maxwell.market.prime_result_verifier import PrimeResolver
-from maxwell.market.resolvers import Verdict
+from maxwell.market.result_verifier_interface import Verdict
 
 if TYPE_CHECKING:
     from pathlib import Path

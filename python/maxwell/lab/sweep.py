@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.lab.experiment import SIDES, scientist_vs_leech
 from maxwell.lab.experiment_workload import KINDS, Kind
 from maxwell.lab.result import BASELINE, OURS, Experiment, Interval, SideName, interval
+from maxwell.lab.scheduler_comparison import SIDES, scientist_vs_leech
 from maxwell.records.json_integers import JsonValue, to_json
 from maxwell.util.machine_label import current_machine_label
 

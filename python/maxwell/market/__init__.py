@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from maxwell.market.python_result_verifier import CallableResolver
     from maxwell.market.recompute_scores import Recomputed, recompute_bits
     from maxwell.market.regex_result_verifier import RegexResolver
-    from maxwell.market.resolvers import Resolver, Verdict
     from maxwell.market.result_verifier_factory import build_resolver
+    from maxwell.market.result_verifier_interface import Resolver, Verdict
     from maxwell.market.rewards import Payout, Refusal, RewardBook
     from maxwell.records.ledger_types import Credits
 
@@ -46,7 +46,7 @@ _HOMES: Final = {
     "maxwell.market.prime_result_verifier": ("PrimeResolver",),
     "maxwell.market.regex_result_verifier": ("RegexResolver",),
     "maxwell.market.result_verifier_factory": ("build_resolver",),
-    "maxwell.market.resolvers": ("Resolver", "Verdict"),
+    "maxwell.market.result_verifier_interface": ("Resolver", "Verdict"),
     "maxwell.market.rewards": (
         "Payout",
         "Refusal",

@@ -28,7 +28,7 @@ from maxwell.config.prediction_reward_options import (
     parse_question,
 )
 from maxwell.errors import ConfigError, ModuleError
-from maxwell.market.fixed_point_log import (
+from maxwell.market.fixed_point_math import (
     bits_q32,
     clip,
     gain_credits,
@@ -37,7 +37,7 @@ from maxwell.market.fixed_point_log import (
     stake_credits,
 )
 from maxwell.market.line_splitter import decode_line
-from maxwell.market.resolvers import ResolverState
+from maxwell.market.result_verifier_interface import ResolverState
 from maxwell.module_resolver import resolve_file
 from maxwell.util.fixed_point import ONE
 from maxwell.util.primes import is_prime

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, cast
 import msgspec
 
 from maxwell.errors import ConfigError
-from maxwell.market.fixed_point_log import (
+from maxwell.market.fixed_point_math import (
     PROBABILITY_MIN,
     BaselineModel,
     bits_q32,

@@ -1,7 +1,7 @@
 """Scores verified results in bits, relative to a public base rate.
 
 Submitting a result is treated as a prediction that it will pass. `public` is the base rate, and
-`own` is estimated from the process's history. As in `maxwell.market.fixed_point_log`, a submission
+`own` is estimated from the process's history. As in `maxwell.market.fixed_point_math`, a submission
 scores log2(own / public) if it passes. A failure scores log2((1 - own) / (1 - public)), which is
 negative.
 
@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.market.fixed_point_log import bits_q32, clip
+from maxwell.market.fixed_point_math import bits_q32, clip
 from maxwell.util.fixed_point import ONE
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
-    from maxwell.market.resolvers import Resolver
+    from maxwell.market.result_verifier_interface import Resolver
 
 
 def build_resolver(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from shlex import quote
 from typing import TYPE_CHECKING
 
-from maxwell.observe.explain_command import counterfactuals
+from maxwell.observe.explain_linux_process import counterfactuals
 from maxwell.observe.model_call_format import call_lines
 from maxwell.observe.number_format import joules, price, share
 from maxwell.observe.status_text import exit_text

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.observe import explain_command
+from maxwell.observe import explain_linux_process
 from maxwell.observe.event_log_replay import ProcessHistory, Sample
 from maxwell.observe.number_format import bits, format_elapsed, joules, price, significant
 from maxwell.observe.status_text import reason_text
@@ -163,7 +163,7 @@ def explain_unfinished(events: Path, name: str) -> Explanation:
         f"paid {joules(process.paid_credits)} and {_earnings_text(process)}. Its balance was "
         f"{joules(process.returned_credits)}."
     )
-    facts = (fact, *explain_command.describe_model_calls(process))
+    facts = (fact, *explain_linux_process.describe_model_calls(process))
     return msgspec.structs.replace(
         explained, rule=UNFINISHED_RULE, what_happened=facts, counterfactuals=()
     )
@@ -173,11 +173,14 @@ def explain_record(process: ProcessRecord, history: ProcessHistory) -> Explanati
     """Explains a process's outcome from its record and history."""
     spending, income = _rates(process, history)
     if process.metered_by:
-        rule, facts = explain_command.RULES[process.outcome], explain_command.what_happened(process)
+        rule, facts = (
+            explain_linux_process.RULES[process.outcome],
+            explain_linux_process.what_happened(process),
+        )
         if process.results or process.beliefs:
             facts.append(f"It {_earnings_text(process)}.")
         facts.extend(_information_facts(process))
-        alternatives = explain_command.counterfactuals(process, spending)
+        alternatives = explain_linux_process.counterfactuals(process, spending)
     else:
         rule, facts = RULES[process.outcome], _describe_exit(process)
         alternatives = _counterfactuals(process, spending, income)

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.column_fitting import Column, build_table
 from maxwell.observe.number_format import curve, format_elapsed, joules, price, share
+from maxwell.observe.process_tables import outcome_style
 from maxwell.observe.status_text import outcome_label, reason_text, state_label
-from maxwell.observe.table import outcome_style
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

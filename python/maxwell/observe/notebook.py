@@ -7,8 +7,8 @@ from html import escape
 from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.number_format import joules, seconds, share
+from maxwell.observe.process_tables import run_line
 from maxwell.observe.status_text import outcome_label, warning_text
-from maxwell.observe.table import run_line
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:

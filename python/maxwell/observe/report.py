@@ -136,7 +136,7 @@ class Report:
             ConfigError: `report.json` cannot be written; MX1020 if a file that Maxwell did not
                 create would be overwritten.
         """
-        from maxwell.records.overwrite_check import check_files
+        from maxwell.records.generated_file_detection import check_files
 
         directory = RunDirectory(run_dir)
         self._run_dir = run_dir if self._run_dir is None else self._run_dir
@@ -218,7 +218,7 @@ class Report:
         """Returns the end-of-run summary tables as plain text."""
         from rich.console import Console
 
-        from maxwell.observe.table import report_table, run_line, summary
+        from maxwell.observe.process_tables import report_table, run_line, summary
 
         console = Console(width=TEXT_WIDTH, color_system=None, highlight=False, markup=False)
         with console.capture() as capture:

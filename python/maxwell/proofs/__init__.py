@@ -15,27 +15,27 @@ from typing import TYPE_CHECKING, Final
 from maxwell.util.lazy import lazy_names
 
 if TYPE_CHECKING:
-    from maxwell.proofs.calibrate import Options
     from maxwell.proofs.claims import Claim, MeterStatement, Order, Payments, SignedClaim
     from maxwell.proofs.freivalds_check import SecretVectors
     from maxwell.proofs.importer import Network, load_onnx
-    from maxwell.proofs.input_opening import InputOpening
+    from maxwell.proofs.input_commitment_secret import InputOpening
     from maxwell.proofs.model import ProofModel
+    from maxwell.proofs.model_store import ModelStore
     from maxwell.proofs.proof import Proof
     from maxwell.proofs.prover import Model, prove
-    from maxwell.proofs.store import ModelStore
+    from maxwell.proofs.quantisation_calibration import Options
     from maxwell.proofs.verification_tiers import Tier
 
 _LAZY_EXPORTS: Final = {
-    "maxwell.proofs.calibrate": ("Options",),
+    "maxwell.proofs.quantisation_calibration": ("Options",),
     "maxwell.proofs.claims": ("Claim", "MeterStatement", "Order", "Payments", "SignedClaim"),
     "maxwell.proofs.importer": ("Network", "load_onnx"),
-    "maxwell.proofs.input_opening": ("InputOpening",),
+    "maxwell.proofs.input_commitment_secret": ("InputOpening",),
     "maxwell.proofs.model": ("ProofModel",),
     "maxwell.proofs.proof": ("Proof",),
     "maxwell.proofs.prover": ("Model", "prove"),
     "maxwell.proofs.freivalds_check": ("SecretVectors",),
-    "maxwell.proofs.store": ("ModelStore",),
+    "maxwell.proofs.model_store": ("ModelStore",),
     "maxwell.proofs.verification_tiers": ("Tier",),
 }
 __getattr__, __dir__ = lazy_names(__name__, _LAZY_EXPORTS)

@@ -16,16 +16,16 @@ import numpy as np
 
 from maxwell.errors import ProofError
 from maxwell.proofs import semantics
-from maxwell.proofs.calibrate import (
+from maxwell.proofs.lower import lower
+from maxwell.proofs.onnx_file import OnnxGraph, parse_onnx, read_bytes
+from maxwell.proofs.onnx_operators import build
+from maxwell.proofs.quantisation_calibration import (
     SAMPLES_DEFAULT,
     Options,
     calibrate,
     needs_samples,
     standard_samples,
 )
-from maxwell.proofs.lower import lower
-from maxwell.proofs.onnx_file import OnnxGraph, parse_onnx, read_bytes
-from maxwell.proofs.onnx_operators import build
 from maxwell.proofs.quantise import MULTIPLIER_BITS, Grid
 from maxwell.proofs.range_analysis import Bound, check
 

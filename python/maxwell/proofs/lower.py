@@ -60,8 +60,8 @@ if TYPE_CHECKING:
 
     from numpy.typing import NDArray
 
-    from maxwell.proofs.calibrate import Options
     from maxwell.proofs.model import Pair
+    from maxwell.proofs.quantisation_calibration import Options
     from maxwell.proofs.quantise import ElementwiseFn
 
 UNSET: Final = Requant((1,), 8, 0)

@@ -20,8 +20,8 @@ from maxwell.proofs.claims import commit_tensor
 from maxwell.proofs.hiding_commitment import check_lineage, decode_lineage, first_header
 from maxwell.proofs.html_table import html_table
 from maxwell.proofs.model import VALUE_MAX, VALUE_MIN
+from maxwell.proofs.model_store import ModelStore
 from maxwell.proofs.profiles import hides, profile_of
-from maxwell.proofs.store import ModelStore
 from maxwell.proofs.verification_tiers import Tier
 from maxwell.util.files import write_file
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from maxwell.proofs.claims import Claim
     from maxwell.proofs.importer import Network
-    from maxwell.proofs.input_opening import InputOpening
+    from maxwell.proofs.input_commitment_secret import InputOpening
     from maxwell.proofs.prover import Model
 
 

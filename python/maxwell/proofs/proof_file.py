@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, cast
 
 from maxwell.errors import ProofError
-from maxwell.proofs.input_opening import COMMITMENT_BYTES
+from maxwell.proofs.input_commitment_secret import COMMITMENT_BYTES
 from maxwell.proofs.optional_imports import import_optional
 from maxwell.util.files import read_file
 

@@ -17,19 +17,19 @@ from maxwell.proofs.hiding_commitment import (
 )
 from maxwell.proofs.html_table import html_table
 from maxwell.proofs.importer import Network, load_onnx
-from maxwell.proofs.input_opening import InputOpening
+from maxwell.proofs.input_commitment_secret import InputOpening
 from maxwell.proofs.model import BATCH_MAX
+from maxwell.proofs.model_store import ModelStore
 from maxwell.proofs.openings import TOTAL_DEFAULT, opened_before, proofs_left, refresh_reserve
 from maxwell.proofs.profiles import SECURITY_DEFAULT, check_security
 from maxwell.proofs.proof import Proof
-from maxwell.proofs.store import ModelStore
 
 if TYPE_CHECKING:
     import numpy as np
     from numpy.typing import NDArray
 
-    from maxwell.proofs.calibrate import Options
     from maxwell.proofs.hiding_commitment import Lineage
+    from maxwell.proofs.quantisation_calibration import Options
 
 
 class Model:

@@ -158,7 +158,7 @@ class RunDirectory:
 
     def _previous_run_files(self) -> list[Path]:
         """Lists the directory's files, checking that all belong to one run and are deletable."""
-        from maxwell.records.overwrite_check import run_files
+        from maxwell.records.generated_file_detection import run_files
 
         for directory in (self.path, self.output):
             if directory.is_dir() and not os.access(directory, os.W_OK | os.X_OK):

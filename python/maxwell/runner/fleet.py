@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from maxwell.engine.core.prepared_workload import Compiling
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
-    from maxwell.market.resolvers import Resolver
+    from maxwell.market.result_verifier_interface import Resolver
     from maxwell.records.run import RunRecord
     from maxwell.records.status_snapshot import NodeView
     from maxwell.runner.reward_pricing_trial import TrialProgress

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.event_sink import Journal
     from maxwell.engine.core.worker_protocol import EpochReport
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
-    from maxwell.market.resolvers import Resolver
+    from maxwell.market.result_verifier_interface import Resolver
     from maxwell.records.run import RunRecord
     from maxwell.records.states import Outcome
 

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import DirConfig, FleetConfig, ProcessConfig, RewardConfig
     from maxwell.energy import EnergyModel
-    from maxwell.market.resolvers import Resolver
+    from maxwell.market.result_verifier_interface import Resolver
     from maxwell.records.run import ProcessRecord, RunRecord
     from maxwell.records.status_snapshot import NodeView, ProcessView
 

@@ -340,8 +340,8 @@ def _with_bids(plan: Plan, scientists_bid: str) -> Plan:
 
 
 def _sides(requested: tuple[str, ...]) -> tuple[SideName, ...]:
-    from maxwell.lab.experiment import SIDES as DEFAULT
-    from maxwell.lab.experiment import SIDES_ALL
+    from maxwell.lab.scheduler_comparison import SIDES as DEFAULT
+    from maxwell.lab.scheduler_comparison import SIDES_ALL
 
     return tuple(side for side in SIDES_ALL if side in requested) if requested else DEFAULT
 

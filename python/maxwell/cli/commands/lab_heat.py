@@ -145,7 +145,7 @@ def _print(report: HeatReport) -> None:
     import msgspec
     from rich.table import Table
 
-    from maxwell.heat.sim.metric_bounds import TARGETS
+    from maxwell.heat.sim.metric_targets import TARGETS
 
     table = Table.grid(padding=(0, 2, 0, 0))
     for name, value in msgspec.to_builtins(report).items():

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from rich.table import Table
 
-    from maxwell.lab.finding import Finding
+    from maxwell.lab.market_experiment_report import Finding
 
 FILES: Final = ("figures.json", "table.md", "figure.svg")
 SEEDS_MAX: Final = 100
@@ -102,7 +102,7 @@ def jevons(settings: Settings, *, seeds: str, out: Path | None, json: bool, **ke
     Compares energy use with and without a power cap, on a node and in a simulation with varying
     demand elasticity. Takes a few seconds.
     """
-    from maxwell.lab.jevons import jevons as experiment
+    from maxwell.lab.rebound_effect import jevons as experiment
 
     return _run(settings, experiment, seeds, out, json=json, **keys)
 
@@ -157,7 +157,7 @@ def _run(
     result = experiment([int(word) for word in words], on_run=on_run, **keys)
     json_text = _json_text(result)
     if out is not None:
-        from maxwell.lab.finding_plot import figure_svg
+        from maxwell.lab.market_experiment_plot import figure_svg
 
         contents = (json_text.encode(), result.markdown().encode(), figure_svg(result))
         save_files(out, dict(zip(FILES, contents, strict=True)))

@@ -61,9 +61,9 @@ def import_model(
     stages: Stages, file: Path, calibration: Path | None, percentile: float | None, per_tensor: bool
 ) -> Network:
     """Imports an ONNX file and warns if it was calibrated on synthetic inputs."""
-    from maxwell.proofs.calibrate import Options
     from maxwell.proofs.importer import STANDARD, load_onnx
     from maxwell.proofs.npy_reader import load_array
+    from maxwell.proofs.quantisation_calibration import Options
 
     options = Options(
         method="minmax" if percentile is None else "percentile",
@@ -155,8 +155,8 @@ def refresh(settings: Settings, *, model: str, json: bool) -> int:
     randomness, and the digest does not change. Later proofs also prove that the weights are
     unchanged.
     """
+    from maxwell.proofs.model_store import ModelStore
     from maxwell.proofs.prover import Model
-    from maxwell.proofs.store import ModelStore
 
     store = ModelStore()
     stages = Stages(settings)
@@ -198,9 +198,9 @@ def inspect(
 
     Lists its operations, tensor shapes, static value bounds and number of multiplications.
     """
-    from maxwell.cli.ui.model_view import inspection, inspection_view
+    from maxwell.cli.ui.model_inspect_output import inspection, inspection_view
     from maxwell.proofs import native_backend
-    from maxwell.proofs.store import ModelStore
+    from maxwell.proofs.model_store import ModelStore
 
     store = ModelStore()
     if file.endswith(".onnx") or Path(file).is_file():
@@ -230,7 +230,7 @@ def inspect(
 @click.pass_obj
 def list_models(settings: Settings, *, json: bool) -> int:
     """List the models in the local store."""
-    from maxwell.proofs.store import ModelStore
+    from maxwell.proofs.model_store import ModelStore
 
     store = ModelStore()
     found = {digest: store.about(digest) for digest in store.digests()}

@@ -147,7 +147,7 @@ def _check_default_opening_path(secret: Path) -> None:
     Raises:
         ProofError: MX1700 if the path holds anything but an input opening.
     """
-    from maxwell.proofs.input_opening import InputOpening
+    from maxwell.proofs.input_commitment_secret import InputOpening
 
     try:
         if secret.is_file() and secret.stat().st_size:
@@ -202,10 +202,10 @@ def _resolve_model(
         security: Minimum security in bits, or None for any.
         hide_input: Whether the proof will hide the input.
     """
+    from maxwell.proofs.model_store import ModelStore
     from maxwell.proofs.onnx_file import read_bytes
     from maxwell.proofs.profiles import SECURITY_DEFAULT
     from maxwell.proofs.prover import Model
-    from maxwell.proofs.store import ModelStore
 
     store = ModelStore()
     path = Path(reference)

@@ -14,7 +14,6 @@ from maxwell.cli.options.job import (
 )
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.workload_argument import TargetCommand, is_command_target, is_fleet
-from maxwell.cli.run_command import run_command_target, run_script
 from maxwell.cli.run_fleet import (
     EXIT_INTERNAL,
     EXIT_PIPE,
@@ -25,9 +24,10 @@ from maxwell.cli.run_fleet import (
     select_run_directory,
     single_exit_code,
 )
+from maxwell.cli.run_linux_command import run_command_target, run_script
 from maxwell.cli.ui.console import print_note, print_warning
-from maxwell.cli.ui.live import WaitingLine
 from maxwell.cli.ui.logging_setup import start_logging
+from maxwell.cli.ui.run_progress import WaitingLine
 from maxwell.records.run_directory import RunDirectory
 
 if TYPE_CHECKING:
@@ -171,7 +171,7 @@ def command(
         if value is not None
     }
     if wasm:
-        from maxwell.cli.run_script import sandboxed
+        from maxwell.cli.script_resolver import sandboxed
         from maxwell.config import process_name
 
         name = name or process_name(target)

@@ -216,7 +216,7 @@ def command(
             )
         words = [target]
         if is_script:
-            from maxwell.cli.run_script import find_python, find_script
+            from maxwell.cli.script_resolver import find_python, find_script
 
             if is_remote:
                 raise ConfigError(

@@ -147,7 +147,7 @@ def command(
     from maxwell.api.state_dir import StateDirectory, default_state_dir
     from maxwell.daemon.http.bind_address import parse_bind_address
     from maxwell.daemon.http.listeners import Listeners
-    from maxwell.daemon.server import Daemon
+    from maxwell.daemon.main_loop import Daemon
     from maxwell.records.segments import DAY_NS, RetentionPolicy
     from maxwell.units import parse_bytes
 

@@ -61,10 +61,10 @@ def command(
         raise click.UsageError("--opening requires --input")
     import numpy as np
 
-    from maxwell.proofs.input_opening import InputOpening
+    from maxwell.proofs.input_commitment_secret import InputOpening
+    from maxwell.proofs.model_store import ModelStore
     from maxwell.proofs.npy_reader import load_array
     from maxwell.proofs.proof import Proof
-    from maxwell.proofs.store import ModelStore
 
     stages = Stages(settings)
     bound_to = parse_hex(context, "--context")

@@ -9,7 +9,7 @@ import msgspec
 
 from maxwell.observe.column_fitting import Column, build_table
 from maxwell.observe.number_format import joules, seconds, watts
-from maxwell.observe.table import (
+from maxwell.observe.process_tables import (
     STATE_STYLES,
     head_line,
     live_columns,

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from maxwell.cluster.core.rows import JobRow, NodeRow
+    from maxwell.cluster.core.state_schema import JobRow, NodeRow
 
 
 class WriteNode(NamedTuple):

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from maxwell.cluster.core.actions import Action, WriteJob
 from maxwell.cluster.core.leases import LeaseManager
 from maxwell.cluster.core.placement import JOB_MW, choose_node, rank_coordinators
-from maxwell.cluster.core.rows import JobRow, NodeRow, RemoteAttempt
 from maxwell.cluster.core.state_cache import ObservedRevision
+from maxwell.cluster.core.state_schema import JobRow, NodeRow, RemoteAttempt
 
 if TYPE_CHECKING:
     from collections.abc import Callable

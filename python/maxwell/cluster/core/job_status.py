@@ -13,7 +13,7 @@ from maxwell.client import requests
 from maxwell.errors import MaxwellError, NodeError, error_of
 
 if TYPE_CHECKING:
-    from maxwell.cluster.core.rows import JobRow
+    from maxwell.cluster.core.state_schema import JobRow
     from maxwell.records.states import ProcessState
 
 _process: Final = msgspec.json.Decoder(api.Process)

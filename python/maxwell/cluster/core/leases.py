@@ -7,8 +7,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from maxwell.cluster.core.actions import Action, Lease, WriteJob, WriteNode
-from maxwell.cluster.core.rows import HEARTBEAT_MS, LEASE_MS, MARGIN_MS, NodeRow
 from maxwell.cluster.core.state_cache import ClusterState, ObservedRevision
+from maxwell.cluster.core.state_schema import HEARTBEAT_MS, LEASE_MS, MARGIN_MS, NodeRow
 
 
 class LeaseManager(ClusterState):

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
     from random import Random
 
-    from maxwell.cluster.core.rows import NodeRow
+    from maxwell.cluster.core.state_schema import NodeRow
 
 JOB_MW = 1_000
 """The assumed power draw of a job until its node's next heartbeat."""

@@ -17,8 +17,8 @@ from msgspec.structs import replace
 from maxwell.cluster.core.actions import Action, Renew, Start, Stop
 from maxwell.cluster.core.assignment import JobAssignment
 from maxwell.cluster.core.job_status import encode_error, name_taken_error
-from maxwell.cluster.core.rows import LEASE_MS, JobRow
 from maxwell.cluster.core.state_cache import LocalAttempt, ObservedRevision
+from maxwell.cluster.core.state_schema import LEASE_MS, JobRow
 
 if TYPE_CHECKING:
     from maxwell.records.job_usage import JobUsage

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.actions import Amendment
-    from maxwell.cluster.core.rows import JobRow, NodeRow
+    from maxwell.cluster.core.state_schema import JobRow, NodeRow
     from maxwell.records.job_usage import JobUsage
 
 CLOCK_STEP_MS_MAX: Final = 1_000

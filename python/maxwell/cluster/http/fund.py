@@ -12,14 +12,14 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api import models as api
-from maxwell.cluster.core.rows import TopUp
+from maxwell.cluster.core.state_schema import TopUp
 from maxwell.cluster.http.job_registration import cluster_timeout_error
 from maxwell.daemon.http.responses import encode
 from maxwell.daemon.rpc import messages
 from maxwell.errors import NodeError
 
 if TYPE_CHECKING:
-    from maxwell.cluster.core.rows import JobRow
+    from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.member import Member
     from maxwell.daemon.http.engine_client import EngineClient
 

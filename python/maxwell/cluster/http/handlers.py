@@ -12,8 +12,8 @@ from starlette.responses import Response
 from maxwell.api import models as api
 from maxwell.cluster.core.job_status import describe_status, failure_of, process_of
 from maxwell.cluster.http.fund import JobFunding
+from maxwell.cluster.http.job_request_router import NODE_DOWN_REASON, JobLocator
 from maxwell.cluster.http.kill import JobKiller
-from maxwell.cluster.http.locator import NODE_DOWN_REASON, JobLocator
 from maxwell.cluster.http.pinned_process_lookup import PEER_TIMEOUT_S
 from maxwell.cluster.http.submit import SubmissionRouter
 from maxwell.cluster.node_api_models import NODES
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from starlette.requests import Request
 
-    from maxwell.cluster.core.rows import JobRow
+    from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.member import Member
     from maxwell.daemon.http.engine_client import EngineClient
     from maxwell.daemon.http.recent_samples import History

@@ -16,7 +16,7 @@ from maxwell.errors import MaxwellError, NodeError
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from maxwell.cluster.core.rows import JobRow
+    from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.member import Member
 
 REGISTER_TIMEOUT_S: Final = 20.0

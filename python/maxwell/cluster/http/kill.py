@@ -18,7 +18,7 @@ from maxwell.errors import NodeError
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from maxwell.cluster.core.rows import JobRow
+    from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.member import Member
 
 KILL_TIMEOUT_S = 10.0

@@ -15,7 +15,7 @@ from maxwell.errors import NodeError, choices_hint
 if TYPE_CHECKING:
     from starlette.requests import Request
 
-    from maxwell.cluster.core.rows import NodeRow
+    from maxwell.cluster.core.state_schema import NodeRow
     from maxwell.cluster.member import Member
 
 

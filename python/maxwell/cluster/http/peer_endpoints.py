@@ -9,9 +9,9 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from maxwell.api import models as api
-from maxwell.cluster.core.rows import TopUp
-from maxwell.cluster.jobs.billing import Bill
+from maxwell.cluster.core.state_schema import TopUp
 from maxwell.cluster.jobs.file_transfer import FILES_PATH, ReplicationRequest, read_blocks
+from maxwell.cluster.jobs.remote_billing import Bill
 from maxwell.cluster.node_api_models import NODES, Drain
 from maxwell.daemon.http.responses import ClosingStreamingResponse, json_response
 from maxwell.daemon.http.validation import read_json_body

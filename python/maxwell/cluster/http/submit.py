@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.cluster.core.job_status import decode_error, name_taken_error
-from maxwell.cluster.core.rows import JobRow
+from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.http.job_registration import JobRegistration
 from maxwell.cluster.jobs.spec import (
     carried_directory,
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from maxwell.api import models as api
-    from maxwell.cluster.http.locator import JobLocator
+    from maxwell.cluster.http.job_request_router import JobLocator
     from maxwell.cluster.member import Member
     from maxwell.daemon.storage.uploads import UploadStore
 

@@ -21,7 +21,7 @@ from maxwell.errors import MaxwellError, NodeError
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable
 
-    from maxwell.cluster.core.rows import JobRow
+    from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.daemon.storage.uploads import UploadStore
 

@@ -11,7 +11,7 @@ from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
-    from maxwell.cluster.core.rows import JobRow
+    from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.daemon.http.engine_client import EngineClient
 

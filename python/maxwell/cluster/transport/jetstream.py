@@ -16,7 +16,7 @@ from nats.errors import Error as NatsError
 from nats.js.api import DeliverPolicy, DiscardPolicy, StreamConfig
 from nats.js.errors import APIError, BadRequestError, KeyNotFoundError, NotFoundError
 
-from maxwell.cluster.core.rows import JobRow, NodeRow
+from maxwell.cluster.core.state_schema import JobRow, NodeRow
 from maxwell.errors import NodeError
 
 if TYPE_CHECKING:

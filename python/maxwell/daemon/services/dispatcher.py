@@ -18,7 +18,7 @@ from maxwell.daemon.rpc import messages
 from maxwell.daemon.services.accounts import AccountManager, credit_supply, log_mint_limits
 from maxwell.daemon.services.grants import GrantManager
 from maxwell.daemon.services.restarts import RestartTracker
-from maxwell.daemon.services.sponsors import SponsorManager
+from maxwell.daemon.services.reward_funding import SponsorManager
 from maxwell.daemon.services.submissions import Payers, SubmissionManager
 from maxwell.daemon.services.usage_checkpoints import Checkpoints
 from maxwell.daemon.storage.process_status import (
@@ -27,7 +27,7 @@ from maxwell.daemon.storage.process_status import (
     format_bill,
     process_status,
 )
-from maxwell.engine.core.job_limits import headroom
+from maxwell.engine.core.spending_limits import headroom
 from maxwell.errors import ConfigError, InsufficientEnergy, MaxwellError, NodeError, choices_hint
 from maxwell.records.states import RESUMABLE_POLICIES
 from maxwell.units import format_energy

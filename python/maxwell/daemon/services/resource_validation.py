@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from maxwell.daemon.services.sponsors import NODE_PREFIX
+from maxwell.daemon.services.reward_funding import NODE_PREFIX
 from maxwell.errors import ConfigError, choices_hint
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from maxwell.daemon.rpc.messages import Checkpoint
-from maxwell.engine.core.hooks import UsageStore
+from maxwell.engine.core.subsystem_interface import UsageStore
 from maxwell.units import PPM
 
 if TYPE_CHECKING:

@@ -119,7 +119,7 @@ def _previous_attempt_text(before: ExitedProcess, entry: ProcessEntry) -> str:
 
 
 def _active_text(entry: ProcessEntry) -> str:
-    from maxwell.observe.explain_command import describe_model_calls
+    from maxwell.observe.explain_linux_process import describe_model_calls
     from maxwell.observe.number_format import joules, price, seconds
 
     process = process_status(entry)

@@ -3,7 +3,7 @@
 Changes that add credits or complete a request are committed before they are acknowledged, so a
 crash never loses acknowledged credits. Other changes are committed once a second. Spending since
 the last commit is in shared-memory meters, which survive a daemon crash but not a reboot
-(`maxwell.daemon.storage.shared_memory_meters`).
+(`maxwell.daemon.storage.shared_usage_counters`).
 """
 
 from __future__ import annotations

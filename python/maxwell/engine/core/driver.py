@@ -9,7 +9,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple
 
-from maxwell.engine.core.hooks import Subsystem
+from maxwell.engine.core.subsystem_interface import Subsystem
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from maxwell.config import FleetConfig, RewardConfig, SponsorConfig
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.core.worker_protocol import Message
-    from maxwell.market.resolvers import Resolver, ResolverState
+    from maxwell.market.result_verifier_interface import Resolver, ResolverState
     from maxwell.market.rewards import Payout, Refusal
     from maxwell.records.ledger_types import Credits
 

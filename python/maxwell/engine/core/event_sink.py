@@ -77,7 +77,7 @@ class Journal:
         if self._on_start is not None:
             self._on_start()
         if self._out is not None:
-            from maxwell.records.overwrite_check import check_files
+            from maxwell.records.generated_file_detection import check_files
             from maxwell.records.run_directory import EVENTS_FILE, RECEIPTS_FILE
 
             check_files(self._out, (EVENTS_FILE, RECEIPTS_FILE), what="not a run directory")

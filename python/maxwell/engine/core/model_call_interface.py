@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
-    from maxwell.executor.confine.policy import GatewayAddress
+    from maxwell.executor.confine.bubblewrap_sandbox import GatewayAddress
     from maxwell.gateway.handle import Gateway
     from maxwell.records.model_bill import ModelBill
     from maxwell.records.run import ProcessRecord

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.engine.core.process import ProcessEntry
-    from maxwell.engine.core.scheduler import MeterSlots
+    from maxwell.engine.core.scheduler_interface import MeterSlots
 
 
 class ProcessTable:

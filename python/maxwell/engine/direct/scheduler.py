@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.energy import CpuTimes
 from maxwell.engine.core.clock import EPOCH_NS
-from maxwell.engine.core.job_limits import SHUTDOWN_DIVISOR
+from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR
 from maxwell.engine.direct.usage_counters import CommandSlot
 from maxwell.errors import InternalError
 from maxwell.records.run import CellRecord
@@ -19,8 +19,8 @@ from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS
 
 if TYPE_CHECKING:
     from maxwell.energy import EnergyModel
-    from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message
 
 PID: Final = 1

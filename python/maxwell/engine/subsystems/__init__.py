@@ -1,1 +1,1 @@
-"""Optional engine features, called through the hooks in `maxwell.engine.core.hooks`."""
+"""Features that hook into the workload lifecycle by subclassing `Subsystem`."""

@@ -8,7 +8,7 @@ import msgspec
 
 from maxwell.engine.core.process import ProcessEntry
 from maxwell.engine.core.worker_protocol import InferenceRequested
-from maxwell.inference.costs import REJECTION_NS
+from maxwell.inference.cpu_estimates import REJECTION_NS
 from maxwell.inference.model_loader import RunModel
 from maxwell.inference.orders import IssuedOrder
 from maxwell.proofs.claims import Claim, SignedClaim
@@ -16,7 +16,7 @@ from maxwell.proofs.verification_tiers import Tier
 
 if TYPE_CHECKING:
     from maxwell.energy import EnergyModel
-    from maxwell.engine.core.hooks import EngineContext
+    from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.inference.prover_protocol import JobResult
 
 

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.engine.core.hooks import Subsystem
 from maxwell.engine.core.process import ProcessEntry
+from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import InferenceRequested
 from maxwell.engine.subsystems.inference_bill import InferenceBill, InferenceCall
 from maxwell.engine.subsystems.inference_prepayment import CALL_NS_MAX, InferenceTerms, batch_max
 from maxwell.errors import ConfigError, InternalError, ProofError
 from maxwell.inference.claim_signer import NO_BUYER, ClaimSigner
-from maxwell.inference.costs import FUEL_PER_MAC
+from maxwell.inference.cpu_estimates import FUEL_PER_MAC
 from maxwell.inference.guest_abi import (
     CALL_BYTES_MAX,
     TIER_NUMBERS,
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import FleetConfig
     from maxwell.energy import EnergyModel
-    from maxwell.engine.core.hooks import EngineContext
+    from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import CellEvent, Message
     from maxwell.inference.prover_client import JobKey
 

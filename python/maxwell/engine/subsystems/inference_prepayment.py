@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError
-from maxwell.inference.costs import RESERVE_FACTOR
+from maxwell.inference.cpu_estimates import RESERVE_FACTOR
 from maxwell.inference.guest_abi import (
     CALL_BYTES_MAX,
     ORDER_HEAD_BYTES,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
-from maxwell.engine.core.hooks import Subsystem
+from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import OutboundRequested
 from maxwell.errors import ConfigError, InternalError
 
@@ -13,10 +13,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from maxwell.config import FleetConfig, RequestConfig
-    from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import CellEvent, Message
-    from maxwell.outbound.broker import Broker, PendingRequest, RequestResult
+    from maxwell.outbound.request_executor import Broker, PendingRequest, RequestResult
 
 
 class _PendingRequest:
@@ -61,7 +61,7 @@ class OutboundSubsystem(Subsystem):
         if not fleet.processes:  # processes are submitted later
             granted = set(self._rules)
         if granted:
-            from maxwell.outbound.broker import Broker
+            from maxwell.outbound.request_executor import Broker
 
             self._broker = Broker(_secrets([self._rules[name] for name in granted], environ))
 

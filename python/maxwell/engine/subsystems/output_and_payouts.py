@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.engine.core.hooks import Subsystem
+from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import Output, ResultReported, Transferred
 from maxwell.errors import InternalError
 
@@ -12,9 +12,9 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from maxwell._native import Slot
-    from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
+    from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import CellEvent
     from maxwell.market.rewards import Payout
 

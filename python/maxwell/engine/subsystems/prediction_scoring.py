@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 from typing import TYPE_CHECKING
 
-from maxwell.engine.core.hooks import Subsystem
+from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import (
     Output,
     PredictionsRejected,
@@ -22,9 +22,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell._native import Slot
-    from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
+    from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import CellEvent, Message
     from maxwell.engine.subsystems.output_and_payouts import ResultSubsystem
     from maxwell.market.prediction_rewards import Score, Stream

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell._native import ENGINE_VERSION, PRICE_TABLE_VERSION
-from maxwell.engine.core.hooks import Subsystem
 from maxwell.engine.core.receipt_hooks import Accounting
+from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.temp_dirs import encode_sorted_json
 from maxwell.receipts.fields import (
     CREDITS,
@@ -41,9 +41,9 @@ if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.config import FleetConfig
     from maxwell.energy import NodeReading
-    from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
+    from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.market.ledger import Ledger
     from maxwell.receipts.run_writer import Totals

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.energy import NO_ENERGY
-from maxwell.engine.core.hooks import Subsystem
+from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.records.status_snapshot import NodeView
 
 if TYPE_CHECKING:
@@ -14,8 +14,8 @@ if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.energy import NodeReading
     from maxwell.engine.core.energy_attribution import NodeEnergy
-    from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process_table import ProcessTable
+    from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.records.status_snapshot import HeatView
 
 

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from maxwell.engine.core.hooks import Subsystem
+from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.heat.counters import HeatCounters
 from maxwell.heat.estimator import ThermalEstimate
 from maxwell.heat.host_sensors import sensor_reader, usable
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import HeatConfig, NodeConfig
     from maxwell.energy import EnergyModel
-    from maxwell.engine.core.hooks import EngineContext
+    from maxwell.engine.core.subsystem_interface import EngineContext
 
 EPOCHS_PER_READING: Final = 5
 SENSOR_TIMEOUT_MS: Final = 2_000

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.engine.core.job_limits import refill_max
+from maxwell.engine.core.spending_limits import refill_max
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping

@@ -12,7 +12,7 @@ from __future__ import annotations
 import operator
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
-from maxwell.grants.datalog.cost import term_size
+from maxwell.grants.datalog.complexity_limits import term_size
 from maxwell.grants.datalog.decode import (
     Binary,
     Closure,

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.heat.control.host_state import HostStateLayer
 from maxwell.heat.gossip import GossipView
-from maxwell.heat.trust import PowerReportChecker, Quarantine
+from maxwell.heat.peer_quarantine import PowerReportChecker, Quarantine
 from maxwell.heat.wire import WITNESS, Kind
 
 if TYPE_CHECKING:

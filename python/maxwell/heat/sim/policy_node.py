@@ -10,8 +10,8 @@ from math import isfinite
 from typing import TYPE_CHECKING, Final
 
 from maxwell.heat.node import HeatNode
+from maxwell.heat.peer_quarantine import PushSum
 from maxwell.heat.price import relative_heat
-from maxwell.heat.trust import PushSum
 from maxwell.heat.wire import HEADER_BYTES, SHARE, Kind
 
 if TYPE_CHECKING:

@@ -19,7 +19,7 @@ from maxwell.runner.command import launch
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from maxwell.executor.confine.policy import Confinement
+    from maxwell.executor.confine.bubblewrap_sandbox import Confinement
     from maxwell.observe.report import Report
     from maxwell.records.run import ProcessRecord
 
@@ -159,7 +159,7 @@ def run(
 
 
 def _confinement(env: Mapping[str, str] | None, out: str | os.PathLike[str] | None) -> Confinement:
-    from maxwell.executor.confine.policy import Confinement
+    from maxwell.executor.confine.bubblewrap_sandbox import Confinement
 
     kept = () if out is None else (os.path.abspath(out),)
     return Confinement(env=tuple(env or ()), kept=kept)

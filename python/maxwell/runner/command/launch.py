@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.direct_engine import DirectEngine
-    from maxwell.executor.confine.policy import Confinement  # noqa: TC004 - this record is never decoded
+    from maxwell.executor.confine.bubblewrap_sandbox import Confinement  # noqa: TC004 - this record is never decoded
     from maxwell.observe.report import Report
     from maxwell.records.run import RunRecord
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from maxwell.engine.core.job_limits import SHUTDOWN_DIVISOR, stop_reason
+from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR, stop_reason
 from maxwell.engine.drivers.process.launch_setup import CommandDriver, prepare_launch
 from maxwell.engine.drivers.process.state_machine import CommandMonitor
 from maxwell.errors import MaxwellError
@@ -18,12 +18,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from maxwell.config import FleetConfig, ProcessConfig
-    from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.engine.direct.scheduler import DirectScheduler
     from maxwell.engine.drivers.process.gateway_manager import CommandCalls
-    from maxwell.executor.confine.policy import Confinement
+    from maxwell.executor.confine.bubblewrap_sandbox import Confinement
     from maxwell.executor.handle import SupervisorHandle
 
 

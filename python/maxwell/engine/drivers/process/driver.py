@@ -15,8 +15,8 @@ import subprocess
 from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Final
 
-from maxwell.engine.core.job_limits import SHUTDOWN_DIVISOR, received_credits, stop_reason
 from maxwell.engine.core.process import ExitStatus
+from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR, received_credits, stop_reason
 from maxwell.engine.core.temp_dirs import MARK_VARIABLE
 from maxwell.engine.core.worker_protocol import Output
 from maxwell.engine.drivers.process.launch_setup import (
@@ -36,8 +36,8 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.energy import EnergyModel
-    from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.engine.drivers.process.gateway_manager import CommandCalls
     from maxwell.engine.drivers.process.result_socket import Reports
@@ -151,7 +151,7 @@ class ProcessDriver(CommandDriver):
         cwd = str(self._base if config.folder is None else config.folder)
         confinement = None
         if config.confine:
-            from maxwell.executor.confine.policy import Confinement
+            from maxwell.executor.confine.bubblewrap_sandbox import Confinement
 
             names = tuple(name for name, _ in config.env)
             confinement = Confinement(env=names, kept=(), env_files=config.env_files)

@@ -6,7 +6,7 @@ import select
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
 
-from maxwell.engine.core.hooks import Subsystem
+from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import Withdrawn
 from maxwell.errors import InternalError
 from maxwell.gateway.environment import GATEWAY_VARIABLE
@@ -14,9 +14,9 @@ from maxwell.gateway.environment import GATEWAY_VARIABLE
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from maxwell.engine.core.hooks import EngineContext, UsageStore
     from maxwell.engine.core.model_call_interface import CallAccount
     from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.subsystem_interface import EngineContext, UsageStore
     from maxwell.engine.core.worker_protocol import CellEvent
     from maxwell.engine.drivers.process.model_call_refusals import Mode
 

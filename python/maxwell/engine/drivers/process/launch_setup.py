@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.prepared_workload import Admitted
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.drivers.process.gateway_manager import CommandCalls
-    from maxwell.executor.confine.policy import Confinement
+    from maxwell.executor.confine.bubblewrap_sandbox import Confinement
 
 
 class LaunchSpec(NamedTuple):

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 
-from maxwell.engine.core.job_limits import SHUTDOWN_DIVISOR
+from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR
 from maxwell.engine.drivers.process.model_call_funds import CallDollars, CallEnergy, PurseAccess
 from maxwell.engine.drivers.process.model_call_refusals import refused_call
 from maxwell.engine.drivers.process.model_call_warnings import exit_warnings
@@ -23,11 +23,11 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
     from maxwell.engine.core.event_sink import Journal
-    from maxwell.engine.core.hooks import UsageStore
     from maxwell.engine.core.model_call_interface import CallAccount
     from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.subsystem_interface import UsageStore
     from maxwell.engine.drivers.process.model_call_refusals import Mode, RefusedCall
-    from maxwell.executor.confine.policy import GatewayAddress
+    from maxwell.executor.confine.bubblewrap_sandbox import GatewayAddress
     from maxwell.market.ledger import Ledger
     from maxwell.records.model_bill import CallStep, ModelBill
     from maxwell.records.run import ProcessRecord
@@ -103,7 +103,7 @@ class ModelCalls(PurseOwner):
     @property
     def address(self) -> GatewayAddress:
         """The gateway's address for a confined command."""
-        from maxwell.executor.confine.policy import GatewayAddress
+        from maxwell.executor.confine.bubblewrap_sandbox import GatewayAddress
 
         return GatewayAddress(self.gateway.port, self.gateway.socket_path)
 

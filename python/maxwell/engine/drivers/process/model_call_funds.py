@@ -8,7 +8,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, NamedTuple, Protocol, Self
 
-from maxwell.engine.core.job_limits import SHUTDOWN_DIVISOR, headroom, received_credits
+from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR, headroom, received_credits
 from maxwell.records.model_bill import total
 
 if TYPE_CHECKING:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Literal, NamedTuple, TypeAlias
 
-from maxwell.engine.core.job_limits import SHUTDOWN_DIVISOR
-from maxwell.gateway.shortfall import shortfall_text
+from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR
+from maxwell.gateway.insufficient_funds_message import shortfall_text
 from maxwell.units import format_cost, format_energy
 
 if TYPE_CHECKING:

@@ -11,14 +11,14 @@ import socket
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.result_verifier_options import LINE_BYTES_MAX
-from maxwell.engine.core.hooks import Subsystem
+from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import ResultReported
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.subsystem_interface import EngineContext
 
 VARIABLE: Final = "MAXWELL_GUEST"
 """Environment variable that holds the path of a command's report socket."""

@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 
 from maxwell.engine.core.prepared_workload import ModuleInfo
-from maxwell.engine.drivers.wasm.module_validation import AdmissionReply
+from maxwell.engine.drivers.wasm.module_compiler import AdmissionReply
 
 ADDRESS_SPACE_BYTES_MAX: Final = 24 << 30
 """Address-space limit, including reserved memory. Compiling a 69 MB module takes about 4 GiB."""

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from maxwell.engine.core.driver import Driver
 from maxwell.engine.core.temp_dirs import child_environment
-from maxwell.engine.drivers.wasm.module_validation import ModuleCompiler
+from maxwell.engine.drivers.wasm.module_compiler import ModuleCompiler
 from maxwell.engine.drivers.wasm.stdio import standard_input
 from maxwell.engine.workers.pool import derived_key
 from maxwell.module_resolver import resolve_module
@@ -17,9 +17,9 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config import FleetConfig, ProcessConfig
-    from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.prepared_workload import Admitted
     from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.temp_dirs import WorkDir
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.engine.drivers.wasm.stdio import GuestStreams

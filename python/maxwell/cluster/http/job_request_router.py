@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import replace
 from starlette.responses import Response
 
-from maxwell.cluster.core.rows import JobRow
+from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.http.pinned_process_lookup import PEER_TIMEOUT_S, PeerProcesses
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.http.responses import ClosingStreamingResponse, encode

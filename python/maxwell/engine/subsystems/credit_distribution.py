@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.engine.core.hooks import Subsystem
+from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.subsystems.top_up import TopUps
 
 if TYPE_CHECKING:
@@ -13,8 +13,8 @@ if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.energy import NodeReading
     from maxwell.engine.core.energy_attribution import NodeEnergy
-    from maxwell.engine.core.hooks import EngineContext
     from maxwell.engine.core.process_table import ProcessTable
+    from maxwell.engine.core.subsystem_interface import EngineContext
 
 
 class IncomeSubsystem(Subsystem):

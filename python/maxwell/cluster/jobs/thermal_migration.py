@@ -21,7 +21,7 @@ from maxwell.errors import ConfigError, MaxwellError
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.config import ClusterConfig
-    from maxwell.cluster.core.rows import JobRow
+    from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.daemon.http.engine_client import EngineClient
     from maxwell.heat.controller import Decision, ThermalController

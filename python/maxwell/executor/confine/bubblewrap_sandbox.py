@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from maxwell.errors import ConfigError, ModuleError
-from maxwell.executor.confine.env_files import mask_env_files
+from maxwell.executor.confine.env_secret_masking import mask_env_files
 from maxwell.executor.confine.interpreter import find_program
 from maxwell.executor.confine.mounts import MountPlan
 from maxwell.executor.confine.probe import SandboxProbe

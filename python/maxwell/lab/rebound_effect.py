@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.lab.finding import Column, Finding, Row, mean
+from maxwell.lab.market_experiment_report import Column, Finding, Row, mean
 from maxwell.reference import PPM, Auction
 
 if TYPE_CHECKING:

@@ -56,7 +56,7 @@ def run_script(context: click.Context, settings: Settings) -> int:
         ConfigError: An option value is invalid.
         MaxwellError: The script or the interpreter was not found.
     """
-    from maxwell.cli.run_script import find_python, find_script
+    from maxwell.cli.script_resolver import find_python, find_script
     from maxwell.config import process_name
 
     options = cast("dict[str, object]", context.params)
@@ -86,7 +86,7 @@ def _run(
     variables = read_variables(cast("tuple[str, ...]", options["env"]), files)
     confinement = None
     if confined:
-        from maxwell.executor.confine.policy import Confinement
+        from maxwell.executor.confine.bubblewrap_sandbox import Confinement
 
         kept = () if options["out"] is None else (os.path.abspath(str(options["out"])),)
         confinement = Confinement(env=tuple(variables), kept=kept, env_files=files_to_mask(files))

@@ -27,7 +27,7 @@ from maxwell.daemon.services.dispatcher import RequestDispatcher
 from maxwell.daemon.services.log_router import DaemonJournal
 from maxwell.daemon.services.metrics import MetricsCollector, status_line
 from maxwell.daemon.services.resource_validation import ResourceCatalog
-from maxwell.daemon.services.sponsors import with_node_prefix
+from maxwell.daemon.services.reward_funding import with_node_prefix
 from maxwell.daemon.startup import open_and_recover
 from maxwell.daemon.storage.usage import RETENTION_DAYS
 from maxwell.engine.auction_engine import AuctionEngine, RecoveredState

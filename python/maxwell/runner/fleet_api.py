@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from maxwell.config import FleetConfig
-    from maxwell.market.resolvers import Resolver
+    from maxwell.market.result_verifier_interface import Resolver
     from maxwell.observe.report import Report
     from maxwell.records.run import ProcessRecord
     from maxwell.records.status_snapshot import NodeView, ProcessView

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from maxwell.observe.price_plot import COLOURS, GRID, STYLE
 
 if TYPE_CHECKING:
-    from maxwell.lab.finding import Finding
+    from maxwell.lab.market_experiment_report import Finding
 
 WIDTH_IN: Final = 9.6
 ROW_IN: Final = 0.3

@@ -19,7 +19,7 @@ from maxwell.errors import MaxwellError, NodeError, choices_hint
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.actions import Amendment
-    from maxwell.cluster.core.rows import JobRow, RemoteAttempt
+    from maxwell.cluster.core.state_schema import JobRow, RemoteAttempt
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.daemon.http.engine_client import EngineClient
 

@@ -131,7 +131,7 @@ class LineObserver(SilentObserver):
         self._print_exits(view.elapsed_ns, view.processes)
         if view.elapsed_ns >= self._next_ns:
             self._next_ns = (view.elapsed_ns // LINE_NS + 1) * LINE_NS
-            from maxwell.observe.table import heat_text
+            from maxwell.observe.process_tables import heat_text
 
             active = len(view.processes) - len(self._exited)
             print_note(
@@ -187,7 +187,7 @@ class TableObserver(SilentObserver):
             return
         self._drawn_ns = view.elapsed_ns
         self._write_title(view.heat)
-        from maxwell.observe.table import live_table
+        from maxwell.observe.process_tables import live_table
 
         size = self._console.size
         table = live_table(

@@ -1,4 +1,4 @@
-"""Prover subprocess: `python -m maxwell.inference.worker FD BYTES DIRECTORY DIGEST...`.
+"""Prover subprocess: `python -m maxwell.inference.prover_main FD BYTES DIRECTORY DIGEST...`.
 
 Each node has one prover, which runs models and creates and verifies proofs outside the cells' time
 slices. Using a separate process makes its CPU time a direct measure of cost and isolates the node
@@ -27,8 +27,8 @@ from maxwell.inference.prover_protocol import Job, JobResult, receive, send
 from maxwell.proofs import native_backend, semantics
 from maxwell.proofs.claims import SignedClaim, check_order, commit_tensor
 from maxwell.proofs.freivalds_check import SecretVectors, sums_of
+from maxwell.proofs.model_store import ModelStore
 from maxwell.proofs.prover import Model
-from maxwell.proofs.store import ModelStore
 from maxwell.proofs.verification_tiers import Tier
 
 if TYPE_CHECKING:
