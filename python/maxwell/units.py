@@ -344,7 +344,8 @@ def _unit_hint(unit: str, *, kind: str, number: str) -> str:
     units, base, example = _KINDS[kind]
     for other, (other_units, _, _) in _KINDS.items():
         if unit in other_units:
-            return f'{unit} measures {other}; write {kind} as "{example}"'
+            hint = f'{unit} measures {other}; write {kind} as "{example}"'
+            return f"{hint}, and limit dollars with --spend-max" if other == "cost" else hint
     if kind == "memory size" and unit.upper() in {"K", "KB", "M", "MB", "G", "GB", "T", "TB"}:
         return f'write "{number} {unit[0].upper()}iB" (powers of 1024)'
     candidates = [known for known in units if known.casefold() == unit.casefold()]

@@ -122,7 +122,8 @@ def find_node(
         raise ConfigError(
             f"invalid grant {grant[:8]!r}…: expected more than {TOKEN_LENGTH_MAX} characters, "
             f"found {len(grant)}",
-            hint=f"set {GRANT_VARIABLE} to the complete token printed by `maxwell grant new`",
+            hint=f"set {GRANT_VARIABLE} to the complete token printed by `maxwell grant new`, "
+            "not to a file name",
         )
     if "://" in text:
         token = environ.get(TOKEN_VARIABLE, "") if token is None else token
@@ -141,7 +142,7 @@ def find_node(
 def unreachable_error(address: Address, reason: str | None) -> NodeError:
     """Returns the error for an unreachable node."""
     why = f": {reason}" if reason and not address.socket else ""
-    hint = "start a node with `maxwell up`, or select one with --node or MAXWELL_NODE"
+    hint = "start a node with `maxwell up`, or set --node or MAXWELL_NODE to its directory or URL"
     if address.is_remote:
         hint = (
             "check the port, and enable remote access on that machine with `maxwell up --http 7654`"

@@ -110,7 +110,9 @@ def check_submission(body: Submission) -> None:
             code="MX1009",
             hint=hint,
         )
-    forbidden = sorted(process.keys() - _ALLOWED_PROCESS_KEYS)
+    # Clients add other settings to a command, which would only obscure the cause.
+    keys = {"command"} if "command" in process else set(process)
+    forbidden = sorted(keys - _ALLOWED_PROCESS_KEYS)
     if forbidden:
         raise ConfigError(
             f"settings not permitted when authenticating with a grant: {', '.join(forbidden)}",

@@ -65,7 +65,9 @@ class AccountManager:
         if balance < credits:
             raise InsufficientEnergy(
                 f"insufficient funds: account {name!r} has {format_energy(balance)}, but "
-                f"{format_energy(credits)} is required"
+                f"{format_energy(credits)} is required",
+                hint="request less, or add energy with `maxwell account fund`; the default account "
+                "is funded by `maxwell up --budget` or `--power`",
             )
 
     def records(self) -> list[api.Account]:

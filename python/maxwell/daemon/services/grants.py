@@ -172,7 +172,7 @@ class GrantManager:
                 raise NodeError(
                     f"grant {id_or_token!r} not found",
                     code="MX2002",
-                    hint="list grants with `maxwell grant ls`",
+                    hint="pass a token, or an ID from `maxwell grant ls`",
                 )
         record = self._record(name)
         self._ledger.grants.revoke(name)
