@@ -110,7 +110,7 @@ def test_a_start_function_that_loops(tmp_path: Path) -> None:
     result = maxwell("run", "x.wasm", "--budget", "200mJ", "--deterministic", cwd=tmp_path)
     assert result.code == 120, result.err
     assert_no_traceback(result.err)
-    assert "bankrupt" in result.err
+    assert "ran out of credits" in result.err
 
 
 def test_a_start_function_that_traps(tmp_path: Path) -> None:
