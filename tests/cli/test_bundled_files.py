@@ -133,7 +133,7 @@ def test_examples_never_overwrite_files(maxwell: Maxwell, here: Path) -> None:
     (here / "mine/fleet.toml").write_text("my own")
     again = maxwell("examples", "mine")
     assert again.code == 2
-    assert "not an empty folder: mine" in again.err
+    assert "mine exists and is not an empty directory" in again.err
     assert (here / "mine/fleet.toml").read_text() == "my own"
     assert maxwell("examples", "mine/fleet.toml").code == 2
 

@@ -135,7 +135,7 @@ def test_remote_holder_can_run_only_uploaded_modules(
     )
     with maxwell.connect_sync(card.url, token="", grant=issued.token) as guest:
         assert list(guest.submit(module).logs()) == ["hello, world"]
-        with pytest.raises(ConfigError, match=r"not permitted .*: command, env_only, folder"):
+        with pytest.raises(ConfigError, match=r"not permitted .*: command$"):
             guest.submit(["id"], env={})
         work = {"process": {"module": "/etc/hostname"}}
         headers = {"Authorization": f"Bearer {issued.token}"}
