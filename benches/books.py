@@ -88,7 +88,7 @@ def measure_settlement(folder: Path, leases: int, turns: int) -> None:
         for pid, slot in slots.items():
             ledger.settle(pid, slot)
         ledger.check(slots)
-        books.commit_if_due(at_once=True)
+        books.commit_if_due(force=True)
 
     times: list[float] = []
     for _ in range(turns):

@@ -22,7 +22,7 @@ from maxwell.runner.fleet import run_fleet
 from maxwell.util.fixed_point import ONE
 
 if TYPE_CHECKING:
-    from maxwell.records.run import ProcessRecord
+    from maxwell.records.run_metrics import ProcessRecord
 
 TEXT = REPOSITORY / "examples" / "information" / "devil.txt"
 RUNS = 7

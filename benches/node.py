@@ -49,7 +49,7 @@ def daemon_pids(node: SyncNode) -> dict[str, int]:
     children = Path(f"/proc/{card.pid}/task/{card.pid}/children").read_text().split()
     for child in map(int, children):
         words = Path(f"/proc/{child}/cmdline").read_bytes()
-        if b"maxwell.cli.api_main" in words:
+        if b"maxwell.cli.api_server_main" in words:
             found["web"] = child
         elif b"maxwell.engine.workers.main" in words:
             found[f"cell {sum(name.startswith('cell') for name in found)}"] = child

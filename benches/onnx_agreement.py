@@ -8,7 +8,7 @@ point.
 
 Known differences: average pooling sums rounded products, so ties (a quarter of four-element means)
 round either way, even for equal sums. Single precision also moves a few sums per million onto a tie
-(`maxwell.proofs.rounding`). These errors propagate through later layers.
+(`maxwell.proofs.requantisation_multipliers`). These errors propagate through later layers.
 
 Also reports the held-out accuracy of two trained models quantised by Maxwell.
 

@@ -14,7 +14,7 @@ import sys
 from pathlib import Path
 
 from maxwell.errors import MaxwellError
-from maxwell.prepare.example_fleet import prepare
+from maxwell.prepare.build_example_inputs import prepare
 from maxwell.util.cache_dir import cache_dir
 
 RUNNER = Path(__file__).resolve().with_name("reference_runner.py")

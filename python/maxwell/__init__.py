@@ -40,7 +40,7 @@ if TYPE_CHECKING:
         ProofError,
     )
     from maxwell.observe.report import Report
-    from maxwell.records.run import CellRecord, ProcessRecord, RunRecord
+    from maxwell.records.run_metrics import CellRecord, ProcessRecord, RunRecord
     from maxwell.records.status_snapshot import NodeView, ProcessView
     from maxwell.runner.command.api import CompletedCommand, run, run_async
     from maxwell.runner.fleet import run_fleet
@@ -69,7 +69,7 @@ _LAZY_EXPORTS: Final = {
     ),
     "maxwell.runner.fleet_api": ("Hypervisor", "Process"),
     "maxwell.runner.fleet": ("run_fleet",),
-    "maxwell.records.run": ("CellRecord", "ProcessRecord", "RunRecord"),
+    "maxwell.records.run_metrics": ("CellRecord", "ProcessRecord", "RunRecord"),
     "maxwell.records.status_snapshot": ("NodeView", "ProcessView"),
     "maxwell.observe.report": ("Report",),
     "maxwell.client.aio": ("connect",),

@@ -82,7 +82,7 @@ def write_atomic(path: Path, data: bytes) -> None:
     Raises:
         OSError: the write failed.
     """
-    from maxwell.util.files import put_file
+    from maxwell.util.user_file_io import put_file
 
     path.parent.mkdir(parents=True, exist_ok=True)
     put_file(path, data, mode=0o600)

@@ -209,7 +209,7 @@ def _distribution(name: str) -> Distribution | None:
 
 
 def _not_installed(package: str, ref: str, cached: Path) -> ModuleError:
-    from maxwell.prepare.packages import pins
+    from maxwell.prepare.pypi_downloads import pins
     from maxwell.util.install_hints import install_command
 
     return ModuleError(

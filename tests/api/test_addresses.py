@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from maxwell.api.node_address import Address, find_node
 from maxwell.daemon.http.bind_address import BindAddress, parse_bind_address
 from maxwell.errors import ConfigError
-from maxwell.util.ip_address import is_loopback
+from maxwell.util.ip_classification import is_loopback
 
 hosts = st.one_of(
     st.ip_addresses().map(str),

@@ -18,8 +18,8 @@ pytestmark = pytest.mark.extended
 
 FAULTY_API_PROCESS = """
 import sys
-if "maxwell.cli.api_main" in sys.orig_argv:
-    from maxwell.cluster.jobs.directories import JobDirectories
+if "maxwell.cli.api_server_main" in sys.orig_argv:
+    from maxwell.cluster.jobs.workdir_transfer import JobDirectories
     def inject(method):
         original = getattr(JobDirectories, method)
         def faulty(self, *args):

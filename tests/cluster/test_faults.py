@@ -155,7 +155,9 @@ def test_jobs_survive_api_process_crash(members: Members) -> None:
     a, b, _ = members
     names = submit(members, 6)
     before = processes_by_name(a)
-    (api_pid,) = [pid for pid in tree(b.process.pid) if "maxwell.cli.api_main" in command(pid)]
+    (api_pid,) = [
+        pid for pid in tree(b.process.pid) if "maxwell.cli.api_server_main" in command(pid)
+    ]
     os.kill(api_pid, signal.SIGKILL)
     b.await_joined()
 

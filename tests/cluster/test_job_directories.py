@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from daemon.test_disk_failures import fill, small
-from maxwell.cluster.jobs.directories import JobDirectories
+from maxwell.cluster.jobs.workdir_transfer import JobDirectories
 from maxwell.daemon.storage.uploads import UploadStore
 from maxwell.errors import MaxwellError
 

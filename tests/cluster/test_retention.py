@@ -8,7 +8,7 @@ import pytest
 
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.jobs import file_transfer
-from maxwell.cluster.jobs.directories import JobDirectories
+from maxwell.cluster.jobs.workdir_transfer import JobDirectories
 from maxwell.daemon.storage.uploads import UploadStore
 
 

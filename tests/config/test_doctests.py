@@ -12,8 +12,8 @@ import pytest
 MODULES = [
     "maxwell.units",
     "maxwell.config.node",
-    "maxwell.lab.result",
-    "maxwell.lab.sweep",
+    "maxwell.lab.scheduler_comparison_result",
+    "maxwell.lab.scheduler_comparison_sweep",
     "maxwell.util.primes",
 ]
 

@@ -21,7 +21,7 @@ from maxwell.api.state_dir import read_connection_info
 from maxwell.audit.run import audit_folder
 from maxwell.client.submission import Terms
 from maxwell.client.sync import connect_sync
-from maxwell.daemon.storage.shared_usage_counters import MeterFiles
+from maxwell.daemon.storage.shared_memory_counters import MeterFiles
 from maxwell.grants.token import Terms as GrantTerms
 from maxwell.grants.token import narrow
 from maxwell.proofs import Model

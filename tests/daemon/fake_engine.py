@@ -358,7 +358,7 @@ def serving(folder: Path, doors: Listeners | None = None) -> Iterator[ApiFixture
     }
     engine = FakeEngine(ours, folder / "logs")
     child = subprocess.Popen(
-        [sys.executable, "-m", "maxwell.cli.api_main", msgspec.json.encode(setup)],
+        [sys.executable, "-m", "maxwell.cli.api_server_main", msgspec.json.encode(setup)],
         pass_fds=[theirs.fileno(), unix_listener.fileno(), *(at.fileno() for at in listeners)],
         env={**os.environ, "MAXWELL_TOKEN": TOKEN},
     )

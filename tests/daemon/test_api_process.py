@@ -15,7 +15,7 @@ import pytest
 from maxwell.api.state_dir import StateDirectory, read_connection_info
 from maxwell.client.sync import connect_sync
 from maxwell.config import ProcessConfig
-from maxwell.daemon.api_process import ApiProcess
+from maxwell.daemon.api_process_supervisor import ApiProcess
 from maxwell.daemon.rpc.messages import ListProcesses, ProcessList, RpcResponse, SubmitResult
 from support.program import await_true
 
@@ -110,7 +110,7 @@ def api_process_pid(folder: StateDirectory) -> int:
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         with suppress(OSError):
             line = path.read_bytes()
-            if b"maxwell.cli.api_main" in line and str(folder.logs).encode() in line:
+            if b"maxwell.cli.api_server_main" in line and str(folder.logs).encode() in line:
                 return int(path.parent.name)
     raise AssertionError("no child")
 

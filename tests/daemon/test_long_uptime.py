@@ -52,7 +52,7 @@ class LongNode(SimulatedNode):
 
     def commit(self) -> None:
         if hasattr(self, "books"):
-            self.persistent.commit_if_due(at_once=True)
+            self.persistent.commit_if_due(force=True)
 
 
 @pytest.mark.extended

@@ -86,8 +86,8 @@ def test_reports_before_eof_are_delivered(cell: SocketOnlyCell) -> None:
 
 def test_restart_limit_applies_per_time_window(cell: SocketOnlyCell) -> None:
     day_ns = 24 * RESTART_WINDOW_NS
-    assert all(cell.may_restart(day * day_ns) for day in range(1_000))
+    assert all(cell.try_restart(day * day_ns) for day in range(1_000))
     now_ns = 1_000 * day_ns
-    assert [cell.may_restart(now_ns + n) for n in range(RESTARTS_MAX + 1)] == [
+    assert [cell.try_restart(now_ns + n) for n in range(RESTARTS_MAX + 1)] == [
         True
     ] * RESTARTS_MAX + [False]

@@ -12,7 +12,7 @@ from maxwell.config.schema import AccountConfig, FleetConfig, NodeConfig, Proces
 from maxwell.engine.auction_engine import AuctionEngine
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.driver import CAPABILITIES
-from maxwell.engine.core.event_sink import Journal
+from maxwell.engine.core.event_log_writer import Journal
 from maxwell.errors import MaxwellError
 from support.program import await_true
 

@@ -13,7 +13,7 @@ import pytest
 from maxwell.config import load_fleet
 from maxwell.observe.explain import explain_process
 from maxwell.records.report_json import erased_bits_by_tier
-from maxwell.records.run import ProcessRecord
+from maxwell.records.run_metrics import ProcessRecord
 from maxwell.runner.fleet import run_fleet
 from support.fleets import process, run
 from support.guests import IMPORTS, REPOSITORY, program, wasm, write

@@ -8,7 +8,7 @@ from typing import Final, Self
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from maxwell.config import HeatConfig
-from maxwell.heat.controller import Freeze, Move, Thaw, ThermalController
+from maxwell.heat.live_node_adapter import Freeze, Move, Thaw, ThermalController
 
 CLUSTER_KEY: Final = bytes(range(32))
 IDLE_MW, FULL_MW = 2_000, 12_000

@@ -18,7 +18,7 @@ import time
 from typing import Any
 
 from heat.controller_cluster import PPM, TURN_MS, make_controller, simulate_fan_failure, temperature
-from maxwell.heat.controller import Decision, Freeze, Move, ThermalController
+from maxwell.heat.live_node_adapter import Decision, Freeze, Move, ThermalController
 
 STATUS_TURNS = 5
 

@@ -13,13 +13,13 @@ from hypothesis import strategies as st
 from heat.helpers import KEYS, reading, signed, stand_in_node
 from maxwell.errors import EnergyError
 from maxwell.heat import Guard, HeatCounters, HeatSettings, Hosted, PriceLaw, State, reserve_ppm
-from maxwell.heat.capacity_offers import Offer, OfferBook, freeze_count
-from maxwell.heat.estimator import ThermalEstimate
+from maxwell.heat.evacuation_planner import Offer, OfferBook, freeze_count
 from maxwell.heat.migration_admission import AdmissionControl
+from maxwell.heat.overheat_state_machine import DistressStateMachine
 from maxwell.heat.peer_quarantine import PowerReportChecker, PushSum, Quarantine
 from maxwell.heat.price import LN_PRICE_MAX, redecide_s, target_ln_price
 from maxwell.heat.price_loop_stability import loop_gain_per_s, margins
-from maxwell.heat.state_machine import DistressStateMachine
+from maxwell.heat.temperature_filter import ThermalEstimate
 from maxwell.heat.thermal_model import Plant, PlantModel, cooling_cop, recirculation_matrix
 from maxwell.heat.wire import HEADER_BYTES, WITNESS, Kind
 

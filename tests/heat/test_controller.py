@@ -23,7 +23,7 @@ from heat.controller_cluster import (
 )
 from maxwell.config import HeatConfig
 from maxwell.errors import HeatError
-from maxwell.heat.controller import Decision, Freeze, Move, Thaw, ThermalController
+from maxwell.heat.live_node_adapter import Decision, Freeze, Move, Thaw, ThermalController
 from maxwell.heat.signing import derive_node_id
 
 

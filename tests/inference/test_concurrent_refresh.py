@@ -69,7 +69,7 @@ def test_model_survives_refresh_on_full_disk(
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     with monkeypatch.context() as disk:
-        disk.setattr("maxwell.proofs.hiding_commitment._write_private", full)
+        disk.setattr("maxwell.proofs.weight_commitment_state._write_private", full)
         for code in ("MX1715", "MX1716", "MX1716"):
             with pytest.raises(ProofError) as caught:
                 prove(loaded)

@@ -40,12 +40,12 @@ from maxwell.inference.orders import (
 from maxwell.inference.prover_main import Worker
 from maxwell.inference.prover_protocol import Job
 from maxwell.market.ledger import Ledger
-from maxwell.proofs.claims import SignedClaim, commit_tensor
 from maxwell.proofs.freivalds_check import SecretVectors, sums_of
 from maxwell.proofs.model import ProofModel
 from maxwell.proofs.model_store import ModelStore
 from maxwell.proofs.native_backend import to_bytes
 from maxwell.proofs.prover import Model
+from maxwell.proofs.signed_claims import SignedClaim, commit_tensor
 from maxwell.proofs.verification_tiers import Tier
 
 pytestmark = pytest.mark.native

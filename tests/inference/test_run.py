@@ -29,7 +29,7 @@ from inference.fleet_helpers import (
 from maxwell.observe.interrupted_run import unfinished_process
 from maxwell.proofs import Model, semantics
 from maxwell.proofs.freivalds_check import sums_of
-from maxwell.records.run import ProcessRecord
+from maxwell.records.run_metrics import ProcessRecord
 from maxwell.records.status_snapshot import NodeView
 from support.fleets import Run
 from support.guests import REPOSITORY, write

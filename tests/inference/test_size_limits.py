@@ -13,8 +13,8 @@ from maxwell.errors import ProofError
 from maxwell.inference.cpu_estimates import ModelDimensions
 from maxwell.inference.guest_abi import CALL_BYTES_MAX
 from maxwell.inference.model_loader import RunModel
-from maxwell.proofs.claims import SignedClaim
 from maxwell.proofs.optional_imports import import_optional
+from maxwell.proofs.signed_claims import SignedClaim
 from maxwell.proofs.verification_tiers import Tier
 
 

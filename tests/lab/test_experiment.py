@@ -24,8 +24,8 @@ from maxwell.engine.drivers.wasm.calibration import energy_model
 from maxwell.errors import LabError
 from maxwell.lab import Experiment, Plan, scientist_vs_leech
 from maxwell.lab import experiment_workload as plans
-from maxwell.lab.result import SideName
 from maxwell.lab.scheduler_comparison import run_side, solo_cost
+from maxwell.lab.scheduler_comparison_result import SideName
 from maxwell.util.primes import is_prime
 from support.program import await_true, cells_of, children_of, is_running, started
 

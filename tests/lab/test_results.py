@@ -14,9 +14,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from maxwell.lab import Experiment, GuestResult, Side, Sweep
-from maxwell.lab.result import SideName, interval
-from maxwell.lab.sweep import markdown
-from maxwell.lab.sweep_plot import figure_svg
+from maxwell.lab.efficiency_plot import figure_svg
+from maxwell.lab.scheduler_comparison_result import SideName, interval
+from maxwell.lab.scheduler_comparison_sweep import markdown
 from maxwell.util.machine_label import current_machine_label
 
 SCHEMA_FILE = Path(__file__).resolve().parents[2] / "docs/reference/scientist-vs-leech.schema.json"

@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from maxwell.lab.baseline_process_control import Worker
 from maxwell.lab.baseline_schedulers import PERIOD_NS, TICK_NS, Allowance, Quota, Stride
-from maxwell.lab.cgroup import CpuGroups, remove_stale
-from maxwell.lab.process_control import Worker
+from maxwell.lab.cpu_quota import CpuGroups, remove_stale
 
 
 class FakeWorker:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from maxwell.energy import EnergyModel, EnergySplit
 from maxwell.records.events import EventLog
 from maxwell.records.ledger_types import Credits
-from maxwell.records.run import REPORT_SCHEMA, CellRecord, ProcessRecord, RunRecord
+from maxwell.records.run_metrics import REPORT_SCHEMA, CellRecord, ProcessRecord, RunRecord
 from maxwell.records.status_snapshot import NodeView, Outcome, ProcessState, ProcessView
 
 if TYPE_CHECKING:

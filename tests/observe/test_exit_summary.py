@@ -9,7 +9,7 @@ import pytest
 
 from maxwell.observe.exit_summary import exit_summary_lines
 from maxwell.observe.report import Report
-from maxwell.records.run import ProcessRecord
+from maxwell.records.run_metrics import ProcessRecord
 from support.fleets import process, run
 
 pytestmark = pytest.mark.native

@@ -18,7 +18,7 @@ from maxwell.errors import MaxwellError
 from maxwell.heat.demo_node import read_secret
 from maxwell.observe.report import Report
 from maxwell.receipts.store import read_file as read_receipts
-from maxwell.util.files import read_file, size_text
+from maxwell.util.user_file_io import read_file, size_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable

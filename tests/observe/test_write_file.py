@@ -14,7 +14,7 @@ import pytest
 
 from maxwell.observe.prometheus_textfile import PrometheusFile
 from maxwell.proofs.input_commitment_secret import InputOpening
-from maxwell.util.files import write_file
+from maxwell.util.user_file_io import write_file
 
 
 def regular(path: Path) -> None:
@@ -112,7 +112,7 @@ def test_metrics_file_does_not_block_on_fifo(tmp_path: Path) -> None:
 
 def test_standard_output_is_written_in_order(tmp_path: Path) -> None:
     code = (
-        "from pathlib import Path\nfrom maxwell.util.files import write_file\n"
+        "from pathlib import Path\nfrom maxwell.util.user_file_io import write_file\n"
         "print('before')\nwrite_file(Path('/dev/stdout'), b'between\\n')\nprint('after')\n"
     )
     with (tmp_path / "out").open("wb") as out:

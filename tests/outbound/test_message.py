@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 from maxwell.config import RequestConfig
 from maxwell.outbound import address_filter
 from maxwell.outbound.errors import EACCES, EHOSTUNREACH, EINVAL, OutboundError
-from maxwell.outbound.message import encode_response, parse_request
+from maxwell.outbound.guest_message_codec import encode_response, parse_request
 from maxwell.outbound.rules import find_rule, price_credits, reservation_terms
-from maxwell.util.url import parse_target
+from maxwell.util.url_parser import parse_target
 
 RULE = RequestConfig(name="api", url="https://api.example.com/v1/", price_credits=100)
 

@@ -17,7 +17,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from maxwell.errors import ProofError
-from maxwell.proofs.claims import (
+from maxwell.proofs.signed_claims import (
     CLAIM_BYTES_MAX,
     Claim,
     MeterStatement,

@@ -32,8 +32,8 @@ from maxwell.proofs import (
     native_backend,
     prove,
 )
-from maxwell.proofs.claims import commit_tensor
 from maxwell.proofs.quantise import Grid
+from maxwell.proofs.signed_claims import commit_tensor
 from proofs.random_models import random_input, random_model
 from proofs.test_claims import BUYER_NONCE, ORDER, PROCESS, claim
 

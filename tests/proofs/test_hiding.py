@@ -27,16 +27,16 @@ from maxwell.proofs import (
     Tier,
     native_backend,
 )
-from maxwell.proofs.claims import commit_tensor
-from maxwell.proofs.hiding_commitment import (
+from maxwell.proofs.model import ELEMENTS_MAX
+from maxwell.proofs.proof_file import FILE_BYTES_MAX
+from maxwell.proofs.quantise import Grid
+from maxwell.proofs.signed_claims import commit_tensor
+from maxwell.proofs.weight_commitment_state import (
     LINEAGE_BYTES_MAX,
     can_extend_lineage,
     decode_lineage,
     encode_lineage,
 )
-from maxwell.proofs.model import ELEMENTS_MAX
-from maxwell.proofs.proof_file import FILE_BYTES_MAX
-from maxwell.proofs.quantise import Grid
 from proofs.random_models import random_input, random_model
 from proofs.test_claims import BUYER_NONCE, ORDER, PROCESS, claim
 
@@ -180,7 +180,7 @@ def test_failed_refresh_can_be_retried(
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     with monkeypatch.context() as disk:
-        disk.setattr("maxwell.proofs.hiding_commitment._write_private", full)
+        disk.setattr("maxwell.proofs.weight_commitment_state._write_private", full)
         assert_rejected("MX1715", model.refresh)
         # Automatic refreshes never use the last opening, however often they are retried.
         for _ in range(2):
@@ -194,7 +194,7 @@ def test_failed_refresh_can_be_retried(
 def test_refresh_respects_lineage_entry_limit(
     network: Network, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("maxwell.proofs.hiding_commitment.LINEAGE_MAX", 3)
+    monkeypatch.setattr("maxwell.proofs.weight_commitment_state.LINEAGE_MAX", 3)
     model = Model(network, hiding=True)
     model.refresh()
     model.refresh()
@@ -213,7 +213,7 @@ def test_refresh_respects_lineage_size_limit(
     model = Model(network, hiding=True)
     model.refresh()
     one = len(model.prove(inputs(network)).lineage)
-    monkeypatch.setattr("maxwell.proofs.hiding_commitment.LINEAGE_BYTES_MAX", 4 * one)
+    monkeypatch.setattr("maxwell.proofs.weight_commitment_state.LINEAGE_BYTES_MAX", 4 * one)
     refreshes = 1
     while can_extend_lineage(decode_lineage(model.prove(inputs(network)).lineage), model.header):
         model.refresh()
@@ -227,7 +227,7 @@ def test_refresh_respects_lineage_size_limit(
     proof.save(tmp_path / "p.bin")
     Proof.load(tmp_path / "p.bin", ModelStore(tmp_path)).verify(model.digest)
     monkeypatch.setattr(
-        "maxwell.proofs.hiding_commitment.LINEAGE_BYTES_MAX", len(proof.lineage) - 1
+        "maxwell.proofs.weight_commitment_state.LINEAGE_BYTES_MAX", len(proof.lineage) - 1
     )
     assert_rejected("MX1706", proof.verify, model.digest)
 

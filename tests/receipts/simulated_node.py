@@ -22,7 +22,7 @@ from maxwell.engine.core.process import ExitStatus, ProcessEntry
 from maxwell.engine.direct.usage_counters import CommandSlot
 from maxwell.engine.drivers.process.single_command_fleet import admitted_program
 from maxwell.market.ledger import Ledger
-from maxwell.records.run import exit_event_fields
+from maxwell.records.run_metrics import exit_event_fields
 from maxwell.records.wall_clock import MonotonicWallClock
 from receipts.synthetic_run import signer
 

@@ -14,7 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from maxwell.errors import ConfigError
-from maxwell.records.output import OPEN_FILES_MAX, OutputFiles
+from maxwell.records.output_file_writer import OPEN_FILES_MAX, OutputFiles
 from maxwell.records.run_directory import (
     RunDirectory,
     file_name,

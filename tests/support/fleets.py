@@ -13,7 +13,7 @@ from maxwell.config.node import CELLS_MAX
 from maxwell.observe.report import Report
 from maxwell.receipts.key import node_signer
 from maxwell.records.events import Event, read_events
-from maxwell.records.run import ProcessRecord
+from maxwell.records.run_metrics import ProcessRecord
 from maxwell.records.status_snapshot import NodeView
 from maxwell.runner.fleet import run_fleet
 

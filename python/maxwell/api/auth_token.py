@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError
-from maxwell.util.files import put_file
+from maxwell.util.user_file_io import put_file
 
 if TYPE_CHECKING:
     from pathlib import Path

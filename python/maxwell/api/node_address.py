@@ -153,7 +153,7 @@ def unreachable_error(address: Address, reason: str | None) -> NodeError:
 def _from_url(text: str, token: str) -> Address:
     from urllib.parse import parse_qs, urlsplit
 
-    from maxwell.util.ip_address import is_loopback
+    from maxwell.util.ip_classification import is_loopback
 
     try:
         url = urlsplit(text)

@@ -11,7 +11,7 @@ from maxwell.records.overruns import overrun_text
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from maxwell.records.run import RunRecord
+    from maxwell.records.run_metrics import RunRecord
 
 LISTED_PROCESSES_MAX: Final = 100
 """Maximum number of processes listed by name; the rest share one line."""

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.audit.node import audit_records
 from maxwell.audit.overruns import overrun_warnings, overruns_in
+from maxwell.audit.report_cross_check import ReceiptIndex, check_report
 from maxwell.audit.result import Audit, Check, Violation
-from maxwell.audit.verify_report import ReceiptIndex, check_report
 from maxwell.audit.verify_run_events import check_events
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.receipts.cose import check_sign1, read_sign1
@@ -28,7 +28,7 @@ from maxwell.receipts.verify import VerifiedState, Verifier
 from maxwell.records.run_directory import RunDirectory
 from maxwell.records.segments import find_records
 from maxwell.units import NS_PER_S
-from maxwell.util import files
+from maxwell.util import user_file_io
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -248,7 +248,7 @@ def _incomplete(summary: Summary) -> BadReceipt:
 
 def _read(path: Path, code: str, *, bytes_max: int = REPORT_BYTES_MAX) -> bytes:
     try:
-        return files.read_file(path, bytes_max)
+        return user_file_io.read_file(path, bytes_max)
     except FileNotFoundError as error:
         raise BadReceipt(f"{path.name} is missing", code=code) from error
     except OSError as error:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final, Self
 
+from maxwell.audit.report_cross_check import DERIVED, NAMES, expected_values
 from maxwell.audit.verify_credit_supply import EVENT as ALLOWED_EVENT
 from maxwell.audit.verify_credit_supply import read_mint_limits
 from maxwell.audit.verify_grants import EVENTS
-from maxwell.audit.verify_report import DERIVED, NAMES, expected_values
 from maxwell.errors import BadReceipt
 from maxwell.records.events import parse_event
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.audit.verify_credit_supply import MintLimits
-    from maxwell.receipts.segment_headers import BatchState
+    from maxwell.receipts.headers_and_seals import BatchState
     from maxwell.receipts.verify import Chain
     from maxwell.records.events import Event
 

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, cast
 
-from maxwell.audit.verify_report import DERIVED, NAMES
+from maxwell.audit.report_cross_check import DERIVED, NAMES
 from maxwell.errors import BadReceipt, MaxwellError
 from maxwell.records.events import as_integer, read_events
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.audit.verify_report import ReceiptIndex
+    from maxwell.audit.report_cross_check import ReceiptIndex
     from maxwell.receipts.statements import Summary
     from maxwell.receipts.verify import VerifiedState
     from maxwell.records.events import Event
-    from maxwell.records.run import RunRecord
+    from maxwell.records.run_metrics import RunRecord
 
 INCOMPLETE: Final = "events.jsonl is incomplete"
 """Prefix of the report warning about lost events."""

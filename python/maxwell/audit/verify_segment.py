@@ -15,7 +15,7 @@ from maxwell.errors import BadReceipt
 from maxwell.grants.token import grant_of
 from maxwell.receipts.cose import check_sign1, read_sign1
 from maxwell.receipts.fields import CREDITS
-from maxwell.receipts.segment_headers import (
+from maxwell.receipts.headers_and_seals import (
     CreditTotals,
     Seal,
     SegmentHeader,
@@ -29,7 +29,7 @@ from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.overruns import overrun_of
 from maxwell.records.run_directory import EVENTS_FILE, RECEIPTS_FILE
 from maxwell.records.segments import SEAL_FILE, segment_name
-from maxwell.util import files
+from maxwell.util import user_file_io
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -173,7 +173,7 @@ def read_segment(
 
 def _read_seal(path: Path, what: str) -> tuple[bytes, Seal] | None:
     try:
-        data = files.read_file(path, SEAL_BYTES_MAX)
+        data = user_file_io.read_file(path, SEAL_BYTES_MAX)
     except FileNotFoundError:
         return None
     except OSError as error:

@@ -27,7 +27,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """
     argv = list(sys.argv[1:] if arguments is None else arguments)
     if arguments is None:
-        from maxwell.cli.ui.stdio import open_streams
+        from maxwell.cli.ui.stdio_errors import open_streams
 
         open_streams()
     if argv in (["--version"], ["-V"]):

@@ -12,7 +12,7 @@ import click
 
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import configure_encoding
-from maxwell.cli.ui.stdio import drop_output
+from maxwell.cli.ui.stdio_errors import drop_output
 from maxwell.errors import MaxwellError, near_miss
 from maxwell.version import __version__
 

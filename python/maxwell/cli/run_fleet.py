@@ -19,7 +19,7 @@ from maxwell.cli.ui.console import (
 from maxwell.cli.ui.run_progress import header, observer_for
 from maxwell.errors import MaxwellError
 from maxwell.observe.number_format import joules, watts
-from maxwell.records.output import OutputFiles
+from maxwell.records.output_file_writer import OutputFiles
 from maxwell.records.run_directory import RunDirectory, next_run_directory
 from maxwell.records.states import exit_code
 

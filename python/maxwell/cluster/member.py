@@ -20,19 +20,19 @@ from msgspec.structs import replace
 
 from maxwell.cluster.core import actions
 from maxwell.cluster.core.reconciler import Reconciler
-from maxwell.cluster.jobs.directories import JOBS_DIR, JobDirectories
 from maxwell.cluster.jobs.error_boundary import log, supervise
 from maxwell.cluster.jobs.file_transfer import JobFiles
 from maxwell.cluster.jobs.local import LocalJobs
 from maxwell.cluster.jobs.name_reservations import PinnedProcesses
 from maxwell.cluster.jobs.remote_billing import RemoteBilling
 from maxwell.cluster.jobs.thermal_migration import ThermalMigration
+from maxwell.cluster.jobs.workdir_transfer import JOBS_DIR, JobDirectories
 from maxwell.cluster.transport.jetstream import ClusterStore, connect, redact_url
 from maxwell.cluster.transport.relay import Relay
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.storage.uploads import CLUSTER_KEY_FILE
 from maxwell.errors import MaxwellError, NodeError
-from maxwell.util.files import put_file
+from maxwell.util.user_file_io import put_file
 from maxwell.version import __version__
 
 if TYPE_CHECKING:

@@ -6,7 +6,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.schema import RequestConfig
-from maxwell.util.url import InvalidUrl, parse_target
+from maxwell.util.url_parser import InvalidUrl, parse_target
 
 if TYPE_CHECKING:
     from maxwell.config.table_reader import Table

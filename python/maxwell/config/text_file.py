@@ -7,7 +7,7 @@ import errno
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError
-from maxwell.util.files import read_file
+from maxwell.util.user_file_io import read_file
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -18,15 +18,15 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.config import AccountConfig, FleetConfig
-from maxwell.daemon.api_process import ApiProcess
+from maxwell.daemon.api_process_supervisor import ApiProcess
 from maxwell.daemon.orphans import daemon_marker
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT, SHUTDOWN_REASON
 from maxwell.daemon.sd_notify import SystemdNotifier
 from maxwell.daemon.services.compile_queue import CompileQueue
-from maxwell.daemon.services.dispatcher import RequestDispatcher
 from maxwell.daemon.services.log_router import DaemonJournal
 from maxwell.daemon.services.metrics import MetricsCollector, status_line
-from maxwell.daemon.services.resource_validation import ResourceCatalog
+from maxwell.daemon.services.request_dispatcher import RequestDispatcher
+from maxwell.daemon.services.resource_reference_checks import ResourceCatalog
 from maxwell.daemon.services.reward_funding import with_node_prefix
 from maxwell.daemon.startup import open_and_recover
 from maxwell.daemon.storage.usage import RETENTION_DAYS
@@ -192,7 +192,7 @@ class Daemon:
             # Each command and each attached process needs several file descriptors.
             _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
             resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-            engine.commit = lambda: self._commit(persistent, dispatcher, at_once=True)
+            engine.commit = lambda: self._commit(persistent, dispatcher, force=True)
             with _signals(self.stop):
                 self._on_ready(api_process.announce_ready())
                 self._notifier.ready()
@@ -204,9 +204,9 @@ class Daemon:
             engine.stop("killed", SHUTDOWN_REASON)
             dispatcher.close()
             audit_log.stop()
-            persistent.commit_if_due(at_once=True)
+            persistent.commit_if_due(force=True)
             api_process.channel.release()
-            persistent.fence.sync(at_once=True)
+            persistent.fence.sync(force=True)
             startup.meters.close()
 
     def _fleet(self, base: Path) -> FleetConfig:
@@ -270,7 +270,7 @@ class Daemon:
         )
 
     def _commit(
-        self, persistent: PersistentState, dispatcher: RequestDispatcher, *, at_once: bool = False
+        self, persistent: PersistentState, dispatcher: RequestDispatcher, *, force: bool = False
     ) -> bool:
         """Commits pending state and returns whether queued messages may be sent.
 
@@ -283,7 +283,7 @@ class Daemon:
         ):
             return False
         try:
-            persistent.commit_if_due(at_once=at_once)
+            persistent.commit_if_due(force=force)
         except NodeError as error:
             if error.code != "MX2007":
                 raise

@@ -11,7 +11,7 @@ from maxwell.daemon.storage.audit_log import AuditLog
 from maxwell.daemon.storage.backups import RollbackFence
 from maxwell.daemon.storage.database import Store
 from maxwell.daemon.storage.recovery import CRASH_REASON, recover
-from maxwell.daemon.storage.shared_usage_counters import MeterFiles
+from maxwell.daemon.storage.shared_memory_counters import MeterFiles
 from maxwell.daemon.storage.state import PersistentState
 from maxwell.daemon.storage.usage import UsageTracker
 

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from maxwell.config import FleetConfig
     from maxwell.energy import NodeReading
     from maxwell.engine.core.clock import RunClock
-    from maxwell.engine.core.event_sink import Journal
+    from maxwell.engine.core.event_log_writer import Journal
     from maxwell.engine.core.worker_protocol import CellEvent, EpochReport
     from maxwell.engine.drivers.process.driver import ProcessDriver
     from maxwell.engine.drivers.process.gateway_manager import CommandCalls

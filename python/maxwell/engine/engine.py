@@ -16,7 +16,7 @@ from maxwell.engine.core.process import MOVED, ExitStatus, ProcessEntry
 from maxwell.engine.core.spending_limits import admit_credits, apply_limits
 from maxwell.engine.core.subsystem_interface import UsageStore
 from maxwell.errors import GuestError
-from maxwell.records.run import exit_event_fields
+from maxwell.records.run_metrics import exit_event_fields
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.driver import Driver
     from maxwell.engine.core.economy import Economy
     from maxwell.engine.core.energy_attribution import NodeEnergy
-    from maxwell.engine.core.event_sink import Journal
+    from maxwell.engine.core.event_log_writer import Journal
     from maxwell.engine.core.prepared_workload import Admitted
     from maxwell.engine.core.process_table import ProcessTable
     from maxwell.engine.core.scheduler_interface import Scheduler

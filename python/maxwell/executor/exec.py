@@ -10,7 +10,7 @@ import signal
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NoReturn, cast
 
-from maxwell.executor.protocol import CONFINED
+from maxwell.executor.supervisor_protocol import CONFINED
 from maxwell.executor.watchdog import COMMAND_SIGNALS
 
 if TYPE_CHECKING:

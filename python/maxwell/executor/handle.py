@@ -17,12 +17,12 @@ from maxwell.errors import ConfigError, choices_hint
 from maxwell.executor.cgroups import METERS, Cgroup
 from maxwell.executor.kill import kill_all
 from maxwell.executor.process_tree import HAS_CHILDREN, TICK_NS
-from maxwell.executor.protocol import MessageReader, send
+from maxwell.executor.supervisor_protocol import MessageReader, send
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
-    from maxwell.executor.protocol import Message
+    from maxwell.executor.supervisor_protocol import Message
 
 _BOOT: Final = (
     "import sys; sys.path.insert(0, sys.argv[1]); "

@@ -26,8 +26,8 @@ from maxwell.executor.exec import exec_command, prctl
 from maxwell.executor.kill import kill_all
 from maxwell.executor.memory_usage import is_host_overloaded, proportional_bytes, resident_bytes
 from maxwell.executor.process_tree import ProcessTree, descendants, is_alive
-from maxwell.executor.protocol import CONFINED, MessageReader, send
 from maxwell.executor.supervisor_priority import lower_oom_score, raise_priority
+from maxwell.executor.supervisor_protocol import CONFINED, MessageReader, send
 from maxwell.executor.watchdog import (
     COMMAND_SIGNALS,
     GroupSignalProbe,
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
 
     from maxwell.executor.cgroups import Cgroup
-    from maxwell.executor.protocol import Message
+    from maxwell.executor.supervisor_protocol import Message
 
 POLL_NS: Final = 100_000_000
 """The usage polling interval while the command is far from its CPU time limit."""

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Final, NoReturn
 
 from maxwell.executor.kill import kill_all
 from maxwell.executor.process_tree import ProcessTree, own_cpu_ns, stat_fields
-from maxwell.executor.protocol import send
 from maxwell.executor.supervisor_priority import lower_oom_score
+from maxwell.executor.supervisor_protocol import send
 
 if TYPE_CHECKING:
     import resource

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
-from maxwell.gateway.billing_protocol import TariffEntry
+from maxwell.gateway.billing_ipc import TariffEntry
 from maxwell.gateway.model_rate_lookup import ModelRates
 from maxwell.gateway.model_request import ModelRequest
 from maxwell.gateway.paid_call_lifecycle import Call

@@ -6,7 +6,7 @@ import asyncio
 from itertools import count
 from typing import TYPE_CHECKING
 
-from maxwell.gateway.billing_protocol import (
+from maxwell.gateway.billing_ipc import (
     LINE_BYTES_MAX,
     Granted,
     Join,

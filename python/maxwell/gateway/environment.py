@@ -14,7 +14,7 @@ from maxwell.gateway.providers import AZURE, GEMINI, OLLAMA_PORT, PROVIDERS, Pro
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
 
-    from maxwell.gateway.billing_protocol import Provider
+    from maxwell.gateway.billing_ipc import Provider
 
 GATEWAY_VARIABLE: Final = "MAXWELL_GATEWAY"
 """Environment variable that holds the gateway's URL."""
@@ -40,7 +40,7 @@ def providers(environ: Mapping[str, str]) -> dict[str, Provider]:
     Raises:
         ConfigError: MX1050 for an invalid URL, key or provider name.
     """
-    from maxwell.gateway.billing_protocol import Provider
+    from maxwell.gateway.billing_ipc import Provider
 
     if unknown := _skipped(environ) - PROVIDERS.keys():
         raise ConfigError(
@@ -181,7 +181,7 @@ def _needs_real_key(spec: ProviderSpec, environ: Mapping[str, str]) -> bool:
 
 
 def _provider(name: str, environ: Mapping[str, str]) -> Provider:
-    from maxwell.gateway.billing_protocol import Provider
+    from maxwell.gateway.billing_ipc import Provider
 
     spec = PROVIDERS[name]
     headers = _headers(name, environ)

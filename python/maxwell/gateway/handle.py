@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 from msgspec.structs import astuple
 
-from maxwell.gateway.billing_protocol import (
+from maxwell.gateway.billing_ipc import (
     LINE_BYTES_MAX,
     Granted,
     Join,

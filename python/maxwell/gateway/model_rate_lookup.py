@@ -6,7 +6,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 from urllib.parse import urlsplit
 
-from maxwell.gateway.billing_protocol import TariffEntry
+from maxwell.gateway.billing_ipc import TariffEntry
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.prices import Prices, prices_from_tariff
 from maxwell.gateway.providers import AZURE, OLLAMA, OLLAMA_PORT, PROVIDERS

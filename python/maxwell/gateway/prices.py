@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
     from datetime import datetime
 
-    from maxwell.gateway.billing_protocol import TariffEntry
+    from maxwell.gateway.billing_ipc import TariffEntry
 
 _MILLION: Final = 1_000_000
 _CACHE_WRITE_FACTOR: Final = Decimal("1.25")

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from aiohttp import web
 
-    from maxwell.gateway.billing_protocol import ReserveMode
+    from maxwell.gateway.billing_ipc import ReserveMode
     from maxwell.gateway.budget_client import BudgetClient
     from maxwell.gateway.model_rate_lookup import ModelRates
     from maxwell.gateway.model_request import ModelRequest

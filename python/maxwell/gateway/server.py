@@ -29,7 +29,7 @@ from maxwell.records.model_bill import CallRecord
 if TYPE_CHECKING:
     import socket
 
-    from maxwell.gateway.billing_protocol import Setup
+    from maxwell.gateway.billing_ipc import Setup
 
 _REASON_LENGTH_MAX: Final = 500
 _CONNECT_TIMEOUT_S: Final = 30.0

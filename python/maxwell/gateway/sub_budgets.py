@@ -18,7 +18,7 @@ from maxwell.gateway.error_responses import Refusal
 from maxwell.units import format_cost, format_energy, parse_cost_microusd, parse_energy_uj
 
 if TYPE_CHECKING:
-    from maxwell.gateway.billing_protocol import Setup
+    from maxwell.gateway.billing_ipc import Setup
     from maxwell.gateway.budget_client import BudgetClient
 
 PATH: Final = "/parts"

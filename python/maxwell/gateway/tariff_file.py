@@ -17,7 +17,7 @@ from maxwell.config.error_collector import ErrorCollector
 from maxwell.config.table_reader import Source, Table
 from maxwell.config.toml_file import read_toml
 from maxwell.errors import ConfigError
-from maxwell.gateway.billing_protocol import TariffEntry
+from maxwell.gateway.billing_ipc import TariffEntry
 from maxwell.units import parse_cost_microusd
 
 VARIABLE: Final = "MAXWELL_TARIFF"

@@ -22,7 +22,7 @@ from maxwell.gateway.token_count_cache import TokenHistory
 if TYPE_CHECKING:
     from aiohttp import web
 
-    from maxwell.gateway.billing_protocol import Provider
+    from maxwell.gateway.billing_ipc import Provider
     from maxwell.gateway.json_values import Json
     from maxwell.gateway.model_rate_lookup import ModelRates, Tariff
 

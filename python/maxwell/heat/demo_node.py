@@ -28,7 +28,7 @@ from maxwell.heat.sim.policy import policy_named
 from maxwell.heat.sim.policy_node import node_factory
 from maxwell.heat.thermal_model import Plant, PlantModel
 from maxwell.heat.transport.udp import UdpTransport
-from maxwell.util.files import read_file, write_file
+from maxwell.util.user_file_io import read_file, write_file
 
 if TYPE_CHECKING:
     from maxwell.heat.events import Decision

@@ -24,7 +24,12 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.errors import EnergyError
-from maxwell.heat.estimator import READING_C_MAX, READING_C_MIN, read_sensor, read_small_file
+from maxwell.heat.temperature_filter import (
+    READING_C_MAX,
+    READING_C_MIN,
+    read_sensor,
+    read_small_file,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

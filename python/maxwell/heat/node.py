@@ -12,7 +12,7 @@ from math import isfinite
 from typing import TYPE_CHECKING, Final
 
 from maxwell.heat.control.evacuation import EvacuationLayer
-from maxwell.heat.control.messaging import HeatNodeParams
+from maxwell.heat.control.packet_framing import HeatNodeParams
 from maxwell.heat.events import Outputs, Packet, Reading, Timer, TimerKind
 from maxwell.heat.gossip_entry import LN_PRICE_CLOSED
 from maxwell.heat.settings import HEAT_PERIOD_MS, HeatSettings

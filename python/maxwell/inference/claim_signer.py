@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from maxwell.proofs.claims import (
+from maxwell.proofs.signed_claims import (
     SEMANTICS,
     VERSION,
     Claim,

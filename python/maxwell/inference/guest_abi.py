@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.proofs.claims import CLAIM_BYTES_MAX
+from maxwell.proofs.signed_claims import CLAIM_BYTES_MAX
 from maxwell.proofs.verification_tiers import Tier
 
 if TYPE_CHECKING:

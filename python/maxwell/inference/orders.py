@@ -3,7 +3,7 @@
 The sponsor determines an order's model, input, buyer nonce and tier. A process holds one order at a
 time. The node adds its own nonce when it issues the order, before the inference runs. The price is
 derived from the model's shapes, never from the claim. Each combination of model, input and buyer
-nonce is paid once, whichever process delivers it; see `maxwell.proofs.claims.Payments`.
+nonce is paid once, whichever process delivers it; see `maxwell.proofs.signed_claims.Payments`.
 
 An order is requeued when it expires, is returned or its process exits. A process gets at most three
 attempts at an order, so repeated failures cannot starve other processes. An order delivered on time
@@ -26,9 +26,9 @@ from maxwell.config.proof_reward_options import is_proof, parse_proof
 from maxwell.errors import ConfigError, InternalError, ProofError
 from maxwell.inference.model_loader import RunModel
 from maxwell.market.result_verifier_interface import ResolverState
-from maxwell.proofs.claims import Claim, Order, Payments, commit_tensor
 from maxwell.proofs.native_backend import to_bytes
 from maxwell.proofs.npy_reader import load_array, load_npz_array
+from maxwell.proofs.signed_claims import Claim, Order, Payments, commit_tensor
 from maxwell.proofs.verification_tiers import Tier
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from maxwell.config.proof_reward_options import ProofOptions
     from maxwell.config.schema import RewardConfig
     from maxwell.market.ledger import Ledger
-    from maxwell.proofs.claims import SignedClaim
+    from maxwell.proofs.signed_claims import SignedClaim
 
 MACS_PER_PAYMENT: Final = 1_000_000
 """Number of multiplications that a reward's `pays` amount buys."""

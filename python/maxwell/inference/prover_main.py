@@ -25,10 +25,10 @@ from maxwell.errors import MaxwellError, ProofError
 from maxwell.inference.claim_signer import ClaimSigner
 from maxwell.inference.prover_protocol import Job, JobResult, receive, send
 from maxwell.proofs import native_backend, semantics
-from maxwell.proofs.claims import SignedClaim, check_order, commit_tensor
 from maxwell.proofs.freivalds_check import SecretVectors, sums_of
 from maxwell.proofs.model_store import ModelStore
 from maxwell.proofs.prover import Model
+from maxwell.proofs.signed_claims import SignedClaim, check_order, commit_tensor
 from maxwell.proofs.verification_tiers import Tier
 
 if TYPE_CHECKING:
@@ -36,9 +36,9 @@ if TYPE_CHECKING:
 
     from numpy.typing import NDArray
 
-    from maxwell.proofs.claims import Claim
     from maxwell.proofs.importer import Network
     from maxwell.proofs.proof import Proof
+    from maxwell.proofs.signed_claims import Claim
 
 RECENT_HEADERS_MAX: Final = 4
 """Number of recent weight commitments that a proof may use. Inference requests expire sooner."""

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final, Literal, TypeVar
 
 import msgspec
 
-from maxwell.proofs.claims import Order
+from maxwell.proofs.signed_claims import Order
 from maxwell.util.framing import HEADER_BYTES, body_length, frame
 
 if TYPE_CHECKING:

@@ -12,19 +12,19 @@ from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from maxwell.lab.experiment_workload import Kind, Plan
-    from maxwell.lab.result import Experiment, GuestResult, Side
     from maxwell.lab.scheduler_comparison import scientist_vs_leech
-    from maxwell.lab.sweep import Sweep, leech_sweep
+    from maxwell.lab.scheduler_comparison_result import Experiment, GuestResult, Side
+    from maxwell.lab.scheduler_comparison_sweep import Sweep, leech_sweep
 
 _LAZY_EXPORTS: Final = {
     "scientist_vs_leech": "maxwell.lab.scheduler_comparison",
     "Kind": "maxwell.lab.experiment_workload",
     "Plan": "maxwell.lab.experiment_workload",
-    "Experiment": "maxwell.lab.result",
-    "GuestResult": "maxwell.lab.result",
-    "Side": "maxwell.lab.result",
-    "Sweep": "maxwell.lab.sweep",
-    "leech_sweep": "maxwell.lab.sweep",
+    "Experiment": "maxwell.lab.scheduler_comparison_result",
+    "GuestResult": "maxwell.lab.scheduler_comparison_result",
+    "Side": "maxwell.lab.scheduler_comparison_result",
+    "Sweep": "maxwell.lab.scheduler_comparison_sweep",
+    "leech_sweep": "maxwell.lab.scheduler_comparison_sweep",
 }
 
 __all__ = [

@@ -21,11 +21,11 @@ import msgspec
 
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.errors import LabError
+from maxwell.lab.baseline_process_control import Worker
 from maxwell.lab.baseline_schedulers import TICK_NS
+from maxwell.lab.baseline_wasm_runner import GuestLaunchSpec
 from maxwell.lab.experiment_workload import MODULES, PUBLISHED_DIR
-from maxwell.lab.process_control import Worker
-from maxwell.lab.result import GuestResult, Side
-from maxwell.lab.wasm_process import GuestLaunchSpec
+from maxwell.lab.scheduler_comparison_result import GuestResult, Side
 from maxwell.lab.zygote import LaunchRequest, LaunchResponse
 from maxwell.market.line_splitter import LineSplitter
 from maxwell.module_resolver import resolve_module
@@ -36,8 +36,8 @@ if TYPE_CHECKING:
     from maxwell.energy import EnergyModel
     from maxwell.lab.baseline_schedulers import Scheduler
     from maxwell.lab.experiment_workload import GuestSpec, Plan
-    from maxwell.lab.result import SideName
     from maxwell.lab.result_verifier import Sponsor
+    from maxwell.lab.scheduler_comparison_result import SideName
 
 READY_S_MAX: Final = 60.0
 """Startup timeout. Loading Wasmtime and compiling the modules takes about 1 s under load."""

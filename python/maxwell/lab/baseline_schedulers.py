@@ -16,12 +16,12 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Final, Protocol
 
-from maxwell.lab.cgroup import CpuGroups
+from maxwell.lab.cpu_quota import CpuGroups
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from maxwell.lab.process_control import Worker
+    from maxwell.lab.baseline_process_control import Worker
 
 TICK_NS: Final = 10_000_000
 """Scheduler tick interval, which is also the stride scheduler's quantum."""

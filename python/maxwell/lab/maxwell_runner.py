@@ -11,7 +11,7 @@ from maxwell.config import parse_fleet
 from maxwell.config.table_reader import Source
 from maxwell.errors import InternalError
 from maxwell.lab.experiment_workload import FUNDS_UJ, HORIZON_UJ, PAYS_OVER_COST, PUBLISHED_DIR
-from maxwell.lab.result import GuestResult, Side
+from maxwell.lab.scheduler_comparison_result import GuestResult, Side
 from maxwell.runner.fleet import run_fleet
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from maxwell.lab.experiment_workload import GuestSpec, Plan
     from maxwell.lab.result_verifier import Sponsor
     from maxwell.observe.report import Report
-    from maxwell.records.run import ProcessRecord
+    from maxwell.records.run_metrics import ProcessRecord
     from maxwell.records.status_snapshot import NodeView
 
 REWARD: Final = "primes"

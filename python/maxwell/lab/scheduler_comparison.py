@@ -9,7 +9,7 @@ import msgspec
 
 from maxwell.errors import ConfigError, LabError, choices_hint
 from maxwell.lab.experiment_workload import FUNDS_UJ, PAYS_OVER_COST
-from maxwell.lab.result import BASELINE, OURS, Experiment, Side, SideName
+from maxwell.lab.scheduler_comparison_result import BASELINE, OURS, Experiment, Side, SideName
 from maxwell.version import __version__
 
 if TYPE_CHECKING:

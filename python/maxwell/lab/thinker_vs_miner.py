@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from maxwell.observe.report import Report
-    from maxwell.records.run import ProcessRecord
+    from maxwell.records.run_metrics import ProcessRecord
 
 SCHEMA: Final = "maxwell.lab.thinker-vs-miner/1"
 KINDS: Final = ("thinker", "replayer", "substituter", "looper", "miner")

@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from maxwell.lab.wasm_process import BaselineEngine, GuestLaunchSpec
+from maxwell.lab.baseline_wasm_runner import BaselineEngine, GuestLaunchSpec
 
 _PR_SET_PDEATHSIG: Final = 1
 REQUEST_BYTES_MAX: Final = 1 << 22

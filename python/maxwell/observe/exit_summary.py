@@ -13,7 +13,7 @@ from maxwell.units import NS_PER_S, PPM, format_bytes, format_duration, format_e
 
 if TYPE_CHECKING:
     from maxwell.observe.report import Report
-    from maxwell.records.run import ProcessRecord
+    from maxwell.records.run_metrics import ProcessRecord
 
 
 def exit_summary_lines(report: Report) -> list[str]:

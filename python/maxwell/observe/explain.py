@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from maxwell.observe.report import Report
     from maxwell.records.json_integers import JsonValue
-    from maxwell.records.run import ProcessRecord
+    from maxwell.records.run_metrics import ProcessRecord
 
 MIB: Final = 1 << 20
 

@@ -10,7 +10,7 @@ from maxwell.observe.status_text import warning_text
 from maxwell.units import NS_PER_S, format_bytes
 
 if TYPE_CHECKING:
-    from maxwell.records.run import ProcessRecord
+    from maxwell.records.run_metrics import ProcessRecord
 
 
 RULES: Final = {

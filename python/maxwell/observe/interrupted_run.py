@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, cast
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.observe.model_call_format import ModelCallReplay
 from maxwell.records.events import as_integer, read_events
-from maxwell.records.run import EXIT_EVENT_FIELDS, ProcessRecord
+from maxwell.records.run_metrics import EXIT_EVENT_FIELDS, ProcessRecord
 
 if TYPE_CHECKING:
     from pathlib import Path

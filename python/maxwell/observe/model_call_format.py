@@ -17,7 +17,7 @@ from maxwell.units import format_cost, format_energy
 
 if TYPE_CHECKING:
     from maxwell.records.events import Event
-    from maxwell.records.run import ProcessRecord
+    from maxwell.records.run_metrics import ProcessRecord
 
 
 def call_lines(process: ProcessRecord) -> list[str]:

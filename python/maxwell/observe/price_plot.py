@@ -17,9 +17,9 @@ import msgspec
 from maxwell.observe.event_log_replay import History, ProcessHistory
 from maxwell.observe.number_format import joules, seconds
 from maxwell.observe.status_text import outcome_label
-from maxwell.records.run import ProcessRecord, RunRecord
+from maxwell.records.run_metrics import ProcessRecord, RunRecord
 from maxwell.units import NS_PER_S
-from maxwell.util.files import write_file
+from maxwell.util.user_file_io import write_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

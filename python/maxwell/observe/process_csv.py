@@ -16,7 +16,7 @@ import msgspec
 from maxwell.records.run_directory import CSV_COLUMNS
 
 if TYPE_CHECKING:
-    from maxwell.records.run import ProcessRecord, RunRecord
+    from maxwell.records.run_metrics import ProcessRecord, RunRecord
 
 _FORMULA: Final = ("=", "+", "-", "@", "\t", "\r", "\n", "＝", "＋", "－", "＠")
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from maxwell.energy import EnergySplit
     from maxwell.observe.report import Report
     from maxwell.observe.status_text import ExitInfo
-    from maxwell.records.run import ProcessRecord, RunRecord
+    from maxwell.records.run_metrics import ProcessRecord, RunRecord
     from maxwell.records.status_snapshot import HeatView, NodeView, ProcessView
 
 

@@ -6,14 +6,14 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError
-from maxwell.util.files import write_file
 from maxwell.util.prometheus import HEAT_HELP, metric_lines
+from maxwell.util.user_file_io import write_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
     from pathlib import Path
 
-    from maxwell.records.run import ProcessRecord, RunRecord
+    from maxwell.records.run_metrics import ProcessRecord, RunRecord
     from maxwell.records.status_snapshot import HeatView, NodeView, ProcessView
 
 WRITE_INTERVAL_NS: Final = 1_000_000_000

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.records.report_json import report_from_json, report_text, report_to_json
 from maxwell.records.run_directory import RunDirectory
-from maxwell.util.files import read_file, write_file
+from maxwell.util.user_file_io import read_file, write_file
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from maxwell.observe.event_log_replay import History
     from maxwell.records.json_integers import JsonValue
     from maxwell.records.ledger_types import Credits
-    from maxwell.records.run import ProcessRecord, RunRecord
+    from maxwell.records.run_metrics import ProcessRecord, RunRecord
 
 REPORT_BYTES_MAX: Final = 1024 * 1024 * 1024
 """Size limit for loading a report, which takes about 1 KiB per process."""

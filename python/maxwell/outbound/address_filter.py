@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.outbound.errors import EACCES, EHOSTUNREACH, OutboundError
 
 if TYPE_CHECKING:
-    from maxwell.util.url import Target
+    from maxwell.util.url_parser import Target
 
 _LOCAL_V6: Final = tuple(
     ipaddress.IPv6Network(network)

@@ -19,7 +19,7 @@ from urllib3.exceptions import ConnectTimeoutError, NewConnectionError
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from maxwell.util.url import Target
+    from maxwell.util.url_parser import Target
 
 ATTEMPT_DELAY_S: Final = 0.25
 """Delay between the starts of consecutive connection attempts (RFC 8305 §5)."""

@@ -29,7 +29,7 @@ from maxwell.outbound.errors import (
     ETIMEDOUT,
     OutboundError,
 )
-from maxwell.outbound.message import Request, encode_response, parse_request
+from maxwell.outbound.guest_message_codec import Request, encode_response, parse_request
 from maxwell.outbound.rules import find_rule, price_credits
 from maxwell.units import NS_PER_S
 

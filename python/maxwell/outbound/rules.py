@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.outbound.errors import EACCES, OutboundError
-from maxwell.outbound.message import RESPONSE_HEAD_BYTES_MAX, Request, request_target
+from maxwell.outbound.guest_message_codec import RESPONSE_HEAD_BYTES_MAX, Request, request_target
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

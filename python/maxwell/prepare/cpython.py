@@ -9,7 +9,7 @@ import time
 import zipfile
 from pathlib import Path
 
-from maxwell.prepare.packages import download
+from maxwell.prepare.pypi_downloads import download
 from maxwell.prepare.step_cache import (
     PrepareError,
     StepCache,

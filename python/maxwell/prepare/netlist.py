@@ -10,7 +10,7 @@ import time
 from importlib.resources import files
 from pathlib import Path
 
-from maxwell.prepare.packages import package_dir
+from maxwell.prepare.pypi_downloads import package_dir
 from maxwell.prepare.step_cache import (
     PrepareError,
     StepCache,

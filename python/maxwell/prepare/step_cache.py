@@ -9,7 +9,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from maxwell.errors import ModuleError
-from maxwell.util.files import put_file
+from maxwell.util.user_file_io import put_file
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Final
 from maxwell.util.lazy import lazy_names
 
 if TYPE_CHECKING:
-    from maxwell.proofs.claims import Claim, MeterStatement, Order, Payments, SignedClaim
     from maxwell.proofs.freivalds_check import SecretVectors
     from maxwell.proofs.importer import Network, load_onnx
     from maxwell.proofs.input_commitment_secret import InputOpening
@@ -24,11 +23,12 @@ if TYPE_CHECKING:
     from maxwell.proofs.proof import Proof
     from maxwell.proofs.prover import Model, prove
     from maxwell.proofs.quantisation_calibration import Options
+    from maxwell.proofs.signed_claims import Claim, MeterStatement, Order, Payments, SignedClaim
     from maxwell.proofs.verification_tiers import Tier
 
 _LAZY_EXPORTS: Final = {
     "maxwell.proofs.quantisation_calibration": ("Options",),
-    "maxwell.proofs.claims": ("Claim", "MeterStatement", "Order", "Payments", "SignedClaim"),
+    "maxwell.proofs.signed_claims": ("Claim", "MeterStatement", "Order", "Payments", "SignedClaim"),
     "maxwell.proofs.importer": ("Network", "load_onnx"),
     "maxwell.proofs.input_commitment_secret": ("InputOpening",),
     "maxwell.proofs.model": ("ProofModel",),

@@ -13,7 +13,7 @@ from typing import Final, cast
 
 from maxwell.errors import ProofError
 from maxwell.proofs.optional_imports import import_optional
-from maxwell.util.files import read_file, write_file
+from maxwell.util.user_file_io import read_file, write_file
 
 FORMAT: Final = "maxwell-input-opening/1"
 COMMITMENT_BYTES: Final = 32

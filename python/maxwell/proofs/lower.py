@@ -53,7 +53,7 @@ from maxwell.proofs.quantise import (
     table_values,
 )
 from maxwell.proofs.range_analysis import accumulator_bounds, requant_bound
-from maxwell.proofs.rounding import fit
+from maxwell.proofs.requantisation_multipliers import fit
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

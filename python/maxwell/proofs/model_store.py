@@ -28,7 +28,7 @@ from maxwell.proofs.quantise import Grid
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from maxwell.proofs.hiding_commitment import HidingCommitment
+    from maxwell.proofs.weight_commitment_state import HidingCommitment
 
 DATA_VARIABLE: Final = "MAXWELL_DATA_DIR"
 PREFIX_MIN: Final = 8
@@ -226,7 +226,7 @@ class ModelStore:
 
     def openings(self, digest: str) -> FileOpenings | None:
         """Returns the use counter of a model's weight commitment; None if no secret is stored."""
-        from maxwell.proofs.hiding_commitment import COMMITMENTS_DIR, HidingCommitment
+        from maxwell.proofs.weight_commitment_state import COMMITMENTS_DIR, HidingCommitment
 
         if not (self.folder / digest / COMMITMENTS_DIR).is_dir():
             return None

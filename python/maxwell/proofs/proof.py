@@ -16,22 +16,22 @@ import numpy as np
 
 from maxwell.errors import ProofError
 from maxwell.proofs import native_backend, proof_file
-from maxwell.proofs.claims import commit_tensor
-from maxwell.proofs.hiding_commitment import check_lineage, decode_lineage, first_header
 from maxwell.proofs.html_table import html_table
 from maxwell.proofs.model import VALUE_MAX, VALUE_MIN
 from maxwell.proofs.model_store import ModelStore
 from maxwell.proofs.profiles import hides, profile_of
+from maxwell.proofs.signed_claims import commit_tensor
 from maxwell.proofs.verification_tiers import Tier
-from maxwell.util.files import write_file
+from maxwell.proofs.weight_commitment_state import check_lineage, decode_lineage, first_header
+from maxwell.util.user_file_io import write_file
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray
 
-    from maxwell.proofs.claims import Claim
     from maxwell.proofs.importer import Network
     from maxwell.proofs.input_commitment_secret import InputOpening
     from maxwell.proofs.prover import Model
+    from maxwell.proofs.signed_claims import Claim
 
 
 @dataclass(frozen=True, eq=False, kw_only=True)
@@ -46,7 +46,7 @@ class Proof:
         context: Bytes that the proof is bound to.
         proof: Encoded proof.
         lineage: Earlier headers of a refreshed model, with proofs that its weights are unchanged
-            (`maxwell.proofs.hiding_commitment`).
+            (`maxwell.proofs.weight_commitment_state`).
         input_commitment: 32-byte commitment to a hidden input; empty if the input is public.
         opening: Secret for `input_commitment`, known only to the prover. Not saved in the file.
         network: The model's scales and names, if available. Not saved in the file.

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, cast
 from maxwell.errors import ProofError
 from maxwell.proofs.input_commitment_secret import COMMITMENT_BYTES
 from maxwell.proofs.optional_imports import import_optional
-from maxwell.util.files import read_file
+from maxwell.util.user_file_io import read_file
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

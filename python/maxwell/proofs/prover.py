@@ -9,12 +9,6 @@ from typing import TYPE_CHECKING
 
 from maxwell.errors import ProofError
 from maxwell.proofs import native_backend, semantics
-from maxwell.proofs.hiding_commitment import (
-    HidingCommitment,
-    can_extend_lineage,
-    encode_lineage,
-    first_header,
-)
 from maxwell.proofs.html_table import html_table
 from maxwell.proofs.importer import Network, load_onnx
 from maxwell.proofs.input_commitment_secret import InputOpening
@@ -23,13 +17,19 @@ from maxwell.proofs.model_store import ModelStore
 from maxwell.proofs.openings import TOTAL_DEFAULT, opened_before, proofs_left, refresh_reserve
 from maxwell.proofs.profiles import SECURITY_DEFAULT, check_security
 from maxwell.proofs.proof import Proof
+from maxwell.proofs.weight_commitment_state import (
+    HidingCommitment,
+    can_extend_lineage,
+    encode_lineage,
+    first_header,
+)
 
 if TYPE_CHECKING:
     import numpy as np
     from numpy.typing import NDArray
 
-    from maxwell.proofs.hiding_commitment import Lineage
     from maxwell.proofs.quantisation_calibration import Options
+    from maxwell.proofs.weight_commitment_state import Lineage
 
 
 class Model:

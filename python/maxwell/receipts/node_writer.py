@@ -15,15 +15,15 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 import msgspec
 
 from maxwell.receipts.chain import ReceiptChain
-from maxwell.receipts.merkle import leaf_hash, merkle_root
-from maxwell.receipts.receipt import decode_receipt
-from maxwell.receipts.segment_headers import (
+from maxwell.receipts.headers_and_seals import (
     BatchState,
     Seal,
     SegmentHeader,
     add_credits,
     zero_totals,
 )
+from maxwell.receipts.merkle import leaf_hash, merkle_root
+from maxwell.receipts.receipt import decode_receipt
 from maxwell.receipts.statements import NONCE_BYTES, Batch, Opening
 
 if TYPE_CHECKING:

@@ -13,6 +13,13 @@ import msgspec
 from maxwell.errors import BadReceipt
 from maxwell.receipts.cbor import Encodable, Value, decode, encode
 from maxwell.receipts.cose import KEY_BYTES
+from maxwell.receipts.headers_and_seals import (
+    LEDGER_TOTAL_KEYS,
+    BatchState,
+    SegmentHeader,
+    read_batch_state,
+    read_segment_header,
+)
 from maxwell.receipts.receipt import (
     HASH_BYTES,
     VERSION,
@@ -20,13 +27,6 @@ from maxwell.receipts.receipt import (
     check_version,
     text,
     unsigned,
-)
-from maxwell.receipts.segment_headers import (
-    LEDGER_TOTAL_KEYS,
-    BatchState,
-    SegmentHeader,
-    read_batch_state,
-    read_segment_header,
 )
 
 if TYPE_CHECKING:

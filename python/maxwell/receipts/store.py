@@ -16,7 +16,7 @@ import msgspec
 
 from maxwell.errors import BadReceipt, ConfigError
 from maxwell.receipts.cbor import TruncatedError, decode_first, encode
-from maxwell.util import files
+from maxwell.util import user_file_io
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -169,7 +169,7 @@ def read_file(path: Path) -> bytes:
         ConfigError: MX1002 if the file is unreadable or exceeds `FILE_BYTES_MAX`.
     """
     try:
-        return files.read_file(path, FILE_BYTES_MAX)
+        return user_file_io.read_file(path, FILE_BYTES_MAX)
     except OSError as error:
         raise ConfigError(
             f"failed to read {path}: {error.strerror}",

@@ -14,7 +14,7 @@ import msgspec
 
 from maxwell.errors import ConfigError
 from maxwell.records.json_integers import JsonValue, to_json
-from maxwell.records.run import OPTIONAL_FIELDS, REPORT_SCHEMA, ProcessRecord, RunRecord
+from maxwell.records.run_metrics import OPTIONAL_FIELDS, REPORT_SCHEMA, ProcessRecord, RunRecord
 from maxwell.units import NS_PER_S
 from maxwell.util.fixed_point import ONE
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from maxwell.config import FleetConfig
     from maxwell.market.result_verifier_interface import Resolver
     from maxwell.observe.report import Report
-    from maxwell.records.run import ProcessRecord
+    from maxwell.records.run_metrics import ProcessRecord
     from maxwell.records.status_snapshot import NodeView, ProcessView
     from maxwell.runner.loop import FleetRunner
 

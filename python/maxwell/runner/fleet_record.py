@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.engine.drivers.wasm.calibration import lower_cached_idle
-from maxwell.engine.drivers.wasm.metering_overhead import Program, metering_overhead
-from maxwell.records.run import CellRecord, RunRecord
+from maxwell.engine.drivers.wasm.metering_overhead_estimate import Program, metering_overhead
+from maxwell.records.run_metrics import CellRecord, RunRecord
 from maxwell.runner.run_record import finish_run
 
 if TYPE_CHECKING:

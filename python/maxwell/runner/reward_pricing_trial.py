@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from maxwell.config import DirConfig, FleetConfig, ProcessConfig, RewardConfig
     from maxwell.energy import EnergyModel
     from maxwell.market.result_verifier_interface import Resolver
-    from maxwell.records.run import ProcessRecord, RunRecord
+    from maxwell.records.run_metrics import ProcessRecord, RunRecord
     from maxwell.records.status_snapshot import NodeView, ProcessView
 
 TRIAL_CPU_NS_MAX: Final = 30_000_000_000

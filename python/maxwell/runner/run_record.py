@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.records.run import REPORT_SCHEMA, CellRecord, RunRecord
+from maxwell.records.run_metrics import REPORT_SCHEMA, CellRecord, RunRecord
 from maxwell.version import __version__
 
 if TYPE_CHECKING:

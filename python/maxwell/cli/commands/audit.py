@@ -85,7 +85,7 @@ def _read(path: Path) -> Checkpoint:
 
 
 def _write(path: Path, audit: Audit) -> None:
-    from maxwell.util.files import write_file
+    from maxwell.util.user_file_io import write_file
 
     if audit.checkpoint is None:
         raise ConfigError(

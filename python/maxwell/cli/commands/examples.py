@@ -44,7 +44,7 @@ def command(settings: Settings, *, directory: Path | None, inputs: bool) -> int:
         for fleet in fleets:
             click.echo(f"{fleet.name:18} {headline(fleet)}")
     if inputs:
-        from maxwell.prepare.example_fleet import prepare
+        from maxwell.prepare.build_example_inputs import prepare
         from maxwell.util.cache_dir import cache_dir
 
         prepare(cache_dir(os.environ).absolute())

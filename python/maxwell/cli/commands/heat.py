@@ -12,7 +12,7 @@ from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.quantities import SECONDS, WATTS
 from maxwell.cli.ui.console import print_data, print_note
 from maxwell.errors import ConfigError, HeatError
-from maxwell.util.files import read_file
+from maxwell.util.user_file_io import read_file
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

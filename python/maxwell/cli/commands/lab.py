@@ -13,7 +13,7 @@ import click
 from maxwell.cli.commands.lab_heat import command as heat
 from maxwell.cli.commands.lab_market import economy, information, jevons
 from maxwell.cli.commands.lab_thinker import command as thinker
-from maxwell.cli.lab_output import prepare_directory, save_files
+from maxwell.cli.lab_result_files import prepare_directory, save_files
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.quantities import JOULES
 from maxwell.cli.ui.console import print_data, print_note, stderr_console
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from rich.table import Table
 
     from maxwell.lab import Experiment, Plan, Sweep
-    from maxwell.lab.result import Side, SideName
+    from maxwell.lab.scheduler_comparison_result import Side, SideName
 
 EXIT_INTERRUPTED: Final = 130
 SEED: Final = click.IntRange(0, 2**64 - 1)
@@ -255,7 +255,7 @@ def leech_sweep_command(
     if json:
         _print_json(result.to_json())
     else:
-        from maxwell.lab.sweep import markdown
+        from maxwell.lab.scheduler_comparison_sweep import markdown
 
         click.echo(markdown(result), nl=False)
     interrupted = any(run.interrupted for run in result.runs)
@@ -359,8 +359,8 @@ def _numbers(option: str, text: str) -> list[int]:
 
 
 def _save_sweep(directory: Path, result: Sweep) -> None:
-    from maxwell.lab.sweep import markdown
-    from maxwell.lab.sweep_plot import figure_svg
+    from maxwell.lab.efficiency_plot import figure_svg
+    from maxwell.lab.scheduler_comparison_sweep import markdown
 
     json_text, table = _json_text(result.to_json()), markdown(result)
     contents = (json_text.encode(), table.encode(), figure_svg(result))

@@ -116,7 +116,7 @@ def _write(simulation: Simulation, trace: Path | None, picture: Path | None) -> 
         ConfigError: A file cannot be written.
     """
     from maxwell.errors import ConfigError
-    from maxwell.util.files import write_file
+    from maxwell.util.user_file_io import write_file
 
     path = trace
     try:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from maxwell.cli.lab_output import prepare_directory, save_files
+from maxwell.cli.lab_result_files import prepare_directory, save_files
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_data, print_note
 from maxwell.cli.ui.logging_setup import start_logging

@@ -165,7 +165,7 @@ def _save(proof: Proof, out: Path, secret: Path) -> None:
     Raises:
         ProofError: MX1700 if either file cannot be written.
     """
-    from maxwell.util.files import write_file
+    from maxwell.util.user_file_io import write_file
 
     if proof.opening is None:
         proof.save(out)

@@ -10,7 +10,7 @@ import click
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_data, print_note
 from maxwell.records.run_directory import RunDirectory
-from maxwell.util.files import write_file
+from maxwell.util.user_file_io import write_file
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -57,11 +57,11 @@ def command(*, since: str, until: str, csv: bool, json: bool, node: str | None) 
     if json:
         print_json(days)
     elif csv:
-        from maxwell.observe.usage_format import csv_text
+        from maxwell.observe.daily_usage_report import csv_text
 
         sys.stdout.write(csv_text(days))
     elif days:
-        from maxwell.observe.usage_format import usage_lines
+        from maxwell.observe.daily_usage_report import usage_lines
 
         sys.stdout.writelines(f"{line}\n" for line in usage_lines(days, terminal_width(sys.stdout)))
     else:

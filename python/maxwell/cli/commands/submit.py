@@ -18,7 +18,7 @@ from maxwell.cli.options.job import (
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.workload_argument import TargetCommand, is_command_target, is_fleet
 from maxwell.cli.ui.console import print_note, print_warning
-from maxwell.cli.ui.notices import announce
+from maxwell.cli.ui.process_notices import announce
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -259,7 +259,7 @@ def command(
         client.on_send = _report_upload
     with client:
         if wait:
-            from maxwell.cli.submit_wait import run_attached
+            from maxwell.cli.attach_stdio import run_attached
 
             return run_attached(client, work, settings)
         names = [process.name for process in client.send(work)]

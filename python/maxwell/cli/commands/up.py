@@ -211,7 +211,7 @@ def _cluster(url: str, name: str, state: Path) -> dict[str, str]:
     Raises:
         ConfigError: MX1000 if the URL or node name is invalid.
     """
-    from maxwell.cluster.transport.url_validation import check_join
+    from maxwell.cluster.transport.join_option_validation import check_join
 
     check_join(url, name)
     os.environ.pop("MAXWELL_JOIN", None)  # Jobs must not inherit the URL's password.

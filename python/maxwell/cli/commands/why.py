@@ -91,7 +91,7 @@ def command(
 
     records = None if run is None else find_records(run)
     if records is not None:
-        from maxwell.observe.exited_processes import load_exited_process
+        from maxwell.observe.exited_process_replay import load_exited_process
 
         explanation = explain_record(*load_exited_process(records, process))
     else:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from maxwell.cli.options.output_flags import Settings
     from maxwell.engine.core.prepared_workload import Compiling
-    from maxwell.records.run import ProcessRecord, RunRecord
+    from maxwell.records.run_metrics import ProcessRecord, RunRecord
     from maxwell.records.status_snapshot import HeatView, NodeView, ProcessView
     from maxwell.runner.reward_pricing_trial import TrialProgress
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.util.files import put_file
+from maxwell.util.user_file_io import put_file
 
 if TYPE_CHECKING:
     from pathlib import Path

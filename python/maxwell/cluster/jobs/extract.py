@@ -15,7 +15,12 @@ import tarfile
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from maxwell.cluster.jobs.archive import OUTSIDE_LINK, SPECIAL_FILE, SkippedPaths, is_internal_link
+from maxwell.cluster.jobs.directory_tarball import (
+    OUTSIDE_LINK,
+    SPECIAL_FILE,
+    SkippedPaths,
+    is_internal_link,
+)
 from maxwell.cluster.jobs.directory_walk import TreeEntry, open_directory, open_parent, walk
 
 if TYPE_CHECKING:

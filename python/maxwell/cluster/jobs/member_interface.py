@@ -9,10 +9,10 @@ if TYPE_CHECKING:
 
     from maxwell.cluster.core.reconciler import Reconciler
     from maxwell.cluster.core.state_schema import JobRow
-    from maxwell.cluster.jobs.directories import JobDirectories
     from maxwell.cluster.jobs.file_transfer import JobFiles
     from maxwell.cluster.jobs.local import LocalJobs
     from maxwell.cluster.jobs.remote_billing import RemoteBilling
+    from maxwell.cluster.jobs.workdir_transfer import JobDirectories
     from maxwell.cluster.transport.relay import Relay
 
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.daemon.http.engine_client import EngineClient
-    from maxwell.heat.controller import Decision, ThermalController
+    from maxwell.heat.live_node_adapter import Decision, ThermalController
     from maxwell.heat.peer_directory import Address
 
 CONTROL_INTERVAL_S: Final = 0.1
@@ -57,7 +57,7 @@ class ThermalMigration:
         heat = self._config.heat
         if heat is None:
             return
-        from maxwell.heat.controller import ThermalController
+        from maxwell.heat.live_node_adapter import ThermalController
 
         idle_mw = int(self._config.idle_mw)
         full_mw = int(self._config.full_mw)
@@ -176,7 +176,7 @@ class ThermalMigration:
         name = self._hosted.get(decision.job)
         if name is None:
             return
-        from maxwell.heat.controller import Freeze, Move, Thaw
+        from maxwell.heat.live_node_adapter import Freeze, Move, Thaw
 
         match decision:
             case Move(to_node=number):

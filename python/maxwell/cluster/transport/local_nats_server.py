@@ -22,8 +22,8 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.errors import ConfigError, NodeError
-from maxwell.util.files import put_file
 from maxwell.util.install_hints import extra_command
+from maxwell.util.user_file_io import put_file
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -26,7 +26,7 @@ from maxwell.daemon.http.handlers import Handlers
 from maxwell.daemon.http.recent_samples import History
 from maxwell.daemon.http.responses import error_response
 from maxwell.daemon.http.routes import ROUTES
-from maxwell.daemon.http.tls import RequestTimeoutProtocol, TlsListener
+from maxwell.daemon.http.tls_listener import RequestTimeoutProtocol, TlsListener
 from maxwell.daemon.http.unix_socket_auth import PeerAuthProtocol
 from maxwell.daemon.http.validation import TooLarge, load_parser
 from maxwell.daemon.rpc.channel import RpcChannel

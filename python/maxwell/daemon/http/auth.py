@@ -20,7 +20,7 @@ from maxwell.daemon.http.grant_auth import grant_of
 from maxwell.daemon.http.responses import error_response
 from maxwell.daemon.http.routes import HTML_TYPE, TEXT_TYPE
 from maxwell.errors import NodeError
-from maxwell.util.ip_address import is_loopback
+from maxwell.util.ip_classification import is_loopback
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Receive, Scope, Send

@@ -8,7 +8,7 @@ import socket
 from typing import Final, NamedTuple
 
 from maxwell.errors import ConfigError
-from maxwell.util.ip_address import parse_ip
+from maxwell.util.ip_classification import parse_ip
 
 PORT: Final = 7654
 """The daemon's default TCP port."""

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.errors import ConfigError
-from maxwell.util.files import put_file, read_file
+from maxwell.util.user_file_io import put_file, read_file
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

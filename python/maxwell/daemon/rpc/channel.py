@@ -57,10 +57,10 @@ class RpcChannel(Generic[T]):
         """Whether queued data is ready to send."""
         return bool(self._outgoing)
 
-    def put(self, record: object, *, at_once: bool = False) -> None:
-        """Queues a message for `flush`. `at_once` skips the wait for `release`."""
+    def put(self, record: object, *, force: bool = False) -> None:
+        """Queues a message for `flush`. `force` skips the wait for `release`."""
         body = self._encoder.encode(record)
-        queue = self._held if self._holds and not at_once else self._outgoing
+        queue = self._held if self._holds and not force else self._outgoing
         queue += frame(body)
 
     def release(self) -> None:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, get_args
 
 from maxwell.api.daily_usage import Used
 from maxwell.api.metrics_snapshot import AccountMetrics, CommitMetrics, MetricsSnapshot
-from maxwell.daemon.storage.process_status import process_status
+from maxwell.daemon.storage.process_status_views import process_status
 from maxwell.energy.model import Provenance
 from maxwell.engine.core.process import STATES as SLOT_STATES
 from maxwell.records.states import Outcome, ProcessState
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.errors import MaxwellError
-    from maxwell.records.run import ProcessRecord
+    from maxwell.records.run_metrics import ProcessRecord
 
 PROCESSES_MAX: Final = 100
 """Maximum number of processes in a snapshot; those with the highest power draw are listed."""
@@ -70,7 +70,7 @@ class MetricsCollector:
     def snapshot(self, node: Node) -> MetricsSnapshot:
         """Returns a snapshot of all metrics, including the status summary `node`."""
         engine = self._engine
-        self._usage.sample(engine.processes, at_once=True)
+        self._usage.sample(engine.processes, force=True)
         reading = engine.energy.read()
         split = engine.energy.split(reading, engine.processes.processes_uj)
         for part in PARTS:

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.accounts import AccountManager
     from maxwell.daemon.services.compile_queue import CompileQueue, CompileResult
     from maxwell.daemon.services.grants import GrantManager
-    from maxwell.daemon.services.resource_validation import ResourceCatalog
+    from maxwell.daemon.services.resource_reference_checks import ResourceCatalog
     from maxwell.daemon.services.reward_funding import SponsorManager
     from maxwell.daemon.storage.state import PersistentState, ProcessRow
     from maxwell.engine.auction_engine import AuctionEngine

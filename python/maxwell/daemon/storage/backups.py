@@ -23,7 +23,7 @@ from maxwell.daemon.storage.state import BootRecord
 from maxwell.errors import ConfigError, NodeError
 from maxwell.receipts.node_writer import LogPosition
 from maxwell.records.segments import LogChunk
-from maxwell.util.files import put_file
+from maxwell.util.user_file_io import put_file
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -90,10 +90,10 @@ class RollbackFence:
         if progress != self._progress:
             self._progress = self._rows[_ROW] = progress
 
-    def sync(self, *, at_once: bool = False) -> None:
+    def sync(self, *, force: bool = False) -> None:
         """Periodically saves the database's version for rollback detection. Call after commits."""
         now_s = time.monotonic()
-        if self._synced_s and now_s - self._synced_s < FENCE_INTERVAL_S and not at_once:
+        if self._synced_s and now_s - self._synced_s < FENCE_INTERVAL_S and not force:
             return
         self._synced_s = now_s
         with suppress(OSError):  # If the disk is full, a later call retries.

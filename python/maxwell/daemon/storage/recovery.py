@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
-from maxwell.daemon.storage.process_status import exited_process
-from maxwell.daemon.storage.shared_usage_counters import system_boot_id
+from maxwell.daemon.storage.process_status_views import exited_process
+from maxwell.daemon.storage.shared_memory_counters import system_boot_id
 from maxwell.daemon.storage.state import SINGLETON_KEY, BootRecord, balance_key
 from maxwell.engine.core.process import ExitStatus, ProcessEntry
 from maxwell.engine.subsystems.receipts import credits_section, erasure_section, usage_section
@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from maxwell._native import Slot, Slots
-    from maxwell.daemon.storage.process_status import ExitedProcess
-    from maxwell.daemon.storage.shared_usage_counters import MeterFiles
+    from maxwell.daemon.storage.process_status_views import ExitedProcess
+    from maxwell.daemon.storage.shared_memory_counters import MeterFiles
     from maxwell.daemon.storage.state import LeaseRow, PersistentState, ProcessRow
     from maxwell.engine.core.prepared_workload import Admitted
     from maxwell.receipts.fields import Field

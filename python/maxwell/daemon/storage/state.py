@@ -3,7 +3,7 @@
 Changes that add credits or complete a request are committed before they are acknowledged, so a
 crash never loses acknowledged credits. Other changes are committed once a second. Spending since
 the last commit is in shared-memory meters, which survive a daemon crash but not a reboot
-(`maxwell.daemon.storage.shared_usage_counters`).
+(`maxwell.daemon.storage.shared_memory_counters`).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, cast
 import msgspec
 
 from maxwell.config.schema import ProcessConfig, RewardConfig
-from maxwell.daemon.storage.process_status import ExitedProcess
+from maxwell.daemon.storage.process_status_views import ExitedProcess
 from maxwell.market.grant_limits import Allowance
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.ledger_types import Lease, LedgerCounters
@@ -182,7 +182,7 @@ class PersistentState:
         """Removes an exited process from the database at the next commit."""
         del self.processes[entry.number]
 
-    def commit_if_due(self, *, at_once: bool = False) -> None:
+    def commit_if_due(self, *, force: bool = False) -> None:
         """Commits changes that are due. Call before the engine sends any message.
 
         Raises:
@@ -190,7 +190,7 @@ class PersistentState:
         """
         now_s = time.monotonic()
         is_due = self._needs_retry or now_s - self._written_s >= COMMIT_INTERVAL_S
-        if not (at_once or is_due or self._ledger.is_binding or self.store.is_binding):
+        if not (force or is_due or self._ledger.is_binding or self.store.is_binding):
             return
         self._needs_retry = True
         self._stage_changes()

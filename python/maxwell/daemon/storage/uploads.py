@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 from maxwell.client.upload_selection import UploadFile, digest_and_size
 from maxwell.errors import ConfigError
-from maxwell.util.files import size_text
+from maxwell.util.user_file_io import size_text
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Generator, Iterable, Mapping

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.database import Store
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.records.model_bill import ModelBill
-    from maxwell.records.run import ProcessRecord
+    from maxwell.records.run_metrics import ProcessRecord
 
 RETENTION_DAYS: Final = 400
 """Default retention: a year, plus a month for reporting."""
@@ -104,10 +104,10 @@ class UsageTracker:
             self._add(account, deltas)
         self.since_start.clear()  # Recovered usage predates this boot.
 
-    def sample(self, processes: Iterable[ProcessEntry], *, at_once: bool = False) -> None:
-        """Samples the usage of active processes, if a sample is due or `at_once` is set."""
+    def sample(self, processes: Iterable[ProcessEntry], *, force: bool = False) -> None:
+        """Samples the usage of active processes, if a sample is due or `force` is set."""
         now_ns = time.monotonic_ns()
-        if now_ns - self._sampled_ns < SAMPLE_INTERVAL_NS and not at_once:
+        if now_ns - self._sampled_ns < SAMPLE_INTERVAL_NS and not force:
             return
         self._sampled_ns = now_ns
         self._roll_over_day()

@@ -8,7 +8,7 @@ if TYPE_CHECKING:
     from maxwell.executor.confine.bubblewrap_sandbox import GatewayAddress
     from maxwell.gateway.handle import Gateway
     from maxwell.records.model_bill import ModelBill
-    from maxwell.records.run import ProcessRecord
+    from maxwell.records.run_metrics import ProcessRecord
 
 
 class CallCredits(Protocol):

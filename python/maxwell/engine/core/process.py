@@ -11,7 +11,7 @@ import msgspec
 
 from maxwell.engine.core.driver import capabilities_of
 from maxwell.records.job_usage import NO_USAGE, JobUsage
-from maxwell.records.run import ProcessRecord
+from maxwell.records.run_metrics import ProcessRecord
 from maxwell.records.states import Outcome, ProcessState
 from maxwell.records.status_snapshot import ProcessView
 from maxwell.units import NS_PER_S

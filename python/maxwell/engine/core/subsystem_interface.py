@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.clock import RunClock
     from maxwell.engine.core.driver import Driver
     from maxwell.engine.core.economy import Economy
-    from maxwell.engine.core.event_sink import Journal
+    from maxwell.engine.core.event_log_writer import Journal
     from maxwell.engine.core.process import ExitStatus, ProcessEntry
     from maxwell.engine.core.worker_protocol import CellEvent, Message
 

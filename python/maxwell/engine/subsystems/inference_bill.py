@@ -11,7 +11,7 @@ from maxwell.engine.core.worker_protocol import InferenceRequested
 from maxwell.inference.cpu_estimates import REJECTION_NS
 from maxwell.inference.model_loader import RunModel
 from maxwell.inference.orders import IssuedOrder
-from maxwell.proofs.claims import Claim, SignedClaim
+from maxwell.proofs.signed_claims import Claim, SignedClaim
 from maxwell.proofs.verification_tiers import Tier
 
 if TYPE_CHECKING:

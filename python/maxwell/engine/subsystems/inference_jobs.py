@@ -29,7 +29,7 @@ from maxwell.inference.model_loader import load_models
 from maxwell.inference.orders import NoOrder, OrderBook, payee_id
 from maxwell.inference.prover_client import Prover
 from maxwell.inference.prover_protocol import Job, JobResult
-from maxwell.proofs.claims import SignedClaim
+from maxwell.proofs.signed_claims import SignedClaim
 from maxwell.proofs.verification_tiers import Tier
 from maxwell.receipts.key import node_key
 

@@ -169,7 +169,7 @@ class OutboundSubsystem(Subsystem):
 
 
 def _secrets(rules: Iterable[RequestConfig], environ: Mapping[str, str]) -> dict[str, str]:
-    from maxwell.outbound.message import VALUE
+    from maxwell.outbound.guest_message_codec import VALUE
 
     secrets: dict[str, str] = {}
     for rule in rules:

@@ -32,7 +32,7 @@ from maxwell.receipts.run_writer import EPOCH_NS, RunReceiptWriter
 from maxwell.receipts.statements import NONCE_BYTES, Opening
 from maxwell.receipts.store import ReceiptFile
 from maxwell.units import NS_PER_S
-from maxwell.util.files import write_file
+from maxwell.util.user_file_io import write_file
 from maxwell.version import __version__
 
 if TYPE_CHECKING:

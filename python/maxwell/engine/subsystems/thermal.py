@@ -23,10 +23,10 @@ import msgspec
 
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.heat.counters import HeatCounters
-from maxwell.heat.estimator import ThermalEstimate
 from maxwell.heat.host_sensors import sensor_reader, usable
 from maxwell.heat.price import PriceLaw, target_ln_price
 from maxwell.heat.settings import HeatSettings
+from maxwell.heat.temperature_filter import ThermalEstimate
 from maxwell.heat.thermometer import TemperatureSource
 from maxwell.heat.throttle import Guard
 from maxwell.market.thermal_reserve_price import ThermalReserve

@@ -244,7 +244,7 @@ class Cell:
             time.sleep(0.001)
         return False
 
-    def may_restart(self, now_ns: int) -> bool:
+    def try_restart(self, now_ns: int) -> bool:
         """Records a crash and returns whether the worker is within its restart limit."""
         within_limit = (
             len(self._crash_times_ns) < RESTARTS_MAX

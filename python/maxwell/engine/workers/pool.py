@@ -154,7 +154,7 @@ class CellPool:
     def restart(self, cell: Cell) -> bool:
         """Restarts a reaped worker. Returns False if it has reached its restart limit."""
         clock = self._clock
-        if not cell.may_restart(clock.elapsed_ns):
+        if not cell.try_restart(clock.elapsed_ns):
             cell.is_abandoned = True
             return False
         start_monotonic_ns = None if clock.is_virtual else clock.start_ns + clock.elapsed_ns

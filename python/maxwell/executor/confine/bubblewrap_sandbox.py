@@ -20,7 +20,7 @@ from maxwell.executor.confine.mounts import MountPlan
 from maxwell.executor.confine.probe import SandboxProbe
 from maxwell.executor.confine.seccomp import seccomp_filter
 from maxwell.executor.confine.signal_proxy import FILES_VARIABLE, SECCOMP_FD
-from maxwell.executor.protocol import CONFINED
+from maxwell.executor.supervisor_protocol import CONFINED
 from maxwell.gateway.bypass_detection import gateway_variables, is_provider_key, retained_keys
 
 if TYPE_CHECKING:

@@ -99,7 +99,7 @@ class Check(NamedTuple):
 
 
 class Program(NamedTuple):
-    """The Datalog statements of one token block, and all dates used up to that block."""
+    """A token block's Datalog statements, and the date literals in this and earlier blocks."""
 
     facts: list[Predicate]
     rules: list[Rule]

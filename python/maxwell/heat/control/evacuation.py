@@ -5,20 +5,20 @@ from __future__ import annotations
 from math import inf
 from typing import TYPE_CHECKING
 
-from maxwell.heat.capacity_offers import (
+from maxwell.heat.control.overheat_response import DistressResponseLayer
+from maxwell.heat.evacuation_planner import (
     Offer,
     OfferBook,
     by_value,
     freeze_count,
     refill_evacuation_budget,
 )
-from maxwell.heat.control.overheat_response import DistressResponseLayer
 from maxwell.heat.events import Distress, Freeze, Hosted, Move, Suspend, Wake
 from maxwell.heat.gossip_entry import State
 from maxwell.heat.wire import Kind, ReservationMessage
 
 if TYPE_CHECKING:
-    from maxwell.heat.control.messaging import HeatNodeParams
+    from maxwell.heat.control.packet_framing import HeatNodeParams
 
 
 class EvacuationLayer(DistressResponseLayer):

@@ -12,7 +12,7 @@ from maxwell.heat.settings import FRESH_MIN, HEAT_JITTER, HEAT_PERIOD_MS
 from maxwell.heat.wire import Kind
 
 if TYPE_CHECKING:
-    from maxwell.heat.control.messaging import HeatNodeParams
+    from maxwell.heat.control.packet_framing import HeatNodeParams
 
 DELAY_FILTER: Final = 0.05
 MEAN_WINDOW_ROUNDS: Final = 60

@@ -5,16 +5,16 @@ from __future__ import annotations
 from math import inf, isfinite
 from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.control.messaging import MessagingLayer
-from maxwell.heat.estimator import ThermalEstimate
+from maxwell.heat.control.packet_framing import MessagingLayer
 from maxwell.heat.gossip_entry import State, entry_hash, make_entry
 from maxwell.heat.migration_admission import AdmissionControl
+from maxwell.heat.overheat_state_machine import DistressStateMachine
 from maxwell.heat.price import PriceLaw, mean_share, relative_heat
-from maxwell.heat.state_machine import DistressStateMachine
+from maxwell.heat.temperature_filter import ThermalEstimate
 from maxwell.heat.throttle import Guard
 
 if TYPE_CHECKING:
-    from maxwell.heat.control.messaging import HeatNodeParams
+    from maxwell.heat.control.packet_framing import HeatNodeParams
     from maxwell.heat.events import Hosted, Reading
 
 LOCKOUT_MS: Final = 2_000

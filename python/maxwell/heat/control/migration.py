@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.capacity_offers import by_value
 from maxwell.heat.control.gossip_rounds import GossipLayer
 from maxwell.heat.control.host_state import LOCKOUT_MS
+from maxwell.heat.evacuation_planner import by_value
 from maxwell.heat.events import Hosted, Move, Thaw, Timer, TimerKind
 from maxwell.heat.gossip_entry import LN_PRICE_CLOSED, Entry, State
 from maxwell.heat.price import price_impact_ln, redecide_s, relative_heat, target_ln_price
 from maxwell.heat.wire import Kind, ReservationMessage
 
 if TYPE_CHECKING:
-    from maxwell.heat.control.messaging import HeatNodeParams
+    from maxwell.heat.control.packet_framing import HeatNodeParams
     from maxwell.heat.gossip import PeerEntry
 
 RESERVE_TIMEOUT_MS: Final = 2_000

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.capacity_offers import offered_w
 from maxwell.heat.control.migration import MigrationLayer
+from maxwell.heat.evacuation_planner import offered_w
 from maxwell.heat.events import Alarm, Timer, TimerKind
 from maxwell.heat.gossip_entry import Entry, State
 from maxwell.heat.overheat_alerts import DistressGossip, Rumour
@@ -13,7 +13,7 @@ from maxwell.heat.settings import DISTRESS_TICK_MS
 from maxwell.heat.wire import Kind
 
 if TYPE_CHECKING:
-    from maxwell.heat.control.messaging import HeatNodeParams
+    from maxwell.heat.control.packet_framing import HeatNodeParams
 
 ALARM_TTL_MS: Final = 60_000
 OFFER_DELAY_MS: Final = 400

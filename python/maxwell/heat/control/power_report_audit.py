@@ -12,7 +12,7 @@ from maxwell.heat.wire import WITNESS, Kind
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from maxwell.heat.control.messaging import HeatNodeParams
+    from maxwell.heat.control.packet_framing import HeatNodeParams
 
 ACCUSATIONS_MAX: Final = 64
 ACCUSATION_FAN_OUT: Final = 2

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import numpy as np
 
-from maxwell.util.files import write_file
+from maxwell.util.user_file_io import write_file
 
 if TYPE_CHECKING:
     from pathlib import Path

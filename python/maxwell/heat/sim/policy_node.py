@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from random import Random
 
-    from maxwell.heat.capacity_offers import Offer
+    from maxwell.heat.evacuation_planner import Offer
     from maxwell.heat.events import Hosted
     from maxwell.heat.gossip import PeerEntry
     from maxwell.heat.overheat_alerts import Rumour

@@ -13,19 +13,12 @@ from typing import TYPE_CHECKING, Final
 import numpy as np
 
 from maxwell.errors import ConfigError
-from maxwell.heat.capacity_offers import FREEZE_DEADLINE_S, offered_w, refill_evacuation_budget
 from maxwell.heat.control.gossip_rounds import ACTUATION_DELAY_S
 from maxwell.heat.control.host_state import LOCKOUT_MS
-from maxwell.heat.estimator import (
-    POWER_FILTER_S,
-    RESISTANCE_FILTER_S,
-    RISE_K_MIN,
-    cooling_fails,
-    measured_resistance,
-    momentary_resistance,
-)
+from maxwell.heat.evacuation_planner import FREEZE_DEADLINE_S, offered_w, refill_evacuation_budget
 from maxwell.heat.migration_admission import power_headroom_w, refilled_w
 from maxwell.heat.numeric import at_least, low_pass
+from maxwell.heat.overheat_state_machine import is_hot, is_warming
 from maxwell.heat.price import (
     mean_share,
     next_ln_price,
@@ -37,7 +30,14 @@ from maxwell.heat.price import (
 from maxwell.heat.price_loop_stability import loop_gain_per_s, margins
 from maxwell.heat.sim.alarm_propagation import ROUNDS_MAX, spread_alarm
 from maxwell.heat.sim.metrics import HeatReport
-from maxwell.heat.state_machine import is_hot, is_warming
+from maxwell.heat.temperature_filter import (
+    POWER_FILTER_S,
+    RESISTANCE_FILTER_S,
+    RISE_K_MIN,
+    cooling_fails,
+    measured_resistance,
+    momentary_resistance,
+)
 from maxwell.heat.thermal_model import Plant
 from maxwell.heat.throttle import (
     FILTER_S,

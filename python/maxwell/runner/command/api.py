@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from maxwell.executor.confine.bubblewrap_sandbox import Confinement
     from maxwell.observe.report import Report
-    from maxwell.records.run import ProcessRecord
+    from maxwell.records.run_metrics import ProcessRecord
 
 Stream: TypeAlias = "int | IO[Any] | None"
 """A `subprocess` stream: None, a descriptor, a file, `PIPE`, `DEVNULL` or `STDOUT`."""

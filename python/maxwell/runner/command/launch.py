@@ -21,10 +21,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.engine.core.process import ProcessEntry
-    from maxwell.engine.direct_engine import DirectEngine
+    from maxwell.engine.standalone_engine import DirectEngine
     from maxwell.executor.confine.bubblewrap_sandbox import Confinement  # noqa: TC004 - this record is never decoded
     from maxwell.observe.report import Report
-    from maxwell.records.run import RunRecord
+    from maxwell.records.run_metrics import RunRecord
 
 OUTCOME_EXITS: Final = {"bankrupt": 120, "deadline": 124, "out_of_memory": 137, "lost": 125}
 """Return codes for commands that Maxwell terminated."""
@@ -105,12 +105,12 @@ def run_command(
         if pipes is not None:
             stack.callback(pipes.close)
         stack.callback(supervisor.close)
-        from maxwell.engine.core.event_sink import Journal
-        from maxwell.engine.direct_engine import DirectEngine
+        from maxwell.engine.core.event_log_writer import Journal
         from maxwell.engine.drivers.process.direct_driver import DirectCommand
         from maxwell.engine.drivers.process.single_command_fleet import (
             command_fleet,
         )
+        from maxwell.engine.standalone_engine import DirectEngine
         from maxwell.observe.report import Report
 
         fleet = command_fleet(

@@ -22,7 +22,7 @@ from maxwell.records.overruns import overrun_text
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from maxwell.engine.core.event_sink import Journal
+    from maxwell.engine.core.event_log_writer import Journal
     from maxwell.engine.core.model_call_interface import CallAccount
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.core.subsystem_interface import UsageStore
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from maxwell.executor.confine.bubblewrap_sandbox import GatewayAddress
     from maxwell.market.ledger import Ledger
     from maxwell.records.model_bill import CallStep, ModelBill
-    from maxwell.records.run import ProcessRecord
+    from maxwell.records.run_metrics import ProcessRecord
 
 GATEWAY_START_DELAY_NS: Final = 200_000_000
 """Delay before starting the gateway. SDK imports take longer, and short commands exit sooner."""

@@ -17,7 +17,7 @@ from maxwell.executor.exit_status import classify_exit
 from maxwell.units import format_bytes
 
 if TYPE_CHECKING:
-    from maxwell.executor.protocol import Message
+    from maxwell.executor.supervisor_protocol import Message
     from maxwell.records.states import Outcome
 
 SIGNAL_EXIT_BASE: Final = 128

@@ -23,7 +23,7 @@ from maxwell.engine.drivers.wasm.write_back import (
     format_paths,
 )
 from maxwell.errors import MaxwellError
-from maxwell.util.files import copy_content
+from maxwell.util.user_file_io import copy_content
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -21,7 +21,7 @@ from maxwell.engine.core.prepared_workload import Admitted, Compiling, ModuleInf
 from maxwell.engine.drivers.wasm.code_cache import CodeCache
 from maxwell.errors import ConfigError, GuestError, ModuleError
 from maxwell.util.cache_dir import CACHE_VARIABLE, make_cache
-from maxwell.util.files import size_text
+from maxwell.util.user_file_io import size_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.records.run_directory import file_name
-from maxwell.util.files import put_file
+from maxwell.util.user_file_io import put_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -141,7 +141,9 @@ class WriteBack:
                 state = fingerprint(target)
                 if state is None:
                     continue
-                if state != self._copy.fingerprints[path].host or not self._is_inside(target):
+                if state != self._copy.fingerprints[path].host or not self._has_symlink_free_parent(
+                    target
+                ):
                     text = f"changed during the run, so kept, though {process!r} removed it"
                     self._warnings[text] += [path]
                     continue
@@ -164,7 +166,7 @@ class WriteBack:
             return  # Already moved to the recovery directory with its parent.
         try:
             target_state = fingerprint(target)
-            if not self._is_inside(target):
+            if not self._has_symlink_free_parent(target):
                 self._move_to_recovery(path, "its folder is a link now")
             elif target_state is None or (initial is not None and target_state == initial.host):
                 self._put(source, target, state)
@@ -217,7 +219,7 @@ class WriteBack:
             text = f"not written ({reason}); what {process!r} made of it is lost"
         self._warnings[text] += [path]
 
-    def _is_inside(self, target: Path) -> bool:
+    def _has_symlink_free_parent(self, target: Path) -> bool:
         """Returns whether the target's parent path is free of symlinks."""
         return os.path.realpath(target.parent) == str(target.parent)
 

@@ -108,7 +108,7 @@ def sample_programs(programs: Sequence[tuple[str, Sequence[str]]]) -> list[tuple
     """
     try:
         result = subprocess.run(
-            [sys.executable, "-m", "maxwell.engine.drivers.wasm.overhead_probe"],
+            [sys.executable, "-m", "maxwell.engine.drivers.wasm.fuel_overhead_probe"],
             input=msgspec.json.encode(programs),
             capture_output=True,
             env=child_environment(),

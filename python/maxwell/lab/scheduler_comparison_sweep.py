@@ -10,8 +10,15 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.lab.experiment_workload import KINDS, Kind
-from maxwell.lab.result import BASELINE, OURS, Experiment, Interval, SideName, interval
 from maxwell.lab.scheduler_comparison import SIDES, scientist_vs_leech
+from maxwell.lab.scheduler_comparison_result import (
+    BASELINE,
+    OURS,
+    Experiment,
+    Interval,
+    SideName,
+    interval,
+)
 from maxwell.records.json_integers import JsonValue, to_json
 from maxwell.util.machine_label import current_machine_label
 
@@ -166,7 +173,7 @@ def _meter(found: Sweep) -> str:
 def format_interval(value: Interval) -> str:
     """Formats a mean with its confidence interval.
 
-    >>> from maxwell.lab.result import Interval
+    >>> from maxwell.lab.scheduler_comparison_result import Interval
     >>> format_interval(Interval(1.9731, 0.0124, 1.97, 3))
     '1.973 ± 0.012'
     """

@@ -1,4 +1,4 @@
-"""Entry point of the daemon's API process: `python -m maxwell.cli.api_main CONFIG_JSON`."""
+"""Entry point of the daemon's API process: `python -m maxwell.cli.api_server_main CONFIG_JSON`."""
 
 from __future__ import annotations
 

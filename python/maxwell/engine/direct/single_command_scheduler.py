@@ -14,7 +14,7 @@ from maxwell.engine.core.clock import EPOCH_NS
 from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR
 from maxwell.engine.direct.usage_counters import CommandSlot
 from maxwell.errors import InternalError
-from maxwell.records.run import CellRecord
+from maxwell.records.run_metrics import CellRecord
 from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS
 
 if TYPE_CHECKING:

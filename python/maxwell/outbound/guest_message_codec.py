@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.outbound.errors import EINVAL, OutboundError
-from maxwell.util.url import InvalidUrl, Target, parse_target
+from maxwell.util.url_parser import InvalidUrl, Target, parse_target
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from maxwell.errors import ConfigError
 from maxwell.observe.event_log_replay import ProcessHistory
 from maxwell.records.events import read_events
-from maxwell.records.run import EXIT_EVENT_FIELDS, OPTIONAL_FIELDS, ProcessRecord
 from maxwell.records.run_directory import EVENTS_FILE, RECEIPTS_FILE
+from maxwell.records.run_metrics import EXIT_EVENT_FIELDS, OPTIONAL_FIELDS, ProcessRecord
 from maxwell.records.segments import list_segments, segment_name
 
 if TYPE_CHECKING:
@@ -82,7 +82,7 @@ def _receipt_totals(path: Path, name: str) -> dict[str, int]:
 
     Used for a process with the outcome `lost`, whose worker never reported final totals.
     """
-    from maxwell.audit.verify_report import expected_values
+    from maxwell.audit.report_cross_check import expected_values
     from maxwell.receipts.standalone_receipt import iter_receipts
     from maxwell.receipts.store import read_file
     from maxwell.receipts.verify import Chain

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from maxwell.engine.drivers.wasm.metering_overhead import sample
+from maxwell.engine.drivers.wasm.metering_overhead_estimate import sample
 
 DATA_BYTES_MAX: Final = 1 << 30
 CPU_S_MAX: Final = 5

@@ -8,7 +8,7 @@ from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.economy import Economy
 from maxwell.engine.core.energy_attribution import NodeEnergy
 from maxwell.engine.core.process_table import ProcessTable
-from maxwell.engine.direct.scheduler import DirectScheduler
+from maxwell.engine.direct.single_command_scheduler import DirectScheduler
 from maxwell.engine.direct.usage_counters import PRICE_PPM, LocalSlots
 from maxwell.engine.drivers.process.direct_driver import DirectDriver
 from maxwell.engine.drivers.process.launch_setup import needs_gateway
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import FleetConfig
     from maxwell.energy import NodeReading
-    from maxwell.engine.core.event_sink import Journal
+    from maxwell.engine.core.event_log_writer import Journal
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.engine.drivers.process.direct_driver import DirectCommand
 

@@ -93,7 +93,7 @@ class ApiProcess:
                 sys.executable,
                 "-P",
                 "-m",
-                "maxwell.cli.api_main",
+                "maxwell.cli.api_server_main",
                 msgspec.json.encode(config).decode(),
             ],
             pass_fds=[child_end.fileno(), *(listener.fileno() for listener in listening)],
@@ -108,7 +108,7 @@ class ApiProcess:
     def announce_ready(self) -> str | None:
         """Publishes the connection file and returns the web UI's URL, including the token."""
         url = self._listeners.url
-        self.channel.put(Ready(), at_once=True)
+        self.channel.put(Ready(), force=True)
         self._state.write_connection_info(
             ConnectionInfo(pid=os.getpid(), url=url, token=self._token)
         )
@@ -146,7 +146,7 @@ class ApiProcess:
         parent_end, child_end = socket.socketpair()
         self.channel.reconnect(parent_end)
         self._start(child_end)
-        self.channel.put(Ready(), at_once=True)
+        self.channel.put(Ready(), force=True)
 
     def close(self) -> None:
         """Stops the API process, which notifies clients. Uncommitted messages are dropped."""

@@ -21,7 +21,7 @@ from maxwell.daemon.services.restarts import RestartTracker
 from maxwell.daemon.services.reward_funding import SponsorManager
 from maxwell.daemon.services.submissions import Payers, SubmissionManager
 from maxwell.daemon.services.usage_checkpoints import Checkpoints
-from maxwell.daemon.storage.process_status import (
+from maxwell.daemon.storage.process_status_views import (
     exited_process,
     explain_process,
     format_bill,
@@ -42,8 +42,8 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.compile_queue import CompileQueue
     from maxwell.daemon.services.log_router import DaemonJournal
     from maxwell.daemon.services.metrics import MetricsCollector
-    from maxwell.daemon.services.resource_validation import ResourceCatalog
-    from maxwell.daemon.storage.process_status import ExitedProcess
+    from maxwell.daemon.services.resource_reference_checks import ResourceCatalog
+    from maxwell.daemon.storage.process_status_views import ExitedProcess
     from maxwell.daemon.storage.state import PersistentState, ProcessRow
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.process import ProcessEntry
@@ -180,7 +180,7 @@ class RequestDispatcher:
             # Compilation finished while writes were blocked.
             response = _uncommitted_error(self.storage_error)
         self._channel.put(
-            messages.RpcResponse(number, response), at_once=self.storage_error is not None
+            messages.RpcResponse(number, response), force=self.storage_error is not None
         )
         self._awaiting_commit.append(number)
 
@@ -188,7 +188,7 @@ class RequestDispatcher:
         """Blocks writes after a storage error, and fails requests that await a commit."""
         self.storage_error = error
         for number in self._awaiting_commit:
-            self._channel.put(messages.RpcResponse(number, _uncommitted_error(error)), at_once=True)
+            self._channel.put(messages.RpcResponse(number, _uncommitted_error(error)), force=True)
         self._awaiting_commit.clear()
 
     def on_committed(self) -> None:

@@ -37,7 +37,7 @@ def save_files(directory: Path, files: Mapping[str, bytes]) -> None:
     Raises:
         ConfigError: MX1020 if an unrelated file would be overwritten; MX1002 if a write fails.
     """
-    from maxwell.util.files import write_file
+    from maxwell.util.user_file_io import write_file
 
     prepare_directory(directory, files)
     try:

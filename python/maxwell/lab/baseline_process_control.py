@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from maxwell.energy import ProcessCpuClock
-from maxwell.lab.result_ring_buffer import FLUSH
+from maxwell.lab.guest_report_buffer import FLUSH
 
 if TYPE_CHECKING:
     from maxwell.lab.experiment_workload import GuestSpec

@@ -2,7 +2,7 @@
 
 Uses the `wasmtime` PyPI package with its defaults, without Maxwell's instruction prices, time
 slices or balances. The `maxwell` imports are minimal: `report` forwards results
-(`maxwell.lab.result_ring_buffer`), `sleep` sleeps, and the rest return constants.
+(`maxwell.lab.guest_report_buffer`), `sleep` sleeps, and the rest return constants.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.lab.result_ring_buffer import FLUSH, ReportRing, start_drain_thread
+from maxwell.lab.guest_report_buffer import FLUSH, ReportRing, start_drain_thread
 
 if TYPE_CHECKING:
     from collections.abc import Callable

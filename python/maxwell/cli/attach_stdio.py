@@ -14,7 +14,7 @@ import msgspec
 
 from maxwell.api.log_files import STDERR, STDOUT
 from maxwell.cli.ui.console import print_maxwell_error, print_note, print_warning
-from maxwell.cli.ui.notices import announce, print_bill
+from maxwell.cli.ui.process_notices import announce, print_bill
 from maxwell.client.requests import returncode
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.util import fdio

@@ -11,7 +11,7 @@ from maxwell.api.models import Process
 from maxwell.daemon.storage.uploads import display_name
 from maxwell.observe.event_log_replay import ProcessHistory, Sample
 from maxwell.observe.status_text import state_label
-from maxwell.records.run import ProcessRecord
+from maxwell.records.run_metrics import ProcessRecord
 
 if TYPE_CHECKING:
     from maxwell.energy import NodeReading

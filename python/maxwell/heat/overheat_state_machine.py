@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Final
 from maxwell.heat.gossip_entry import State
 
 if TYPE_CHECKING:
-    from maxwell.heat.estimator import ThermalEstimate
     from maxwell.heat.numeric import BoolLike, Number
     from maxwell.heat.settings import HeatSettings
+    from maxwell.heat.temperature_filter import ThermalEstimate
 
 WAKE_BACKOFF_MAX: Final = 16
 

@@ -30,7 +30,7 @@ from maxwell.heat.settings import READING_PERIOD_MS
 from maxwell.heat.settings_scaling import UNIT_MW, node_settings
 from maxwell.heat.signing import Ed25519Signer, KeyRing
 from maxwell.heat.thermometer import TemperatureSource
-from maxwell.heat.transport.link import HELLO_MS, DatagramLink
+from maxwell.heat.transport.encrypted_datagrams import HELLO_MS, DatagramLink
 from maxwell.heat.wire import PACKET_BYTES_MAX
 from maxwell.units import PPM
 

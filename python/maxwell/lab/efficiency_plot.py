@@ -16,7 +16,7 @@ from maxwell.observe.price_plot import COLOURS, FAINT, GRID, INK, STYLE
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
 
-    from maxwell.lab.sweep import Row, Sweep
+    from maxwell.lab.scheduler_comparison_sweep import Row, Sweep
 
 WIDTH_IN: Final = 9.6
 HEIGHT_IN: Final = 4.2

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from maxwell.receipts.receipt import Receipt
     from maxwell.receipts.statements import Summary
     from maxwell.receipts.verify import Chain, VerifiedState
-    from maxwell.records.run import ProcessRecord, RunRecord
+    from maxwell.records.run_metrics import ProcessRecord, RunRecord
 
 NAMES: Final = {
     "energy_uj": "energy_uj",

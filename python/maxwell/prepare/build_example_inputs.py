@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from maxwell.prepare.cpython import LIBRARY_BYTES_MIN, PYTHON_WASM_BYTES_MIN, prepare_cpython
 from maxwell.prepare.netlist import NETLIST_BYTES_MIN, example_sources, prepare_design
-from maxwell.prepare.packages import package_dir
+from maxwell.prepare.pypi_downloads import package_dir
 from maxwell.prepare.step_cache import PrepareError, StepCache, log_progress
 from maxwell.util.cache_dir import make_cache
 
