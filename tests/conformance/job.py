@@ -18,6 +18,10 @@ OPTIONS = (
     "restart",
     "top_up",
     "account",
+    "cores",
+    "on_broke",
+    "pause_reserve",
+    "retries",
 )
 
 
@@ -42,6 +46,10 @@ class Job:
     restart: str | None = None
     top_up: bool = False
     account: str | None = None
+    cores: int | str | None = None
+    on_broke: str | None = None
+    pause_reserve: str | None = None
+    retries: int | None = None
 
     def options(self) -> dict[str, str | bool]:
         return {name: getattr(self, name) for name in OPTIONS if getattr(self, name)}
@@ -50,7 +58,7 @@ class Job:
         flags = []
         for name, value in self.options().items():
             flag = "--budget" if name == "funds" else f"--{name.replace('_', '-')}"
-            flags += [flag] if value is True else [flag, value]
+            flags += [flag] if value is True else [flag, str(value)]
         return flags
 
     def write(self, directory: Path) -> None:

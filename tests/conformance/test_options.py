@@ -133,6 +133,8 @@ COMMON = {
     "--memory-max": Option("64MiB", SINGLE, limits_memory),
     "--spend-max": Option("0.07USD", "command", process_has("spend_max_microusd", "70000")),
     "--energy-max": Option("7J", SINGLE, process_has("energy_max_uj", "7000000")),
+    "--cores": Option("1", "command", None),
+    "--allow-host": Option("example.org", "", None),
     "--json": Option(None, ALL, prints(r'(?s)\A\{.*"processes"')),
 }
 OPTIONS = {
@@ -164,6 +166,9 @@ OPTIONS = {
         "--deadline": Option("200ms", SINGLE, process_has("outcome", "deadline"), sleeps=True),
         "--top-up": Option(None, SINGLE, None),
         "--restart": Option("lost", SINGLE, None),
+        "--retries": Option("1", "", None),
+        "--on-broke": Option("pause", SINGLE, None),
+        "--pause-reserve": Option("1J", "", None),
     },
 }
 NODE_VALUES = {

@@ -78,6 +78,8 @@ def _run(
     for name, message in _UNSUPPORTED_OPTIONS.items():
         if options[name] not in (None, ()) and options[name] is not False:
             raise click.UsageError(message)
+    if options["cores"] is not None and options["cells"] is not None:
+        raise click.UsageError("--cores and --cells are mutually exclusive")
     from maxwell.runner.command.launch import Command, run_command
 
     # Skip the interpreter's final garbage collections, which only delay the exit.
@@ -98,6 +100,8 @@ def _run(
         run_dir = RunDirectory(cast("Path", options["out"]))
         replaced = claim_run_directory(run_dir, settings)
     node = {key: options[key] for key in ("budget", "power", "duration", "cells")}
+    if isinstance(options["cores"], int):
+        node["cells"] = options["cores"]
     command = Command(
         argv=argv,
         node={key: value for key, value in node.items() if value is not None},

@@ -64,7 +64,17 @@ class Terms(TypedDict, total=False):
     """Files, besides `.env`, with API keys that a sandboxed command must not see."""
     top_up: bool
     """Whether the account automatically refills the process's balance."""
-    restart: Literal["never", "lost", "always"] | None
+    cores: int | Literal["all"] | None
+    """The number of CPU cores that a command bids and pays for; 1 if omitted."""
+    on_broke: Literal["kill", "pause"] | None
+    """Whether to kill the job when it runs out of credits, or pause it until it is funded."""
+    pause_reserve: str | None
+    """The part of the job's funds that is set aside to pay rent while it is paused."""
+    allow_hosts: Sequence[str]
+    """Hosts that a confined command may connect to."""
+    retries: int | None
+    """The maximum number of restarts under the `on-failure` policy."""
+    restart: Literal["never", "lost", "on-failure", "always"] | None
     """The restart policy."""
     stdin: int | str | None
     """Standard input: `subprocess.PIPE` to write from the client, a file path, or None."""
@@ -121,6 +131,11 @@ def submission(
         "deadline": terms.get("deadline"),
         "top_up": terms.get("top_up") or None,
         "restart": terms.get("restart"),
+        "retries": terms.get("retries"),
+        "cores": terms.get("cores"),
+        "on_broke": terms.get("on_broke"),
+        "pause_reserve": terms.get("pause_reserve"),
+        "allow_hosts": list(terms.get("allow_hosts", ())) or None,
         "stdin": stdin if isinstance(stdin, str) else None,
     }
     process |= {key: value for key, value in optional.items() if value is not None}

@@ -4,18 +4,23 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias, cast
+from typing import TYPE_CHECKING, Final, NamedTuple, cast, get_args
 
 import msgspec
 
 from maxwell.config.mounts import read_dirs, read_stdin
+from maxwell.config.node import CELLS_MAX
 from maxwell.config.schema import (
+    ALL_CORES,
     COMMAND_MEMORY_MAX_BYTES,
     CONFINED_MEMORY_MAX_BYTES,
     CPU_BUDGET_UJ_DEFAULT,
     MEMORY_MAX_BYTES_DEFAULT,
+    RETRIES_DEFAULT,
     URGENCY_MILLIS_DEFAULT,
+    OnBroke,
     ProcessConfig,
+    Restart,
 )
 
 if TYPE_CHECKING:
@@ -50,9 +55,15 @@ PROCESS_KEYS: Final = (
     "deadline",
     "top_up",
     "restart",
+    "retries",
+    "cores",
+    "on_broke",
+    "pause_reserve",
+    "umask",
+    "allow_hosts",
 )
-Restart: TypeAlias = Literal["never", "lost", "always"]
-RESTARTS: Final = ("never", "lost", "always")
+RESTARTS: Final = get_args(Restart)
+RETRIES_MAX: Final = 1_000
 
 
 class ProcessDraft(NamedTuple):
@@ -120,7 +131,16 @@ def read_process(table: Table, base_dir: Path, *, funds_uj_default: int) -> list
         start_after_ns=start_after,
         deadline_ns=table.duration_ns("deadline", default=None, minimum=1),
         top_up=table.boolean("top_up", default=False),
+        retries=table.integer("retries", default=RETRIES_DEFAULT, minimum=0, maximum=RETRIES_MAX),
+        cores=_read_cores(table),
+        on_broke=cast("OnBroke", table.choice("on_broke", get_args(OnBroke), default="kill")),
+        pause_reserve_uj=table.energy_uj("pause_reserve", default=None, minimum=1),
+        umask=table.integer("umask", default=0, minimum=0, maximum=0o777)
+        if table.has("umask")
+        else None,
+        allow_hosts=table.texts("allow_hosts"),
     )
+    _check_prerequisites(table, config)
     count = table.integer("count", default=1, minimum=1, maximum=COUNT_MAX)
     with table.collecting():
         config = msgspec.structs.replace(config, dirs=read_dirs(table, base_dir))
@@ -146,10 +166,27 @@ def read_process(table: Table, base_dir: Path, *, funds_uj_default: int) -> list
     ]
 
 
+def _read_cores(table: Table) -> int:
+    if table.has("cores") and table.raw("cores") == "all":
+        return ALL_CORES
+    return table.integer("cores", default=1, minimum=1, maximum=CELLS_MAX)
+
+
+def _check_prerequisites(table: Table, config: ProcessConfig) -> None:
+    """Rejects keys that have no effect without another setting."""
+    for key, prerequisite, is_met in (
+        ("retries", 'restart = "on-failure"', config.restart == "on-failure"),
+        ("pause_reserve", 'on_broke = "pause"', config.on_broke == "pause"),
+        ("allow_hosts", "confine = true", config.confine),
+    ):
+        if table.has(key) and not is_met:
+            table.report_error(key, f"{key}: requires {prerequisite}", code="MX1009")
+
+
 def _check_module(table: Table) -> None:
     """Requires `module` and rejects keys that apply only to commands."""
     table.required("module", example='"x.wasm"')
-    for key in ("confine", "folder", "env_only", "spend_max"):
+    for key in ("confine", "folder", "env_only", "spend_max", "cores", "umask"):
         if table.has(key):
             table.report_error(
                 key,

@@ -27,11 +27,16 @@ RESERVE_PPM_DEFAULT: Final = 1_000_000
 """Default reserve price: one credit per microjoule."""
 QUANTUM_FUEL_DEFAULT: Final = 800_000
 SLICE_QUANTA_DEFAULT: Final = 10
+ALL_CORES: Final = 0
+"""The value of `ProcessConfig.cores` that requests every core of the node."""
+RETRIES_DEFAULT: Final = 3
 HORIZON_DIVISOR: Final = 4
 """The default bidding horizon is the processes' mean initial balance divided by this value."""
 
 
 Metering = Literal["counted", "timed"]
+Restart = Literal["never", "lost", "on-failure", "always"]
+OnBroke = Literal["kill", "pause"]
 
 
 class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
@@ -235,8 +240,20 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Time limit from process start, after which it exits with reason `deadline`."""
     top_up: bool = False
     """Whether the account refills the balance; see `maxwell.engine.subsystems.top_up`."""
-    restart: Literal["never", "lost", "always"] = "never"
+    restart: Restart = "never"
     """Restart policy, applied only by a daemon."""
+    retries: int = RETRIES_DEFAULT
+    """Maximum number of restarts under the `on-failure` policy."""
+    cores: int = 1
+    """Number of CPU cores that a command bids for, or `ALL_CORES`."""
+    on_broke: OnBroke = "kill"
+    """Whether to kill the process when it runs out of credits, or pause it until it is funded."""
+    pause_reserve_uj: int | None = None
+    """Credits set aside to pay rent while the process is paused; None selects the default."""
+    umask: int | None = None
+    """The command's file mode creation mask; None inherits Maxwell's."""
+    allow_hosts: tuple[str, ...] = ()
+    """Hosts that a confined command may connect to."""
 
     @property
     def has_lifetime_limit(self) -> bool:

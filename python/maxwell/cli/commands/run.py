@@ -120,6 +120,8 @@ def command(
     dirs: tuple[str, ...],
     memory_max: str | None,
     name: str | None,
+    allow_hosts: tuple[str, ...],
+    cores: int | str | None,
 ) -> int:
     """Run a Linux command, a WebAssembly module or a fleet file.
 
@@ -154,10 +156,13 @@ def command(
         return run_command_target(context, settings)
     if confine:
         raise click.UsageError("--confine applies only to commands; modules are always sandboxed")
-    if spend_max is not None:
-        raise click.UsageError(
-            "--spend-max applies only to commands; in a fleet file, set spend_max"
-        )
+    for flag, key, value in (
+        ("--spend-max", "spend_max", spend_max),
+        ("--allow-host", "allow_hosts", allow_hosts or None),
+        ("--cores", "cores", cores),
+    ):
+        if value is not None:
+            raise click.UsageError(f"{flag} applies only to commands; in a fleet file, set {key}")
     node: dict[str, object] = {
         key: value
         for key, value in (

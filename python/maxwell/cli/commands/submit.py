@@ -105,9 +105,26 @@ UPLOAD_NOTICE_BYTES: Final = 16 << 20
 @click.option("--top-up", is_flag=True, help="Refill the process's balance from its account.")
 @click.option(
     "--restart",
-    type=click.Choice(["never", "lost", "always"]),
-    help="Restart policy: never, when the process is lost to a worker or node failure, or "
-    "whenever it exits.  [default: never]",
+    type=click.Choice(["never", "lost", "on-failure", "always"]),
+    help="Restart policy: never, when the process is lost to a worker or node failure, when it "
+    "fails, or whenever it exits.  [default: never]",
+)
+@click.option(
+    "--retries",
+    type=click.IntRange(0),
+    metavar="N",
+    help="Maximum number of restarts with --restart on-failure.  [default: 3]",
+)
+@click.option(
+    "--on-broke",
+    type=click.Choice(["kill", "pause"]),
+    help="Kill the job when it runs out of credits, or pause it until `maxwell fund`.  "
+    "[default: kill]",
+)
+@click.option(
+    "--pause-reserve",
+    metavar="ENERGY",
+    help="Part of the job's funds to set aside for rent while it is paused.",
 )
 @json_option
 @node_option
@@ -139,7 +156,12 @@ def command(
     env_files: tuple[str, ...],
     deadline: str | None,
     top_up: bool,
-    restart: Literal["never", "lost", "always"] | None,
+    restart: Literal["never", "lost", "on-failure", "always"] | None,
+    retries: int | None,
+    cores: int | Literal["all"] | None,
+    on_broke: Literal["kill", "pause"] | None,
+    pause_reserve: str | None,
+    allow_hosts: tuple[str, ...],
     json: bool,
     node: str | None,
 ) -> int:
@@ -195,6 +217,11 @@ def command(
         "deadline": deadline,
         "top_up": top_up,
         "restart": restart,
+        "retries": retries,
+        "cores": cores,
+        "on_broke": on_broke,
+        "pause_reserve": pause_reserve,
+        "allow_hosts": allow_hosts,
     }
     variables = read_variables(env, env_files)
     environ = {**os.environ, **variables}

@@ -16,6 +16,15 @@ if TYPE_CHECKING:
 
 _Function = TypeVar("_Function", bound="Callable[..., object]")
 
+
+def _parse_cores(text: str) -> int | str:
+    if text == "all":
+        return text
+    if not text.isdecimal() or int(text) < 1:
+        raise click.BadParameter(f"expected a positive number or 'all', got {text!r}")
+    return int(text)
+
+
 _OPTIONS: Final = (
     click.argument("target", metavar="FLEET.toml|MODULE.wasm|SCRIPT.py|-- COMMAND"),
     click.argument("args", nargs=-1, metavar="[-- ARGS]..."),
@@ -61,6 +70,20 @@ _OPTIONS: Final = (
         multiple=True,
         metavar="HOST:GUEST[:ro]",
         help="Mount a host directory in a module's file system; :ro makes it read-only.",
+    ),
+    click.option(
+        "--allow-host",
+        "allow_hosts",
+        multiple=True,
+        metavar="NAME[:PORT]",
+        help="Allow a confined command to connect to this host.",
+    ),
+    click.option(
+        "--cores",
+        callback=lambda _context, _option, text: None if text is None else _parse_cores(text),
+        metavar="N|all",
+        help="Number of CPU cores that a command may use.  [default: all for `run`, 1 for "
+        "`submit`]",
     ),
 )
 
