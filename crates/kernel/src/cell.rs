@@ -17,6 +17,7 @@ mod spawn;
 mod stdio;
 #[cfg(test)]
 mod tests;
+mod throttle;
 mod timed_slice;
 mod tree_scheduling;
 
@@ -43,6 +44,7 @@ use crate::shared_state::CellShared;
 use crate::slots::Slots;
 use crate::timer_wheel::{Timer, TimerWheel};
 use stdio::StdioState;
+use throttle::Throttle;
 
 /// Interval at which a busy cell polls its control socket, in ns.
 const CONTROL_POLL_NS: u64 = 1_000_000;
@@ -85,6 +87,7 @@ pub struct Cell {
     /// Processes that made host calls since the last epoch and may have queued events or output.
     callers: Vec<usize>,
     stdio: StdioState,
+    throttle: Throttle,
     wheel: TimerWheel,
     /// Timer count at which stale timers are next purged.
     timers_max: usize,
@@ -243,6 +246,7 @@ impl Cell {
             short_tasks: 0,
             callers: Vec::new(),
             stdio: StdioState::default(),
+            throttle: Throttle::default(),
             wheel: TimerWheel::new(start_ns),
             timers_max: TIMERS_MIN,
             lease_expired: false,
@@ -288,13 +292,14 @@ impl Cell {
                 return Ok(());
             }
             if now >= self.next_epoch_ns {
+                self.refill_thermal_quota()?;
                 self.end_epoch(now)?;
                 // Handle the parent's reply first, so that no slice runs after a stop.
                 continue;
             }
             match self.auction.decide() {
                 Some(decision) => match self.expired_winner(&decision) {
-                    None => self.run_slice(decision)?,
+                    None => self.run_winner(decision)?,
                     Some(index) => self.pause_for_lease(index)?,
                 },
                 None => self.idle_wait(),
@@ -408,6 +413,8 @@ impl Cell {
                 self.config.reserve_ppm = ppm;
                 self.requeue_all()
             }
+            ControlMessage::ThermalPrice { ppm } => self.set_thermal_price(ppm),
+            ControlMessage::PauseReserve { pid, credits } => self.set_pause_reserve(pid, credits),
             ControlMessage::Barrier => Ok(()),
             ControlMessage::Stop { outcome, reason } => {
                 self.stopping = Some((outcome, reason));

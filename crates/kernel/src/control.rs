@@ -126,6 +126,9 @@ pub struct Spawn {
     pub stdin: Option<StandardInput>,
     /// Initial purse balance.
     pub credits: u64,
+    /// Part of `credits` that is reserved for rent while paused; 0 disables pausing.
+    #[serde(default)]
+    pub pause_reserve: u64,
     /// Urgency, thousandths.
     pub urgency_millis: u32,
     /// Explicit bid in ppm. `None` selects automatic (proxy) bidding.
@@ -269,6 +272,18 @@ pub enum ControlMessage {
     Reserve {
         /// Lowest accepted bid, ppm.
         ppm: u64,
+    },
+    /// Set the minimum price for explicit bids, and throttle automatic bids in proportion.
+    ThermalPrice {
+        /// Thermal price, in ppm.
+        ppm: u64,
+    },
+    /// Change the balance at which a process is paused.
+    PauseReserve {
+        /// Target process.
+        pid: u32,
+        /// Credits reserved for rent; 0 disables pausing.
+        credits: u64,
     },
     /// Proceed to the next epoch (deterministic mode).
     Barrier,

@@ -101,6 +101,8 @@ pub struct Process {
     pub generation: u32,
     /// Scheduling state.
     pub state: ProcessState,
+    /// Whether the process has a pause reserve and could not afford its next slice.
+    pub is_paused: bool,
     /// Usage counters.
     pub meters: UsageCounters,
     /// Sub-microjoule energy remainder carried to the next slice.
@@ -193,6 +195,7 @@ impl Process {
             tree: None,
             generation: 0,
             state: ProcessState::Created,
+            is_paused: false,
             meters: UsageCounters::default(),
             carry: EnergyAccumulator::default(),
             slice_ns: FIRST_SLICE_NS,
@@ -227,6 +230,8 @@ impl Process {
             state: match self.state {
                 ProcessState::Created => state::CREATED,
                 ProcessState::Ready => state::READY,
+                ProcessState::Unfunded if self.is_paused => state::PAUSED,
+                ProcessState::Blocked { .. } if billing.has_only_pause_reserve() => state::PAUSED,
                 ProcessState::Blocked { .. } => state::BLOCKED,
                 ProcessState::Unfunded => state::UNFUNDED,
                 ProcessState::Exited => state::EXITED,

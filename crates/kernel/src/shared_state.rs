@@ -133,6 +133,8 @@ pub struct BillingState {
     pub rent: RentMeter,
     /// Rent that could not be paid so far, credits.
     pub rent_unpaid: u64,
+    /// Credits that slices may not spend, so that the process can pay rent while paused.
+    pub pause_reserve: u64,
     /// The erasure tax of frees and discards.
     pub tax: TaxMeter,
     /// Tax that could not be paid so far, credits.
@@ -178,6 +180,7 @@ impl GuestShared {
                 purse,
                 rent,
                 rent_unpaid: 0,
+                pause_reserve: 0,
                 tax: TaxMeter::default(),
                 tax_unpaid: 0,
                 urgency_millis,
@@ -257,9 +260,16 @@ impl BillingState {
         self.rent.set_resident(resident.saturating_add(more_bytes));
     }
 
-    /// Returns the credits available for slices: the free balance minus the rent runway.
+    /// Returns the credits available for slices: the free balance minus the rent runway or the
+    /// pause reserve, whichever is larger.
     #[must_use]
     pub fn spendable(&self) -> u64 {
-        self.purse.free.saturating_sub(self.rent.runway())
+        self.purse.free.saturating_sub(self.rent.runway().max(self.pause_reserve))
+    }
+
+    /// Returns whether the process has a pause reserve and no other credits.
+    #[must_use]
+    pub fn has_only_pause_reserve(&self) -> bool {
+        self.pause_reserve > 0 && self.spendable() == 0
     }
 }

@@ -127,6 +127,8 @@ pub mod state {
     pub const EXITED: u64 = 5;
     /// Cannot afford a slice and pays rent from its runway.
     pub const UNFUNDED: u64 = 6;
+    /// Cannot afford a slice and pays rent from its pause reserve.
+    pub const PAUSED: u64 = 7;
 }
 
 /// The lease under which a node may run cluster jobs.

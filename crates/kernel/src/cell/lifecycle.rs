@@ -20,6 +20,7 @@ impl Cell {
     pub(super) fn make_ready(&mut self, index: usize, now: u64) -> Result<()> {
         let account = self.processes[index].account;
         let floor_ppm = self.auction.floor_ppm(self.accounts[account].bidder).map_err(bug)?;
+        let floor_ppm = self.with_surcharge(index, floor_ppm);
         let needed = charge_credits(self.quantum_uj(index), floor_ppm);
         let process = &mut self.processes[index];
         let billing = process.shared.billing();
@@ -27,6 +28,8 @@ impl Cell {
         // An explicit bid below the floor stays out of the queue so that it cannot block the
         // account's other processes.
         let bids = billing.bid_ppm.is_none_or(|ppm| ppm >= floor_ppm);
+        let is_throttled = self.throttle.is_exhausted() && billing.bid_ppm.is_none();
+        process.is_paused = billing.pause_reserve > 0 && spendable < needed;
         drop(billing);
         process.queued_credits = spendable;
         if spendable >= needed && bids {
@@ -34,7 +37,9 @@ impl Cell {
                 process.state = ProcessState::Ready;
             }
             let energy = process.meters.energy_uj;
-            self.accounts[account].enqueue(index, energy, spendable);
+            if !is_throttled {
+                self.accounts[account].enqueue(index, energy, spendable);
+            }
         } else {
             process.state = ProcessState::Unfunded;
             self.set_short_task_ns(index, 0);
@@ -45,7 +50,7 @@ impl Cell {
         Ok(())
     }
 
-    /// Re-evaluates which processes are eligible to bid after the reserve price changes.
+    /// Re-evaluates which processes are eligible to bid after a price or the thermal quota changes.
     pub(super) fn requeue_all(&mut self) -> Result<()> {
         let now = self.clock.now_ns();
         for index in self.alive.clone() {
@@ -232,6 +237,13 @@ impl Cell {
         Ok(())
     }
 
+    /// Changes a process's pause reserve, which may pause or resume it.
+    pub(super) fn set_pause_reserve(&mut self, pid: u32, credits: u64) -> Result<()> {
+        let Some(&index) = self.by_pid.get(&pid) else { return Ok(()) };
+        self.processes[index].shared.billing().pause_reserve = credits;
+        self.purse_changed(index)
+    }
+
     /// Updates the bid, the rent timer and the slot after the parent changed a purse.
     fn purse_changed(&mut self, index: usize) -> Result<()> {
         let now = self.clock.now_ns();
@@ -296,8 +308,8 @@ impl Cell {
         }
         // An idle tree is thawed and can use a little CPU without winning, so freeze it if its bid
         // is below the reserve.
-        if let Some(tree) = &process.tree
-            && bid_ppm.is_some_and(|ppm| ppm < self.config.reserve_ppm)
+        if let Some(tree) = &self.processes[index].tree
+            && bid_ppm.is_some_and(|ppm| ppm < self.with_surcharge(index, self.config.reserve_ppm))
         {
             tree.set_running(false);
             return self.wake_early(index);

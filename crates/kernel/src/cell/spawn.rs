@@ -52,6 +52,7 @@ impl Cell {
         }
         let rent = RentMeter::new(rates, now);
         let shared = GuestShared::new(purse, rent, spawn.urgency_millis, spawn.bid_ppm);
+        shared.billing().pause_reserve = spawn.pause_reserve;
         shared.rewards_open.store(spawn.rewards_open, Relaxed);
         let loaded = self.load_questions(&spawn, &shared);
         let prepared = loaded.and_then(|()| self.prepare(&spawn));

@@ -85,6 +85,7 @@ impl Fixture {
             dirs: Vec::new(),
             stdin: None,
             credits: 100_000_000,
+            pause_reserve: 0,
             urgency_millis: 500,
             bid_ppm: None,
             horizon_uj: 25_000_000,

@@ -55,6 +55,7 @@ impl Cell {
         }
         let rent = RentMeter::new(rates, now);
         let shared = GuestShared::new(purse, rent, spawn.urgency_millis, spawn.bid_ppm);
+        shared.billing().pause_reserve = spawn.pause_reserve;
         let process = Process::tree(spawn, account, shared, tree, now);
         self.insert_process(process, now)
     }
@@ -180,10 +181,11 @@ impl Cell {
             return Ok(());
         }
         let now = self.clock.now_ns();
+        let must_pause = self.processes[index].shared.billing().has_only_pause_reserve();
         let Some(tree) = self.processes[index].tree.as_mut() else { return Ok(()) };
         let poll_start_ns = thread_cpu_ns();
         let (used_ns, idle_poll_ns) = (tree.sample(), tree.idle_poll_ns);
-        let is_idle = tree.is_idle(used_ns, idle_poll_ns / IDLE_USAGE_DIVISOR);
+        let is_idle = !must_pause && tree.is_idle(used_ns, idle_poll_ns / IDLE_USAGE_DIVISOR);
         let poll_cost_ns = thread_cpu_ns() - poll_start_ns;
         if !is_idle {
             tree.set_running(false);
@@ -191,15 +193,31 @@ impl Cell {
         self.next_tree_poll_ns =
             self.next_tree_poll_ns.max(now) + poll_cost_ns * IDLE_POLL_COST_RATIO;
         if used_ns > 0 || !is_idle {
-            self.settle_tree(index, self.config.reserve_ppm, now, is_idle)?;
+            let price_ppm = self.with_surcharge(index, self.config.reserve_ppm);
+            self.settle_tree(index, price_ppm, now, is_idle)?;
+        }
+        if !is_idle && !self.has_explicit_bid(index) {
+            self.use_thermal_quota(used_ns)?;
         }
         if is_idle
             && used_ns <= idle_poll_ns / BACKOFF_USAGE_DIVISOR
             && !self.processes[index].has_exited()
         {
-            self.mark_tree_idle(index, now, (2 * idle_poll_ns).min(IDLE_POLL_NS_MAX));
+            self.mark_tree_idle(index, now, (2 * idle_poll_ns).min(self.idle_poll_ns_max(index)));
         }
         Ok(())
+    }
+
+    /// Returns the longest polling interval for an idle tree, in ns. A tree that wakes runs until
+    /// the next poll, so the interval shrinks as its balance approaches its pause reserve.
+    fn idle_poll_ns_max(&self, index: usize) -> u64 {
+        let process = &self.processes[index];
+        let billing = process.shared.billing();
+        let Some(tree) = process.tree.as_ref().filter(|_| billing.pause_reserve > 0) else {
+            return IDLE_POLL_NS_MAX;
+        };
+        let spendable_pj = billing.spendable().saturating_mul(1_000_000);
+        (spendable_pj / tree.core_pj_per_ns().max(1)).clamp(IDLE_POLL_NS, IDLE_POLL_NS_MAX)
     }
 
     /// Updates the resident memory size on which a tree pays rent.
