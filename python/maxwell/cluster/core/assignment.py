@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from maxwell.cluster.core.actions import Action, WriteJob
 from maxwell.cluster.core.leases import LeaseManager
 from maxwell.cluster.core.placement import JOB_MW, choose_node, rank_coordinators
+from maxwell.cluster.core.row_versions import with_required_schema
 from maxwell.cluster.core.state_cache import ObservedRevision
 from maxwell.cluster.core.state_schema import JobRow, NodeRow, RemoteAttempt
 
@@ -58,7 +59,7 @@ class JobAssignment(LeaseManager):
 
         Assumes that funds for running the job on another node are already reserved.
         """
-        return self._choose_node(replace(row, grants=("any",)))
+        return self._choose_node(replace(with_required_schema(row), grants=("any",)))
 
     def submit(self, row: JobRow, target: str) -> WriteJob | None:
         """Returns the write that creates a job, or None if its name is still in use."""
@@ -68,6 +69,7 @@ class JobAssignment(LeaseManager):
         )
         if before is not None and (before.state != "ended" or before.lives):
             return None
+        row = with_required_schema(row)
         if target == self.name and self.epoch:
             row = self._reserved_row(row)
         elif target:
@@ -84,7 +86,7 @@ class JobAssignment(LeaseManager):
             return
         offered = self.nodes.get(row.node)
         is_open = offered is not None and self._is_eligible(row, offered) and row.node != self.name
-        wait_ms = self._rank(row.name) * COORDINATOR_DELAY_MS + (OFFER_TIMEOUT_MS if is_open else 0)
+        wait_ms = self._rank(row) * COORDINATOR_DELAY_MS + (OFFER_TIMEOUT_MS if is_open else 0)
         if row.node == "" and row.refused:
             wait_ms += REOFFER_DELAY_MS
         elif row.node == "" and seen.revision and not self._choose_node(row):
@@ -105,12 +107,13 @@ class JobAssignment(LeaseManager):
             return
         seen_ms = self._node_revisions[row.node].at_ms if node else 0
         silent_ms = self._awake_ms - max(seen_ms, self._connected_since_ms)
-        if silent_ms >= self._rank(row.name) * COORDINATOR_DELAY_MS:
+        if silent_ms >= self._rank(row) * COORDINATOR_DELAY_MS:
             self._offer(replace(row, refused=(), reason=f"node {row.node} is gone"), actions)
 
-    def _rank(self, job: str) -> int:
+    def _rank(self, row: JobRow) -> int:
         """Returns this node's position in the order in which nodes try to assign a job."""
-        order = rank_coordinators(job, [node.name for node in self.nodes.values() if node.is_up])
+        nodes = [n.name for n in self.nodes.values() if n.is_up and n.schema_max >= row.schema]
+        order = rank_coordinators(row.name, nodes)
         return order.index(self.name) if self.name in order else len(order)
 
     def _offer(self, row: JobRow, actions: list[Action], *, target: str = "") -> None:
@@ -141,7 +144,7 @@ class JobAssignment(LeaseManager):
     def _is_eligible(self, row: JobRow, node: NodeRow) -> bool:
         if node.state != "up" or node.name in row.refused or len(row.lives) >= UNPAID_ATTEMPTS_MAX:
             return False
-        if node.heat in TOO_HOT:
+        if node.heat in TOO_HOT or node.schema_max < row.schema:
             return False
         if node.name == self.name and (self.is_draining or self._free_slots() <= 0):
             return False

@@ -8,7 +8,13 @@ from msgspec.structs import replace
 
 from maxwell.cluster.core.actions import Action, Lease, WriteJob, WriteNode
 from maxwell.cluster.core.state_cache import ClusterState, ObservedRevision
-from maxwell.cluster.core.state_schema import HEARTBEAT_MS, LEASE_MS, MARGIN_MS, NodeRow
+from maxwell.cluster.core.state_schema import (
+    HEARTBEAT_MS,
+    LEASE_MS,
+    MARGIN_MS,
+    SCHEMA_VERSION,
+    NodeRow,
+)
 
 
 class LeaseManager(ClusterState):
@@ -28,7 +34,7 @@ class LeaseManager(ClusterState):
         self._id: Final = node_id
         self.epoch = 0
         self.has_name_conflict = False
-        self.metrics = NodeRow(name=name, id=node_id, epoch=0)
+        self.metrics = NodeRow(name=name, id=node_id, epoch=0, schema_max=SCHEMA_VERSION)
         """The node metrics published with each heartbeat."""
         self.is_draining = False
         self._assigned: dict[str, int] = {}

@@ -11,6 +11,8 @@ import msgspec
 
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 
+SCHEMA_VERSION: Final = 2
+"""The newest row schema that this release supports; see `row_versions`."""
 LEASE_MS: Final = 20_000
 """A node pauses its cluster jobs after this long without a confirmed heartbeat."""
 MARGIN_MS: Final = 2_000
@@ -31,6 +33,10 @@ class NodeRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
     """The ID of the state directory, which distinguishes nodes with the same name."""
     epoch: int
     """Incremented when the node restarts, or rejoins after peers marked it as failed."""
+    schema: int = 1
+    """The schema version of this row."""
+    schema_max: int = 1
+    """The newest schema version that the node supports."""
     beat: int = 0
     state: NodeState = "up"
     cells: int = 0
@@ -91,6 +97,8 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """The node that received the submission and holds the paying account."""
     work: str
     """The submission as JSON, with files referenced by SHA-256."""
+    schema: int = 1
+    """The schema version that a node must support to run the job or update this row."""
     account: str = "default"
     """The paying account, on the node that the job was submitted to."""
     funds: int = 0

@@ -16,6 +16,7 @@ from nats.errors import Error as NatsError
 from nats.js.api import DeliverPolicy, DiscardPolicy, StreamConfig
 from nats.js.errors import APIError, BadRequestError, KeyNotFoundError, NotFoundError
 
+from maxwell.cluster.core import row_versions
 from maxwell.cluster.core.state_schema import JobRow, NodeRow
 from maxwell.errors import NodeError
 
@@ -107,9 +108,6 @@ class Client(Protocol):
 
 
 _log = logging.getLogger(__name__)
-_encode: Final = msgspec.json.Encoder().encode
-_node_decoder: Final = msgspec.json.Decoder(NodeRow)
-_job_decoder: Final = msgspec.json.Decoder(JobRow)
 
 
 def key_of(kind: str, name: str) -> str:
@@ -189,8 +187,9 @@ class ClusterStore:
         subject = f"{SUBJECTS}{key_of(kind, action.row.name)}"
         if not self._client.is_connected:
             return None  # The client would buffer the write and send it when it is stale.
+        data = row_versions.encode_row(action.row)
         try:
-            return (await self._js.publish(subject, _encode(action.row), headers=headers)).seq
+            return (await self._js.publish(subject, data, headers=headers)).seq
         except BadRequestError as error:
             if error.err_code not in _WRONG_REVISION:
                 raise
@@ -279,12 +278,12 @@ class ClusterStore:
         kind, _, name = key.partition(".")
         try:
             if kind == "node" and value:
-                self._on_node(_node_decoder.decode(value), revision)
+                self._on_node(row_versions.decode_node(value), revision)
             elif kind == "job":
-                row = _job_decoder.decode(value) if value else None
+                row = row_versions.decode_job(value) if value else None
                 self._on_job(name.replace("=", "."), row, revision)
-        except msgspec.DecodeError as error:
-            # Skip rows written by another application or a newer version.
+        except (msgspec.DecodeError, row_versions.UnsupportedSchemaError) as error:
+            # The revision is not passed on, so no compare-and-set can overwrite the row.
             _log.warning("ignoring invalid cluster record %s: %s", key, error)
 
 

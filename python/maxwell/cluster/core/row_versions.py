@@ -1,0 +1,89 @@
+"""Encodes and decodes versioned rows, so that nodes of different releases can share a cluster.
+
+A node drops unknown fields when it rewrites a row. Each job therefore gets the lowest schema
+version that can represent it at submission, and only nodes that support that version handle it.
+Version 1 nodes do not check versions, so later rows are wrapped in an envelope that they skip.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.cluster.core.state_schema import SCHEMA_VERSION, JobRow, NodeRow
+
+_V1_ROW_FIELDS: Final = frozenset({
+    "name", "id", "home", "work", "account", "funds", "folder", "sent", "folder_at", "restart",
+    "made_at", "state", "node", "epoch", "fence", "pid", "grants", "lives", "refused", "ending",
+    "reason",
+})  # fmt: skip
+_V1_SUBMISSION_FIELDS: Final = frozenset({
+    "id", "process", "fleet", "files", "inputs", "folder", "attach", "carry",
+})  # fmt: skip
+_V1_PROCESS_KEYS: Final = frozenset({
+    "name", "account", "module", "command", "confine", "folder", "env_only", "spend_max", "args",
+    "env", "dirs", "stdin", "funds", "urgency", "bid_ppm", "horizon", "requests", "models",
+    "memory_max", "count", "start_after", "deadline", "top_up", "restart",
+})  # fmt: skip
+_V1_RESTARTS: Final = ("never", "lost", "always")
+
+
+class UnsupportedSchemaError(Exception):
+    """A row has a schema version above `SCHEMA_VERSION`."""
+
+
+class _Envelope(msgspec.Struct, frozen=True):
+    schema: int = 1
+    row: msgspec.Raw = msgspec.Raw()
+
+
+_encode: Final = msgspec.json.Encoder().encode
+_envelope_decoder: Final = msgspec.json.Decoder(_Envelope)
+_node_decoder: Final = msgspec.json.Decoder(NodeRow)
+_job_decoder: Final = msgspec.json.Decoder(JobRow)
+
+
+def with_required_schema(row: JobRow) -> JobRow:
+    """Returns a new job's row with the lowest schema version that can represent it."""
+    submission: dict[str, Any] = msgspec.json.decode(row.work or "{}")
+    process: dict[str, object] = submission.get("process") or {}
+    is_v1 = (
+        msgspec.to_builtins(row).keys() <= _V1_ROW_FIELDS
+        and submission.keys() <= _V1_SUBMISSION_FIELDS
+        and process.keys() <= _V1_PROCESS_KEYS
+        and row.restart in _V1_RESTARTS
+    )
+    return row if is_v1 else replace(row, schema=SCHEMA_VERSION)
+
+
+def encode_row(row: NodeRow | JobRow) -> bytes:
+    """Encodes a row for the cluster store."""
+    if row.schema == 1:
+        return _encode(row)
+    return _encode(_Envelope(row.schema, msgspec.Raw(_encode(row))))
+
+
+def decode_node(data: bytes) -> NodeRow:
+    """Decodes a node row. Raises the same errors as `decode_job`."""
+    return _node_decoder.decode(_unwrap(data))
+
+
+def decode_job(data: bytes) -> JobRow:
+    """Decodes a job row.
+
+    Raises:
+        UnsupportedSchemaError: if the row requires a newer release.
+        msgspec.DecodeError: if the row is invalid.
+    """
+    return _job_decoder.decode(_unwrap(data))
+
+
+def _unwrap(data: bytes) -> bytes:
+    envelope = _envelope_decoder.decode(data)
+    if envelope.schema > SCHEMA_VERSION:
+        raise UnsupportedSchemaError(
+            f"schema version {envelope.schema} is newer than {SCHEMA_VERSION}; upgrade this node"
+        )
+    return bytes(envelope.row) or data

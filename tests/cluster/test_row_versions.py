@@ -1,0 +1,47 @@
+"""Rows carry a schema version, and jobs run only on nodes that support it."""
+
+from __future__ import annotations
+
+import json
+from random import Random
+
+import msgspec
+import pytest
+
+from maxwell.cluster.core import row_versions
+from maxwell.cluster.core.reconciler import Reconciler
+from maxwell.cluster.core.state_schema import SCHEMA_VERSION, JobRow, NodeRow
+
+
+def job(**process: object) -> JobRow:
+    work = json.dumps({"process": {"command": ["true"], **process}})
+    return JobRow(name="j", id="one", home="a", work=work)
+
+
+def test_unversioned_rows_are_version_1() -> None:
+    assert row_versions.decode_job(b'{"name":"j","id":"1","home":"a","work":"{}"}').schema == 1
+    node = row_versions.decode_node(b'{"name":"a","id":"1","epoch":1}')
+    assert (node.schema, node.schema_max) == (1, 1)
+
+
+def test_job_without_new_options_keeps_the_version_1_encoding() -> None:
+    row = row_versions.with_required_schema(job())
+    assert json.loads(row_versions.encode_row(row)).keys() == {"name", "id", "home", "work"}
+
+
+def test_version_1_decoder_skips_a_job_with_new_options() -> None:
+    row = row_versions.with_required_schema(job(cores=2))
+    data = row_versions.encode_row(row)
+    assert row_versions.decode_job(data) == row
+    with pytest.raises(msgspec.DecodeError):
+        msgspec.json.decode(data, type=JobRow)
+
+
+def test_job_with_new_options_is_not_placed_on_a_version_1_node() -> None:
+    reconciler = Reconciler("a", "id-a", rng=Random(1))
+    reconciler.on_node_update(NodeRow(name="old", id="1", epoch=1, cells=1), 1, 0)
+    assert reconciler.pick_node(job()) == "old"
+    assert reconciler.pick_node(job(on_broke="pause")) == ""
+    upgraded = NodeRow(name="old", id="1", epoch=2, cells=1, schema_max=SCHEMA_VERSION)
+    reconciler.on_node_update(upgraded, 2, 0)
+    assert reconciler.pick_node(job(on_broke="pause")) == "old"
