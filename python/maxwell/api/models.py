@@ -95,6 +95,10 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     energy_max_uj: int | None = None
     default_budget_uj: int | None = None
     """The budget derived from the process's limits, if it was submitted without funds."""
+    paused: bool = False
+    """Whether the process is paused until it is funded. Its `state` is then `broke`."""
+    pause_reserve_credits: int = 0
+    """The balance at which the process pauses; 0 if it does not pause."""
     limit_reached: bool = False
     """Whether the process reached a lifetime limit and will not be restarted."""
     warnings: tuple[str, ...] = ()

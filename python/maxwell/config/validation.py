@@ -123,6 +123,7 @@ class FleetValidator:
         self._check_deterministic()
         self._check_cells(cpus)
         self._check_funds()
+        self._check_pausing()
         bid_ppm_max = BID_CAP_FACTOR * self._fleet.node.reserve_ppm
         for process in self._fleet.processes:
             if process.bid_ppm is not None and process.bid_ppm > bid_ppm_max:
@@ -135,6 +136,26 @@ class FleetValidator:
                     f"use at most {bid_ppm_max}, which is {BID_CAP_FACTOR} times the reserve price",
                 )
         self._errors.raise_if_any()
+
+    def _check_pausing(self) -> None:
+        """Rejects pausable processes that could never run or never be funded."""
+        for process in self._fleet.processes:
+            if process.on_broke != "pause":
+                continue
+            key, code, funds = "on_broke", "MX1009", format_energy(process.funds_uj)
+            if self._use == "run":
+                text = '"pause" requires a node, because a standalone run cannot be funded'
+                hint = "start a node with `maxwell up` and use `maxwell submit`"
+            elif process.energy_max_uj is not None and process.energy_max_uj <= process.funds_uj:
+                text = f'"pause" requires an energy_max above the initial funds of {funds}'
+                hint = "lower the funds or raise the limit, so that the job can be funded later"
+            elif (process.pause_reserve_uj or 0) >= process.funds_uj:
+                key, code = "pause_reserve", "MX1006"
+                text = f"must be less than the initial funds of {funds}"
+                hint = "the reserve is part of the funds; lower it or raise the funds"
+            else:
+                continue
+            self._add_error("process", process.name, key, f"{key}: {text}", code, hint)
 
     def _add_error(
         self, kind: str, name: str, key: str, text: str, code: str, hint: str | None = None

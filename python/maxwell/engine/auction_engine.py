@@ -24,6 +24,7 @@ from maxwell.engine.placement import Placement
 from maxwell.engine.subsystems.credit_distribution import IncomeSubsystem
 from maxwell.engine.subsystems.outbound import OutboundSubsystem
 from maxwell.engine.subsystems.output_and_payouts import ResultSubsystem
+from maxwell.engine.subsystems.pause_reserve import PauseReserves
 from maxwell.engine.subsystems.prediction_scoring import PredictionSubsystem
 from maxwell.engine.subsystems.stats import StatsSampler
 from maxwell.engine.workers.pool import GUESTS_PER_CELL_MAX, CellPool, cell_configs, derived_key
@@ -174,6 +175,7 @@ class AuctionEngine(Engine):
         self._register(
             self.thermal,
             self.placement,
+            PauseReserves(self),
             requests,
             self.inferences,
             *self.drivers.values(),
@@ -210,7 +212,12 @@ class AuctionEngine(Engine):
         from maxwell.engine.subsystems.thermal import ThermalSubsystem
 
         return ThermalSubsystem(
-            self, config, self._fleet.node, self.model, power_mw=lambda: self.stats.power_mw
+            self,
+            config,
+            self._fleet.node,
+            self.model,
+            power_mw=lambda: self.stats.power_mw,
+            processes=lambda: self.processes,
         )
 
     def _open_inferences(
@@ -308,7 +315,7 @@ class AuctionEngine(Engine):
     def handle_report(self, report: EpochReport) -> None:
         """Records the price and load in a worker's periodic report and dispatches its events."""
         if report.price_mean_ppm:
-            self.stats.price_ppm = report.price_mean_ppm
+            self.stats.slice_price_ppm = report.price_mean_ppm
         if report.slices:
             self.cell_pool.loads[report.cell] = report.rate_sum
         for event in report.events:
@@ -367,7 +374,7 @@ class AuctionEngine(Engine):
                 self.end(entry, ExitStatus(outcome="lost", reason=reason), now_ns)
             return
         if self.thermal is not None:
-            cell.queue({"op": "reserve", "ppm": self.thermal.reserve_ppm})
+            cell.queue(self.thermal.price_message())
         self.journal.event("cell_restarted", now_ns, cell=cell.number)
         for entry in waiting:
             # The lease balance already includes credits withheld during migration.

@@ -87,7 +87,7 @@ def account_lines(accounts: Sequence[Account], width: int | None) -> list[str]:
 def exit_status_text(process: Process) -> str:
     """Formats a process's exit status, including the reason unless it finished normally."""
     if process.outcome is None:
-        return f"{process.name} {state_label(process.state)}"
+        return f"{process.name} {state_label(process.state, paused=process.paused)}"
     return f"{process.name} {exit_text(process, after=seconds(process.age_ms / 1_000))}"
 
 
@@ -112,7 +112,7 @@ def bid_text(process: Process) -> str:
 
 def state(process: Process) -> str:
     """Returns a process's state, or its outcome if it has exited."""
-    return outcome_label(process) or state_label(process.state)
+    return outcome_label(process) or state_label(process.state, paused=process.paused)
 
 
 def time_to_bankruptcy(process: Process) -> str:

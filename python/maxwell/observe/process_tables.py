@@ -307,7 +307,7 @@ def live_columns(
 
 def _state(process: ProcessView) -> str:
     """Returns a process's state, or its outcome if it has exited."""
-    label = outcome_label(process) or state_label(process.state)
+    label = outcome_label(process) or state_label(process.state, paused=process.paused)
     return STATES_SHORT.get(label, label)
 
 
@@ -414,7 +414,7 @@ def _select_rows(
 
 def _hidden_summary(hidden: Sequence[ProcessView]) -> str:
     """Summarises the hidden processes by state."""
-    counts = Counter(outcome_label(p) or state_label(p.state) for p in hidden)
+    counts = Counter(outcome_label(p) or state_label(p.state, paused=p.paused) for p in hidden)
     return f"… {len(hidden)} more: " + ", ".join(
         f"{count} {state}" for state, count in counts.most_common()
     )

@@ -253,13 +253,13 @@ class ExitInfo(Protocol):
     def exit_code(self) -> int | None: ...
 
 
-def state_label(state: str) -> str:
+def state_label(state: str, *, paused: bool = False) -> str:
     """Returns the label for a stored process state.
 
     >>> state_label("ready"), state_label("blocked"), state_label("broke")
     ('running', 'sleeping', 'outbid')
     """
-    return _LABELS.get(state, state)
+    return "paused" if paused and state == "broke" else _LABELS.get(state, state)
 
 
 def outcome_label(process: ExitInfo) -> str:

@@ -49,6 +49,8 @@ class ProcessView(msgspec.Struct, frozen=True, kw_only=True):
     reason: str | None = None
     exit_code: int | None = None
     """The process's own exit code, if it has exited with one."""
+    paused: bool = False
+    """Whether the process is paused until it is funded."""
     model_uj: int = 0
     """Estimated energy of the process's model API calls; not included in `energy_uj`."""
 

@@ -282,6 +282,7 @@ def _trial_fleet(
         start_after_ns=0,
         deadline_ns=None,
         top_up=False,
+        on_broke="kill",
         energy_max_uj=None,
         default_budget_uj=None,
         dirs=dirs,

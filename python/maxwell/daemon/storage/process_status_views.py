@@ -12,6 +12,7 @@ from maxwell.daemon.storage.uploads import display_name
 from maxwell.observe.event_log_replay import ProcessHistory, Sample
 from maxwell.observe.status_text import state_label
 from maxwell.records.run_metrics import ProcessRecord
+from maxwell.units import PPM
 
 if TYPE_CHECKING:
     from maxwell.energy import NodeReading
@@ -65,6 +66,8 @@ def process_status(entry: ProcessEntry) -> Process:
         spend_max_microusd=config.spend_max_microusd,
         energy_max_uj=config.energy_max_uj,
         default_budget_uj=config.default_budget_uj,
+        paused=view.paused,
+        pause_reserve_credits=entry.pause_reserve_credits,
         limit_reached=entry.limit_reached,
         warnings=tuple(entry.warnings),
     )
@@ -124,8 +127,8 @@ def _active_text(entry: ProcessEntry) -> str:
 
     process = process_status(entry)
     lines = [
-        f"{process.name} is {state_label(process.state)} (submitted {process.age_ms / 1e3:,.1f} s "
-        "ago)",
+        f"{process.name} is {state_label(process.state, paused=process.paused)} "
+        f"(submitted {process.age_ms / 1e3:,.1f} s ago)",
         f"It has used {joules(process.energy_uj)}, paid {joules(process.paid_credits)} and earned "
         f"{joules(process.earned_credits)}. Its balance is {joules(process.balance_credits)}.",
         f"Its bid is {price(process.bid_ppm)} credits/µJ, and the last price it paid was "
@@ -142,6 +145,13 @@ def _active_text(entry: ProcessEntry) -> str:
         elif left_ns > 0:
             why = f"scheduled to start in {seconds(left_ns / 1e9)}"
         lines = [f"{process.name} is pending: {why}"]
+    elif process.paused:
+        lines += [
+            f"It is paying rent from its pause reserve of {joules(process.pause_reserve_credits)} "
+            f"and will be killed in {seconds((process.bankrupt_in_ms or 0) / 1e3)}.",
+            "To resume it, raise its balance above the reserve with "
+            f"`maxwell fund {process.name} ENERGY`.",
+        ]
     elif process.state == "broke" and 0 < (entry.config.bid_ppm or 0) < RESERVE_PPM:
         lines.append(
             "It gets no CPU time because its bid is below the minimum of 1 credit/µJ. Raise the "
@@ -150,6 +160,11 @@ def _active_text(entry: ProcessEntry) -> str:
     elif process.bankrupt_in_ms is not None:
         lines.append(
             f"At this rate, its balance will run out in {process.bankrupt_in_ms / 1e3:,.0f} s."
+        )
+    if entry.thermal_quota_ppm < PPM and entry.config.bid_ppm is None:
+        lines.append(
+            "The node is hot, so jobs without an explicit bid share "
+            f"{entry.thermal_quota_ppm / PPM:.1%} of each core."
         )
     lines += describe_model_calls(entry.record())
     return "\n".join(lines) + "\n"

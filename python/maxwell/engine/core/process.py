@@ -14,7 +14,8 @@ from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.run_metrics import ProcessRecord
 from maxwell.records.states import Outcome, ProcessState
 from maxwell.records.status_snapshot import ProcessView
-from maxwell.units import NS_PER_S
+from maxwell.rent import rent_per_second
+from maxwell.units import NS_PER_S, PPM
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.prepared_workload import Admitted
     from maxwell.records.model_bill import ModelBill
 
+PAUSED_STATE: Final = 7
 STATES: Final[dict[int, ProcessState]] = {
     0: "pending",
     1: "born",
@@ -33,6 +35,7 @@ STATES: Final[dict[int, ProcessState]] = {
     4: "blocked",
     5: "dead",
     6: "broke",
+    PAUSED_STATE: "broke",
 }
 MOVED: Final = "moved"
 """Final status of a receipt chain whose process migrated; a new chain starts afterwards."""
@@ -128,6 +131,12 @@ class ProcessEntry:
         """Whether the cluster must store this job's usage, as another node may restart the job."""
         self.parked_credits = 0
         """Credits assigned to the process but withheld, because they would exceed `energy_max`."""
+        self.pause_reserve_credits = 0
+        """The part of the balance that is reserved for rent while paused; 0 disables pausing."""
+        self.thermal_quota_ppm = PPM
+        """The share of each core that the node's temperature leaves to automatic bidders."""
+        self.kill_reason: str | None = None
+        """The reason of the kill request, if the command has received one."""
         self.limit_reached = False
         """Whether the job has used up a lifetime spending limit and must not be restarted."""
         self.warnings: list[str] = []
@@ -224,11 +233,15 @@ class ProcessEntry:
         state: ProcessState = "dead" if self.exit_status else "pending"
         if slot is not None and self.exit_status is None:
             state = STATES.get(slot.state, "ready")
+        paused = False
+        if slot is not None and slot.state == PAUSED_STATE and self.exit_status is None:
+            paused, bankrupt_in_s = True, slot.purse / rent_per_second(slot.memory_bytes)
         return ProcessView(
             name=self.name,
             account=self.config.account,
             cell=-1 if self.cell is None else self.cell,
             state=state,
+            paused=paused,
             bid_ppm=slot.bid_ppm if slot else 0,
             price_ppm=slot.price_ppm if slot else 0,
             energy_uj=self.energy_uj,

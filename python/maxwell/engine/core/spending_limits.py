@@ -94,13 +94,18 @@ def stop_reason(entry: ProcessEntry, now_ns: int) -> str:
     """Returns why a running command must stop because of a limit, or an empty string."""
     if reason := energy_exhausted(entry):
         return reason
-    budget_uj = entry.config.default_budget_uj
+    # `maxwell fund` extends a default budget, so a pausable job pauses at the end of it.
+    budget_uj = None if entry.config.on_broke == "pause" else entry.config.default_budget_uj
     if budget_uj is not None and entry.local_uj >= budget_uj - budget_uj // SHUTDOWN_DIVISOR:
         return (
             f"used {format_energy(entry.local_uj)} of its default budget of "
             f"{format_energy(budget_uj)} (the rest is reserved for shutdown)"
         )
     return "" if entry.calls is None else entry.calls.stop_reason(now_ns)
+
+
+def _has_spent_pause_reserve(entry: ProcessEntry) -> bool:
+    return entry.pause_reserve_credits > 0 and entry.slot is not None and entry.slot.rent_unpaid > 0
 
 
 def apply_limits(ledger: Ledger, entry: ProcessEntry, status: ExitStatus) -> ExitStatus:
@@ -113,6 +118,9 @@ def apply_limits(ledger: Ledger, entry: ProcessEntry, status: ExitStatus) -> Exi
     overrun = "" if calls is None else calls.overrun_reason
     refusal = None if calls is None else calls.refusal
     entry.limit_reached = bool(overrun or energy_exhausted(entry))
+    if status.outcome == "bankrupt" and entry.kill_reason is not None:
+        # The command ran out of credits during its grace period.
+        return replace(status, outcome="killed", reason=entry.kill_reason)
     if status.outcome not in {"finished", "bankrupt"}:
         return status
     if calls is not None and refusal is not None and refusal.is_final:
@@ -128,6 +136,9 @@ def apply_limits(ledger: Ledger, entry: ProcessEntry, status: ExitStatus) -> Exi
         and (entry.limit_reached or refill_max(ledger, entry) == 0)
     ):
         entry.limit_reached, reason = True, _energy_reason(entry, limit_uj)
+    elif status.outcome == "bankrupt" and _has_spent_pause_reserve(entry):
+        reserve = format_energy(entry.pause_reserve_credits)
+        reason = f"its pause reserve of {reserve} ran out before it was funded"
     else:
         if entry.limit_reached and (entry.config.restart == "always" or entry.replicates_usage):
             entry.warnings.append("it reached its lifetime limit and will not be restarted")

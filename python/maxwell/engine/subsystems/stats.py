@@ -35,7 +35,7 @@ class StatsSampler(Subsystem):
         heat: returns the thermal metrics; None without a sensor.
 
     Attributes:
-        price_ppm: the mean price of recent slices.
+        slice_price_ppm: the mean price of recent slices.
         power_mw: the mean power over the last epoch.
         has_published: whether a sample has been published.
         setup: the energy used during startup.
@@ -58,11 +58,18 @@ class StatsSampler(Subsystem):
         self._duration_ns = duration_ns
         self._heat = heat
         self._last_power = (0, 0)
-        self.price_ppm = reserve_ppm
+        self.slice_price_ppm = reserve_ppm
         self.power_mw = 0
         self.has_published = False
         self.setup = NO_ENERGY
         self.setup_ns = 0
+
+    @property
+    def price_ppm(self) -> int:
+        """The node's price, including the thermal surcharge so that placement avoids hot nodes."""
+        if self._heat is None or self._engine.clock.is_virtual:
+            return self.slice_price_ppm
+        return max(self.slice_price_ppm, self._heat().reserve_ppm)
 
     def set_baseline(self, reading: NodeReading) -> None:
         """Records the baseline meter reading at the end of startup.

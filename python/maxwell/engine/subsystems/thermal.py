@@ -3,7 +3,8 @@
 Every 100 ms, `Guard` predicts the temperature three seconds ahead and limits the share of the power
 cap that is issued as credits. Twice a second, `PriceLaw` converts the predicted temperature to the
 auction's minimum bid (reserve price). With no peers to compare against, only this node's
-temperature affects the price.
+temperature affects the price. Only explicit bids pay that price; workers throttle automatic bidders
+instead (`crates/kernel/src/cell/throttle.rs`).
 
 A sensor has failed (`blind`) after two seconds without a valid reading, or a minute of constant
 readings while power changed by 50%. The cap then falls to 30%, pricing assumes a temperature at
@@ -34,11 +35,14 @@ from maxwell.records.status_snapshot import HeatView
 from maxwell.units import PPM
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable, Mapping
 
+    from maxwell._native import Slot
     from maxwell.config import HeatConfig, NodeConfig
     from maxwell.energy import EnergyModel
+    from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
+    from maxwell.engine.core.worker_protocol import Message
 
 EPOCHS_PER_READING: Final = 5
 SENSOR_TIMEOUT_MS: Final = 2_000
@@ -220,7 +224,7 @@ class NodeHeat:
 class ThermalSubsystem(Subsystem):
     """Adjusts the auction's minimum bid and the credit issuance rate from a temperature sensor.
 
-    The `power_mw` callback returns the node's current power draw.
+    The `power_mw` callback returns the node's current power draw, and `processes` its processes.
 
     Raises:
         EnergyError: MX1402 if the sensor provides no reading.
@@ -233,7 +237,11 @@ class ThermalSubsystem(Subsystem):
         node: NodeConfig,
         model: EnergyModel,
         power_mw: Callable[[], int],
+        *,
+        processes: Callable[[], Iterable[ProcessEntry]],
     ) -> None:
+        self._processes = processes
+        self._base_ppm = node.reserve_ppm
         self._engine = engine
         self._power_mw = power_mw
         cap_mw, idle_power_mw = node.power_mw, model.idle_power_mw
@@ -246,10 +254,21 @@ class ThermalSubsystem(Subsystem):
             idle_mw=idle_power_mw,
         )
 
-    @property
-    def reserve_ppm(self) -> int:
-        """The lowest bid that the auctions currently accept."""
-        return self._heat.reserve_ppm
+    def price_message(self) -> Message:
+        """Returns the message that applies the thermal price to a worker.
+
+        Deterministic runs charge every bidder, because their results must not change between
+        releases.
+        """
+        op = "reserve" if self._engine.clock.is_virtual else "thermal_price"
+        return {"op": op, "ppm": self._heat.reserve_ppm}
+
+    def on_settlement(self, slots: Mapping[int, Slot]) -> None:
+        """Records the current CPU quota for `maxwell why`."""
+        del slots
+        quota_ppm = self._base_ppm * PPM // self._heat.reserve_ppm
+        for entry in self._processes():
+            entry.thermal_quota_ppm = quota_ppm
 
     def view(self) -> HeatView:
         """Returns the thermal metrics for the live table and Prometheus."""
@@ -261,7 +280,7 @@ class ThermalSubsystem(Subsystem):
         now_ns = engine.clock.elapsed_ns
         change = heat.epoch(now_ns // 1_000_000, self._power_mw())
         if change.reserve_ppm is not None:
-            engine.broadcast({"op": "reserve", "ppm": change.reserve_ppm})
+            engine.broadcast(self.price_message())
         engine.economy.set_cap(change.cap_ppm)
         if change.warning is not None:
             engine.journal.warn(now_ns, change.warning)

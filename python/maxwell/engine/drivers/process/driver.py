@@ -253,6 +253,7 @@ class ProcessDriver(CommandDriver):
         if tree is None:
             return
         if entry.is_scheduled:
+            entry.kill_reason = reason
             tree.monitor.request_stop(reason, self._engine.clock.elapsed_ns)
         else:
             tree.monitor.abort(ExitStatus(outcome="killed", reason=reason))
@@ -277,7 +278,7 @@ class ProcessDriver(CommandDriver):
     def _low_purse(self, entry: ProcessEntry) -> str:
         """Returns a reason to stop a command with at most 10% of its funds left, or else `""`."""
         economy, config = self._engine.economy, entry.config
-        if config.top_up:
+        if config.top_up or config.on_broke == "pause":
             return ""
         left = economy.ledger.statement(entry.pid).balance - entry.parked_credits
         if config.default_budget_uj is not None:

@@ -212,11 +212,12 @@ class CallEnergy(_CallFunds):
     def _in_purse(self, keeps_reserve: bool) -> int:
         entry, config = self._entry, self._entry.config
         credits = self._ledger.lease_balance(entry.pid) - entry.parked_credits - self.pending
+        reserve = entry.pause_reserve_credits
         if keeps_reserve:
             is_refilled = config.top_up or config.default_budget_uj
             funded = entry.funds_credits if is_refilled else received_credits(self._ledger, entry)
-            credits -= funded // SHUTDOWN_DIVISOR
-        return max(0, credits)
+            reserve = max(reserve, funded // SHUTDOWN_DIVISOR)
+        return max(0, credits - reserve)
 
     def _in_account(self, keeps_reserve: bool) -> int:
         credits = self._ledger.balance(self._account) if self._uses_account else 0

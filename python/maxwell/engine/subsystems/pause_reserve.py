@@ -1,0 +1,66 @@
+"""Maintains the rent reserve of jobs that set `on_broke = "pause"`.
+
+The reserve is part of the job's balance. A worker never spends it on CPU time, so the job pauses
+when only the reserve is left and resumes as soon as its balance exceeds the reserve again.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR, headroom, stop_reason
+from maxwell.engine.core.subsystem_interface import Subsystem
+from maxwell.rent import rent_per_second
+
+if TYPE_CHECKING:
+    from maxwell._native import Slot
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.subsystem_interface import EngineContext
+    from maxwell.engine.core.worker_protocol import Message
+
+DEFAULT_PAUSE_S: Final = 600
+
+
+def default_reserve(funds_credits: int, memory_bytes: int) -> int:
+    """Returns ten minutes of rent, clamped to between a tenth and a half of the initial funds.
+
+    >>> [default_reserve(joules * 10**6, 10 << 20) for joules in (3, 20, 1_000)]
+    [1500000, 3600000, 100000000]
+    """
+    rent_credits = DEFAULT_PAUSE_S * rent_per_second(memory_bytes)
+    return min(max(rent_credits, funds_credits // SHUTDOWN_DIVISOR), funds_credits // 2)
+
+
+class PauseReserves(Subsystem):
+    """Sends each pausable job's reserve to its worker whenever the reserve changes."""
+
+    def __init__(self, engine: EngineContext) -> None:
+        self._engine = engine
+        self._entries: dict[int, ProcessEntry] = {}
+
+    def spawn_fields(self, entry: ProcessEntry) -> Message:
+        if entry.config.on_broke != "pause":
+            return {}
+        self._entries[entry.pid] = entry
+        entry.pause_reserve_credits = self._reserve(entry)
+        return {"pause_reserve": entry.pause_reserve_credits}
+
+    def on_epoch(self) -> None:
+        for pid, entry in self._entries.items():
+            credits = self._reserve(entry)
+            if entry.is_scheduled and credits != entry.pause_reserve_credits:
+                entry.pause_reserve_credits = credits
+                self._engine.send(entry, {"op": "pause_reserve", "pid": pid, "credits": credits})
+
+    def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
+        del slot, ending, t_ns
+        self._entries.pop(entry.pid, None)
+
+    def _reserve(self, entry: ProcessEntry) -> int:
+        if entry.kill_reason is not None or stop_reason(entry, self._engine.clock.elapsed_ns):
+            return 0  # The command needs CPU time to handle SIGTERM.
+        room = headroom(self._engine.economy.ledger, entry)
+        if room is not None and room <= 0:
+            return 0  # `energy_max` allows no more funding, so a pause could never end.
+        memory_bytes = 0 if entry.slot is None else entry.slot.memory_bytes_max
+        return entry.config.pause_reserve_uj or default_reserve(entry.funds_credits, memory_bytes)
