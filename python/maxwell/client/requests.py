@@ -170,7 +170,7 @@ def upload_path(digest: str) -> str:
 
 def process_path(name: str, detail: str = "") -> str:
     """Returns the URL path of a process or one of its subresources."""
-    return f"{API}/processes/{quote(name, safe='')}{detail}"
+    return f"{API}/processes/{quote(name, safe='@')}{detail}"
 
 
 def logs_path(name: str, *, follow: bool) -> str:

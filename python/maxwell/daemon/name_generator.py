@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.node import PROCESS_NAME_LENGTH_MAX
+from maxwell.grants.job_names import unqualified_name
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator
@@ -24,17 +25,24 @@ class NameGenerator:
         self._last_numbers: dict[str, int] = {}
 
     def candidates(self, stem: str) -> Iterator[str]:
-        """Yields `stem`, then numbered names indefinitely."""
-        yield stem[:PROCESS_NAME_LENGTH_MAX]
+        """Yields `stem`, then numbered names indefinitely, all in the namespace of `stem`."""
+        base = unqualified_name(stem)
+        namespace = stem.removeprefix(base)
+        yield base[:PROCESS_NAME_LENGTH_MAX] + namespace
         while True:
             number = self._last_numbers[stem] = self._last_numbers.pop(stem, 1) + 1
             if len(self._last_numbers) > STEMS_MAX:
                 del self._last_numbers[next(iter(self._last_numbers))]
             suffix = f"-{number}"
-            yield stem[: PROCESS_NAME_LENGTH_MAX - len(suffix)] + suffix
+            yield base[: PROCESS_NAME_LENGTH_MAX - len(suffix)] + suffix + namespace
 
     def unique(self, stem: str, *used: Container[str]) -> str:
-        """Returns the first candidate name that is in none of the `used` collections."""
+        """Returns the first candidate name that is in none of the `used` collections.
+
+        A grant's job also avoids the operator's names, which would hide it from the operator.
+        """
         return next(
-            name for name in self.candidates(stem) if all(name not in names for names in used)
+            name
+            for name in self.candidates(stem)
+            if not any(name in names or unqualified_name(name) in names for names in used)
         )

@@ -10,6 +10,7 @@ from maxwell.engine.core.spending_limits import energy_exhausted
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import Revoked, Started
 from maxwell.errors import InsufficientEnergy, InternalError
+from maxwell.grants.job_names import unqualified_name
 
 if TYPE_CHECKING:
     from maxwell._native import Slot
@@ -148,7 +149,7 @@ class Placement(Subsystem):
             "slot": entry.slot_index,
             "account": self._engine.economy.bidder_number(entry),
             "artifact": str(entry.admitted.artifact),
-            "args": [entry.name, *config.args],
+            "args": [unqualified_name(entry.name), *config.args],
             "urgency_millis": config.urgency_millis,
             "bid_ppm": config.bid_ppm,
             "horizon_uj": horizon,

@@ -92,7 +92,11 @@ def short_name(name: str, width: int = NAME_WIDTH_MAX) -> str:
 
     >>> short_name("a-very-long-name-of-a-process-12", 12)
     'a-ver…ess-12'
+    >>> short_name("job@0123456789abcdef")  # Subcommands accept an abbreviated grant ID.
+    'job@01234567'
     """
+    base, separator, grant_id = name.partition("@")
+    name = base + separator + grant_id[:8]
     if len(name) <= width:
         return name
     head = (width - 1) // 2

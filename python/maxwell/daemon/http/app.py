@@ -23,6 +23,7 @@ from maxwell.daemon.http.certificate import Certificate
 from maxwell.daemon.http.engine_client import EngineClient
 from maxwell.daemon.http.grant_auth import GrantAuthMiddleware
 from maxwell.daemon.http.handlers import Handlers
+from maxwell.daemon.http.job_aliases import JobAliasMiddleware
 from maxwell.daemon.http.recent_samples import History
 from maxwell.daemon.http.responses import error_response
 from maxwell.daemon.http.routes import ROUTES
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
     from maxwell.api.auth_token import ReloadingToken
+    from maxwell.daemon.http.grant_auth import GrantRouter
 
 KEEP_ALIVE_S: Final = 600
 """Keep-alive timeout for local connections."""
@@ -114,6 +116,7 @@ class ClusterService(NamedTuple):
     """Serves client requests."""
     run: Coroutine[None, None, None]
     """The membership task, which must run until shutdown."""
+    grant_router: GrantRouter | None = None
 
 
 JoinCluster: TypeAlias = "Callable[[EngineClient, History, Path, UploadStore], ClusterService]"
@@ -213,9 +216,11 @@ async def serve(
     else:
         membership = join_cluster(engine, history, logs, uploads)
         app = membership.app
+    router = None if membership is None else membership.grant_router
     owners = socket.socket(fileno=setup.socket)
     for_owners, for_others = (
-        GrantAuthMiddleware(app, owner_only=owner_only) for owner_only in (True, False)
+        GrantAuthMiddleware(JobAliasMiddleware(app), owner_only=owner_only, router=router)
+        for owner_only in (True, False)
     )
     servers = [_Server(for_owners, engine, PeerAuthProtocol).serve([owners])]
     if setup.tcp is not None:

@@ -7,22 +7,29 @@ or sample modules, because a native command would run as the daemon's user.
 from __future__ import annotations
 
 from contextvars import ContextVar
-from functools import cache
-from typing import TYPE_CHECKING, Final
+from functools import cache, partial
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Final, TypeAlias
 
-from starlette.datastructures import Headers
+from starlette.datastructures import Headers, MutableHeaders
 
 from maxwell.api.models import API
 from maxwell.api.state_dir import TOKEN_LENGTH_MAX
 from maxwell.daemon.http.responses import error_response
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT, MakeGrant
 from maxwell.errors import ConfigError, GrantError, MaxwellError
+from maxwell.grants.job_names import qualified_name
 from maxwell.units import parse_cost_microusd, parse_duration_ns, parse_energy_uj
 
 if TYPE_CHECKING:
-    from starlette.types import ASGIApp, Receive, Scope, Send
+    from collections.abc import Awaitable, Callable
+
+    from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
     from maxwell.api.models import NewGrant, Submission
+
+GrantRouter: TypeAlias = "Callable[[str, bool], Awaitable[ASGIApp | None]]"
+"""Takes a token and whether the client owns this node; returns a proxy, or None if local."""
 
 REQUEST_GRANT: Final[ContextVar[str]] = ContextVar("grant", default="")
 """The grant token of the current request; empty for the owner."""
@@ -52,45 +59,72 @@ def grant_of(headers: Headers) -> str:
 class GrantAuthMiddleware:
     """ASGI middleware that restricts requests with a grant and passes on all others.
 
-    `owner_only` is true if the listener admits only the node's owner.
+    `owner_only` is true if the listener admits only the node's owner. In a cluster, `router`
+    forwards requests whose grant another node issued.
     """
 
-    def __init__(self, app: ASGIApp, *, owner_only: bool) -> None:
+    def __init__(
+        self, app: ASGIApp, *, owner_only: bool, router: GrantRouter | None = None
+    ) -> None:
         self._app = app
         self._owner_only = owner_only
+        self._router = router
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         text = grant_of(Headers(scope=scope)) if scope["type"] == "http" else ""
+        # A request can inherit the context of the previous request on its connection.
+        REQUEST_GRANT.set("")
+        _IS_GRANT_ONLY.set(False)
+        app = self._app
         if text:
             try:
-                self._check(text, scope)
+                _check_path(scope["path"])
+                remote = self._router and await self._router(text, self._owner_only)
+                app = remote or self._authorize(text)
             except MaxwellError as error:
-                await error_response(error)(scope, receive, send)
-                return
-            REQUEST_GRANT.set(text)
-            _IS_GRANT_ONLY.set(not self._owner_only)
-        await self._app(scope, receive, send)
+                app = error_response(error)
+        await app(scope, receive, send)
 
-    def _check(self, text: str, scope: Scope) -> None:
+    def _authorize(self, text: str) -> ASGIApp:
+        """Restricts the current request to a grant, and returns the application to serve it."""
         from maxwell.grants.token import read_grant
 
-        segments = scope["path"].split("/")
-        if (
-            segments[:2] != API.split("/")
-            or segments[2:3] == []
-            or segments[2] not in _ALLOWED_RESOURCES
-        ):
-            raise GrantError(
-                "a grant only permits running and managing its own processes",
-                hint="run this as the node's owner, with MAXWELL_GRANT unset",
-            )
         # Verify the signature here so that forged tokens cost the engine no time.
-        read_grant(text, _mint_name())
+        grant = read_grant(text, issuer_key())
+        REQUEST_GRANT.set(text)
+        _IS_GRANT_ONLY.set(not self._owner_only)
+        return partial(self._serve_unqualified, qualified_name("", grant.id).encode())
+
+    async def _serve_unqualified(
+        self, suffix: bytes, scope: Scope, receive: Receive, send: Send
+    ) -> None:
+        """Serves a request, removing the grant's suffix from job names in records and messages."""
+        is_job_output = False
+
+        async def rewrite(message: Message) -> None:
+            nonlocal is_job_output
+            if message["type"] == "http.response.start":
+                is_logs = scope["path"].split("/")[4:] == ["logs"]
+                is_job_output = is_logs and message["status"] == HTTPStatus.OK
+                del MutableHeaders(scope=message)["content-length"]
+            elif not is_job_output:
+                message["body"] = message.get("body", b"").replace(suffix, b"")
+            await send(message)
+
+        await self._app(scope, receive, rewrite)
+
+
+def _check_path(path: str) -> None:
+    if "/".join(path.split("/")[:3]) not in (f"{API}/{name}" for name in _ALLOWED_RESOURCES):
+        raise GrantError(
+            "a grant only permits running and managing its own processes",
+            hint="run this as the node's owner, with MAXWELL_GRANT unset",
+        )
 
 
 @cache
-def _mint_name() -> str:
-    """Returns the identity of this node's grant issuer."""
+def issuer_key() -> str:
+    """Returns the public key of this node's grant issuer."""
     from maxwell.grants.token import node_grant_issuer
 
     return node_grant_issuer().name

@@ -22,12 +22,14 @@ from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.storage.state import GrantRow
 from maxwell.errors import ConfigError, GrantError, NodeError
+from maxwell.grants.job_names import qualified_name
 from maxwell.grants.token import (
     PREFIX,
     Grant,
     GrantIssuer,
     Terms,
     Token,
+    grant_of,
     narrow,
     node_grant_issuer,
     read_grant,
@@ -247,21 +249,26 @@ class GrantManager:
                 | messages.Rebid(name=name)
                 | messages.WriteStdin(name=name)
             ):
-                account = ""
-                with suppress(NodeError):
-                    account = find(name).account
-                if not self.owns(holder, account):
-                    raise NodeError(
-                        f"process {name!r} not found for this grant",
-                        code="MX2002",
-                        hint="list the grant's processes with `maxwell ps --all`",
-                    )
-                return execute(request.number, operation)
+                name = self._resolve_name(holder, name, find)
+                return execute(request.number, replace(operation, name=name))
             case _:
                 raise GrantError(
                     "a grant only permits running and managing its own processes",
                     hint="run this as the node's owner, with MAXWELL_GRANT unset",
                 )
+
+    def _resolve_name(self, holder: Grant, name: str, find: Callable[[str], api.Process]) -> str:
+        """Returns the node-wide name of a holder's process, or raises `NodeError` (MX2002)."""
+        # Processes that earlier releases stored have unqualified names.
+        for candidate in (qualified_name(name, holder.id), name):
+            with suppress(NodeError):
+                if self.owns(holder, find(candidate).account):
+                    return candidate
+        raise NodeError(
+            f"process {name!r} not found for this grant",
+            code="MX2002",
+            hint="list the grant's processes with `maxwell ps --all`",
+        )
 
     def authenticate(self, text: str) -> Grant:
         """Validates a token and returns its grant, or raises `GrantError` (MX1620)."""
@@ -342,7 +349,12 @@ class GrantManager:
         if process.command:
             env = self._environment(env, text)
         process = replace(process, account=account, funds_uj=funds_uj, env=tuple(env.items()))
-        return replace(work, processes=(process,), grant=text)
+        # An active process from an earlier release still occupies its unqualified name.
+        legacy = self._engine.processes.by_name.get(process.name)
+        if not (work.is_named and legacy and grant_of(legacy.config.account) == grant.accounts[0]):
+            process = replace(process, name=qualified_name(process.name, grant.id))
+        key = work.id and qualified_name(work.id, grant.id)
+        return replace(work, id=key, processes=(process,), grant=text)
 
     def check(
         self, text: str, processes: Iterable[ProcessConfig], admitted: Mapping[str, Admitted]

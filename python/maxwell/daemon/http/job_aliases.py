@@ -1,0 +1,126 @@
+"""Lets the operator address a grant's job by `NAME`, `NAME@HOLDER` or `NAME@ID_PREFIX`.
+
+Only client requests use aliases. The engine and cluster peers require exact names, so that they
+never mistake a tenant's job for one of the operator's.
+"""
+
+from __future__ import annotations
+
+import re
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import msgspec
+
+from maxwell.api import models as api
+from maxwell.daemon.http.grant_auth import REQUEST_GRANT
+from maxwell.daemon.http.responses import error_response
+from maxwell.daemon.http.validation import BODY_BYTES_MAX
+from maxwell.errors import NodeError
+from maxwell.grants.job_names import SEPARATOR, unqualified_name
+
+if TYPE_CHECKING:
+    from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+_PROCESS_PATH: Final = re.compile(rf"{api.API}/processes/([^/]+)(/\w+)?")
+_CHOICES_MAX: Final = 10
+_ID_PREFIX_LENGTH_MIN: Final = 4
+
+T = TypeVar("T")
+
+
+class JobAliasMiddleware:
+    """ASGI middleware that retries a request for an unknown job with the job's full name."""
+
+    def __init__(self, app: ASGIApp) -> None:
+        self._app = app
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        match = _PROCESS_PATH.fullmatch(scope.get("path", ""))
+        if match is None or REQUEST_GRANT.get():
+            await self._app(scope, receive, send)
+            return
+        body = _ReplayableBody(receive)
+        not_found: list[Message] = []
+
+        async def hold_not_found(message: Message) -> None:
+            if not_found or message.get("status") == HTTPStatus.NOT_FOUND:
+                not_found.append(message)
+            else:
+                await send(message)
+
+        await self._app({**scope}, body.record, hold_not_found)
+        names = await self._resolve(match[1], scope) if not_found and body.is_replayable else []
+        if len(names) == 1:
+            path = f"{api.API}/processes/{names[0]}{match[2] or ''}"
+            await self._app({**scope, "path": path}, body.replay, send)
+        elif names:
+            error = NodeError(
+                f"process name {match[1]!r} is ambiguous: {len(names):,} grants use it",
+                code="MX2005",
+                hint=f"use NAME@HOLDER, or one of: {', '.join(names[:_CHOICES_MAX])}",
+            )
+            await error_response(error)(scope, receive, send)
+        else:
+            for message in not_found:
+                await send(message)
+
+    async def _resolve(self, alias: str, scope: Scope) -> list[str]:
+        """Returns the full names that an alias matches, preferring active jobs."""
+        name, _, tenant = alias.partition(SEPARATOR)
+        listed = await self._list(scope, "processes", b"all=1", list[api.Process])
+        found = [process for process in listed if unqualified_name(process.name) == name]
+        if any(process.name == alias for process in found):
+            return []
+        if found and name != alias:
+            grants = await self._list(scope, "grants", b"", list[api.Grant])
+            held = {grant.id for grant in grants if grant.holder == tenant}
+            ids = ((process, process.name.partition(SEPARATOR)[2]) for process in found)
+            found = [p for p, id_ in ids if id_ in held or _is_abbreviation(tenant, id_)]
+        active = [process for process in found if process.outcome is None]
+        return sorted({process.name for process in active or found})
+
+    async def _list(
+        self, scope: Scope, resource: str, query: bytes, kind: type[list[T]]
+    ) -> list[T]:
+        """Lists a resource through the application, which includes peers in a cluster."""
+        response: list[Message] = []
+
+        async def receive() -> Message:
+            return {"type": "http.request"}
+
+        async def send(message: Message) -> None:
+            response.append(message)
+
+        request = {"method": "GET", "path": f"{api.API}/{resource}", "query_string": query}
+        await self._app({**scope, **request}, receive, send)
+        if response[0]["status"] != HTTPStatus.OK:
+            return []
+        return msgspec.json.decode(b"".join(part["body"] for part in response[1:]), type=kind)
+
+
+def _is_abbreviation(prefix: str, grant_id: str) -> bool:
+    return len(prefix) >= _ID_PREFIX_LENGTH_MIN and grant_id.startswith(prefix)
+
+
+class _ReplayableBody:
+    """Records a request body of up to `BODY_BYTES_MAX`, so that it can be read twice."""
+
+    def __init__(self, receive: Receive) -> None:
+        self._receive = receive
+        self._content = bytearray()
+        self._last: Message | None = None
+
+    @property
+    def is_replayable(self) -> bool:
+        return len(self._content) <= BODY_BYTES_MAX
+
+    async def record(self) -> Message:
+        self._last = message = await self._receive()
+        if self.is_replayable:
+            self._content += message.get("body", b"")
+        return message
+
+    async def replay(self) -> Message:
+        last, self._last = self._last, None
+        return await self._receive() if last is None else {**last, "body": bytes(self._content)}

@@ -1,0 +1,88 @@
+"""Each grant has its own job names, and the operator can address every job."""
+
+from contextlib import ExitStack
+
+import pytest
+
+import maxwell
+from maxwell.api.models import NewGrant, Submission
+from maxwell.client.sync import SyncNode
+from maxwell.errors import ConfigError, NodeError
+
+pytestmark = pytest.mark.native
+
+
+@pytest.fixture(scope="module")
+def operator():
+    with maxwell.local_node(cells=1) as node, SyncNode(node.address) as client:
+        yield client
+
+
+@pytest.fixture
+def tenants(operator):
+    with ExitStack() as stack:
+        clients = []
+        for holder in ("alice", "bob"):
+            issued = operator.make_grant(NewGrant(energy="10 J", holder=holder))
+            stack.callback(operator.revoke_grant, issued.grant.id)
+            address = operator.address._replace(grant=issued.token)
+            clients.append(stack.enter_context(SyncNode(address)))
+        yield clients
+
+
+def sleeper(client, name):
+    return client.submit("samples:sleeper.wasm", args=["600000"], name=name, funds="2 J")
+
+
+def test_tenants_and_operator_use_the_same_name(operator, tenants):
+    jobs = [sleeper(client, "job") for client in (*tenants, operator)]
+    assert {job.name for job in jobs} == {job.info().name for job in jobs} == {"job"}
+    assert len({job.info().pid for job in jobs}) == 3
+    with pytest.raises(NodeError, match="name 'job' is already in use"):
+        sleeper(tenants[0], "job")
+    for job in reversed(jobs):
+        assert job.why().startswith("job is ")
+        job.kill()
+        assert job.wait().name == "job"
+        with pytest.raises(NodeError, match="'job' has exited"):
+            job.kill()
+
+
+def test_operator_addresses_each_job(operator, tenants):
+    alice, bob = tenants
+    first = sleeper(alice, "train").info()
+    assert operator.process("train").info().pid == first.pid
+    second, grant_id = sleeper(bob, "train").info(), bob.grants()[0].id
+    with pytest.raises(NodeError, match="'train' is ambiguous") as raised:
+        operator.process("train").kill()
+    assert f"train@{grant_id}" in raised.value.hint
+    for tenant in ("bob", grant_id, grant_id[:8]):
+        assert operator.process(f"train@{tenant}").info().pid == second.pid
+    operator.process("train@alice").kill("maintenance")
+    assert alice.process("train").wait().reason == "maintenance"
+    assert operator.process("train").info().pid == second.pid
+
+
+def test_tenant_cannot_detect_other_jobs(tenants):
+    alice, bob = tenants
+    sleeper(alice, "secret")
+    full_name = f"secret@{alice.grants()[0].id}"
+    for name in ("secret", "secret@alice", full_name, "absent"):
+        with pytest.raises(NodeError, match=f"^process '{name}' not found for this grant$"):
+            bob.process(name).info()
+    with pytest.raises(ConfigError):
+        sleeper(bob, full_name)
+    assert bob.processes(ended=True) == []
+
+
+def test_generated_names_and_idempotency_keys_are_per_tenant(tenants):
+    process = {"module": "samples:hello.wasm", "funds": "2 J"}
+    for client in tenants:
+        names = [client.send(Submission(id=key, process=process))[0].name for key in "aab"]
+        assert names == ["hello", "hello", "hello-2"]
+        assert sorted(p.name for p in client.processes(ended=True)) == ["hello", "hello-2"]
+
+
+def test_longest_name_is_usable(tenants):
+    job = tenants[0].submit("samples:hello.wasm", name="n" * 64)
+    assert list(job.logs()) == ["hello, world"]
