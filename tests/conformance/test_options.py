@@ -164,6 +164,8 @@ OPTIONS = {
         "--model": Option("missing", "module", is_looked_up),
         "--reward": Option("missing", SINGLE, is_looked_up),
         "--deadline": Option("200ms", SINGLE, process_has("outcome", "deadline"), sleeps=True),
+        "--count": Option("2", SINGLE, lambda probe: "batch" in probe.process),
+        "--parallel": Option("2", "", None),
         "--top-up": Option(None, SINGLE, None),
         "--restart": Option("lost", SINGLE, None),
         "--retries": Option("1", "", None),

@@ -52,6 +52,22 @@ class Upload(msgspec.Struct, kw_only=True, frozen=True):
     is_here: bool
 
 
+class BatchProgress(msgspec.Struct, kw_only=True, frozen=True):
+    """The number of a batch's jobs in each state."""
+
+    count: int
+    parallel: int
+    queued: int
+    active: int
+    """Jobs that hold a slot: starting, running or waiting for a retry."""
+    succeeded: int
+    failed: int
+    cancelled: int
+    """Jobs that were removed from the queue without starting."""
+    failed_indexes: tuple[int, ...] = ()
+    """Indexes of the first 1,000 jobs that failed."""
+
+
 class Process(msgspec.Struct, kw_only=True, frozen=True):
     """The current or final status of a process."""
 
@@ -102,13 +118,15 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     limit_reached: bool = False
     """Whether the process reached a lifetime limit and will not be restarted."""
     warnings: tuple[str, ...] = ()
+    batch: BatchProgress | msgspec.UnsetType = msgspec.UNSET
+    """Set if this record describes a batch. Its energy and credits total the exited attempts."""
 
 
 class Submitted(msgspec.Struct, kw_only=True, frozen=True):
     """The response to a submission."""
 
     processes: list[str]
-    """Names of the created processes."""
+    """Names of the created processes. A batch has one name."""
 
 
 class Account(msgspec.Struct, kw_only=True, frozen=True):

@@ -77,12 +77,13 @@ class InterruptHandler:
 
 
 def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
-    """Submits work and waits for it, forwarding stdio unless it is a fleet.
+    """Submits work and waits for it, forwarding stdio unless it is a fleet or a batch.
 
     Returns the exit code that `maxwell run` would return for the same target.
     """
     is_fleet = work.fleet is not None
-    forwards_stdin = work.process is not None and "stdin" not in work.process and _has_input()
+    is_single = work.process is not None and "count" not in work.process
+    forwards_stdin = is_single and "stdin" not in (work.process or {}) and _has_input()
     if forwards_stdin and work.carry:
         # A job with an open input cannot leave this node. A terminal or /dev/null is not passed.
         forwards_stdin = not stat.S_ISCHR(os.fstat(0).st_mode)
@@ -98,7 +99,7 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
         if not settings.quiet:
             announce(node, work, [process.name for process in processes], settings)
         output_delivered = True
-        if not is_fleet:
+        if is_single:
             if forwards_stdin:
                 threading.Thread(target=_forward_stdin, args=(processes[0],), daemon=True).start()
             output_delivered = _forward_output(processes[0])
@@ -109,7 +110,7 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
         return EXIT_PIPE
     if interruption.interrupted:
         return EXIT_INTERRUPTED
-    return 0 if is_fleet else returncode(results[0]) or 0
+    return max((returncode(p) or 0 for p in results if p.batch or not is_fleet), default=0)
 
 
 def _has_input() -> bool:

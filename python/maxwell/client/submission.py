@@ -72,6 +72,10 @@ class Terms(TypedDict, total=False):
     """The part of the job's funds that is set aside to pay rent while it is paused."""
     allow_hosts: Sequence[str]
     """Hosts that a confined command may connect to."""
+    count: int | None
+    """The number of jobs to run as a batch. The returned handle refers to the whole batch."""
+    parallel: int | None
+    """The maximum number of the batch's jobs that run at once; all, up to 1,024, if omitted."""
     retries: int | None
     """The maximum number of restarts under the `on-failure` policy."""
     restart: Literal["never", "lost", "on-failure", "always"] | None
@@ -131,6 +135,8 @@ def submission(
         "deadline": terms.get("deadline"),
         "top_up": terms.get("top_up") or None,
         "restart": terms.get("restart"),
+        "count": terms.get("count"),
+        "parallel": terms.get("parallel"),
         "retries": terms.get("retries"),
         "cores": terms.get("cores"),
         "on_broke": terms.get("on_broke"),
@@ -139,6 +145,10 @@ def submission(
         "stdin": stdin if isinstance(stdin, str) else None,
     }
     process |= {key: value for key, value in optional.items() if value is not None}
+    if (count := terms.get("count")) is not None:
+        from maxwell.config.batches import COUNT_MAX
+
+        process.setdefault("parallel", max(1, min(count, COUNT_MAX)))
     inputs = {path: os.fspath(file) for path, file in terms.get("files", {}).items()}
     if inputs and "command" in process:
         raise ConfigError("`files` requires a Wasm module: a command uses the node's file system")

@@ -86,7 +86,9 @@ def resolve_funds(
         processes.append(config)
     sums: Counter[str] = Counter()
     for process in processes:
-        sums[process.account] += process.funds_uj
+        # The daemon replaces a batch template's implicit account with its default account.
+        copies = process.count if process.account in declared else 1
+        sums[process.account] += process.funds_uj * copies
     result = [
         AccountConfig(
             name=a.name,
@@ -118,9 +120,9 @@ def _default_shares(
     unfunded_counts: Counter[str] = Counter()
     for draft in drafts:
         if draft.has_explicit_funds:
-            claimed[draft.config.account] += draft.config.funds_uj
+            claimed[draft.config.account] += draft.config.funds_uj * draft.config.count
         else:
-            unfunded_counts[draft.config.account] += 1
+            unfunded_counts[draft.config.account] += draft.config.count
     shares: dict[str, int] = {}
     for name, count in unfunded_counts.items():
         account = accounts.get(name)

@@ -164,7 +164,10 @@ def parse_fleet(
         "process",
         PROCESS_KEYS,
         lambda table: read_process(
-            table, base_dir, funds_uj_default=funds_uj_max or FUNDS_UJ_DEFAULT
+            table,
+            base_dir,
+            funds_uj_default=funds_uj_max or FUNDS_UJ_DEFAULT,
+            keep_template=use == "submission",
         ),
     )
     if use == "node":

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast, get_args
 
 import msgspec
 
+from maxwell.config.batches import BATCH_COUNT_MAX, COUNT_MAX, member_config
 from maxwell.config.mounts import read_dirs, read_stdin
 from maxwell.config.node import CELLS_MAX
 from maxwell.config.schema import (
@@ -26,7 +27,6 @@ from maxwell.config.schema import (
 if TYPE_CHECKING:
     from maxwell.config.table_reader import Table
 
-COUNT_MAX: Final = 1_024
 PROCESS_KEYS: Final = (
     "name",
     "account",
@@ -51,6 +51,7 @@ PROCESS_KEYS: Final = (
     "models",
     "memory_max",
     "count",
+    "parallel",
     "start_after",
     "deadline",
     "top_up",
@@ -74,8 +75,12 @@ class ProcessDraft(NamedTuple):
     has_explicit_funds: bool
 
 
-def read_process(table: Table, base_dir: Path, *, funds_uj_default: int) -> list[ProcessDraft]:
+def read_process(
+    table: Table, base_dir: Path, *, funds_uj_default: int, keep_template: bool = False
+) -> list[ProcessDraft]:
     """Parses one `[[process]]` table into `count` process drafts.
+
+    With `keep_template`, a table that sets `parallel` yields one batch template instead.
 
     Raises:
         ConfigError: MX1001 to MX1009, MX1015.
@@ -141,7 +146,8 @@ def read_process(table: Table, base_dir: Path, *, funds_uj_default: int) -> list
         allow_hosts=table.texts("allow_hosts"),
     )
     _check_prerequisites(table, config)
-    count = table.integer("count", default=1, minimum=1, maximum=COUNT_MAX)
+    is_template = keep_template and table.has("parallel")
+    config = _read_batch(table, config, BATCH_COUNT_MAX if is_template else COUNT_MAX)
     with table.collecting():
         config = msgspec.structs.replace(config, dirs=read_dirs(table, base_dir))
     with table.collecting():
@@ -151,19 +157,32 @@ def read_process(table: Table, base_dir: Path, *, funds_uj_default: int) -> list
     has_explicit_funds = table.has("funds")
     if not (has_explicit_funds or config.top_up):
         config = _with_default_budget(config)
-    if count == 1:
+    if is_template or (config.count == 1 and config.parallel is None):
         return [ProcessDraft(config, table, has_explicit_funds)]
-    copies = [f"{name}-{copy}" for copy in range(1, count + 1)]
+    copies = (member_config(config, index) for index in range(1, config.count + 1))
     return [
         ProcessDraft(
-            msgspec.structs.replace(
-                config, name=copy, account=config.account if table.has("account") else copy
-            ),
+            copy if table.has("account") else msgspec.structs.replace(copy, account=copy.name),
             table,
             has_explicit_funds,
         )
         for copy in copies
     ]
+
+
+def _read_batch(table: Table, config: ProcessConfig, count_max: int) -> ProcessConfig:
+    count = table.integer("count", default=1, minimum=1, maximum=count_max)
+    parallel = None
+    if table.has("parallel"):
+        parallel = table.integer("parallel", default=1, minimum=1, maximum=COUNT_MAX)
+        if parallel < count and config.restart == "always":
+            table.report_error(
+                "parallel",
+                'parallel: queued jobs would never start with restart = "always"',
+                code="MX1009",
+                hint='use restart = "on-failure"',
+            )
+    return msgspec.structs.replace(config, count=count, parallel=parallel)
 
 
 def _read_cores(table: Table) -> int:
@@ -175,6 +194,7 @@ def _read_cores(table: Table) -> int:
 def _check_prerequisites(table: Table, config: ProcessConfig) -> None:
     """Rejects keys that have no effect without another setting."""
     for key, prerequisite, is_met in (
+        ("parallel", "count", table.has("count")),
         ("retries", 'restart = "on-failure"', config.restart == "on-failure"),
         ("pause_reserve", 'on_broke = "pause"', config.on_broke == "pause"),
         ("allow_hosts", "confine = true", config.confine),

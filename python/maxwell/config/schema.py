@@ -185,7 +185,7 @@ class DirConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """Configuration of one process. Parsing expands replicas, after which `count` is 1."""
+    """Configuration of one process, or the template of a batch submitted to a daemon."""
 
     name: str
     account: str
@@ -235,6 +235,13 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Names of the models that the process may call, besides those of its rewards."""
     memory_max_bytes: int = MEMORY_MAX_BYTES_DEFAULT
     count: int = 1
+    """Number of jobs in a batch template; otherwise 1, because parsing expands the copies."""
+    parallel: int | None = None
+    """Maximum number of the batch's jobs that are active at once; None outside a batch."""
+    batch: str = ""
+    """Name of the batch that the process belongs to."""
+    index: int = 0
+    """Number of this copy, starting at 1; 0 if the process is not a copy."""
     start_after_ns: int = 0
     deadline_ns: int | None = None
     """Time limit from process start, after which it exits with reason `deadline`."""
@@ -254,6 +261,11 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The command's file mode creation mask; None inherits Maxwell's."""
     allow_hosts: tuple[str, ...] = ()
     """Hosts that a confined command may connect to."""
+
+    @property
+    def is_template(self) -> bool:
+        """Whether this describes a whole batch instead of one process."""
+        return self.parallel is not None and not self.index
 
     @property
     def has_lifetime_limit(self) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
-from maxwell.config.processes import COUNT_MAX
+from maxwell.config.batches import COUNT_MAX
 from maxwell.config.table_reader import Source, Table
 from maxwell.errors import ConfigError
 

@@ -234,13 +234,16 @@ class Daemon:
         drain_deadline_ns = 0
         while not self._is_drained(engine, drain_deadline_ns):
             if self._stopping and not drain_deadline_ns:
-                cells.unwatch(self._wakeup_read)
-                drain_deadline_ns = time.monotonic_ns() + DRAIN_TIMEOUT_NS
-                dispatcher.drain()
+                with suppress(BlockingIOError):
+                    os.read(self._wakeup_read, 4_096)
+                if dispatcher.batches.quiesce():
+                    cells.unwatch(self._wakeup_read)
+                    drain_deadline_ns = time.monotonic_ns() + DRAIN_TIMEOUT_NS
+                    dispatcher.drain()
             now = time.monotonic_ns()
             is_idle = dispatcher.is_idle
             wait_s = IDLE_S if is_idle else max(0, next_epoch - now) / NS_PER_S
-            engine.poll(min(wait_s, IDLE_S))
+            engine.poll(0 if dispatcher.batches.needs_poll else min(wait_s, IDLE_S))
             if not cells.open:
                 raise InternalError("all worker processes have failed")
             dispatcher.poll()

@@ -21,6 +21,7 @@ from maxwell.engine.drivers.wasm.calibration import select_energy_model
 from maxwell.engine.drivers.wasm.driver import WasmDriver
 from maxwell.engine.engine import Engine
 from maxwell.engine.placement import Placement
+from maxwell.engine.subsystems.batch_queue import BatchQueue
 from maxwell.engine.subsystems.credit_distribution import IncomeSubsystem
 from maxwell.engine.subsystems.outbound import OutboundSubsystem
 from maxwell.engine.subsystems.output_and_payouts import ResultSubsystem
@@ -179,6 +180,7 @@ class AuctionEngine(Engine):
             requests,
             self.inferences,
             *self.drivers.values(),
+            BatchQueue(self, self.processes.current.values(), self.placement.place),
             self.model_calls,
             self._result_sockets,
             self.inputs,

@@ -62,7 +62,7 @@ class Placement(Subsystem):
             if entry.placed:
                 continue
             entry.seen_ns = now_ns
-            if entry.config.start_after_ns <= now_ns:
+            if entry.config.start_after_ns <= now_ns and not entry.is_queued:
                 self.place(entry)
 
     def apply_kills(self) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.schema import RESERVE_PPM_DEFAULT
+from maxwell.observe.batch_format import batch_lines, batch_summary
 from maxwell.observe.column_fitting import GAP, Column, plain_lines, short_name
 from maxwell.observe.number_format import joules, price, seconds, share, watts
 from maxwell.observe.status_text import exit_text, outcome_label, state_label
@@ -23,7 +24,10 @@ processes have the same account."""
 
 
 def process_lines(processes: Sequence[Process], width: int | None) -> list[str]:
-    """Returns a header and one line per process."""
+    """Returns a header and one line per process, followed by a table of the batches, if any."""
+    if batches := [p for p in processes if p.batch]:
+        jobs = [p for p in processes if not p.batch]
+        return [*process_lines(jobs, width), "", *batch_lines(batches, width)]
     columns = [
         Column(title="name", cells=[short_name(p.name) for p in processes], rank=0, justify="left"),
         Column(title="state", cells=[state(p) for p in processes], rank=0, justify="left"),
@@ -86,6 +90,8 @@ def account_lines(accounts: Sequence[Account], width: int | None) -> list[str]:
 
 def exit_status_text(process: Process) -> str:
     """Formats a process's exit status, including the reason unless it finished normally."""
+    if process.batch:
+        return batch_summary(process)
     if process.outcome is None:
         return f"{process.name} {state_label(process.state, paused=process.paused)}"
     return f"{process.name} {exit_text(process, after=seconds(process.age_ms / 1_000))}"

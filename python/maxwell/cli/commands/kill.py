@@ -22,7 +22,10 @@ from maxwell.cli.options.output_flags import common_options
 @node_option
 @common_options
 def command(*, names: tuple[str, ...], reason: str | None, json: bool, node: str | None) -> int:
-    """Kill processes and refund their remaining balances."""
+    """Kill processes and refund their remaining balances.
+
+    The name of a batch kills its running jobs and cancels the queued ones.
+    """
     with connect(node) as client:
         killed, code = for_each(names, lambda name: client.process(name).kill(reason))
     print_names(killed, json=json)

@@ -32,7 +32,14 @@ def command(settings: Settings, *, ended: bool, json: bool, node: str | None) ->
     if json:
         print_json(processes)
     elif settings.quiet:
-        sys.stdout.writelines(f"{process.name}\n" for process in processes)
+        from maxwell.config.batches import split_member_name
+
+        # Killing a batch kills its jobs, so listing both would make `kill` fail on the jobs.
+        counts = {p.name: p.batch.count for p in processes if p.batch and not ended}
+        for process in processes:
+            batch, index = split_member_name(process.name)
+            if not 0 < index <= counts.get(batch, 0):
+                sys.stdout.write(f"{process.name}\n")
     else:
         from maxwell.observe.process_list_format import process_lines
 

@@ -101,6 +101,19 @@ UPLOAD_NOTICE_BYTES: Final = 16 << 20
     metavar="NAME",
     help="Allow the job to earn this reward from the node's configuration.",
 )
+@click.option(
+    "--count",
+    type=click.IntRange(1),
+    metavar="N",
+    help="Run a batch of N jobs, NAME-1 to NAME-N, each with its number in MAXWELL_INDEX. Funds "
+    "and limits apply to each job.",
+)
+@click.option(
+    "--parallel",
+    type=click.IntRange(1),
+    metavar="N",
+    help="Run at most N jobs of the batch at once and queue the rest.  [default: all, up to 1024]",
+)
 @click.option("--deadline", metavar="TIME", help="Time limit for the process, such as 75s.")
 @click.option("--top-up", is_flag=True, help="Refill the process's balance from its account.")
 @click.option(
@@ -154,6 +167,8 @@ def command(
     spend_max: str | None,
     energy_max: str | None,
     env_files: tuple[str, ...],
+    count: int | None,
+    parallel: int | None,
     deadline: str | None,
     top_up: bool,
     restart: Literal["never", "lost", "on-failure", "always"] | None,
@@ -177,6 +192,7 @@ def command(
     Examples:
       maxwell submit --name trainer --funds 50J -- python train.py
       maxwell submit agent.wasm --funds 5J -- --verbose input.txt
+      maxwell submit --count 500 --parallel 4 -- sh -c 'gzip $MAXWELL_INDEX.csv'
       sort < big.txt | maxwell submit --wait filter.wasm
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     from maxwell.client.submission import Terms, fleet_submission, submission
@@ -214,6 +230,8 @@ def command(
         "memory_max": memory_max,
         "spend_max": spend_max,
         "energy_max": energy_max,
+        "count": count,
+        "parallel": parallel,
         "deadline": deadline,
         "top_up": top_up,
         "restart": restart,

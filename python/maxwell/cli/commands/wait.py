@@ -30,7 +30,8 @@ if TYPE_CHECKING:
 def command(*, names: tuple[str, ...], json: bool, node: str | None) -> int:
     """Wait for processes to exit and print each exit status.
 
-    Exits with the code of the last process listed, using the same codes as `maxwell run`.
+    Exits with the code of the last process listed, using the same codes as `maxwell run`. The
+    name of a batch waits for all of its jobs, and gives exit code 1 if any of them failed.
     """
     from maxwell.client.requests import returncode
     from maxwell.observe.process_list_format import exit_status_text

@@ -35,6 +35,11 @@ class TargetCommand(click.Command):
             before = args[: args.index(error.option_name)] if error.option_name in args else []
             first = next((at for at, word in enumerate(before) if _is_program(word)), None)
             if first is None or "--" in before:
+                if error.option_name in ("--count", "--parallel"):
+                    raise HintedUsage(
+                        f"{error.option_name} requires a node or a fleet file",
+                        "use `maxwell submit`, or set count and parallel in a fleet file",
+                    ) from error
                 raise
             raise _missing_dashes_error(ctx, args[first:]) from error
 

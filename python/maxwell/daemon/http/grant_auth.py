@@ -41,7 +41,7 @@ _ALLOWED_RESOURCES: Final = ("processes", "uploads", "grants")
 _ALLOWED_PROCESS_KEYS: Final = {
     *("name", "account", "module", "args", "env", "stdin", "funds", "urgency", "bid_ppm"),
     *("horizon", "memory_max", "deadline", "top_up", "restart", "start_after", "energy_max"),
-    *("retries", "on_broke", "pause_reserve"),
+    *("retries", "on_broke", "pause_reserve", "count", "parallel"),
 }
 """Process settings allowed for a client whose only credential is a grant.
 

@@ -171,9 +171,9 @@ def _read_processes(body: Submission, files: Mapping[str, Path]) -> Submit:
         fleet = parse_fleet(data, directory, source=Source("submission"), use="submission")
         accounts = ()
         warnings = _funds_warnings(fleet.processes[0]) if "funds" in keys else ()
-    if body.attach and len(fleet.processes) != 1:
+    if body.attach and (len(fleet.processes) != 1 or fleet.processes[0].is_template):
         raise ConfigError(
-            f"attach: cannot connect stdin to {len(fleet.processes)} processes",
+            f"attach: cannot connect stdin to {sum(p.count for p in fleet.processes)} processes",
             code="MX1009",
             hint="omit `attach`, or submit a single process",
         )

@@ -14,6 +14,7 @@ from maxwell.api.metrics_snapshot import MetricsSnapshot
 from maxwell.api.models import Account, Change, Grant, MadeGrant, Node, Process, Sample, Supply
 from maxwell.config.schema import AccountConfig, ProcessConfig, RewardConfig, SponsorConfig
 from maxwell.records.job_usage import NO_USAGE, JobUsage
+from maxwell.records.states import Outcome
 
 DEFAULT_ACCOUNT: Final = "default"
 """The account that pays for processes that specify none."""
@@ -75,6 +76,27 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
     """Whether the engine must send `Checkpoint` messages for the process."""
     warnings: tuple[str, ...] = ()
     """Warnings about the submission, which are reported in the status of its first process."""
+    cluster_job: str = ""
+    """For a batch that may run on any node, the JSON template of its jobs' cluster rows."""
+
+
+class BatchJobExit(msgspec.Struct, frozen=True):
+    """The result of a batch's cluster job."""
+
+    batch: str
+    number: int
+    """The batch's process number, which distinguishes batches that reuse a name."""
+    index: int
+    status: Process | None = None
+    """None if the job could not be submitted."""
+    cancellation: tuple[Outcome, str] | None = None
+    """The outcome and reason with which to cancel the queued jobs, if they cannot run either."""
+
+
+class SyncBatches(msgspec.Struct, frozen=True, tag="sync_batches"):
+    """Reports the exits of batches' cluster jobs and gets the active ones. Idempotent."""
+
+    exits: list[BatchJobExit]
 
 
 class Kill(msgspec.Struct, frozen=True, tag="end"):
@@ -199,6 +221,7 @@ Operation: TypeAlias = (
     | GetProcess
     | Explain
     | Submit
+    | SyncBatches
     | Kill
     | Give
     | Rebid
@@ -253,6 +276,22 @@ class SubmitResult(msgspec.Struct, frozen=True, tag="names"):
     names: list[str]
 
 
+class ClusterBatch(msgspec.Struct, frozen=True):
+    """A batch that may run on any node, and the indexes of the jobs that hold its slots."""
+
+    name: str
+    number: int
+    template: str
+    active: list[int]
+    cancellation: tuple[Outcome, str] | None
+
+
+class ClusterBatches(msgspec.Struct, frozen=True, tag="batches"):
+    """The response to `SyncBatches`."""
+
+    batches: list[ClusterBatch]
+
+
 class Text(msgspec.Struct, frozen=True, tag="text"):
     """The response to `Explain`: human-readable text."""
 
@@ -294,6 +333,7 @@ Result: TypeAlias = (
     | Done
     | ProcessList
     | SubmitResult
+    | ClusterBatches
     | Text
     | AccountList
     | GrantMade

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from maxwell.api import models as api
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.services.accounts import AccountManager, credit_supply, log_mint_limits
+from maxwell.daemon.services.batches import BatchManager
 from maxwell.daemon.services.grants import GrantManager
 from maxwell.daemon.services.restarts import RestartTracker
 from maxwell.daemon.services.reward_funding import SponsorManager
@@ -78,6 +79,7 @@ class RequestDispatcher:
     """Handles requests from the API process inside the engine process.
 
     Attributes:
+        batches: the node's batches.
         storage_error: the storage error that currently blocks writes, if any.
     """
 
@@ -118,11 +120,15 @@ class RequestDispatcher:
             processes=lambda: self.processes,
             kill=self._kill_without_restart,
         )
+        self.batches: Final = BatchManager(
+            engine, persistent, self._sponsors, publish=channel.put, kill=self._kill_without_restart
+        )
         self._submissions = SubmissionManager(
             engine,
             compile_queue,
             persistent,
             Payers(self._accounts, self._sponsors, self._grants),
+            batches=self.batches,
             catalog=catalog,
             attach=journal.logs.attach,
             exited_names=self._exited_by_name,
@@ -145,14 +151,23 @@ class RequestDispatcher:
             previous_pids: the previous ledger IDs of those that were running.
         """
         log_mint_limits(self._engine)
-        self._sponsors.restore(waiting, previous_pids)
+        rows = (*waiting.values(), *self.batches.templates)
+        self._sponsors.restore([row.config for row in rows], previous_pids)
+        resumed = {row.config.name for row in waiting.values()}
+        lost = {
+            name: self._exited[number].process
+            for name, number in self._exited_by_name.items()
+            if number in previous_pids or name not in resumed
+        }
+        self.batches.recover(resumed, lost)
         self._submissions.resume(waiting, previous_pids)
 
     @property
     def processes(self) -> Iterator[ProcessConfig]:
-        """Yields the configuration of every running, pending or compiling process."""
+        """Yields the configuration of every batch and running, pending or compiling process."""
         yield from (entry.config for entry in self._engine.processes.current.values())
         yield from self._submissions.processes
+        yield from (template.config for template in self.batches.templates)
 
     @property
     def is_idle(self) -> bool:
@@ -173,6 +188,7 @@ class RequestDispatcher:
             for number in self._engine.inputs.take_unblocked():
                 self._respond(number, messages.Done())
         self._publish_and_reap()
+        self.batches.poll(is_writable=self.storage_error is None)
 
     def _respond(self, number: int, response: messages.Result) -> None:
         """Queues a response to send after the next commit, or at once if commits are failing."""
@@ -250,6 +266,8 @@ class RequestDispatcher:
         match operation:
             case messages.Submit():
                 return self._submissions.submit(number, operation)
+            case messages.SyncBatches():
+                return self.batches.sync(operation)
             case messages.ListProcesses(all=include_exited):
                 exited = (
                     [exited.process for exited in self._exited.values()] if include_exited else []
@@ -257,11 +275,15 @@ class RequestDispatcher:
                 active = [
                     process_status(entry) for entry in self._engine.processes.current.values()
                 ]
-                return messages.ProcessList(exited + active)
+                batches = self.batches.statuses(include_finished=include_exited)
+                return messages.ProcessList(batches + exited + active)
             case messages.GetProcess(name=name):
                 return messages.ProcessList([self._find(name)])
             case messages.Explain(name=name, bill=bill):
                 return messages.Text(self._explain(name, bill=bill))
+            case messages.Kill(name=name, reason=reason) if self.batches.is_active(name):
+                self.batches.cancel(name, reason)
+                return messages.ProcessList([self._find(name)])
             case messages.Kill(name=name, reason=reason):
                 self._kill_without_restart(self._require_active(name), reason)
                 return messages.ProcessList([self._find(name)])
@@ -318,6 +340,7 @@ class RequestDispatcher:
     def _require_active(self, name: str) -> ProcessEntry:
         entry = self._engine.processes.by_name.get(name)
         if entry is None or entry.exit_status is not None:
+            self.batches.check_is_process(name)
             names = [entry.name for entry in self._engine.processes.current.values()]
             known = name in self._exited_by_name
             raise NodeError(
@@ -333,6 +356,9 @@ class RequestDispatcher:
         entry = self._engine.processes.by_name.get(name)
         if entry is not None:
             return process_status(entry)
+        if (batch := self.batches.find(name)) is not None:
+            return batch
+        self.batches.check_is_process(name)
         number = self._exited_by_name.get(name)
         if number is None:
             self._require_active(name)
@@ -340,6 +366,10 @@ class RequestDispatcher:
         return self._exited[number].process
 
     def _explain(self, name: str, *, bill: bool) -> str:
+        if (batch := self.batches.find(name)) is not None:
+            from maxwell.observe.process_list_format import bill_text, exit_status_text
+
+            return f"{exit_status_text(batch)}\n{bill_text(batch)}\n"
         entry = self._engine.processes.by_name.get(name)
         exited = self._exited.get(self._exited_by_name.get(name, 0))
         if bill and exited is not None:
@@ -416,11 +446,15 @@ class RequestDispatcher:
             self._channel.put(
                 messages.ProcessChanged(api.Change(change="ended", process=exited.process))
             )
+            self.batches.on_attempt_exit(entry.config, exited.process)
             if self._is_shutting_down:
                 self._persist_for_next_boot(entry)
             elif not self._schedule_restart(entry):
                 self._persistent.delete_process(entry)
-                self._sponsors.release(entry.config.rewards)
+                if entry.config.batch:
+                    self.batches.on_job_exit(entry.config, exited.process)
+                else:
+                    self._sponsors.release(entry.config.rewards)
             self._engine.forget(entry)
         while len(self._exited) > EXITED_HISTORY_MAX:
             number, exited = self._exited.popitem(last=False)
@@ -459,6 +493,7 @@ class RequestDispatcher:
             should_resume = entry.config.restart in RESUMABLE_POLICIES or not entry.placed
         if entry.is_attached or entry.limit_reached or not should_resume:
             self._persistent.delete_process(entry)
+            self.batches.on_job_exit(entry.config, process_status(entry))
             return
         entry.restarts += entry.placed
         self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import FleetConfig, ProcessConfig, RewardConfig, SponsorConfig
     from maxwell.daemon.rpc.messages import Submit
-    from maxwell.daemon.storage.state import PersistentState, ProcessRow
+    from maxwell.daemon.storage.state import PersistentState
     from maxwell.engine.core.economy import Economy
     from maxwell.market.ledger import Ledger
 
@@ -46,12 +46,12 @@ class SponsorManager:
         self._sponsors: dict[str, _Sponsor] = {}
         self._rewards: set[str] = set()
 
-    def restore(self, waiting: Mapping[int, ProcessRow], previous_pids: Mapping[int, int]) -> None:
+    def restore(self, waiting: Sequence[ProcessConfig], previous_pids: Mapping[int, int]) -> None:
         """Restores the previous boot's reward sponsors and closes those that no process uses.
 
         Args:
-            waiting: the processes to resume, by their previous number.
-            previous_pids: their previous ledger IDs, by the same key.
+            waiting: the processes and batches to resume. A batch stands in for its jobs.
+            previous_pids: the previous ledger IDs of the processes, by their previous number.
         """
         paid: dict[str, dict[str, str]] = {}
         for name, value in self._results.load().items():
@@ -62,7 +62,7 @@ class SponsorManager:
             names = frozenset(reward.name for reward in rewards)
             self._rewards |= names
             self._economy.adopt_rewards(rewards)
-            workers = sum(not names.isdisjoint(row.config.rewards) for row in waiting.values())
+            workers = sum(not names.isdisjoint(p.rewards) for p in waiting if not p.batch)
             self._sponsors[name] = _Sponsor(names, workers)
             if not workers:
                 self._close(name)

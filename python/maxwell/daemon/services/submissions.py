@@ -13,8 +13,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
+from maxwell.config.batches import batch_names, is_member_name, member_name
+from maxwell.config.node import PROCESS_NAME_LENGTH_MAX
 from maxwell.daemon.name_generator import NameGenerator
 from maxwell.daemon.rpc import messages
+from maxwell.daemon.services.batches import BATCHES_MAX
 from maxwell.daemon.storage.state import IdempotencyRecord
 from maxwell.engine.core.process import ExitStatus
 from maxwell.engine.engine import check_memory
@@ -26,6 +29,7 @@ if TYPE_CHECKING:
     from maxwell.api.models import What
     from maxwell.config import ProcessConfig
     from maxwell.daemon.services.accounts import AccountManager
+    from maxwell.daemon.services.batches import BatchManager
     from maxwell.daemon.services.compile_queue import CompileQueue, CompileResult
     from maxwell.daemon.services.grants import GrantManager
     from maxwell.daemon.services.resource_reference_checks import ResourceCatalog
@@ -47,6 +51,8 @@ class _PendingSubmission(NamedTuple):
     processes: tuple[ProcessConfig, ...]
     previous_number: int | None = None
     """For a recovered process, its process number before the daemon restarted."""
+    resumes_batch: bool = False
+    """Whether this only prepares the workload of a batch from the previous boot."""
 
 
 class Payers(NamedTuple):
@@ -57,6 +63,14 @@ class Payers(NamedTuple):
     grants: GrantManager
 
 
+def _name_in_use_error(name: str) -> NodeError:
+    return NodeError(
+        f"process name {name!r} is already in use",
+        code="MX2005",
+        hint="choose another name, omit the name, or wait for that process to exit",
+    )
+
+
 class SubmissionManager:
     """Validates submissions, queues their compilation and adds their processes.
 
@@ -65,6 +79,7 @@ class SubmissionManager:
         compile_queue: the compile queue.
         persistent: the persistent state.
         payers: the funding services.
+        batches: receives the submitted batches.
         catalog: the resources that processes may refer to.
         attach: called for each process whose client needs its full output.
         exited_names: names of exited processes.
@@ -79,6 +94,7 @@ class SubmissionManager:
         persistent: PersistentState,
         payers: Payers,
         *,
+        batches: BatchManager,
         catalog: ResourceCatalog,
         attach: Callable[[int], None],
         exited_names: Container[str],
@@ -89,6 +105,7 @@ class SubmissionManager:
         self._compile_queue = compile_queue
         self._persistent = persistent
         self._payers = payers
+        self._batches = batches
         self._catalog = catalog
         self._attach = attach
         self._exited_names = exited_names
@@ -119,6 +136,10 @@ class SubmissionManager:
                 replicates_usage=row.replicates_usage,
             )
             self._admit(_PendingSubmission([], request, (config,), number))
+        for template in self._batches.templates:
+            if not template.cluster_job:
+                request = messages.Submit("", (template.config,), folder=str(template.folder))
+                self._admit(_PendingSubmission([], request, request.processes, resumes_batch=True))
 
     @property
     def processes(self) -> Iterator[ProcessConfig]:
@@ -146,19 +167,13 @@ class SubmissionManager:
         active = self._engine.processes
         processes: list[ProcessConfig] = []
         taken: set[str] = set()
+        templates = [process for process in self.processes if process.is_template]
         for process in operation.processes:
-            name = process.name
-            if not operation.is_named:
-                name = self._names.unique(
-                    name, active.by_name, self._reserved, taken, self._exited_names
-                )
-            elif name in active.by_name or name in self._reserved or name in taken:
-                raise NodeError(
-                    f"process name {name!r} is already in use",
-                    code="MX2005",
-                    hint="choose another name, omit the name, or wait for that process to exit",
-                )
+            name = self._choose_name(process, operation, taken, templates)
             taken.add(name)
+            if process.is_template:
+                templates.append(replace(process, name=name))
+                self._check_batch(templates[-1], taken, len(templates))
             self._catalog.check(process, {offer.reward.name for offer in operation.offers})
             self._payers.accounts.check_funds(process, operation.accounts)
             processes.append(replace(process, name=name))
@@ -170,6 +185,53 @@ class SubmissionManager:
             )
         self._admit(_PendingSubmission([number], operation, tuple(processes)))
         return None
+
+    def _choose_name(
+        self,
+        process: ProcessConfig,
+        request: messages.Submit,
+        taken: set[str],
+        templates: list[ProcessConfig],
+    ) -> str:
+        """Returns the requested or a generated name, avoiding `taken` and pending `templates`."""
+
+        def is_used(name: str) -> bool:
+            return (
+                any(
+                    name in used for used in (self._engine.processes.by_name, self._reserved, taken)
+                )
+                or self._batches.reserves(name, is_cluster_job=bool(request.epoch))
+                or any(is_member_name(name, template) for template in templates)
+            )
+
+        if request.is_named:
+            if is_used(process.name):
+                raise _name_in_use_error(process.name)
+            return process.name
+        candidates = batch_names if process.is_template else self._names.candidates
+        return next(
+            name
+            for name in candidates(process.name)
+            if not (is_used(name) or name in self._exited_names or name in self._batches.finished)
+        )
+
+    def _check_batch(self, template: ProcessConfig, taken: set[str], pending_count: int) -> None:
+        """Checks that the node has room for a batch and that its jobs' names are available."""
+        if len(self._batches) + pending_count > BATCHES_MAX:
+            raise ConfigError(
+                f"too many batches (maximum {BATCHES_MAX:,})",
+                hint="try again after some batches have finished",
+            )
+        if len(last := member_name(template.name, template.count)) > PROCESS_NAME_LENGTH_MAX:
+            raise ConfigError(
+                f"name: job name {last!r} is longer than {PROCESS_NAME_LENGTH_MAX} characters",
+                code="MX1006",
+                hint="choose a shorter name for the batch",
+            )
+        batches = (other.config.name for other in self._batches.templates)
+        for name in (*self._engine.processes.by_name, *self._reserved, *taken, *batches):
+            if is_member_name(name, template):
+                raise _name_in_use_error(name)
 
     def _admit(self, pending: _PendingSubmission) -> None:
         """Reserves a submission's process names and queues its modules for compilation."""
@@ -189,6 +251,8 @@ class SubmissionManager:
         try:
             entries = self._add_processes(pending, compiled)
         except MaxwellError as error:
+            if pending.resumes_batch:
+                self._batches.cancel(names[0], f"failed to resume: {error.message}", "lost")
             if pending.previous_number is not None:
                 self._drop_recovered(pending.previous_number, error)
             self._reply(pending, messages.ErrorResult(error.code, error.message, error.hint))
@@ -209,11 +273,14 @@ class SubmissionManager:
             if pending.request.attach:
                 self._open_input(entry)
             self._publish("submitted", entry)
+            self._batches.kill_if_cancelled(entry)
             if entry.config.start_after_ns == 0 and entry.exit_status is None:
                 self._engine.placement.place(entry)
         if self._compile_queue.has_stale_artifacts and not self._pending:
             active = self._engine.processes.current.values()
-            self._compile_queue.sweep(entry.admitted.artifact for entry in active)
+            self._compile_queue.sweep(
+                [*(entry.admitted.artifact for entry in active), *self._batches.artifacts]
+            )
         self._store_result(pending.request.id, names)
         self._reply(pending, messages.SubmitResult(names))
 
@@ -228,9 +295,12 @@ class SubmissionManager:
         if compiled.error is not None:
             raise compiled.error
         for process in pending.processes:
-            if pending.previous_number is not None:
+            if pending.previous_number is not None or pending.resumes_batch:
                 self._catalog.check_recovered(process)
             check_memory(process, compiled.admitted[process.name])
+            if pending.resumes_batch:
+                self._batches.resume(process.name, compiled.admitted[process.name])
+                return []
         if pending.request.grant:
             self._payers.grants.check(pending.request.grant, pending.processes, compiled.admitted)
         processes: Iterable[ProcessConfig] = pending.processes
@@ -238,10 +308,15 @@ class SubmissionManager:
             escrows_uj = sum(sponsor.escrow_uj for sponsor in pending.request.sponsors)
             self._payers.accounts.open_or_top_up(pending.request.accounts, escrows_uj=escrows_uj)
             processes = self._payers.sponsors.open(pending.request, pending.processes)
-        return [
-            self._engine.add(self._with_absolute_start(p), compiled.admitted[p.name])
-            for p in processes
-        ]
+        entries: list[ProcessEntry] = []
+        for process in processes:
+            admitted = compiled.admitted[process.name]
+            self._batches.forget(process.name)
+            if process.is_template:
+                self._batches.add(process, admitted, pending.request)
+            else:
+                entries.append(self._engine.add(self._with_absolute_start(process), admitted))
+        return entries
 
     def _adopt_recovered(self, entry: ProcessEntry, previous_number: int) -> None:
         """Restores the restart count and reward state of a process from the previous boot."""
@@ -257,7 +332,10 @@ class SubmissionManager:
         row = self._recovered.pop(previous_number)
         del self._persistent.processes[previous_number]
         self._engine.warn(f"{row.config.name} does not go on: {error.message}")
-        self._payers.sponsors.release(row.config.rewards)
+        if row.config.batch:
+            self._batches.on_job_exit(row.config, None)
+        else:
+            self._payers.sponsors.release(row.config.rewards)
 
     def _store_result(self, key: str, names: list[str]) -> None:
         """Stores a submission's result under its idempotency key."""

@@ -14,7 +14,9 @@ from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
 
+from maxwell.api.models import Process
 from maxwell.config.schema import ProcessConfig, RewardConfig
+from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
 from maxwell.daemon.storage.process_status_views import ExitedProcess
 from maxwell.market.grant_limits import Allowance
 from maxwell.records.job_usage import NO_USAGE, JobUsage
@@ -142,6 +144,9 @@ class PersistentState:
         self.sponsors: Final = store.table("sponsors", list[RewardRow], is_binding=True)
         self.endowed: Final = store.table("endowed", int)
         self.processes: Final = store.table("processes", ProcessRow, is_binding=True)
+        self.batches: Final = store.table("batches", BatchTemplate, is_binding=True)
+        self.batch_cursors: Final = store.table("batch_cursors", BatchCursor, is_binding=True)
+        self.batch_results: Final = store.table("batch_results", Process)
         self.results: Final = store.table("results", str)
         self.ended: Final = store.table("ended", ExitedProcess)
         self.ids: Final = store.table("ids", IdempotencyRecord, is_binding=True)

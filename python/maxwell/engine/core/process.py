@@ -119,6 +119,8 @@ class ProcessEntry:
         """When the process's usage counters were last read."""
         self.folder: Path = Path("/")
         """The base directory for relative paths of a process submitted to the daemon."""
+        self.is_queued = False
+        """Whether the process is waiting for a slot in a fleet's batch."""
         self.is_attached = False
         """Whether a daemon client supplies the process's standard input."""
         self.calls: CallAccount | None = None

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell._native import ENGINE_VERSION, PRICE_TABLE_VERSION
+from maxwell.config.batches import INDEX_VARIABLE
 from maxwell.engine.core.receipt_hooks import Accounting
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.temp_dirs import encode_sorted_json
@@ -60,6 +61,7 @@ OPTIONAL_PROCESS_KEYS: Final = (
     "energy_max_uj",
     "default_budget_uj",
     "has_unpaid_calls",
+    "parallel",
 )
 """Newer process keys, omitted from the fleet hash when unset so old hashes stay valid."""
 LEGACY_NODE_VALUES: Final = {"metering": "counted", "slice_ns": None}
@@ -321,6 +323,10 @@ def fleet_hash(fleet: FleetConfig) -> bytes:
         for directory in process["dirs"]:
             del directory["host"]
         del process["env_files"]
+        # These values are derived from the name.
+        del process["batch"]
+        if process.pop("index"):
+            process["env"] = [pair for pair in process["env"] if pair[0] != INDEX_VARIABLE]
         data = process.pop("stdin_data")
         process["stdin"] = process["stdin"] if data is None else data
         for key in OPTIONAL_PROCESS_KEYS:

@@ -1,0 +1,65 @@
+"""Derives the numbered jobs of a batch from its template."""
+
+from __future__ import annotations
+
+from itertools import count
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.config.node import PROCESS_NAME_LENGTH_MAX
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from maxwell.config.schema import ProcessConfig
+
+INDEX_VARIABLE: Final = "MAXWELL_INDEX"
+COUNT_MAX: Final = 1_024
+"""Maximum number of copies of a process that exist at the same time."""
+BATCH_COUNT_MAX: Final = 100_000
+"""Maximum size of a daemon's batch. Name generation may have to skip this many reserved names."""
+
+
+def batch_names(stem: str) -> Iterator[str]:
+    """Yields `stem-batch1`, `stem-batch2` and so on, leaving room for the index of a job."""
+    for number in count(1):
+        suffix = f"-batch{number}"
+        yield stem[: PROCESS_NAME_LENGTH_MAX - len(f"{suffix}-{BATCH_COUNT_MAX}")] + suffix
+
+
+def member_name(batch: str, index: int) -> str:
+    """Returns the name of a batch's job. Indexes start at 1."""
+    return f"{batch}-{index}"
+
+
+def split_member_name(name: str) -> tuple[str, int]:
+    """Reverses `member_name`, or returns `("", 0)` if `name` cannot belong to a batch.
+
+    >>> split_member_name("a-b-12"), split_member_name("a-012")
+    (('a-b', 12), ('', 0))
+    """
+    batch, _, digits = name.rpartition("-")
+    is_index = digits.isascii() and digits.isdigit() and not digits.startswith("0")
+    if batch and is_index and len(digits) <= len(str(BATCH_COUNT_MAX)):
+        return batch, int(digits)
+    return "", 0
+
+
+def is_member_name(name: str, template: ProcessConfig) -> bool:
+    """Returns whether one of a batch's jobs has this name."""
+    batch, index = split_member_name(name)
+    return batch == template.name and index <= template.count
+
+
+def member_config(template: ProcessConfig, index: int) -> ProcessConfig:
+    """Returns the configuration of one copy of a process that sets `count`."""
+    env = (pair for pair in template.env if pair[0] != INDEX_VARIABLE)
+    return replace(
+        template,
+        name=member_name(template.name, index),
+        env=(*env, (INDEX_VARIABLE, str(index))),
+        count=1,
+        index=index,
+        batch=template.name if template.parallel else "",
+    )

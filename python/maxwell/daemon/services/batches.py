@@ -1,0 +1,344 @@
+"""Runs the jobs of each batch in index order, at most `parallel` at a time.
+
+A job becomes a process only when it gets a slot, which it keeps across restarts. Clients address
+the whole batch like a process. The jobs of a portable batch in a cluster get their slots here, but
+`maxwell.cluster.http.batches` submits them.
+"""
+
+from __future__ import annotations
+
+import time
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.api import models as api
+from maxwell.config.batches import is_member_name, member_config, member_name, split_member_name
+from maxwell.daemon.rpc import messages
+from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate, batch_status
+from maxwell.daemon.storage.process_status_views import process_status
+from maxwell.errors import ConfigError, NodeError
+from maxwell.units import NS_PER_S
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from maxwell.config import ProcessConfig
+    from maxwell.daemon.services.reward_funding import SponsorManager
+    from maxwell.daemon.storage.state import PersistentState
+    from maxwell.engine.auction_engine import AuctionEngine
+    from maxwell.engine.core.prepared_workload import Admitted
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.records.states import Outcome
+
+BATCHES_MAX: Final = 1_000
+"""Maximum number of unfinished batches, and the number of finished batches to retain."""
+STARTS_PER_POLL_MAX: Final = 16
+"""Maximum number of jobs started per event-loop iteration, to keep the daemon responsive."""
+QUIESCE_TIMEOUT_S: Final = 2.0
+"""How long shutdown waits for active jobs, so that a restart does not interrupt short ones."""
+
+
+@dataclass
+class _Batch:
+    number: int
+    template: BatchTemplate
+    cursor: BatchCursor
+    admitted: Admitted | None = None
+    """None while the module is recompiled after a daemon restart."""
+
+    @property
+    def config(self) -> ProcessConfig:
+        return self.template.config
+
+    @property
+    def has_queued(self) -> bool:
+        return self.cursor.cancellation is None and self.cursor.last_index < self.config.count
+
+    @property
+    def has_free_slot(self) -> bool:
+        return len(self.cursor.active) < (self.config.parallel or 0)
+
+    @property
+    def status(self) -> api.Process:
+        return batch_status(self.number, self.template, self.cursor)
+
+
+class BatchManager:
+    """Holds the node's batches and starts their jobs.
+
+    Args:
+        engine: the node's engine.
+        persistent: the persistent state.
+        sponsors: keeps a batch's rewards open until the batch finishes.
+        publish: sends a lifecycle event to the API process.
+        kill: terminates a process with a reason and prevents its restart.
+
+    Attributes:
+        needs_poll: whether `poll` can make more progress without waiting for I/O.
+        finished: the final status of recent batches by name, oldest first.
+    """
+
+    def __init__(
+        self,
+        engine: AuctionEngine,
+        persistent: PersistentState,
+        sponsors: SponsorManager,
+        *,
+        publish: Callable[[messages.ProcessChanged], None],
+        kill: Callable[[ProcessEntry, str], None],
+    ) -> None:
+        self._engine = engine
+        self._persistent = persistent
+        self._sponsors = sponsors
+        self._send = publish
+        self._kill = kill
+        cursors = persistent.batch_cursors.load()
+        self._batches = {
+            template.config.name: _Batch(number, template, cursors[number])
+            for number, template in persistent.batches.load().items()
+        }
+        self.finished = {status.name: status for status in persistent.batch_results.load().values()}
+        self.needs_poll = False
+        self._quiesce_deadline_s: float | None = None
+
+    # Queries.
+
+    def __len__(self) -> int:
+        return len(self._batches)
+
+    def reserves(self, name: str, *, is_cluster_job: bool = False) -> bool:
+        """Returns whether an unfinished batch needs a name for itself or for one of its jobs."""
+        batch = self._batches.get(split_member_name(name)[0])
+        if batch is None or (is_cluster_job and batch.template.cluster_job):
+            return name in self._batches
+        return name in self._batches or is_member_name(name, batch.config)
+
+    @property
+    def templates(self) -> list[BatchTemplate]:
+        """The templates of the unfinished batches."""
+        return [batch.template for batch in self._batches.values()]
+
+    @property
+    def artifacts(self) -> Iterator[Path]:
+        """Yields the compiled code that queued jobs need."""
+        return (b.admitted.artifact for b in self._batches.values() if b.admitted is not None)
+
+    def statuses(self, *, include_finished: bool) -> list[api.Process]:
+        """Returns the status of each batch."""
+        finished = list(self.finished.values()) if include_finished else []
+        return finished + [batch.status for batch in self._batches.values()]
+
+    def find(self, name: str) -> api.Process | None:
+        """Returns the status of an unfinished or retained batch."""
+        batch = self._batches.get(name)
+        return self.finished.get(name) if batch is None else batch.status
+
+    def is_active(self, name: str) -> bool:
+        """Returns whether an unfinished batch has this name."""
+        return name in self._batches
+
+    def check_is_process(self, name: str) -> None:
+        """Raises a `MaxwellError` if `name` refers to a batch or a queued job."""
+        if name in self._batches:
+            raise ConfigError(
+                f"{name!r} is a batch, but this request requires a single job",
+                hint="select one of its jobs from `maxwell ps`",
+            )
+        if name in self.finished:
+            raise NodeError(
+                f"batch {name!r} has finished",
+                code="MX2002",
+                hint=f"run `maxwell why {name}` for details",
+            )
+        owner, index = split_member_name(name)
+        batch = self._batches.get(owner)
+        if batch is not None and batch.cursor.last_index < index <= batch.config.count:
+            raise NodeError(
+                f"job {name!r} is still queued",
+                code="MX2002",
+                hint=f"try again once it has started, or use the name of its batch, {owner}",
+            )
+
+    # Lifecycle of a batch.
+
+    def add(self, config: ProcessConfig, admitted: Admitted, request: messages.Submit) -> None:
+        """Queues a validated batch."""
+        template = BatchTemplate(
+            config,
+            Path(request.folder),
+            time.time(),
+            has_default_funds=not request.is_funded,
+            cluster_job=request.cluster_job,
+            warnings=(*self._engine.driver_of(config).start_warnings(config), *request.warnings),
+        )
+        batch = _Batch(self._engine.processes.new_pid(), template, BatchCursor(), admitted)
+        self._batches[config.name] = batch
+        self._persistent.batches[batch.number] = template
+        self._save(batch)
+        self._publish("submitted", batch.status)
+
+    def resume(self, name: str, admitted: Admitted) -> None:
+        """Continues a batch from the previous boot once its workload is prepared."""
+        if (batch := self._batches.get(name)) is not None and batch.admitted is None:
+            batch.admitted = admitted
+
+    def cancel(self, name: str, reason: str, outcome: Outcome = "killed") -> None:
+        """Cancels a batch's queued jobs. The outcome `killed` also kills its active jobs."""
+        batch = self._batches.get(name)
+        if batch is None:
+            return
+        batch.cursor.cancellation = (outcome, reason)
+        for entry in list(self._engine.processes.current.values()):
+            if entry.config.batch == name:
+                self.kill_if_cancelled(entry)
+        self._save(batch)
+
+    def kill_if_cancelled(self, entry: ProcessEntry) -> None:
+        """Kills a process if it belongs to a batch that was killed."""
+        batch = self._batches.get(entry.config.batch)
+        if batch and (cancellation := batch.cursor.cancellation) and cancellation[0] == "killed":
+            self._kill(entry, cancellation[1])
+
+    def forget(self, name: str) -> None:
+        """Discards the status of the finished batch with this name, if there is one."""
+        if (status := self.finished.pop(name, None)) is not None:
+            del self._persistent.batch_results[status.pid]
+
+    def quiesce(self) -> bool:
+        """Stops starting jobs, and returns whether shutdown may proceed."""
+        if self._quiesce_deadline_s is None:
+            self._quiesce_deadline_s = time.monotonic() + QUIESCE_TIMEOUT_S
+        is_busy = any(entry.config.batch for entry in self._engine.processes)
+        return not is_busy or time.monotonic() >= self._quiesce_deadline_s
+
+    def _save(self, batch: _Batch) -> None:
+        """Stages a batch's cursor, or its final status if no jobs remain."""
+        persistent, name = self._persistent, batch.config.name
+        if batch.has_queued or batch.cursor.active:
+            persistent.batch_cursors[batch.number] = batch.cursor
+            return
+        del self._batches[name]
+        del persistent.batches[batch.number], persistent.batch_cursors[batch.number]
+        status = self.finished[name] = persistent.batch_results[batch.number] = batch.status
+        if len(self.finished) > BATCHES_MAX:
+            self.forget(next(iter(self.finished)))
+        self._sponsors.release(batch.config.rewards)
+        self._publish("ended", status)
+
+    def _publish(self, change: api.What, status: api.Process) -> None:
+        self._send(messages.ProcessChanged(api.Change(change=change, process=status)))
+
+    # Starting jobs.
+
+    def poll(self, *, is_writable: bool) -> None:
+        """Fills free slots with queued jobs, if the state database can record their starts."""
+        self.needs_poll, starts = False, 0
+        if not is_writable:
+            return
+        for batch in list(self._batches.values()):
+            while not batch.template.cluster_job and self._is_due(batch) and self._start(batch):
+                starts += 1
+                if starts == STARTS_PER_POLL_MAX:
+                    # Move the batch to the back, so that it cannot starve the others.
+                    self._batches[batch.config.name] = self._batches.pop(batch.config.name)
+                    self.needs_poll = True
+                    return
+
+    def _is_due(self, batch: _Batch) -> bool:
+        """Returns whether the next job may start. Cancels a batch whose grant has ended."""
+        if not (batch.has_queued and batch.has_free_slot) or self._quiesce_deadline_s is not None:
+            return False
+        config, grants, now_s = batch.config, self._engine.economy.ledger.grants, time.time()
+        if config.account in grants and (why := grants.invalid_reason(config.account, now_s)):
+            self.cancel(config.name, f"its grant {why}")
+            return False
+        delay_s = config.start_after_ns / NS_PER_S
+        return not delay_s or now_s >= batch.template.submitted_s + delay_s
+
+    def _take_index(self, batch: _Batch) -> None:
+        batch.cursor.last_index += 1
+        batch.cursor.active.add(batch.cursor.last_index)
+        self._save(batch)
+
+    def _start(self, batch: _Batch) -> bool:
+        """Starts a batch's next job, or returns False if it has to wait."""
+        engine, account, funds_uj = self._engine, batch.config.account, batch.config.funds_uj
+        if batch.admitted is None or len(engine.processes.current) >= engine.processes.capacity:
+            return False
+        balance = engine.economy.ledger.balance(account)
+        if balance < funds_uj:
+            if batch.cursor.active:
+                return False  # Active jobs refund their balances when they exit.
+            if batch.template.has_default_funds and account in engine.economy.ledger.grants:
+                funds_uj = max(1, balance)
+        self._take_index(batch)
+        config = member_config(batch.config, batch.cursor.last_index)
+        self.forget(config.name)
+        entry = engine.add(replace(config, start_after_ns=0, funds_uj=funds_uj), batch.admitted)
+        entry.folder = batch.template.folder
+        self._persistent.save_process(entry, now_ns=engine.clock.elapsed_ns)
+        self._publish("submitted", process_status(entry))
+        engine.placement.place(entry)
+        if (status := entry.exit_status) is not None:
+            self.needs_poll = True
+            if status.outcome == "bankrupt":
+                self.cancel(batch.config.name, f"{entry.name}: {status.reason}", "bankrupt")
+        return True
+
+    # Job exits.
+
+    def on_attempt_exit(self, config: ProcessConfig, exited: api.Process) -> None:
+        """Adds the usage of an exited process to its batch, if it has one."""
+        if (batch := self._batches.get(config.batch)) is not None:
+            batch.cursor.add_attempt(exited)
+            self._save(batch)
+
+    def on_job_exit(self, config: ProcessConfig, exited: api.Process | None) -> None:
+        """Frees the slot of a process that will not restart, if it belongs to a batch."""
+        batch = self._batches.get(config.batch)
+        if batch is not None and config.index in batch.cursor.active:
+            batch.cursor.finish(config.index, exited)
+            self._save(batch)
+
+    def recover(self, resumed: set[str], lost: dict[str, api.Process]) -> None:
+        """Accounts for the attempts `lost` in a crash, and fails jobs that are not `resumed`."""
+        for batch in list(self._batches.values()):
+            if batch.template.cluster_job:
+                continue
+            for index in sorted(batch.cursor.active):
+                name = member_name(batch.config.name, index)
+                if name in lost:
+                    batch.cursor.add_attempt(lost[name])
+                if name not in resumed:
+                    batch.cursor.finish(index, lost.get(name))
+            self._save(batch)
+
+    def sync(self, request: messages.SyncBatches) -> messages.ClusterBatches:
+        """Records the exits of cluster jobs, refills their slots and returns the active jobs."""
+        for job in request.exits:
+            batch = self._batches.get(job.batch)
+            if batch and batch.number == job.number and job.index in batch.cursor.active:
+                if job.status is not None:
+                    batch.cursor.add_attempt(job.status)
+                batch.cursor.finish(job.index, job.status)
+                batch.cursor.cancellation = batch.cursor.cancellation or job.cancellation
+                self._save(batch)
+        for batch in list(self._batches.values()):
+            while batch.template.cluster_job and self._is_due(batch):
+                self._take_index(batch)
+        return messages.ClusterBatches(
+            [
+                messages.ClusterBatch(
+                    name,
+                    b.number,
+                    b.template.cluster_job,
+                    sorted(b.cursor.active),
+                    b.cursor.cancellation,
+                )
+                for name, b in self._batches.items()
+                if b.template.cluster_job
+            ]
+        )

@@ -1,0 +1,109 @@
+"""The persisted state of a batch, whose size does not depend on the number of queued jobs."""
+
+from __future__ import annotations
+
+import time
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from maxwell.api.models import BatchProgress, Process
+from maxwell.config.schema import ProcessConfig
+from maxwell.daemon.storage.uploads import display_name
+from maxwell.records.states import Outcome
+
+FAILED_INDEXES_MAX: Final = 1_000
+"""Number of failed jobs whose indexes are recorded. The cursor is rewritten after every job."""
+
+
+class BatchTemplate(msgspec.Struct, frozen=True):
+    """The part of a batch that is written once."""
+
+    config: ProcessConfig
+    folder: Path
+    submitted_s: float
+    has_default_funds: bool = False
+    cluster_job: str = ""
+    """See `Submit.cluster_job`."""
+    warnings: tuple[str, ...] = ()
+
+
+class BatchCursor(msgspec.Struct):
+    """The progress of a batch, committed in the same transaction as its jobs' starts and exits."""
+
+    last_index: int = 0
+    """The index of the last job that left the queue."""
+    active: set[int] = set()
+    succeeded: int = 0
+    failed: int = 0
+    failed_indexes: list[int] = []
+    energy_uj: int = 0
+    used_uj: int = 0
+    paid_credits: int = 0
+    earned_credits: int = 0
+    cancellation: tuple[Outcome, str] | None = None
+    """The outcome and reason with which the queued jobs were cancelled."""
+
+    def add_attempt(self, exited: Process) -> None:
+        """Adds the usage of one attempt to the batch's totals."""
+        self.energy_uj += exited.energy_uj
+        self.paid_credits += exited.paid_credits
+        self.earned_credits += exited.earned_credits
+
+    def finish(self, index: int, exited: Process | None) -> None:
+        """Frees the slot of a job that will not restart. A job without a status has failed."""
+        self.active.remove(index)
+        self.used_uj += 0 if exited is None else exited.used_uj
+        if exited is not None and exited.outcome == "finished" and not exited.exit_code:
+            self.succeeded += 1
+            return
+        self.failed += 1
+        if len(self.failed_indexes) < FAILED_INDEXES_MAX:
+            self.failed_indexes.append(index)
+
+
+def batch_status(number: int, template: BatchTemplate, cursor: BatchCursor) -> Process:
+    """Returns a batch's status as an API model."""
+    config = template.config
+    unstarted = config.count - cursor.last_index
+    queued = 0 if cursor.cancellation else unstarted
+    outcome: Outcome | None = None
+    reason = None
+    if not (queued or cursor.active):
+        outcome, reason = cursor.cancellation or ("finished", None)
+    submitted_at = datetime.fromtimestamp(template.submitted_s, UTC)
+    return Process(
+        name=config.name,
+        pid=number,
+        account=config.account,
+        state="dead" if outcome else "running" if cursor.last_index else "pending",
+        kind="command" if config.command else "module",
+        what=" ".join(config.command or (display_name(config.module), *config.args)),
+        submitted_at=submitted_at.isoformat(timespec="seconds"),
+        age_ms=max(0, int((time.time() - template.submitted_s) * 1_000)),
+        balance_credits=0,
+        paid_credits=cursor.paid_credits,
+        earned_credits=cursor.earned_credits,
+        energy_uj=cursor.energy_uj,
+        used_uj=cursor.used_uj,
+        power_mw=0,
+        bid_ppm=0,
+        price_ppm=0,
+        memory_bytes=0,
+        outcome=outcome,
+        reason=reason,
+        exit_code=min(cursor.failed, 1) if outcome == "finished" else None,
+        warnings=template.warnings,
+        batch=BatchProgress(
+            count=config.count,
+            parallel=config.parallel or config.count,
+            queued=queued,
+            active=len(cursor.active),
+            succeeded=cursor.succeeded,
+            failed=cursor.failed,
+            cancelled=unstarted - queued,
+            failed_indexes=tuple(sorted(cursor.failed_indexes)),
+        ),
+    )

@@ -1,0 +1,45 @@
+"""Enforces `parallel` in a fleet run. For the daemon, see `maxwell.daemon.services.batches`."""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from typing import TYPE_CHECKING
+
+from maxwell.engine.core.subsystem_interface import Subsystem
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.subsystem_interface import EngineContext
+
+
+class BatchQueue(Subsystem):
+    """Starts each queued job with `place` as soon as an earlier job of its batch exits."""
+
+    def __init__(
+        self,
+        engine: EngineContext,
+        entries: Iterable[ProcessEntry],
+        place: Callable[[ProcessEntry], None],
+    ) -> None:
+        self._engine = engine
+        self._place = place
+        self._slots: list[ProcessEntry] = []
+        """The latest job in each slot of each batch."""
+        self._queues: defaultdict[str, deque[ProcessEntry]] = defaultdict(deque)
+        for entry in entries:
+            if entry.config.parallel is not None:
+                entry.is_queued = entry.config.index > entry.config.parallel
+                (self._queues[entry.config.batch] if entry.is_queued else self._slots).append(entry)
+
+    def poll(self) -> None:
+        """Refills the slots whose jobs have exited."""
+        now_ns = self._engine.clock.elapsed_ns
+        for slot, entry in enumerate(self._slots):
+            queue = self._queues[entry.config.batch]
+            while entry.exit_status is not None and queue:
+                entry = self._slots[slot] = queue.popleft()
+                entry.is_queued = False
+                if entry.exit_status is None and entry.config.start_after_ns <= now_ns:
+                    self._place(entry)

@@ -1,0 +1,54 @@
+"""Formats the progress and results of batches as plain text."""
+
+from __future__ import annotations
+
+from itertools import groupby
+from typing import TYPE_CHECKING
+
+from maxwell.observe.column_fitting import Column, plain_lines, short_name
+from maxwell.observe.number_format import joules, seconds
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from maxwell.api.models import Process
+
+_COUNTERS = {"queued": 0, "active": 0, "succeeded": 0, "failed": 0, "cancelled": 2}
+"""The fields of `BatchProgress` to show, with their column ranks."""
+
+
+def batch_lines(batches: Sequence[Process], width: int | None) -> list[str]:
+    """Returns a header and one line per batch."""
+    columns = [
+        Column(title="batch", cells=[short_name(b.name) for b in batches], rank=0, justify="left"),
+        *(
+            Column(title=key, cells=[f"{getattr(b.batch, key):,}" for b in batches], rank=rank)
+            for key, rank in _COUNTERS.items()
+        ),
+        Column(title="age", cells=[seconds(b.age_ms / 1_000) for b in batches], rank=3),
+        Column(title="energy", cells=[joules(b.energy_uj) for b in batches], rank=1),
+    ]
+    return plain_lines(columns, width)
+
+
+def batch_summary(status: Process) -> str:
+    """Describes a batch's progress or result in one line."""
+    progress = status.batch
+    assert progress, "BUG: not a batch"
+    counts = ", ".join(f"{n:,} {key}" for key in _COUNTERS if (n := getattr(progress, key)))
+    state = status.outcome or status.state
+    text = f"{status.name} {state} after {seconds(status.age_ms / 1_000)}: {counts}"
+    if progress.failed:
+        more = ",…" if progress.failed > len(progress.failed_indexes) else ""
+        text += f"; failed indexes: {_ranges(progress.failed_indexes)}{more}"
+    return f"{text} ({status.reason})" if status.reason else text
+
+
+def _ranges(numbers: Sequence[int]) -> str:
+    """Abbreviates ascending numbers.
+
+    >>> _ranges([1, 2, 3, 7])
+    '1-3,7'
+    """
+    runs = ([n for _, n in run] for _, run in groupby(enumerate(numbers), lambda p: p[1] - p[0]))
+    return ",".join(f"{run[0]}-{run[-1]}" if len(run) > 1 else str(run[0]) for run in runs)
