@@ -111,6 +111,12 @@ class Cgroup:
         directories = [self._limits, self._freezer, self._accounting]
         return list(dict.fromkeys(directory for directory in directories if directory is not None))
 
+    def limit_processes(self, count: int) -> None:
+        """Limits the number of processes and threads, if the pids controller is available."""
+        if self._limits is not None:
+            with suppress(OSError):
+                write_kernel_file(f"{self._limits}/pids.max", str(count))
+
     def enter(self) -> None:
         """Moves this process into the cgroups.
 
@@ -209,37 +215,52 @@ def create_cgroup(processes_max: int, meter: str = "") -> Cgroup | None:
         processes_max: the process limit, applied if the pids controller is available.
         meter: one of `METERS`, or empty for the first available.
     """
-    if meter == METERS[2]:
-        return None
-    cgroups = own_cgroups()
-    if meter != METERS[1] and join_scope(cgroups.get("")):
-        cgroups = own_cgroups()
-    if meter == METERS[1]:
-        cgroups.pop("", None)
-    elif meter == METERS[0]:
-        cgroups.pop("cpuacct", None)
-    name = f"{PREFIX}{os.getpid()}-{time.monotonic_ns() % 1_000_000}"
-    accounting, version = _create_child(cgroups.get(""), name), 2
-    freezer = accounting
-    if accounting is None:
-        accounting, version = _create_child(cgroups.get("cpuacct"), name), 1
+    group = CgroupFactory(meter).create()
+    if group is not None:
+        group.limit_processes(processes_max)
+    return group
+
+
+class CgroupFactory:
+    """Finds the parent cgroups once, and creates each command's cgroups in them.
+
+    Args:
+        meter: one of `METERS`, or empty for the first available.
+    """
+
+    def __init__(self, meter: str) -> None:
+        parents = {} if meter == METERS[2] else own_cgroups()
+        if meter != METERS[1] and join_scope(parents.get("")):
+            parents = own_cgroups()
+        if meter == METERS[1]:
+            parents.pop("", None)
+        elif meter == METERS[0]:
+            parents.pop("cpuacct", None)
+        for controller in parents.keys() & {"", "cpuacct", "freezer", "pids"}:
+            _remove_stale(parents[controller].directory)
+        self._parents = parents
+
+    def create(self) -> Cgroup | None:
+        """Creates cgroups without limits; returns None if they are unavailable."""
+        parents = self._parents
+        name = f"{PREFIX}{os.getpid()}-{time.monotonic_ns()}"
+        accounting, version = _create_child(parents.get(""), name), 2
+        freezer = accounting
         if accounting is None:
-            return None
-        freezer = _create_child(cgroups.get("freezer"), name)
-    limits = accounting if version == 2 and os.path.exists(f"{accounting}/pids.max") else None
-    if limits is None:
-        limits = _create_child(cgroups.get("pids"), name)
-    if limits is not None:
-        with suppress(OSError):
-            write_kernel_file(f"{limits}/pids.max", str(processes_max))
-    return Cgroup(version, accounting, freezer, limits)
+            accounting, version = _create_child(parents.get("cpuacct"), name), 1
+            if accounting is None:
+                return None
+            freezer = _create_child(parents.get("freezer"), name)
+        limits = accounting if version == 2 and os.path.exists(f"{accounting}/pids.max") else None
+        if limits is None:
+            limits = _create_child(parents.get("pids"), name)
+        return Cgroup(version, accounting, freezer, limits)
 
 
 def _create_child(hierarchy: Hierarchy | None, name: str) -> str | None:
     """Creates one cgroup; returns None if that is not permitted."""
     if hierarchy is None:
         return None
-    _remove_stale(hierarchy.directory)
     directory = f"{hierarchy.directory}/{name}"
     try:
         os.mkdir(directory)

@@ -6,7 +6,6 @@ import ctypes
 import errno
 import os
 import resource
-import signal
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NoReturn, cast
 
@@ -14,12 +13,17 @@ from maxwell.executor.supervisor_protocol import CONFINED
 from maxwell.executor.watchdog import COMMAND_SIGNALS
 
 if TYPE_CHECKING:
+    import signal
     from collections.abc import Collection, Mapping
 
     from maxwell.executor.cgroups import Cgroup
     from maxwell.executor.process_tree import ProcessTree
+else:
+    import _signal as signal  # The public module's enum conversions slow down every launch.
 
 _PR_SET_PDEATHSIG: Final = 1
+_PR_SET_CHILD_SUBREAPER: Final = 36
+_PRCTL: Final = ctypes.CDLL(None).prctl
 _NEVER_INHERITED: Final = frozenset({signal.SIGTERM, signal.SIGCHLD})
 """Signals that are always reset to their defaults. SIGTERM warns the command of a limit, and
 ignoring SIGCHLD would lose the CPU time of its children.
@@ -45,11 +49,13 @@ def exec_command(
     try:
         # Keep incoming signals pending until the command starts.
         signal.pthread_sigmask(signal.SIG_BLOCK, COMMAND_SIGNALS)
-        # A foreground command inherits signal state as from a shell; a scheduled job starts clean.
-        reset = signal.valid_signals() if settings["is_held"] else _NEVER_INHERITED
-        for number in {*COMMAND_SIGNALS, *reset} - {signal.SIGKILL, signal.SIGSTOP}:
-            if number in reset or signal.getsignal(number) != signal.SIG_IGN:
+        for number in _NEVER_INHERITED:
+            signal.signal(number, signal.SIG_DFL)
+        for number in COMMAND_SIGNALS:
+            if signal.getsignal(number) != signal.SIG_IGN:
                 signal.signal(number, signal.SIG_DFL)
+        if settings["umask"] is not None:
+            os.umask(cast("int", settings["umask"]))
         prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
         with suppress(OSError):
             os.setpgid(0, cast("int", settings["group"]))
@@ -78,7 +84,7 @@ def exec_command(
             from maxwell.executor.confine.signal_proxy import run_signal_proxy
 
             run_signal_proxy(argv[1:], environ, error_fd)
-        signal.pthread_sigmask(signal.SIG_SETMASK, set(mask).difference(reset))
+        signal.pthread_sigmask(signal.SIG_SETMASK, set(mask).difference(_NEVER_INHERITED))
         execute(argv, environ)
     except OSError as error:
         code = error.errno or code
@@ -112,7 +118,12 @@ def execute(argv: list[str], environ: Mapping[str, str]) -> NoReturn:
 
 def prctl(option: int, value: int) -> None:
     """Calls `prctl(2)` with one argument."""
-    ctypes.CDLL(None).prctl(option, value, 0, 0, 0)
+    _PRCTL(option, value, 0, 0, 0)
+
+
+def become_subreaper() -> None:
+    """Makes this process the parent of its orphaned descendants."""
+    prctl(_PR_SET_CHILD_SUBREAPER, 1)
 
 
 def _set_rlimits(memory_max: int | None, processes_max: int, tree: Cgroup | ProcessTree) -> None:

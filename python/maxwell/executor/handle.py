@@ -24,10 +24,6 @@ if TYPE_CHECKING:
 
     from maxwell.executor.supervisor_protocol import Message
 
-_BOOT: Final = (
-    "import sys; sys.path.insert(0, sys.argv[1]); "
-    "from maxwell.executor.supervisor import main; main()"
-)
 _FILES_MAX: Final = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 """The open-file limit for commands, captured before the daemon raises its own."""
 Streams: TypeAlias = "tuple[int | IO[Any] | None, int | IO[Any] | None, int | IO[Any] | None]"
@@ -36,69 +32,16 @@ PROCESSES_MAX: Final = 4_096
 """Maximum concurrent processes per command, to contain fork bombs."""
 
 
-class SupervisorHandle:
-    """A handle to a command's supervisor, which starts on construction.
+class SupervisorChannel:
+    """Controls a command's supervisor through its request and report pipes."""
 
-    Args:
-        environ: the command's environment; inherited by default.
-        cwd: the working directory; inherited by default.
-        streams: the standard streams, as for `subprocess.Popen`.
-        inherits: whether to pass all other inheritable descriptors.
-
-    Attributes:
-        argv: the supervisor's command line.
-        process: the watchdog, which is the supervisor's parent.
-
-    Raises:
-        OSError: the supervisor cannot be started, or `cwd` is not a directory.
-    """
-
-    def __init__(
-        self,
-        *,
-        environ: Mapping[str, str] | None = None,
-        cwd: str | None = None,
-        streams: Streams = (None, None, None),
-        inherits: bool = False,
-    ) -> None:
-        requests, self._requests = os.pipe()
-        reports, report_writer = os.pipe()
+    def __init__(self, requests: int, reports: int) -> None:
+        self._requests = requests
         self._reports = MessageReader(reports)
         self.cpu_ns = 0
+        self._group: Cgroup | None = None
+        self._has_cleaned_up = False
         self._has_exited = False
-        try:
-            for descriptor in (requests, report_writer):
-                os.set_inheritable(descriptor, True)
-            self._group: Cgroup | None = None
-            root = str(Path(__file__).resolve().parents[2])
-            self.argv = [
-                sys.executable,
-                "-I",
-                "-S",
-                "-c",
-                _BOOT,
-                root,
-                str(requests),
-                str(report_writer),
-            ]
-            self.process = subprocess.Popen(  # noqa: S603 - runs Maxwell itself
-                self.argv,
-                stdin=streams[0],
-                stdout=streams[1],
-                stderr=streams[2],
-                env=environ,
-                cwd=cwd,
-                close_fds=not inherits,
-                pass_fds=() if inherits else (requests, report_writer),
-                process_group=0,
-            )
-        except OSError:
-            os.close(self._requests)
-            os.close(reports)
-            raise
-        finally:
-            os.close(requests)
-            os.close(report_writer)
 
     def prepare(
         self,
@@ -111,6 +54,7 @@ class SupervisorHandle:
         meter: str = "",
         cell_core: int | None = None,
         is_held: bool = False,
+        umask: int | None = None,
     ) -> None:
         """Prepares the command, which starts on the first call to `allow`.
 
@@ -120,9 +64,11 @@ class SupervisorHandle:
             cores: the number of cores to use; all available by default.
             memory_max: the tree's memory limit in bytes.
             processes_max: the tree's process limit.
-            meter: one of `cgroups.METERS`, or empty for the first available.
+            meter: one of `cgroups.METERS`, or empty for the first available. A forked
+                supervisor uses the fork server's.
             cell_core: the core of the worker process that hosts the command.
             is_held: whether a worker process schedules the command instead of the supervisor.
+            umask: the file mode creation mask; inherited by default.
         """
         request = {
             "argv": list(argv),
@@ -135,6 +81,7 @@ class SupervisorHandle:
             "processes_max": processes_max,
             "files_max": _FILES_MAX,
             "meter": meter,
+            "umask": umask,
         }
         self._send(request)
 
@@ -158,22 +105,19 @@ class SupervisorHandle:
                 case ("used", int(cpu_ns), *_) | ("gone", int(), int(cpu_ns), *_):
                     # If the supervisor was killed, the watchdog may report a lower total.
                     self.cpu_ns = max(self.cpu_ns, cpu_ns)
+                    self._has_cleaned_up |= report[0] == "gone"
                     reports.append(report)
                 case _:
                     reports.append(report)
-        if self.closed and self._group is not None and self._may_have_been_killed():
-            # The watchdog was killed, possibly along with the supervisor.
+        if self.closed and self._group is not None and not self._has_cleaned_up:
+            # The supervisor and its watchdog may both have been killed.
             kill_all(self._group)
             self._group.remove()
             self._group = None
         return reports
 
-    def _may_have_been_killed(self) -> bool:
-        """Waits for the watchdog to exit and returns whether a signal may have killed it.
-
-        Always true if this process ignores SIGCHLD, because the exit status is then lost.
-        """
-        return self.process.wait() < 0 or signal.getsignal(signal.SIGCHLD) == signal.SIG_IGN
+    def _wait(self) -> None:
+        """Reaps the child process, if this object started one."""
 
     def tree_settings(self, main: int, *, core_pj_per_ns: int) -> dict[str, object] | None:
         """Returns the settings that a worker process needs to pause and meter the command.
@@ -241,13 +185,77 @@ class SupervisorHandle:
                 if on_report is not None:
                     on_report(report)
         os.close(self._reports.fileno())
-        self.process.wait()
+        self._wait()
         self._has_exited = True
         return True
 
     def _send(self, *message: object) -> None:
         with suppress(BrokenPipeError):  # The supervisor's last report explains its exit.
             send(self._requests, *message)
+
+
+class SupervisorHandle(SupervisorChannel):
+    """Starts a standalone command's supervisor in a new interpreter.
+
+    Args:
+        environ: the command's environment; inherited by default.
+        cwd: the working directory; inherited by default.
+        streams: the standard streams, as for `subprocess.Popen`.
+        inherits: whether to pass all other inheritable descriptors.
+
+    Attributes:
+        argv: the supervisor's command line.
+        process: the watchdog, which is the supervisor's parent.
+
+    Raises:
+        OSError: the supervisor cannot be started, or `cwd` is not a directory.
+    """
+
+    def __init__(
+        self,
+        *,
+        environ: Mapping[str, str] | None = None,
+        cwd: str | None = None,
+        streams: Streams = (None, None, None),
+        inherits: bool = False,
+    ) -> None:
+        requests, request_writer = os.pipe()
+        reports, report_writer = os.pipe()
+        super().__init__(request_writer, reports)
+        try:
+            for descriptor in (requests, report_writer):
+                os.set_inheritable(descriptor, True)
+            self.argv = [*interpreter_argv("supervisor"), str(requests), str(report_writer)]
+            self.process = subprocess.Popen(  # noqa: S603 - runs Maxwell itself
+                self.argv,
+                stdin=streams[0],
+                stdout=streams[1],
+                stderr=streams[2],
+                env=environ,
+                cwd=cwd,
+                close_fds=not inherits,
+                pass_fds=() if inherits else (requests, report_writer),
+                process_group=0,
+            )
+        except OSError:
+            os.close(self._requests)
+            os.close(reports)
+            raise
+        finally:
+            os.close(requests)
+            os.close(report_writer)
+
+    def _wait(self) -> None:
+        self.process.wait()
+
+
+def interpreter_argv(module: str) -> list[str]:
+    """Returns the command line that runs an executor module's `main` in an isolated interpreter."""
+    boot = (
+        "import sys; sys.path.insert(0, sys.argv[1]); "
+        f"from maxwell.executor.{module} import main; main()"
+    )
+    return [sys.executable, "-I", "-S", "-c", boot, str(Path(__file__).resolve().parents[2])]
 
 
 def chosen_meter() -> str:

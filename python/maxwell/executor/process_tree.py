@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.executor.kernel_files import read_kernel_file
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Collection, Iterable, Iterator
 
 TICK_NS: Final = 1_000_000_000 // os.sysconf("SC_CLK_TCK")
 _CPUCLOCK_SCHED: Final = 2
@@ -25,12 +25,17 @@ _LINKS_OF_ONE_THREAD: Final = 3
 
 
 class ProcessTree:
-    """Meters, pauses and kills this process's descendants, with the interface of `Cgroup`."""
+    """Meters, pauses and kills this process's descendants, with the interface of `Cgroup`.
+
+    Args:
+        excluded: children whose subtrees `kill` leaves running.
+    """
 
     label: Final = "process group"
     limits_processes: Final = False
 
-    def __init__(self) -> None:
+    def __init__(self, excluded: Collection[int] = ()) -> None:
+        self._excluded = excluded
         self._reaped_ns = 0
         self._lost_ns = 0
         self._counted_ns = 0
@@ -108,20 +113,20 @@ class ProcessTree:
 
     def kill(self) -> tuple[int, int]:
         """Kills descendants; returns the counts of killed and permission-denied processes."""
-        return kill_each(descendants())
+        return kill_each(descendants(self._excluded))
 
     def remove(self) -> None:
         """Does nothing, because there is no cgroup to remove."""
 
 
-def descendants() -> Iterator[int]:
-    """Yields the descendants of this process, parents first.
+def descendants(excluded: Collection[int] = ()) -> Iterator[int]:
+    """Yields the descendants of this process, parents first, except the `excluded` subtrees.
 
     Children are listed after their parent is yielded, so a caller that stops or kills each process
     cannot miss a fork.
     """
     children = _children if HAS_CHILDREN else _scan_children()
-    seen: set[int] = set()
+    seen = set(excluded)
     queue = [os.getpid()]
     for parent in queue:
         if parent != queue[0]:

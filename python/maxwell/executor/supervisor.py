@@ -1,12 +1,12 @@
 """The supervisor process, which starts, monitors and terminates a command's tree.
 
-`maxwell.executor.handle` starts it with two pipes and the command's streams, environment and
-working directory. It needs no third-party packages. It has its own process group to avoid terminal
-signals, while a foreground command joins Maxwell's group, as under a shell.
+`maxwell.executor.handle` starts it for a standalone command, and `maxwell.executor.fork_server` for
+a job. It needs no third-party packages. It has its own process group to avoid terminal signals,
+while a foreground command joins Maxwell's group, as under a shell.
 
-The tree never outlives Maxwell: the supervisor kills it when the pipe closes, or when Maxwell or
-the watchdog (`run_watchdog`) exits. The watchdog kills it if the supervisor dies. The tree is
-frozen at its CPU time ceiling even if Maxwell is unresponsive.
+The tree never outlives Maxwell: the supervisor kills it when the request pipe closes, or when
+Maxwell or the watchdog (`run_watchdog`) exits. The watchdog or fork server kills it if the
+supervisor crashes. The tree is frozen at its CPU time ceiling even if Maxwell is unresponsive.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NoReturn, cast
 
-from maxwell.executor.cgroups import create_cgroup
-from maxwell.executor.exec import exec_command, prctl
+from maxwell.executor.cgroups import CgroupFactory
+from maxwell.executor.exec import become_subreaper, exec_command
 from maxwell.executor.kill import kill_all
 from maxwell.executor.memory_usage import is_host_overloaded, proportional_bytes, resident_bytes
 from maxwell.executor.process_tree import ProcessTree, descendants, is_alive
@@ -59,7 +59,6 @@ TERM_DELAY_NS: Final = 100_000_000
 """Delay between the command's exit and SIGTERM to its remaining descendants."""
 KILL_DELAY_NS: Final = 5_000_000_000
 """Delay between SIGTERM and SIGKILL for remaining descendants."""
-_PR_SET_CHILD_SUBREAPER: Final = 36
 
 
 class Supervisor:
@@ -84,9 +83,9 @@ class Supervisor:
         reports: int,
         *,
         owner_pidfds: Sequence[int],
-        signal_probe: GroupSignalProbe,
-        mask: Collection[int],
-        spent_ns: int,
+        signal_probe: GroupSignalProbe | None = None,
+        mask: Collection[int] = (),
+        spent_ns: int = 0,
     ) -> None:
         self._settings = settings
         self._requests = requests
@@ -101,6 +100,9 @@ class Supervisor:
         self._processes_max = cast("int", settings["processes_max"])
         self._is_scheduled = bool(settings["is_held"])
         self._tree: Cgroup | ProcessTree = group or ProcessTree()
+        if group is not None:
+            group.limit_processes(self._processes_max)
+            self._report("group", *group.address)
         self._command_pid = 0
         self._sandbox_pids: frozenset[int] = frozenset()
         self._status: int | None = None
@@ -128,18 +130,16 @@ class Supervisor:
 
     def run(self) -> None:
         """Runs the command until it and all of its descendants have exited."""
-        self._wakeup_reader, self._wakeup_writer = _catch_signals()
+        become_subreaper()
+        self._wakeup_reader, self._wakeup_writer = open_wakeup_pipe()
         if not self._start():
             self._tree.remove()
             return
         poller = select.poll()
-        probe_fd = self._signal_probe.fileno()
-        for descriptor in (
-            self._requests.fileno(),
-            self._wakeup_reader,
-            probe_fd,
-            *self._owner_pidfds,
-        ):
+        probe = self._signal_probe
+        if probe is not None:
+            poller.register(probe, select.POLLIN)
+        for descriptor in (self._requests.fileno(), self._wakeup_reader, *self._owner_pidfds):
             poller.register(descriptor, select.POLLIN)
         while not self._is_finished():
             wait_ns = max(0, self._next_sample_ns - time.monotonic_ns())
@@ -147,8 +147,8 @@ class Supervisor:
             if self._requests.fileno() in ready:
                 for request in self._requests.read():
                     self._handle_request(request)
-            if probe_fd in ready:
-                number, delivered = self._signal_probe.read()
+            if probe is not None and probe.fileno() in ready:
+                number, delivered = probe.read()
                 if self._status is None and not delivered:
                     self._signal(number, [self._command_pid])
             if self._wakeup_reader in ready:
@@ -188,7 +188,9 @@ class Supervisor:
             self._wakeup_writer,
             *self._owner_pidfds,
         }
-        close_files_except({*keep_open, *self._signal_probe.descriptors, start[1], failed[0]})
+        if self._signal_probe is not None:
+            keep_open |= self._signal_probe.descriptors
+        close_files_except({*keep_open, start[1], failed[0]})
         self._is_realtime = raise_priority()
         lower_oom_score()
         self._command_pid = pid
@@ -229,7 +231,7 @@ class Supervisor:
                     self._terminate_all()
                 elif whole_tree:
                     self._signal(number, self._live_pids())
-                elif self._owner_pidfds:
+                elif self._signal_probe is not None and self._owner_pidfds:
                     self._signal_probe.query(number)
                 elif self._status is None:
                     self._signal(number, [self._command_pid])
@@ -399,18 +401,22 @@ class Supervisor:
             send(self._reports, *report)
 
 
-def _catch_signals() -> tuple[int, int]:
-    """Handles SIGCHLD and signals intended for the command; returns the wakeup pipe."""
+def open_wakeup_pipe() -> tuple[int, int]:
+    """Returns a pipe that becomes readable when this process handles a signal."""
     reader, writer = os.pipe()
     os.set_blocking(reader, False)
     os.set_blocking(writer, False)
     signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
+    return reader, writer
+
+
+def catch_signals() -> None:
+    """Handles SIGCHLD and the signals intended for the command."""
     signal.signal(signal.SIGCHLD, lambda number, frame: None)
     for number in COMMAND_SIGNALS:
         # Ignored signals must stay ignored for the command; exec resets handlers.
         if signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, lambda number, frame: None)
-    return reader, writer
 
 
 def main() -> NoReturn:
@@ -429,10 +435,8 @@ def main() -> NoReturn:
     mask = signal.pthread_sigmask(signal.SIG_SETMASK, [])
     # If SIGCHLD stayed ignored, the watchdog could not wait for the supervisor.
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    prctl(_PR_SET_CHILD_SUBREAPER, 1)
-    group = create_cgroup(cast("int", settings["processes_max"]), cast("str", settings["meter"]))
-    if group is not None:
-        send(reports, "group", *group.address)
+    become_subreaper()
+    group = CgroupFactory(cast("str", settings["meter"])).create()
     spent_ns = time.process_time_ns()
     signal_probe = GroupSignalProbe()
     supervisor_pid = os.fork()
@@ -444,7 +448,7 @@ def main() -> NoReturn:
             signal_probe=signal_probe,
             process_group=cast("int", settings["group"]),
         )
-    prctl(_PR_SET_CHILD_SUBREAPER, 1)
+    catch_signals()
     code = 1
     try:
         Supervisor(

@@ -153,9 +153,14 @@ def close_files_except(keep_open: set[int]) -> None:
     devnull = os.open(os.devnull, os.O_RDWR)
     for descriptor in range(3):
         os.dup2(devnull, descriptor)
+    close_descriptors_except(keep_open)
+    os.chdir("/")
+
+
+def close_descriptors_except(keep_open: set[int]) -> None:
+    """Closes all descriptors except the standard streams and `keep_open`."""
     first = 3
     for descriptor in sorted(keep_open):
         os.closerange(first, descriptor)
         first = max(first, descriptor + 1)
     os.closerange(first, os.sysconf("SC_OPEN_MAX"))
-    os.chdir("/")

@@ -1,0 +1,126 @@
+"""Starts supervisors through the fork server (`maxwell.executor.fork_server`)."""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import subprocess
+from contextlib import ExitStack, suppress
+from typing import TYPE_CHECKING, Final
+
+from maxwell.executor.handle import SupervisorChannel, chosen_meter, interpreter_argv
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Sequence
+
+TIMEOUT_S: Final = 30.0
+"""How long to wait for the fork server to accept a request or to exit."""
+_SEND_BUFFER_BYTES: Final = 16 << 10
+"""Limits the queue to about 40 requests; queued descriptors count against the open-file limit."""
+_VARIABLES: Final = (
+    "DBUS_SESSION_BUS_ADDRESS",
+    "LANG",
+    "LC_ALL",
+    "LC_CTYPE",
+    "LD_LIBRARY_PATH",
+    "PATH",
+    "XDG_RUNTIME_DIR",
+)
+"""The server's environment. It omits API keys, because a job can read its parent's environment."""
+
+
+class ForkedSupervisor(SupervisorChannel):
+    """A supervisor that the fork server started.
+
+    Attributes:
+        outputs: the pipes for the command's stdout (1) and stderr (2). The caller closes them.
+    """
+
+    def __init__(self, requests: int, reports: int, stdout: int, stderr: int) -> None:
+        super().__init__(requests, reports)
+        self.outputs: Final = {1: stdout, 2: stderr}
+
+    @property
+    def closed(self) -> bool:
+        """Whether the supervisor has sent its last report. The fork server reaps it."""
+        return self._has_cleaned_up or super().closed
+
+
+class ForkClient:
+    """Owns a fork server, which starts on first use and restarts if it has exited.
+
+    Args:
+        variables: additional environment variables that the server inherits.
+    """
+
+    def __init__(self, variables: Collection[str] = ()) -> None:
+        self._variables = (*_VARIABLES, *variables)
+        self._server: tuple[subprocess.Popen[bytes], socket.socket] | None = None
+
+    def spawn(self, cwd: str, stdin: int) -> ForkedSupervisor:
+        """Requests a supervisor without waiting for it to start.
+
+        Raises:
+            OSError: the fork server is unavailable, or `cwd` is not a directory.
+        """
+        with ExitStack() as sent, ExitStack() as kept:
+            directory = os.open(cwd, os.O_PATH | os.O_DIRECTORY)
+            sent.callback(os.close, directory)
+            requests = _pipe(sent, kept)
+            reports, stdout, stderr = (_pipe(kept, sent) for _ in range(3))
+            descriptors = (reports[1], requests[0], directory, stdin, stdout[1], stderr[1])
+            try:
+                self._send(descriptors)
+            except ConnectionError:
+                self.close()
+                self._send(descriptors)
+            kept.pop_all()
+        return ForkedSupervisor(requests[1], reports[0], stdout[0], stderr[0])
+
+    def _send(self, descriptors: Sequence[int]) -> None:
+        if self._server is None:
+            self._server = self._start()
+        try:
+            socket.send_fds(self._server[1], [b"+"], descriptors)
+        except TimeoutError:
+            raise OSError(errno.ETIMEDOUT, "the fork server is not responding") from None
+
+    def _start(self) -> tuple[subprocess.Popen[bytes], socket.socket]:
+        control, remote = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        with remote, ExitStack() as on_error:
+            on_error.enter_context(control)
+            control.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_BYTES)
+            control.settimeout(TIMEOUT_S)
+            process = subprocess.Popen(  # noqa: S603 - runs Maxwell itself
+                [*interpreter_argv("fork_server"), str(remote.fileno()), chosen_meter()],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+                env={name: os.environ[name] for name in self._variables if name in os.environ},
+                cwd="/",
+                pass_fds=[remote.fileno()],
+                process_group=0,
+            )
+            on_error.pop_all()
+        return process, control
+
+    def close(self) -> None:
+        """Stops the fork server. Close its supervisors first."""
+        if self._server is None:
+            return
+        (process, control), self._server = self._server, None
+        with control, suppress(OSError):
+            control.shutdown(socket.SHUT_RDWR)  # A forked child may hold a copy of the socket.
+        try:
+            process.wait(TIMEOUT_S)
+        except subprocess.TimeoutExpired:
+            process.kill()
+            process.wait()
+
+
+def _pipe(reader_owner: ExitStack, writer_owner: ExitStack) -> tuple[int, int]:
+    reader, writer = os.pipe()
+    reader_owner.callback(os.close, reader)
+    writer_owner.callback(os.close, writer)
+    return reader, writer
