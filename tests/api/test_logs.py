@@ -26,7 +26,7 @@ def test_log_stays_readable_after_full_disk(tmp_path: Path) -> None:
     before, note, after = FrameDecoder().feed(data)
     assert (before, after) == ((STDOUT, b"before"), (STDERR, b"after"))
     assert note[0] == NOTE
-    assert note[1].startswith(b"some of what it printed is lost: ")
+    assert note[1].startswith(b"failed to write process output to the log: ")
 
 
 def test_logs_survive_restart_and_expire_oldest_first(tmp_path: Path) -> None:

@@ -13,8 +13,8 @@ import pytest
 from daemon.fake_engine import ApiFixture, Client, serving
 from maxwell.api import models as api
 from maxwell.api.log_files import STDERR, STDOUT, FrameDecoder, frame
+from maxwell.api.log_reader import READ_BYTES
 from maxwell.config import AccountConfig
-from maxwell.daemon.http.streams import READ_BYTES
 from maxwell.daemon.rpc import messages
 
 

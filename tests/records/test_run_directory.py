@@ -153,9 +153,9 @@ def test_output_is_capped_and_dropped_bytes_are_counted(
     path = directory.output_file("a", "stdout")
     stored = path.read_bytes() if path.exists() else b""
     lost = max(len(output) - limit, 0)
-    assert stored.startswith(output[:limit])
+    assert stored.startswith(output[-limit:])
     assert outputs.lost() == ({("a", "stdout"): lost} if lost else {})
-    assert stored[len(output[:limit]) :] == (
+    assert stored[len(output[-limit:]) :] == (
         f"\n[maxwell: {lost:,} bytes lost]\n".encode() if lost else b""
     )
 

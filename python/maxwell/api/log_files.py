@@ -1,18 +1,22 @@
-"""Process logs: one file per process, with frames that identify the stream.
+"""Process logs: rotated files of frames that identify the stream.
 
 A frame is a stream byte (1 for stdout, 2 for stderr, 0 for a daemon message about lost output), a
 four-byte big-endian length, and the data. The engine writes the files, and the HTTP API sends the
 same bytes.
+
+A log has up to two segments: `PID.log` and the older `PID.log.1`. Every segment except a process's
+first starts with a `LogPosition` header, which the HTTP API does not send.
 """
 
 from __future__ import annotations
 
 import errno
 import os
+import struct
 import time
 from collections import deque
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, BinaryIO, Final
 
 from maxwell.records.segments import FILE_BYTES_MIN, RetentionPolicy
 
@@ -21,7 +25,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 LOG_BYTES_MAX: Final = 16 << 20
-"""Maximum log size per process."""
+"""Maximum log size per process. A segment rotates once it has reached half of this."""
 ATTACHED_BYTES_MAX: Final = 1 << 30
 """Maximum log size for a process with an attached client, which needs all its output."""
 HEADER_BYTES: Final = 5
@@ -31,6 +35,9 @@ NOTE: Final = 0
 LOGS_MAX: Final = 10_000
 """Maximum number of retained logs of exited processes."""
 _SUFFIX: Final = ".log"
+_ROTATED_SUFFIX: Final = ".1"
+_POSITION_MARKER: Final = 0xFF
+_POSITION: Final = struct.Struct(">B6Q")
 
 
 def frame(stream: int, data: bytes) -> bytes:
@@ -58,6 +65,36 @@ class FrameDecoder:
         del self._buffer[:start]
 
 
+class LogPosition:
+    """The number of data bytes and frames before a point in a log, indexed by stream."""
+
+    def __init__(self) -> None:
+        self.bytes = [0, 0, 0]
+        self.frames = [0, 0, 0]
+
+    @property
+    def size(self) -> int:
+        """The total size of the frames."""
+        return sum(self.bytes) + HEADER_BYTES * sum(self.frames)
+
+    def header(self) -> bytes:
+        """Encodes the header of a segment that starts at this position."""
+        return _POSITION.pack(_POSITION_MARKER, *self.bytes, *self.frames) if self.size else b""
+
+    @classmethod
+    def read(cls, segment: BinaryIO) -> LogPosition | None:
+        """Consumes a segment's header and returns its position; None if it is not written yet."""
+        position, data = cls(), segment.read(_POSITION.size)
+        if data and data[0] != _POSITION_MARKER:
+            segment.seek(0)
+            return position
+        if len(data) < _POSITION.size:
+            return None
+        _, *counts = _POSITION.unpack(data)
+        position.bytes, position.frames = counts[:3], counts[3:]
+        return position
+
+
 class LogWriter:
     """Writes process logs and enforces their retention policy.
 
@@ -67,6 +104,7 @@ class LogWriter:
         directory: the log directory; created if missing.
         retention: retention policy for the logs of exited processes.
         now: returns Unix time in seconds.
+        bytes_max: maximum log size of a process without an attached client.
 
     Attributes:
         write_errors: the error message of each process whose latest write failed.
@@ -78,12 +116,17 @@ class LogWriter:
         retention: RetentionPolicy | None = None,
         *,
         now: Callable[[], float] = time.time,
+        bytes_max: int = LOG_BYTES_MAX,
     ) -> None:
         directory.mkdir(mode=0o700, exist_ok=True)
         self._directory = directory
         self._retention = retention or RetentionPolicy()
         self._now = now
         self._lengths: dict[int, int] = {}
+        """The size of each log's current segment."""
+        self._rotated_lengths: dict[int, int] = {}
+        self._positions: dict[int, LogPosition] = {}
+        self._bytes_max = bytes_max
         self._attached: set[int] = set()
         self.write_errors: dict[int, str] = {}
         existing = sorted(_logs_in(directory))
@@ -97,28 +140,36 @@ class LogWriter:
         self._attached.add(pid)
 
     def write(self, pid: int, stream: int, data: bytes) -> int | None:
-        """Appends output and returns the log's new size, or None if nothing was written."""
-        length = self._lengths.get(pid, 0)
-        limit = ATTACHED_BYTES_MAX if pid in self._attached else LOG_BYTES_MAX
-        if length >= limit:
-            return None
-        encoded = frame(stream, data)
+        """Appends output and returns the total bytes logged so far, or None if the write failed."""
+        position = self._positions.setdefault(pid, LogPosition())
+        parts = [(stream, data)]
         if pid in self.write_errors:
-            encoded = frame(NOTE, f"{self.write_errors[pid]}\n".encode()) + encoded
-        is_full = length + len(encoded) > limit
-        if is_full:
-            encoded = frame(
-                NOTE, f"output truncated: the log exceeded {limit >> 20:,} MiB\n".encode()
-            )
+            parts.insert(0, (NOTE, f"{self.write_errors[pid]}\n".encode()))
+        encoded = b"".join(frame(*part) for part in parts)
+        path = log_path(self._directory, pid)
         try:
-            self._append(log_path(self._directory, pid), length, encoded)
+            self._rotate_if_full(pid, path)
+            length = self._lengths.get(pid, 0)
+            if not length:
+                encoded = position.header() + encoded
+            self._append(path, length, encoded)
         except OSError as error:
             # A full disk or a deleted directory must not stop the process.
-            self.write_errors[pid] = f"some of what it printed is lost: {error.strerror}"
+            self.write_errors[pid] = f"failed to write process output to the log: {error.strerror}"
             return None
         self.write_errors.pop(pid, None)
-        self._lengths[pid] = limit if is_full else length + len(encoded)
-        return length + len(encoded)
+        self._lengths[pid] = length + len(encoded)
+        for source, content in parts:
+            position.bytes[source] += len(content)
+            position.frames[source] += 1
+        return position.size
+
+    def _rotate_if_full(self, pid: int, path: Path) -> None:
+        limit = ATTACHED_BYTES_MAX if pid in self._attached else self._bytes_max
+        if self._lengths.get(pid, 0) >= limit // 2 + _POSITION.size:
+            with suppress(FileNotFoundError):
+                path.replace(rotated_path(path))
+            self._rotated_lengths[pid], self._lengths[pid] = self._lengths[pid], 0
 
     @staticmethod
     def _append(path: Path, length: int, encoded: bytes) -> None:
@@ -136,6 +187,7 @@ class LogWriter:
         """Makes an exited process's log subject to the retention policy."""
         size = self._lengths.get(pid)
         if size is not None:
+            size += self._rotated_lengths.get(pid, 0)
             self._ended.append((pid, size, self._now()))
             self._ended_bytes += max(size, FILE_BYTES_MIN)
             self._sweep()
@@ -145,6 +197,8 @@ class LogWriter:
         self.write_errors.pop(pid, None)
         self._attached.discard(pid)
         self._lengths.pop(pid, None)
+        self._rotated_lengths.pop(pid, None)
+        self._positions.pop(pid, None)
 
     def _sweep(self) -> None:
         """Deletes the oldest logs until the retention limits are met."""
@@ -156,18 +210,28 @@ class LogWriter:
                 return
             self._ended.popleft()
             self._ended_bytes -= max(size, FILE_BYTES_MIN)
-            with suppress(OSError):
-                log_path(self._directory, pid).unlink()
+            path = log_path(self._directory, pid)
+            for segment in (rotated_path(path), path):
+                with suppress(OSError):
+                    segment.unlink()
 
 
-def _logs_in(directory: Path) -> Iterator[tuple[float, int, int]]:
-    """Yields the modification time, PID and size of each log."""
+def _logs_in(directory: Path) -> list[tuple[float, int, int]]:
+    """Returns the modification time, PID and total size of each log."""
+    logs: dict[int, tuple[float, int, int]] = {}
     with os.scandir(directory) as entries:
         for entry in entries:
-            number, suffix = os.path.splitext(entry.name)
+            number, suffix = os.path.splitext(entry.name.removesuffix(_ROTATED_SUFFIX))
             if suffix == _SUFFIX and number.isdecimal():
-                status = entry.stat(follow_symlinks=False)
-                yield status.st_mtime, int(number), status.st_size
+                pid, status = int(number), entry.stat(follow_symlinks=False)
+                written_s, _, size = logs.get(pid, (0.0, pid, 0))
+                logs[pid] = max(written_s, status.st_mtime), pid, size + status.st_size
+    return list(logs.values())
+
+
+def rotated_path(path: Path) -> Path:
+    """Returns the path of a log's older segment."""
+    return path.with_name(path.name + _ROTATED_SUFFIX)
 
 
 def log_path(directory: Path, pid: int) -> Path:

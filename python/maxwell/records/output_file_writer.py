@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from maxwell.units import format_bytes
@@ -11,7 +12,7 @@ if TYPE_CHECKING:
     from maxwell.records.run_directory import RunDirectory
 
 STREAM_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Size limit per stream, so that 100 processes use at most 3.2 GiB."""
+"""Size limit per stream. During the run, a file may grow to 1.5 times this between trims."""
 
 OPEN_FILES_MAX: Final = 64
 """Files kept open at once; well below the usual limit of 1,024 descriptors."""
@@ -20,7 +21,7 @@ OPEN_FILES_MAX: Final = 64
 class OutputFiles:
     """Appends guest output to `output/NAME.stdout` and `output/NAME.stderr`.
 
-    Output that exceeds the limit or cannot be written is dropped and counted, without raising.
+    Each file keeps the newest output. Older output and failed writes are counted, without raising.
     `close` appends the number of dropped bytes to each truncated file.
 
     Args:
@@ -44,12 +45,13 @@ class OutputFiles:
         assert lost_bytes >= 0
         key = (process, stream)
         size = self._written_bytes.setdefault(key, 0)
-        part = data[: self._bytes_max - size]
-        written = self._append(key, part) if part else 0
+        written = self._append(key, data) if data else 0
         self._written_bytes[key] = size + written
         missing = lost_bytes + len(data) - written
         if missing:
             self._lost[key] = self._lost.get(key, 0) + missing
+        if size + written > self._bytes_max * 3 // 2:
+            self._trim(key)
 
     def lost(self) -> dict[tuple[str, str], int]:
         """Returns the number of dropped bytes for each (process, stream) that lost output."""
@@ -65,12 +67,30 @@ class OutputFiles:
         return (f"{format_bytes(total)} of guests' output were dropped: {listed}",)
 
     def close(self) -> None:
-        """Appends a notice to each truncated file and closes all files."""
+        """Trims files to the limit, appends a notice to each truncated one and closes them."""
+        for key, size in self._written_bytes.items():
+            if size > self._bytes_max:
+                self._trim(key)
         for key, missing in self._lost.items():
             self._append(key, f"\n[maxwell: {missing:,} bytes lost]\n".encode())
         for descriptor in self._open.values():
             os.close(descriptor)
         self._open.clear()
+
+    def _trim(self, key: tuple[str, str]) -> None:
+        """Drops a file's oldest bytes in place, which requires no free disk space."""
+        excess = self._written_bytes[key] - self._bytes_max
+        descriptor = self._open.pop(key, None)
+        if descriptor is not None:
+            os.close(descriptor)  # Otherwise a deleted file would grow without limit.
+        with suppress(OSError), self._directory.output_file(*key).open("r+b") as file:
+            file.seek(excess)
+            newest = file.read(self._bytes_max)
+            file.seek(0)
+            file.write(newest)
+            file.truncate()
+        self._written_bytes[key] = self._bytes_max
+        self._lost[key] = self._lost.get(key, 0) + excess
 
     def _append(self, key: tuple[str, str], data: bytes) -> int:
         """Appends as much of `data` as possible and returns the number of bytes written."""

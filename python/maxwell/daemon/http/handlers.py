@@ -13,6 +13,7 @@ from starlette.responses import Response
 from maxwell.api import models as api
 from maxwell.api.daily_usage import read_daily_usage
 from maxwell.api.log_files import log_path
+from maxwell.api.log_reader import LogFormat
 from maxwell.api.metrics_snapshot import MetricsSnapshot
 from maxwell.api.state_dir import DATABASE_FILE
 from maxwell.daemon.http.engine_client import EventQueue
@@ -20,7 +21,7 @@ from maxwell.daemon.http.grant_auth import REQUEST_GRANT, check_submission, read
 from maxwell.daemon.http.query import Query
 from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse, encode, json_response
 from maxwell.daemon.http.routes import LINES_TYPE, METRICS_TYPE, ROUTES, TEXT_TYPE
-from maxwell.daemon.http.streams import STREAMS, LogFollowThrottle, filter_log, read_feed, read_log
+from maxwell.daemon.http.streams import STREAMS, LogFollowThrottle, read_feed, read_log
 from maxwell.daemon.http.upload import receive_upload
 from maxwell.daemon.http.validation import (
     read_account,
@@ -124,16 +125,13 @@ class Handlers:
             query.string("stream"),
         )
         watch = await self._engine.watch(_name(request))
-        is_unfiltered = not as_text and stream_name is None
         parts = read_log(
             watch,
             log_path(self._logs, watch.process.pid),
-            start=start if is_unfiltered else 0,
+            LogFormat(STREAMS.get(stream_name or ""), as_text),
+            start=start,
             throttle=self._throttle if query.flag("follow") else None,
         )
-        if not is_unfiltered:
-            stream = None if stream_name is None else STREAMS[stream_name]
-            parts = filter_log(parts, stream=stream, as_text=as_text, start=start)
         kind = TEXT_TYPE if as_text else api.LOGS_TYPE
         return ClosingStreamingResponse(parts, kind, lambda: self._engine.unwatch(watch))
 

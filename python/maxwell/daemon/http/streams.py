@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import os
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
 from typing import TYPE_CHECKING, Final, Self
 
-from maxwell.api.log_files import STDERR, STDOUT, FrameDecoder, frame
+from maxwell.api.log_files import STDERR, STDOUT
+from maxwell.api.log_reader import LogFormat, LogReader
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -15,7 +15,6 @@ if TYPE_CHECKING:
 
     from maxwell.daemon.http.engine_client import EventQueue, ProcessWatch
 
-READ_BYTES: Final = 64 << 10
 STREAMS: Final = {"stdout": STDOUT, "stderr": STDERR}
 DELAY_PER_FOLLOWER_S: Final = 0.001
 """Delay between log reads, multiplied by the number of followers."""
@@ -43,7 +42,12 @@ class LogFollowThrottle:
 
 
 async def read_log(
-    watch: ProcessWatch, path: Path, *, start: int = 0, throttle: LogFollowThrottle | None = None
+    watch: ProcessWatch,
+    path: Path,
+    log_format: LogFormat,
+    *,
+    start: int = 0,
+    throttle: LogFollowThrottle | None = None,
 ) -> AsyncIterator[bytes]:
     """Yields a process's log from byte offset `start`. A missing file counts as empty.
 
@@ -52,55 +56,24 @@ async def read_log(
     Raises:
         NodeError: MX2000 if the engine stops first.
     """
-    with nullcontext() if throttle is None else throttle:
+    with (
+        nullcontext() if throttle is None else throttle,
+        closing(LogReader(path, log_format, start)) as reader,
+    ):
         while True:
             # All output is in the log before the exit event is sent.
             has_ended = watch.has_ended
-            while data := _read(path, start):
-                start += len(data)
-                yield data
+            while (data := reader.read()) is not None:
+                if data:
+                    yield data
+                await asyncio.sleep(0)  # A fast writer must not starve other requests.
             if has_ended or throttle is None:
                 return
             await throttle.wait()
             await watch.wait_for_update()
 
 
-async def filter_log(
-    chunks: AsyncIterator[bytes], *, stream: int | None, as_text: bool, start: int = 0
-) -> AsyncIterator[bytes]:
-    """Filters a framed log.
-
-    Args:
-        chunks: the log's bytes.
-        stream: the stream to select; None selects all.
-        as_text: whether to strip frame headers.
-        start: number of bytes of filtered output to skip.
-    """
-    frames = FrameDecoder()
-    async for chunk in chunks:
-        data = b"".join(
-            content if as_text else frame(source, content)
-            for source, content in frames.feed(chunk)
-            if stream in (None, source)
-        )
-        skipped = min(start, len(data))
-        start -= skipped
-        if len(data) > skipped:
-            yield data[skipped:]
-
-
 async def read_feed(feed: EventQueue) -> AsyncIterator[bytes]:
     """Yields batches of event lines until the feed ends."""
     while lines := await feed.take():
         yield lines
-
-
-def _read(path: Path, start: int) -> bytes:
-    try:
-        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    except FileNotFoundError:
-        return b""  # No output yet, or the log was deleted.
-    try:
-        return os.pread(descriptor, READ_BYTES, start)
-    finally:
-        os.close(descriptor)
