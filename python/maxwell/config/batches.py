@@ -23,14 +23,17 @@ BATCH_COUNT_MAX: Final = 100_000
 
 def batch_names(stem: str) -> Iterator[str]:
     """Yields `stem-batch1`, `stem-batch2` and so on, leaving room for the index of a job."""
+    base, at, namespace = stem.partition("@")
     for number in count(1):
         suffix = f"-batch{number}"
-        yield stem[: PROCESS_NAME_LENGTH_MAX - len(f"{suffix}-{BATCH_COUNT_MAX}")] + suffix
+        length = PROCESS_NAME_LENGTH_MAX - len(f"{suffix}-{BATCH_COUNT_MAX}")
+        yield f"{base[:length]}{suffix}{at}{namespace}"
 
 
 def member_name(batch: str, index: int) -> str:
-    """Returns the name of a batch's job. Indexes start at 1."""
-    return f"{batch}-{index}"
+    """Returns the name of a batch's job, in the batch's `@GRANT` namespace if it has one."""
+    base, at, namespace = batch.partition("@")
+    return f"{base}-{index}{at}{namespace}"
 
 
 def split_member_name(name: str) -> tuple[str, int]:
@@ -39,10 +42,11 @@ def split_member_name(name: str) -> tuple[str, int]:
     >>> split_member_name("a-b-12"), split_member_name("a-012")
     (('a-b', 12), ('', 0))
     """
-    batch, _, digits = name.rpartition("-")
+    base, at, namespace = name.partition("@")
+    batch, _, digits = base.rpartition("-")
     is_index = digits.isascii() and digits.isdigit() and not digits.startswith("0")
     if batch and is_index and len(digits) <= len(str(BATCH_COUNT_MAX)):
-        return batch, int(digits)
+        return batch + at + namespace, int(digits)
     return "", 0
 
 

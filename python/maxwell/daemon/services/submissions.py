@@ -22,6 +22,7 @@ from maxwell.daemon.storage.state import IdempotencyRecord
 from maxwell.engine.core.process import ExitStatus
 from maxwell.engine.engine import check_memory
 from maxwell.errors import ConfigError, MaxwellError, NodeError
+from maxwell.grants.job_names import unqualified_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Iterator, Mapping
@@ -222,7 +223,8 @@ class SubmissionManager:
                 f"too many batches (maximum {BATCHES_MAX:,})",
                 hint="try again after some batches have finished",
             )
-        if len(last := member_name(template.name, template.count)) > PROCESS_NAME_LENGTH_MAX:
+        last = member_name(unqualified_name(template.name), template.count)
+        if len(last) > PROCESS_NAME_LENGTH_MAX:
             raise ConfigError(
                 f"name: job name {last!r} is longer than {PROCESS_NAME_LENGTH_MAX} characters",
                 code="MX1006",

@@ -62,8 +62,12 @@ OPTIONAL_PROCESS_KEYS: Final = (
     "default_budget_uj",
     "has_unpaid_calls",
     "parallel",
+    "pause_reserve_uj",
+    "allow_hosts",
 )
 """Newer process keys, omitted from the fleet hash when unset so old hashes stay valid."""
+LEGACY_PROCESS_VALUES: Final = {"retries": 3, "cores": 1, "on_broke": "kill", "umask": None}
+"""Newer process keys and their default values, which are omitted from the fleet hash."""
 LEGACY_NODE_VALUES: Final = {"metering": "counted", "slice_ns": None}
 """Newer node keys and their legacy values, which are omitted from the fleet hash."""
 
@@ -329,6 +333,9 @@ def fleet_hash(fleet: FleetConfig) -> bytes:
             process["env"] = [pair for pair in process["env"] if pair[0] != INDEX_VARIABLE]
         data = process.pop("stdin_data")
         process["stdin"] = process["stdin"] if data is None else data
+        for key, legacy_value in LEGACY_PROCESS_VALUES.items():
+            if process[key] == legacy_value:
+                del process[key]
         for key in OPTIONAL_PROCESS_KEYS:
             if not process[key] or process[key] == "never":
                 del process[key]
