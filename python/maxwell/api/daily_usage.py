@@ -18,6 +18,10 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 TABLE: Final = "usage"
+HOSTED_PREFIX: Final = "hosted:"
+"""Followed by a node name, identifies the usage of jobs that were billed to that node."""
+MISSING_NODES_HEADER: Final = "Maxwell-Missing-Nodes"
+"""Response header that lists the cluster nodes whose usage is missing, separated by commas."""
 _MAX_CHAR: Final = "\U0010ffff"
 """Sorts after every character that an account name can contain."""
 
@@ -52,15 +56,28 @@ class Used(msgspec.Struct, kw_only=True, omit_defaults=True):
 COUNTER_NAMES: Final = Used.__struct_fields__
 
 
-class AccountDay(Used, kw_only=True, omit_defaults=False):
+class UsageRow(Used, kw_only=True):
+    """The stored usage of one account or grant on one day."""
+
+    holder: str = ""
+    """For a grant, the name of its holder."""
+    payer: str = ""
+    """For a grant, the account that funded it."""
+
+
+class AccountDay(UsageRow, kw_only=True, omit_defaults=False):
     """One account's usage on one day."""
 
     day: str
     """The UTC date, such as `2026-11-02`."""
     account: str
+    node: str = ""
+    """In a cluster, the node that holds the account."""
+    reserved_credits: int = 0
+    """Credits held for jobs that other nodes have not billed yet. Set only for today."""
 
 
-_used: Final = msgspec.json.Decoder(Used)
+_used: Final = msgspec.json.Decoder(UsageRow)
 """Created at import time for thread safety; see `maxwell.client.requests.decoder_of`."""
 
 
@@ -110,8 +127,8 @@ def read_daily_usage(
         ) from error
 
 
-def _row(key: str, used: Used) -> AccountDay:
+def _row(key: str, used: UsageRow) -> AccountDay:
     day, account = split_usage_key(key)
-    row = AccountDay(day=day, account=account)
+    row = AccountDay(day=day, account=account, holder=used.holder, payer=used.payer)
     row.add(used.counters)
     return row

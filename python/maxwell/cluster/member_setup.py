@@ -10,6 +10,7 @@ from maxwell.cluster.core.config import ClusterConfig
 from maxwell.cluster.http.handlers import ClusterHandlers, LocalHandlers
 from maxwell.cluster.http.nodes import NodeHandlers
 from maxwell.cluster.http.peer_endpoints import PeerHandlers
+from maxwell.cluster.http.usage import ClusterUsage
 from maxwell.cluster.member import Member
 from maxwell.daemon.http.app import App, ClusterService
 
@@ -41,6 +42,7 @@ def join(
     member = Member(msgspec.json.decode(config_json, type=ClusterConfig), engine, uploads)
     local.name = member.name
     handlers = ClusterHandlers(engine, history, logs, uploads, member)
+    local.cluster_usage = handlers.cluster_usage = ClusterUsage(member, engine)
     nodes = NodeHandlers(member)
     peer_app = App(
         local, PeerHandlers(member, handlers.killer, handlers.funding, nodes, uploads).routes

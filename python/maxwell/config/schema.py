@@ -261,6 +261,8 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The command's file mode creation mask; None inherits Maxwell's."""
     allow_hosts: tuple[str, ...] = ()
     """Hosts that a confined command may connect to."""
+    home_node: str = ""
+    """The cluster peer that is billed for this process; empty if a local account pays."""
 
     @property
     def is_template(self) -> bool:

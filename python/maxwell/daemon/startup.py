@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
+from msgspec.structs import replace
+
 from maxwell.daemon.orphans import kill_orphans
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.services.reward_funding import fund_configured_sponsors
@@ -13,7 +15,7 @@ from maxwell.daemon.storage.database import Store
 from maxwell.daemon.storage.recovery import CRASH_REASON, recover
 from maxwell.daemon.storage.shared_memory_counters import MeterFiles
 from maxwell.daemon.storage.state import PersistentState
-from maxwell.daemon.storage.usage import UsageTracker
+from maxwell.daemon.storage.usage import UsageTracker, usage_account
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -71,7 +73,10 @@ def open_and_recover(
     usage = UsageTracker(store, retention_days=usage_days)
     audit_log = AuditLog(store, state.records, keep=retention)
     recovered = recover(persistent, meters)
-    usage.recover(lost.exited.record for lost in recovered.lost)
+    usage.grants = persistent.grants.load()
+    usage.recover(
+        replace(lost.exited.record, account=usage_account(lost.config)) for lost in recovered.lost
+    )
     for lost in recovered.lost:
         name = lost.exited.process.name
         audit_log.lost(lost.pid, lost.statement, lost.slot, name=name, reason=CRASH_REASON)

@@ -24,6 +24,10 @@ CSV_HEADER: Final = (
     "cpu_seconds",
     "model_calls",
     "model_cost_microusd",
+    "node",
+    "holder",
+    "payer",
+    "reserved_credits",
 )
 _FORMULA: Final = ("=", "+", "-", "@", "\t", "\r", "\n", "＝", "＋", "－", "＠")
 """Leading characters that make a spreadsheet treat a cell as a formula."""
@@ -52,6 +56,8 @@ def csv_text(days: Sequence[AccountDay]) -> str:
                 _decimal(day.cpu_ns, 9),
                 day.model_calls,
                 day.model_cost_microusd,
+                *map(_escape_formula, (day.node, day.holder, day.payer)),
+                day.reserved_credits,
             )
         )
     written = text.getvalue()
@@ -79,6 +85,7 @@ def usage_lines(days: Sequence[AccountDay], width: int | None) -> list[str]:
         total = AccountDay(day="all", account="")
         for day in days:
             total.add(day.counters)
+            total.reserved_credits += day.reserved_credits
         rows.append(total)
     columns = [
         Column(title="day", cells=[row.day for row in rows], rank=0, justify="left"),
@@ -92,6 +99,13 @@ def usage_lines(days: Sequence[AccountDay], width: int | None) -> list[str]:
         Column(title="exited", cells=[f"{row.ended:,}" for row in rows], rank=4),
         Column(title="CPU time", cells=[seconds(row.cpu_ns / 1e9) for row in rows], rank=2),
     ]
+    if any(row.reserved_credits for row in rows):
+        cells = [joules(row.reserved_credits) for row in rows]
+        columns.insert(4, Column(title="reserved", cells=cells, rank=1))
+    for title in ("node", "holder"):
+        cells = [short_name(getattr(row, title)) for row in rows]
+        if any(cells):
+            columns.insert(2, Column(title=title, cells=cells, rank=0, justify="left"))
     if any(row.model_calls for row in rows):
         cells = [f"{row.model_cost_microusd / 1e6:,.4f} USD" for row in rows]
         columns += [

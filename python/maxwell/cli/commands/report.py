@@ -33,12 +33,18 @@ if TYPE_CHECKING:
     "--until", default="today", metavar="DAY", help="Last day to include.  [default: today]"
 )
 @click.option("--csv", is_flag=True, help="Print as CSV, with exact values.")
+@click.option(
+    "--local",
+    is_flag=True,
+    help="In a cluster, show only this node, including the jobs that it ran for other nodes.",
+)
 @json_option
 @node_option
 @common_options
-def command(*, since: str, until: str, csv: bool, json: bool, node: str | None) -> int:
+def command(*, since: str, until: str, csv: bool, local: bool, json: bool, node: str | None) -> int:
     """Show daily usage per account: energy, cost, results and model calls.
 
+    In a cluster, covers all nodes and lists each job under the account or grant that paid for it.
     Dates are in UTC. If the node is stopped, reads its state database directly. For a single run,
     see `report.json` in the run directory or use `maxwell why`.
 
@@ -53,7 +59,7 @@ def command(*, since: str, until: str, csv: bool, json: bool, node: str | None) 
         raise ConfigError(
             f"--since {first} is after --until {last}", code="MX1006", hint="swap the two dates"
         )
-    days = _days(node, first, last)
+    days = _days(node, first, last, local=local)
     if json:
         print_json(days)
     elif csv:
@@ -69,17 +75,25 @@ def command(*, since: str, until: str, csv: bool, json: bool, node: str | None) 
     return 0
 
 
-def _days(node: str | None, since: date, until: date) -> list[AccountDay]:
+def _days(node: str | None, since: date, until: date, *, local: bool) -> list[AccountDay]:
     """Fetches usage from the daemon, or from its database if it is stopped."""
-    from maxwell.api.daily_usage import AccountDay, read_daily_usage
+    from maxwell.api.daily_usage import MISSING_NODES_HEADER, AccountDay, read_daily_usage
     from maxwell.api.models import API
     from maxwell.api.state_dir import DATABASE_FILE
-    from maxwell.client.requests import ApiRequest
+    from maxwell.client.requests import decoder_of
 
     query = urlencode({"since": since.isoformat(), "until": until.isoformat()})
+    if local:
+        query += "&local=1"
     with connect(node) as client:
         try:
-            return client.ask(ApiRequest("GET", f"{API}/usage?{query}", list[AccountDay]))
+            with client.opened("GET", f"{API}/usage?{query}") as response:
+                if missing := response.getheader(MISSING_NODES_HEADER):
+                    sys.stderr.write(
+                        "maxwell: warning: the report omits the accounts of nodes that did not "
+                        f"respond: {missing}\n"
+                    )
+                return decoder_of(list[AccountDay]).decode(response.read())
         except NodeError as error:
             database = Path(client.address.socket).parent / DATABASE_FILE
             if error.code != "MX2001" or not client.address.socket or not database.exists():

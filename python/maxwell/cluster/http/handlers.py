@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from starlette.requests import Request
 
     from maxwell.cluster.core.state_schema import JobRow
+    from maxwell.cluster.http.usage import ClusterUsage
     from maxwell.cluster.member import Member
     from maxwell.daemon.http.engine_client import EngineClient
     from maxwell.daemon.http.recent_samples import History
@@ -44,6 +45,11 @@ class LocalHandlers(Handlers):
     """Serves requests for local processes, adding this node's name to responses."""
 
     name = ""
+    cluster_usage: ClusterUsage
+
+    async def usage(self, request: Request) -> Response:
+        """Returns this node's daily usage and reserved credits."""
+        return await self.cluster_usage.add_reservations(request, await super().usage(request))
 
     async def _process_response(
         self, operation: messages.GetProcess | messages.Kill | messages.Give | messages.Rebid
@@ -76,6 +82,10 @@ class ClusterHandlers(LocalHandlers):
         if REQUEST_GRANT.get() or not self._member.is_connected:
             return await super().take(submission)
         return await self._router.submit(submission)
+
+    async def usage(self, request: Request) -> Response:
+        """Returns the daily usage of the accounts on all nodes."""
+        return await self.cluster_usage.add_peers(request, await super().usage(request))
 
     # Process endpoints.
 

@@ -227,6 +227,10 @@ class LocalJobs:
         if parsed is None or row.node != row.home or row.folder:
             parsed = await to_submit_request(replace(work, process=settings), self._uploads)
         process = replace(parsed.processes[0], name=row.name, restart="never")
+        home = self._reconciler.nodes.get(row.home)
+        # A version 1 home node does not report the usage that it pays for.
+        if row.node != row.home and (home is None or home.schema_max > 1):
+            process = replace(process, home_node=row.home)
         request = replace(parsed, id=f"{row.id}.{row.fence}", processes=(process,), is_named=True)
         replicates = row.restart != "never" and process.has_lifetime_limit
         request = replace(request, epoch=row.epoch, prior=row.usage, replicates_usage=replicates)
@@ -255,7 +259,7 @@ class LocalJobs:
             if row.folder:
                 await self._save_directory(row)
             with log_errors(f"billing job {name}"):  # The billing loop retries.
-                await self._member.billing.bill(row, process.paid_credits)
+                await self._member.billing.bill(row, process.pid)
         is_lost = process.outcome == "lost" or process.reason == messages.SHUTDOWN_REASON
         await self._clean_up(name, fence)
         is_final = name in self.killed or process.limit_reached

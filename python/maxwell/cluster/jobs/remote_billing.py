@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from msgspec.structs import replace
 
+from maxwell.api.daily_usage import Used
 from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError, NodeError, choices_hint
 
@@ -34,6 +35,8 @@ class Bill(msgspec.Struct, frozen=True):
 
     grant: str
     credits: int
+    used: Used | None = None
+    """The attempt's usage. Only the first part of a bill carries it."""
 
 
 class RemoteBilling:
@@ -83,15 +86,19 @@ class RemoteBilling:
         self._next_grants = {
             job: grant for job, grant in self._next_grants.items() if grant != bill.grant
         }
-        await self._engine.request(messages.Settle(bill.grant, bill.credits), messages.GrantList)
+        await self._engine.request(
+            messages.Settle(bill.grant, bill.credits, bill.used), messages.GrantList
+        )
 
-    async def bill(self, row: JobRow, credits: int) -> None:
+    async def bill(self, row: JobRow, pid: int) -> None:
         """Bills the node that submitted a job for a finished run. `poll` retries failures."""
         for attempt in row.lives:
             if attempt.fence == row.fence:
-                await self._send(row, attempt, credits)
+                await self._send(row, attempt, pid)
 
-    async def _send(self, row: JobRow, attempt: RemoteAttempt, credits: int) -> None:
+    async def _send(self, row: JobRow, attempt: RemoteAttempt, pid: int) -> None:
+        used = (await self._engine.request(messages.GetUsage(pid), messages.UsageResult)).used
+        credits = used.paid_credits
         relay, parts = self._member.relay, [(attempt.grant, row.funds)]
         parts += [(top_up.grant, top_up.credits) for top_up in attempt.gifts]
         # Top-ups and model calls can exceed what was reserved; the first part carries the excess.
@@ -103,7 +110,9 @@ class RemoteBilling:
             for grant, reserved in parts:  # Retries split identically, so each part is paid once.
                 part = min(credits, reserved)
                 credits -= part
-                body = msgspec.json.encode(Bill(grant, part))
+                body = msgspec.json.encode(
+                    Bill(grant, part, used if grant == attempt.grant else None)
+                )
                 await relay.request(row.home, "POST", "/v1/cluster/bills", body, timeout_s=5)
         except MaxwellError:
             return
@@ -144,7 +153,7 @@ class RemoteBilling:
         for row, attempt in overdue:
             process = processes.get(attempt.pid)
             if process is None or process.outcome is not None:
-                await self._send(row, attempt, 0 if process is None else process.paid_credits)
+                await self._send(row, attempt, attempt.pid)
 
     async def _maintain_reservation(self, row: JobRow) -> None:
         """Reserves energy for a job's next run, or refunds unused reservations once it ends."""

@@ -26,6 +26,8 @@ if TYPE_CHECKING:
     from maxwell.cluster.transport.jetstream import Client, Message, Subscription
 
 CHUNK_BYTES: Final = 256 << 10
+HEAD_BYTES_MAX: Final = 512 << 10
+"""Maximum body size in the first message of a response. NATS allows 1 MiB per message."""
 RESPONSE_TIMEOUT_S: Final = 30.0
 """Timeout for the start of a response."""
 STREAM_AFTER_S: Final = 0.1
@@ -96,20 +98,34 @@ class Relay:
             NodeError: MX2031 if the peer is unreachable.
             MaxwellError: the error returned by the peer.
         """
-        path, _, query = path.partition("?")
-        return await self._request(node, RelayRequest(method, path, query, body), timeout_s)
+        if method != "GET":
+            path, _, query = path.partition("?")
+            return await self._request(node, RelayRequest(method, path, query, body), timeout_s)
+        head, chunks = await self.stream(node, path, timeout_s=timeout_s)
+        try:
+            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+                content = b"".join([chunk async for chunk in chunks])
+        except (TimeoutError, NatsError) as error:
+            raise _unresponsive_error(node) from error
+        return RelayResponse(head.status, head.kind, content)
 
-    async def stream(self, node: str, path: str) -> tuple[RelayResponse, AsyncIterator[bytes]]:
+    async def stream(
+        self, node: str, path: str, *, timeout_s: float = RESPONSE_TIMEOUT_S
+    ) -> tuple[RelayResponse, AsyncIterator[bytes]]:
         """Sends a GET request; returns the response head and an iterator over the whole body."""
         path, _, query = path.partition("?")
         inbox = self._client.new_inbox()
-        subscription = await self._client.subscribe(inbox)
+        try:
+            subscription = await self._client.subscribe(inbox)
+        except NatsError as error:
+            raise _unresponsive_error(node) from error
         try:
             head = await self._request(
-                node, RelayRequest("GET", path, query, b"", inbox), RESPONSE_TIMEOUT_S
+                node, RelayRequest("GET", path, query, b"", inbox), timeout_s
             )
         except BaseException:
-            await subscription.unsubscribe()
+            with suppress(NatsError):
+                await subscription.unsubscribe()
             raise
 
         async def chunks() -> AsyncIterator[bytes]:
@@ -134,17 +150,21 @@ class Relay:
                 subject_of(node), _encode(request), timeout=timeout_s
             )
         except (TimeoutError, NatsError) as error:
-            raise NodeError(
-                f"node {node} is not responding",
-                code="MX2031",
-                hint="check its status with `maxwell node ls`",
-            ) from error
+            raise _unresponsive_error(node) from error
         head = _response_decoder.decode(reply.data)
         if head.status >= requests.ERROR_STATUS_MIN:
             raise requests.decode_error(
                 Address(host=node), requests.RawResponse(head.status, head.body)
             )
         return head
+
+
+def _unresponsive_error(node: str) -> NodeError:
+    return NodeError(
+        f"node {node} is not responding",
+        code="MX2031",
+        hint="check its status with `maxwell node ls`",
+    )
 
 
 class _Responder:
@@ -184,10 +204,11 @@ class _Responder:
             )
             async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 await self._response_started.wait()  # A busy node may not have set the status yet.
-            head, content = self._head, bytes(self._content)
-            self._content.clear()
+            size = HEAD_BYTES_MAX if request.inbox else len(self._content)
+            head, content = self._head, bytes(self._content[:size])
+            del self._content[:size]
             self._writable.set()
-            has_more = not (app_task.done() or self._is_done)
+            has_more = bool(self._content) or not (app_task.done() or self._is_done)
             head = RelayResponse(head.status, head.kind, content, has_more)
             await self._message.respond(_encode(head))
             if has_more:
@@ -238,6 +259,6 @@ class _Responder:
             self._finish()
         elif self._content:
             self._has_content.set()
-        if len(self._content) >= CHUNK_BYTES and self._request.inbox:
+        if len(self._content) >= CHUNK_BYTES and self._request.inbox and not self._is_done:
             self._writable.clear()
             await self._writable.wait()

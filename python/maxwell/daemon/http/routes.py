@@ -254,6 +254,7 @@ ROUTES: Final[Sequence[Route]] = (
         parameters=(
             Parameter("since", "First day to include", "day"),
             Parameter("until", "Last day to include", "day"),
+            Parameter("local", "In a cluster, list only this node, including jobs run for peers"),
         ),
         error_statuses=(400,),
     ),

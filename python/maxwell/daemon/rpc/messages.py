@@ -10,6 +10,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from maxwell.api.daily_usage import Used
 from maxwell.api.metrics_snapshot import MetricsSnapshot
 from maxwell.api.models import Account, Change, Grant, MadeGrant, Node, Process, Sample, Supply
 from maxwell.config.schema import AccountConfig, ProcessConfig, RewardConfig, SponsorConfig
@@ -196,6 +197,14 @@ class Settle(msgspec.Struct, frozen=True, tag="settle"):
 
     grant: str
     credits: int
+    used: Used | None = None
+    """The job's usage on that node, for the daily report."""
+
+
+class GetUsage(msgspec.Struct, frozen=True, tag="get_usage"):
+    """Gets the usage of an exited process, which is zero if the process is unknown."""
+
+    pid: int
 
 
 class GetSupply(msgspec.Struct, frozen=True, tag="count"):
@@ -236,6 +245,7 @@ Operation: TypeAlias = (
     | ListGrants
     | Revoke
     | Settle
+    | GetUsage
     | GetSupply
     | GetNode
     | GetMetrics
@@ -316,6 +326,12 @@ class GrantList(msgspec.Struct, frozen=True, tag="grants"):
     grants: list[Grant]
 
 
+class UsageResult(msgspec.Struct, frozen=True, tag="usage"):
+    """The response to `GetUsage`."""
+
+    used: Used
+
+
 class SupplyResult(msgspec.Struct, frozen=True, tag="counted"):
     """The response that carries the node's credit totals."""
 
@@ -338,6 +354,7 @@ Result: TypeAlias = (
     | AccountList
     | GrantMade
     | GrantList
+    | UsageResult
     | SupplyResult
     | NodeInfo
     | MetricsSnapshot

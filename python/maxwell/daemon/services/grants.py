@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.api import models as api
+from maxwell.api.daily_usage import Used
 from maxwell.api.state_dir import GRANT_VARIABLE, NODE_VARIABLE
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
@@ -43,6 +44,7 @@ if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
     from maxwell.daemon.services.accounts import AccountManager
     from maxwell.daemon.storage.state import PersistentState
+    from maxwell.daemon.storage.usage import UsageTracker
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.prepared_workload import Admitted
     from maxwell.engine.core.process import ProcessEntry
@@ -70,6 +72,7 @@ class GrantManager:
         state: the state directory, passed to commands so that they can submit jobs.
         processes: yields all running, pending and compiling processes.
         kill: terminates a process with a reason and prevents its restart.
+        usage: records the usage of jobs that ran on other nodes.
     """
 
     def __init__(
@@ -81,7 +84,9 @@ class GrantManager:
         state: Path,
         processes: Callable[[], Iterable[ProcessConfig]],
         kill: Callable[[ProcessEntry, str], None],
+        usage: UsageTracker,
     ) -> None:
+        self._usage = usage
         self._engine = engine
         self._accounts = accounts
         self._state = state
@@ -91,6 +96,7 @@ class GrantManager:
         self._rows = persistent.grants
         self._revoked = persistent.revoked
         self._active: dict[str, GrantRow] = self._rows.load()
+        usage.grants = self._active
         self._revoked_expiries: dict[str, int] = self._revoked.load()
         """Original expiry time of each revoked grant, by ID."""
         for name, row in self._active.items():
@@ -184,7 +190,7 @@ class GrantManager:
         self._expire()
         return record
 
-    def settle(self, grant_id: str, credits: int) -> list[api.Grant]:
+    def settle(self, grant_id: str, credits: int, used: Used | None = None) -> list[api.Grant]:
         """Closes the grant with ID `grant_id` and charges its payer for a job run remotely.
 
         Returns the grant's previous status. If it has already ended, charges nothing and returns an
@@ -200,7 +206,9 @@ class GrantManager:
         )
         self._ledger.grants.revoke(name)
         self._close(name, row)
-        self._ledger.expire(row.payer, min(credits, self._ledger.balance(row.payer)))
+        charged = min(credits, self._ledger.balance(row.payer))
+        self._ledger.expire(row.payer, charged)
+        self._usage.record_bill(row.payer, replace(used or Used(), paid_credits=charged))
         return [record]
 
     # Operations for grant holders.

@@ -58,6 +58,11 @@ class MetricsCollector:
         self._exit_counts = Counter[str]()
         self._high_water_uj: dict[str, int] = dict.fromkeys(PARTS, 0)
 
+    @property
+    def usage(self) -> UsageTracker:
+        """The tracker of daily usage."""
+        return self._usage
+
     def sample(self) -> None:
         """Records the usage of active processes. Call once per accounting interval."""
         self._usage.sample(self._engine.processes)

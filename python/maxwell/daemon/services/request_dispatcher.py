@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.api import models as api
+from maxwell.api.daily_usage import Used
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.services.accounts import AccountManager, credit_supply, log_mint_limits
 from maxwell.daemon.services.batches import BatchManager
@@ -28,6 +29,7 @@ from maxwell.daemon.storage.process_status_views import (
     format_bill,
     process_status,
 )
+from maxwell.daemon.storage.usage import final_usage, usage_account
 from maxwell.engine.core.spending_limits import headroom
 from maxwell.errors import ConfigError, InsufficientEnergy, MaxwellError, NodeError, choices_hint
 from maxwell.records.states import RESUMABLE_POLICIES
@@ -67,6 +69,7 @@ _READ_ONLY_REQUESTS: Final = (
         messages.SetSampling,
         messages.ListGrants,
         messages.GetSupply,
+        messages.GetUsage,
         messages.Lease,
         messages.Renew,
         messages.Replicated,
@@ -119,6 +122,7 @@ class RequestDispatcher:
             state=state,
             processes=lambda: self.processes,
             kill=self._kill_without_restart,
+            usage=metrics.usage,
         )
         self.batches: Final = BatchManager(
             engine, persistent, self._sponsors, publish=channel.put, kill=self._kill_without_restart
@@ -320,8 +324,11 @@ class RequestDispatcher:
                 return messages.GrantList(self._grants.records())
             case messages.Revoke(grant=grant):
                 return messages.GrantList([self._grants.revoke(grant)])
-            case messages.Settle(grant=grant, credits=credits):
-                return messages.GrantList(self._grants.settle(grant, credits))
+            case messages.Settle(grant=grant, credits=credits, used=used):
+                return messages.GrantList(self._grants.settle(grant, credits, used))
+            case messages.GetUsage(pid=pid):
+                found = self._exited.get(pid)
+                return messages.UsageResult(Used() if found is None else final_usage(found.record))
             case messages.GetNode():
                 return messages.NodeInfo(self._node())
             case messages.GetMetrics():
@@ -440,7 +447,8 @@ class RequestDispatcher:
             exited = exited_process(entry)
             self._exit_count += 1
             self._checkpoints.forget(entry)
-            self._metrics.record_exit(entry.number, exited.record)
+            billed = replace(exited.record, account=usage_account(entry.config))
+            self._metrics.record_exit(entry.number, billed)
             self._exited[entry.number] = self._persistent.ended[entry.number] = exited
             self._exited_by_name[entry.name] = entry.number
             self._channel.put(

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from maxwell._native import Slot, Slots
+    from maxwell.config import ProcessConfig
     from maxwell.daemon.storage.process_status_views import ExitedProcess
     from maxwell.daemon.storage.shared_memory_counters import MeterFiles
     from maxwell.daemon.storage.state import LeaseRow, PersistentState, ProcessRow
@@ -54,6 +55,7 @@ class LostProcess(NamedTuple):
     """The process's final ledger statement."""
     slot: Slot | None
     """The process's shared-memory usage counters; None after a power failure."""
+    config: ProcessConfig
 
 
 class RecoveryResult(NamedTuple):
@@ -102,6 +104,7 @@ def recover(persistent: PersistentState, meters: MeterFiles) -> RecoveryResult:
             _exit_record(lease, rows[lease.number], slots_of[pid], returned[pid], ended_s),
             ledger.statement(pid),
             slots_of[pid],
+            rows[lease.number].config,
         )
         for pid, lease in leases.items()
         if lease.number in rows

@@ -12,14 +12,24 @@ from datetime import UTC, datetime, timedelta
 from operator import add, neg, sub
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from maxwell.api.daily_usage import COUNTER_NAMES, TABLE, Used, split_usage_key, usage_key
+from maxwell.api.daily_usage import (
+    COUNTER_NAMES,
+    HOSTED_PREFIX,
+    TABLE,
+    UsageRow,
+    Used,
+    split_usage_key,
+    usage_key,
+)
 from maxwell.grants.token import grant_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Mapping
     from datetime import date
 
+    from maxwell.config import ProcessConfig
     from maxwell.daemon.storage.database import Store
+    from maxwell.daemon.storage.state import GrantRow
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.records.model_bill import ModelBill
     from maxwell.records.run_metrics import ProcessRecord
@@ -50,6 +60,7 @@ class UsageTracker:
     Attributes:
         since_start: usage per account since startup, for metrics. Accounts that were idle yesterday
             and today are dropped.
+        grants: the active grants by account name, used to record their holders.
     """
 
     def __init__(
@@ -62,7 +73,8 @@ class UsageTracker:
         assert retention_days > 0
         self._retention_days = retention_days
         self._now_s = now_s
-        self._days = store.table(TABLE, Used)
+        self._days = store.table(TABLE, UsageRow)
+        self.grants: Mapping[str, GrantRow] = {}
         self._open = store.table(_OPEN_TABLE, Used)
         self._active_usage: dict[str, Used] = {}
         """Usage already counted for active processes, by account."""
@@ -75,7 +87,7 @@ class UsageTracker:
             self._accounts.setdefault(day, set()).add(account)
         self.since_start: dict[str, Used] = {}
         self._today: date | None = None
-        self._rows: dict[str, Used] = {}
+        self._rows: dict[str, UsageRow] = {}
         self._sampled_ns = 0
         self._roll_over_day()
 
@@ -113,7 +125,7 @@ class UsageTracker:
         self._roll_over_day()
         deltas: dict[str, Counters] = {}
         for entry in processes:
-            account, counters = reporting_account(entry.config.account), _current_counters(entry)
+            account, counters = usage_account(entry.config), _current_counters(entry)
             before = self._counted.get(entry.number, _ZERO)
             if counters != before:
                 self._counted[entry.number] = counters
@@ -131,14 +143,22 @@ class UsageTracker:
         if before != _ZERO:
             self._add_to_active(reporting_account(record.account), map(neg, before))
 
+    def record_bill(self, account: str, used: Used) -> None:
+        """Counts a job that ran on another node. Call in the transaction that pays its bill."""
+        if any(used.counters):
+            self._roll_over_day()
+            self._add(reporting_account(account), used.counters)
+
     def _add(self, account: str, counters: Iterable[int]) -> None:
         assert self._today is not None
         counters = tuple(counters)
         day = self._today.isoformat()
         row = self._rows.get(account)
         if row is None:
-            row = self._rows[account] = Used()
+            row = self._rows[account] = UsageRow()
             self._accounts.setdefault(day, set()).add(account)
+        if (grant := self.grants.get(account)) is not None:
+            row.holder, row.payer = grant.holder, grant.payer
         row.add(counters)
         self._days[usage_key(day, account)] = row
         self.since_start.setdefault(account, Used()).add(counters)
@@ -179,6 +199,20 @@ def reporting_account(account: str) -> str:
     A grant may have thousands of sub-grants.
     """
     return grant_of(account) or account
+
+
+def usage_account(config: ProcessConfig) -> str:
+    """Returns the name under which a process's usage is recorded on this node."""
+    if config.home_node:
+        return HOSTED_PREFIX + config.home_node
+    return reporting_account(config.account)
+
+
+def final_usage(record: ProcessRecord) -> Used:
+    """Returns the usage of an exited process."""
+    used = Used()
+    used.add(_final_counters(record))
+    return used
 
 
 def _current_counters(entry: ProcessEntry) -> Counters:
