@@ -11,8 +11,7 @@ from __future__ import annotations
 
 import os
 import selectors
-import subprocess
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.core.process import ExitStatus
@@ -27,7 +26,7 @@ from maxwell.engine.drivers.process.launch_setup import (
 )
 from maxwell.engine.drivers.process.state_machine import CommandMonitor, start_failure
 from maxwell.errors import MaxwellError
-from maxwell.executor.handle import SupervisorHandle, chosen_meter
+from maxwell.executor.fork_client import ForkClient, ForkedSupervisor
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
@@ -55,7 +54,7 @@ class _Tree:
     """The state of a running command's process tree."""
 
     def __init__(
-        self, entry: ProcessEntry, supervisor: SupervisorHandle, ready: Callable[[Message], None]
+        self, entry: ProcessEntry, supervisor: ForkedSupervisor, ready: Callable[[Message], None]
     ) -> None:
         self.entry = entry
         self.supervisor = supervisor
@@ -100,6 +99,7 @@ class ProcessDriver(CommandDriver):
         self._ended_ns = 0
         self._unreaped: list[_Tree] = []
         self._selector = selectors.EpollSelector()
+        self._fork_client = ForkClient([MARK_VARIABLE])
 
     @property
     def poll_fd(self) -> int | None:
@@ -118,26 +118,21 @@ class ProcessDriver(CommandDriver):
         except (OSError, MaxwellError) as error:
             self._engine.end(entry, start_failure(error), self._engine.clock.elapsed_ns)
             return
-        if supervisor.process.stdin is not None:
-            assert self._inputs is not None
-            self._inputs.attach_pipe(entry, supervisor.process.stdin.fileno())
-            supervisor.process.stdin.close()
         supervisor.prepare(
             launch.argv,
             environ=launch.environ,
             cell_core=core,
             memory_max=launch.memory_max,
             is_held=True,
-            meter=chosen_meter(),
+            umask=entry.config.umask,
         )
         tree = self._trees[entry.pid] = _Tree(entry, supervisor, ready)
         self._selector.register(supervisor.fileno(), selectors.EVENT_READ, (tree, 0))
-        for number, stream in ((1, supervisor.process.stdout), (2, supervisor.process.stderr)):
-            assert stream is not None
-            os.set_blocking(stream.fileno(), False)
-            self._selector.register(stream.fileno(), selectors.EVENT_READ, (tree, number))
+        for number, descriptor in supervisor.outputs.items():
+            os.set_blocking(descriptor, False)
+            self._selector.register(descriptor, selectors.EVENT_READ, (tree, number))
 
-    def _start_supervisor(self, entry: ProcessEntry) -> tuple[LaunchSpec, SupervisorHandle]:
+    def _start_supervisor(self, entry: ProcessEntry) -> tuple[LaunchSpec, ForkedSupervisor]:
         """Prepares a command and starts its supervisor.
 
         Raises:
@@ -149,6 +144,7 @@ class ProcessDriver(CommandDriver):
         if config.env_only and (mark := os.environ.get(MARK_VARIABLE)):
             environ[MARK_VARIABLE] = mark
         cwd = str(self._base if config.folder is None else config.folder)
+        environ["PWD"] = os.path.realpath(cwd) if ".." in cwd.split("/") else os.path.abspath(cwd)
         confinement = None
         if config.confine:
             from maxwell.executor.confine.bubblewrap_sandbox import Confinement
@@ -156,11 +152,17 @@ class ProcessDriver(CommandDriver):
             names = tuple(name for name, _ in config.env)
             confinement = Confinement(env=names, kept=(), env_files=config.env_files)
         launch = prepare_launch(entry, self._calls, environ, cwd=cwd, confinement=confinement)
-        is_attached = self._inputs is not None and self._inputs.socket_path(entry) is not None
-        with nullcontext() if config.stdin is None else config.stdin.open("rb") as stdin_file:
-            source = subprocess.PIPE if is_attached else stdin_file or subprocess.DEVNULL
-            pipes = (source, subprocess.PIPE, subprocess.PIPE)
-            return launch, SupervisorHandle(environ=launch.host_environ, cwd=cwd, streams=pipes)
+        if self._inputs is None or self._inputs.socket_path(entry) is None:
+            with open(config.stdin or os.devnull, "rb", buffering=0) as stdin:
+                return launch, self._fork_client.spawn(cwd, stdin.fileno())
+        reader, writer = os.pipe()
+        try:
+            supervisor = self._fork_client.spawn(cwd, reader)
+            self._inputs.attach_pipe(entry, writer)
+        finally:
+            os.close(reader)
+            os.close(writer)
+        return launch, supervisor
 
     @property
     def cpu_ns(self) -> int:
@@ -183,6 +185,7 @@ class ProcessDriver(CommandDriver):
                     if not tree.monitor.is_done:
                         self._schedule(tree, report)
                 if tree.supervisor.closed:
+                    self._unwatch(key.fd)
                     tree.monitor.on_disconnect()
                 self._apply(tree)
 
@@ -304,16 +307,12 @@ class ProcessDriver(CommandDriver):
         if not self._reap(tree, SUPERVISOR_EXIT_TIMEOUT_S):
             self._unreaped.append(tree)
         self._ended_ns += tree.supervisor.cpu_ns
-        for number, stream in (
-            (1, tree.supervisor.process.stdout),
-            (2, tree.supervisor.process.stderr),
-        ):
-            assert stream is not None
+        for number, descriptor in tree.supervisor.outputs.items():
             with suppress(OSError):
-                while data := os.read(stream.fileno(), OUTPUT_BYTES):
+                while data := os.read(descriptor, OUTPUT_BYTES):
                     self._engine.dispatch(entry, Output(pid=entry.pid, stream=number, data=data))
-            self._unwatch(stream.fileno())
-            stream.close()
+            self._unwatch(descriptor)
+            os.close(descriptor)
 
     def on_epoch(self) -> None:
         """Reaps supervisors that were slow to exit."""
@@ -337,4 +336,9 @@ class ProcessDriver(CommandDriver):
         """Shuts down all supervisors."""
         for tree in (*self._trees.values(), *self._unreaped):
             tree.supervisor.close()
+        for tree in self._trees.values():
+            for descriptor in tree.supervisor.outputs.values():
+                os.close(descriptor)
+            tree.supervisor.outputs.clear()
+        self._fork_client.close()
         self._selector.close()
