@@ -51,7 +51,7 @@ class LongNode(SimulatedNode):
         self.persistent.delete_process(entry)
 
     def commit(self) -> None:
-        if hasattr(self, "books"):
+        if hasattr(self, "persistent"):
             self.persistent.commit_if_due(force=True)
 
 

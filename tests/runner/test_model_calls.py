@@ -282,7 +282,7 @@ def test_subprocess_is_limited_by_sub_budget(provider: Provider) -> None:
                 ask("2+2?")
                 calls += 1
         except openai.APIStatusError as error:
-            print(calls, error.status_code, "larger part" in str(error))
+            print(calls, error.status_code, "larger sub-budget" in str(error))
     """)
     code = dedent(f"""
         import json, os, subprocess, sys, urllib.request
