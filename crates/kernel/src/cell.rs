@@ -12,6 +12,7 @@ mod epoch;
 mod exit;
 mod lease;
 mod lifecycle;
+mod multicore;
 mod slice;
 mod spawn;
 mod stdio;
@@ -82,6 +83,10 @@ pub struct Cell {
     free: Vec<usize>,
     by_pid: HashMap<u32, usize>,
     alive: Vec<usize>,
+    /// Process trees that also bid on other cells.
+    multicore: Vec<usize>,
+    /// Multi-core trees that keep this core until the cell runs another process or goes idle.
+    revocable: Vec<usize>,
     /// Number of runnable processes that may be running a short task.
     short_tasks: usize,
     /// Processes that made host calls since the last epoch and may have queued events or output.
@@ -243,6 +248,8 @@ impl Cell {
             free: Vec::new(),
             by_pid: HashMap::new(),
             alive: Vec::new(),
+            multicore: Vec::new(),
+            revocable: Vec::new(),
             short_tasks: 0,
             callers: Vec::new(),
             stdio: StdioState::default(),
@@ -293,6 +300,7 @@ impl Cell {
             }
             if now >= self.next_epoch_ns {
                 self.refill_thermal_quota()?;
+                self.settle_all_multicore(now)?;
                 self.end_epoch(now)?;
                 // Handle the parent's reply first, so that no slice runs after a stop.
                 continue;
@@ -309,6 +317,7 @@ impl Cell {
 
     /// Sleeps until the next timer, message or end of epoch. Called when no bid is eligible.
     fn idle_wait(&mut self) {
+        self.revoke_core();
         // Report the last exit now, so the parent can finish without waiting for the epoch to end.
         if self.alive.is_empty() && !self.events.is_empty() && !self.clock.is_virtual() {
             self.send_partial_report();
@@ -532,7 +541,9 @@ impl Cell {
 
     fn publish(&self, index: usize) {
         let process = &self.processes[index];
-        self.slots.publish(process.slot, &process.record());
+        if !process.is_secondary() {
+            self.slots.publish(process.slot, &process.record());
+        }
     }
 
     fn cpu_ns(&self) -> u64 {

@@ -218,6 +218,18 @@ impl Process {
         self.state == ProcessState::Exited
     }
 
+    /// Returns this cell's rank in the core group of a multi-core tree.
+    #[must_use]
+    pub fn core_rank(&self) -> Option<usize> {
+        self.tree.as_ref()?.rank()
+    }
+
+    /// Returns whether another cell holds this process's purse and slot.
+    #[must_use]
+    pub fn is_secondary(&self) -> bool {
+        self.core_rank().is_some_and(|rank| rank > 0)
+    }
+
     /// Builds the record to publish in the process's shared-memory slot.
     #[must_use]
     pub fn record(&self) -> Record {

@@ -3,12 +3,23 @@
 //! A process tree has no fuel or quanta. It runs whenever it is not frozen and is billed for the
 //! CPU time that Linux reports. The parent handles its startup, output and termination.
 
+mod affinity;
+mod core_group;
 mod freezer;
 
 use serde::Deserialize;
 
+pub use affinity::Demand;
+pub use core_group::{CoreGroup, CoreGroupConfig, CoreState, GroupState};
 use freezer::Freezer;
 pub use freezer::FreezerConfig;
+
+/// Converts CPU time to energy in µJ, rounding down.
+#[must_use]
+pub fn energy_uj(ns: u64, core_pj_per_ns: u64) -> u64 {
+    let pj = u128::from(ns) * u128::from(core_pj_per_ns);
+    u64::try_from(pj / 1_000_000).unwrap_or(u64::MAX)
+}
 
 /// How to freeze a process tree and price its CPU time.
 #[derive(Clone, Debug, Deserialize)]
@@ -17,12 +28,16 @@ pub struct ProcessTreeConfig {
     pub hold: FreezerConfig,
     /// Energy of a busy core, pJ per ns.
     pub core_pj_per_ns: u64,
+    /// Set if the tree bids for several cores.
+    #[serde(default)]
+    pub group: Option<CoreGroupConfig>,
 }
 
 /// Freezer and CPU accounting state of a native process tree.
 #[derive(Debug)]
 pub struct ProcessTree {
     freezer: Freezer,
+    group: Option<Box<CoreGroup>>,
     core_pj_per_ns: u64,
     /// Cumulative CPU time at the last sample, in ns.
     sampled_ns: u64,
@@ -39,11 +54,12 @@ pub struct ProcessTree {
 }
 
 impl ProcessTree {
-    /// Attaches to a process tree and freezes it until its first burst.
+    /// Attaches to a process tree. A single-core tree is frozen until its first burst.
     #[must_use]
-    pub fn new(config: ProcessTreeConfig) -> Self {
+    pub fn new(config: ProcessTreeConfig, group: Option<CoreGroup>) -> Self {
         let tree = Self {
             freezer: Freezer::new(config.hold),
+            group: group.map(Box::new),
             core_pj_per_ns: config.core_pj_per_ns,
             sampled_ns: 0,
             charged_ns: 0,
@@ -52,7 +68,9 @@ impl ProcessTree {
             has_started: false,
             is_lease_paused: false,
         };
-        tree.set_running(false);
+        if tree.group.is_none() {
+            tree.set_running(false);
+        }
         tree
     }
 
@@ -62,9 +80,14 @@ impl ProcessTree {
         self.core_pj_per_ns
     }
 
-    /// Thaws (`true`) or freezes (`false`) the tree. Has no effect on exited processes.
+    /// Thaws (`true`) or freezes (`false`) the tree. Has no effect on exited processes. A
+    /// multi-core tree is thawed only by granting it a core.
     pub fn set_running(&self, running: bool) {
-        self.freezer.set_running(running);
+        if self.group.is_none() {
+            self.freezer.set_running(running);
+        } else if !running {
+            self.update_group(|state, _| state.revoke_all());
+        }
     }
 
     /// Samples the tree and returns its uncharged CPU time, in ns. After a failed read, a later
@@ -84,6 +107,12 @@ impl ProcessTree {
     /// Returns the sampled but uncharged CPU time in ns, and marks it as charged.
     pub fn take_used_ns(&mut self) -> u64 {
         self.sampled_ns - std::mem::replace(&mut self.charged_ns, self.sampled_ns)
+    }
+
+    /// Returns a multi-core tree's CPU time since the last call, given its cumulative `cpu_ns`.
+    pub fn take_group_usage_ns(&mut self, cpu_ns: u64) -> u64 {
+        self.record_cpu_ns(cpu_ns);
+        self.take_used_ns()
     }
 
     /// Returns whether CPU time resolution is much finer than a burst. Without cgroups it is one

@@ -101,7 +101,14 @@ impl Cell {
         unsupported: Vec<String>,
     ) -> Result<()> {
         let now = self.clock.now_ns();
-        if self.processes[index].tree.is_some() {
+        if self.processes[index].core_rank().is_some() {
+            self.leave_core_group(index);
+            if self.processes[index].is_secondary() {
+                self.processes[index].state = ProcessState::Exited;
+                self.release_entry(index);
+                return Ok(());
+            }
+        } else if self.processes[index].tree.is_some() {
             self.bill_final_cpu_time(index);
         } else {
             self.record_final_fuel(index);

@@ -36,6 +36,10 @@ impl Cell {
         self.refresh_bid(self.processes[index].account)?;
         if let Some(tree) = self.processes[index].tree.as_mut() {
             tree.is_lease_paused = true;
+            // A multi-core tree keeps running between bursts.
+            if tree.rank().is_some() {
+                tree.set_running(false);
+            }
         }
         self.schedule_lease_check(index);
         Ok(())

@@ -226,6 +226,7 @@ impl Cell {
         let Some(index) = index.filter(|&index| !self.processes[index].has_exited()) else {
             return Ok(());
         };
+        self.sync_core_group(index, false);
         let mut billing = self.processes[index].shared.billing();
         let available = requested.min(billing.spendable());
         let credits = if billing.purse.send(available, 0) { available } else { 0 };
@@ -246,6 +247,7 @@ impl Cell {
 
     /// Updates the bid, the rent timer and the slot after the parent changed a purse.
     fn purse_changed(&mut self, index: usize) -> Result<()> {
+        self.sync_core_group(index, false);
         let now = self.clock.now_ns();
         match self.processes[index].state {
             ProcessState::Ready | ProcessState::Created | ProcessState::Unfunded => {
@@ -298,8 +300,9 @@ impl Cell {
             billing.urgency_millis = urgency_millis;
         }
         drop(billing);
+        self.sync_core_group(index, false);
         if matches!(
-            process.state,
+            self.processes[index].state,
             ProcessState::Ready | ProcessState::Created | ProcessState::Unfunded
         ) {
             self.dequeue_process(index);

@@ -64,6 +64,7 @@ impl Cell {
                 None => return Ok(()),
             }
         } else {
+            self.revoke_core();
             let escrow = self.open_escrow(index, decision.price_ppm);
             self.run_quanta(index, &decision, escrow)
         };

@@ -38,7 +38,10 @@ impl Cell {
             return Err(KernelError::Protocol(format!("process {} twice", spawn.pid)));
         }
         if let Some(terms) = spawn.tree.clone() {
-            return self.spawn_tree(&spawn, ProcessTree::new(terms));
+            return match terms.group.clone() {
+                Some(group) => self.spawn_multicore(&spawn, terms, &group),
+                None => self.spawn_tree(&spawn, ProcessTree::new(terms, None)),
+            };
         }
         let (pid, account) = (spawn.pid, self.account(spawn.account, spawn.quality_ppm)?);
         let pause = PauseSlot::default();
@@ -93,7 +96,7 @@ impl Cell {
     }
 
     /// Refunds the purse of a process whose setup failed and reports the error as its exit reason.
-    fn fail_spawn(
+    pub(super) fn fail_spawn(
         &mut self,
         spawn: &Spawn,
         mut purse: Purse,

@@ -89,6 +89,7 @@ impl Cell {
         decision: &mut Decision,
     ) -> Result<Option<Slice>> {
         let Some(wanted_ns) = self.credit_win(index, decision) else { return Ok(None) };
+        self.revoke_core();
         if self.preemptor.is_none() {
             match Preemptor::new() {
                 Ok(preemptor) => {

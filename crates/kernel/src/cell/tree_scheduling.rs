@@ -14,7 +14,7 @@ use crate::clock::thread_cpu_ns;
 use crate::control::{CellEvent, Spawn};
 use crate::error::{KernelError, Result};
 use crate::process::{Process, ProcessState};
-use crate::process_tree::ProcessTree;
+use crate::process_tree::{ProcessTree, energy_uj};
 use crate::purse::{Purse, charge_credits};
 use crate::rent::{RentMeter, RentRates};
 use crate::shared_state::GuestShared;
@@ -28,26 +28,31 @@ const REMAINING_NS_MIN: u64 = BURST_POLL_NS / 16;
 /// Maximum wall time of a burst on a contended core, as a multiple of its CPU time.
 const BURST_STRETCH_MAX: u64 = 4;
 /// A tree counts as idle if it used less than 1/N of the polling interval.
-const IDLE_USAGE_DIVISOR: u64 = 8;
+pub(super) const IDLE_USAGE_DIVISOR: u64 = 8;
 /// Polling may take at most 1/N of a burst.
-const BURST_POLL_COST_RATIO: u64 = 8;
+pub(super) const BURST_POLL_COST_RATIO: u64 = 8;
 /// Initial polling interval for an idle tree, in ns.
-const IDLE_POLL_NS: u64 = 4_000_000;
+pub(super) const IDLE_POLL_NS: u64 = 4_000_000;
 /// Upper limit of the exponential backoff for polling an idle tree, in ns.
-const IDLE_POLL_NS_MAX: u64 = 64_000_000;
+pub(super) const IDLE_POLL_NS_MAX: u64 = 64_000_000;
 /// The polling interval doubles if an idle tree used at most 1/N of it.
-const BACKOFF_USAGE_DIVISOR: u64 = 64;
+pub(super) const BACKOFF_USAGE_DIVISOR: u64 = 64;
 /// Polling all idle trees may take at most 1/N of the core's time.
-const IDLE_POLL_COST_RATIO: u64 = 32;
+pub(super) const IDLE_POLL_COST_RATIO: u64 = 32;
 
 impl Cell {
     /// Registers a process tree that the parent has started and frozen.
     pub(super) fn spawn_tree(&mut self, spawn: &Spawn, tree: ProcessTree) -> Result<()> {
         let now = self.clock.now_ns();
         let account = self.account(spawn.account, spawn.quality_ppm)?;
-        let rates = RentRates {
-            per_process: self.config.rent_per_process,
-            per_mib: self.config.rent_per_mib,
+        let rates = if tree.rank().is_some_and(|rank| rank > 0) {
+            // The primary cell collects the rent.
+            RentRates { per_process: 0, per_mib: 0 }
+        } else {
+            RentRates {
+                per_process: self.config.rent_per_process,
+                per_mib: self.config.rent_per_mib,
+            }
         };
         let mut purse = Purse::default();
         if !purse.fund(spawn.credits) {
@@ -72,6 +77,10 @@ impl Cell {
         }
         slice_budget.spend(wanted_ns, 0);
         let price_ppm = slice_budget.take_price_ppm();
+        if self.processes[index].core_rank().is_some() {
+            return self.run_multicore_burst(index, wanted_ns, price_ppm);
+        }
+        self.revoke_core();
         let Some(tree) = self.processes[index].tree.as_mut() else { return Ok(()) };
         let core_pj = tree.core_pj_per_ns();
         if !std::mem::replace(&mut tree.has_started, true) {
@@ -163,7 +172,7 @@ impl Cell {
     }
 
     /// Marks a tree as blocked without freezing it and schedules its next poll.
-    fn mark_tree_idle(&mut self, index: usize, now: u64, idle_poll_ns: u64) {
+    pub(super) fn mark_tree_idle(&mut self, index: usize, now: u64, idle_poll_ns: u64) {
         let until_ns = now.saturating_add(idle_poll_ns).max(self.next_tree_poll_ns);
         let process = &mut self.processes[index];
         process.state = ProcessState::Blocked { until_ns };
@@ -179,6 +188,9 @@ impl Cell {
     pub(super) fn poll_idle_tree(&mut self, index: usize) -> Result<()> {
         if self.apply_lease_to_tree(index)? {
             return Ok(());
+        }
+        if self.processes[index].core_rank().is_some() {
+            return self.poll_idle_multicore(index);
         }
         let now = self.clock.now_ns();
         let must_pause = self.processes[index].shared.billing().has_only_pause_reserve();
@@ -243,11 +255,6 @@ fn burst_remaining_ns(burst_ns: u64, used_ns: Option<u64>, elapsed_ns: u64) -> u
             burst_ns.saturating_sub(used_ns).min(longest.saturating_sub(elapsed_ns))
         }
     }
-}
-
-fn energy_uj(ns: u64, core_pj_per_ns: u64) -> u64 {
-    let pj = u128::from(ns) * u128::from(core_pj_per_ns);
-    u64::try_from(pj / 1_000_000).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

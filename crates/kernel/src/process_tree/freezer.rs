@@ -67,7 +67,8 @@ impl Freezer {
                     usage: File::open(usage).ok(),
                     states: [frozen, thawed],
                     usage_key,
-                    threads: File::open(threads).ok(),
+                    threads: File::open(&threads).ok(),
+                    threads_path: threads,
                 })
             }
             FreezerConfig::Signals { main, tick_ns } => Self::Signals(SignalFreezer {
@@ -83,6 +84,29 @@ impl Freezer {
         match self {
             Self::Group(group) => group.set_running(running),
             Self::Signals(signals) => signals.set_running(running),
+        }
+    }
+
+    /// Thaws the tree even if another cell froze it.
+    pub(super) fn thaw_all(&self) {
+        if let Self::Signals(signals) = self {
+            signals.stopped.replace(signals.members().into_iter().map(|(pid, _)| pid).collect());
+        }
+        self.set_running(true);
+    }
+
+    /// Returns the IDs of all threads in the tree.
+    pub(super) fn thread_ids(&self) -> Vec<i32> {
+        match self {
+            Self::Group(group) => {
+                // Reopen the file, because cgroup v1 caches the list for an open descriptor.
+                let text = read_to_string(&group.threads_path).unwrap_or_default();
+                text.split_whitespace().flat_map(str::parse).collect()
+            }
+            Self::Signals(signals) => {
+                let paths = signals.members().into_iter().flat_map(|(pid, _)| threads(pid));
+                paths.filter_map(|path| path.rsplit_once('/')?.1.parse().ok()).collect()
+            }
         }
     }
 
@@ -114,6 +138,7 @@ pub(super) struct CgroupFreezer {
     states: [String; 2],
     usage_key: String,
     threads: Option<File>,
+    threads_path: PathBuf,
 }
 
 impl CgroupFreezer {
