@@ -80,8 +80,10 @@ def _run(
             raise click.UsageError(message)
     if options["cores"] is not None and options["cells"] is not None:
         raise click.UsageError("--cores and --cells are mutually exclusive")
+    from maxwell.config.cores import standalone_cores
     from maxwell.runner.command.launch import Command, run_command
 
+    cores = standalone_cores(options["cores"])
     # Skip the interpreter's final garbage collections, which only delay the exit.
     atexit.register(gc.freeze)
     files = cast("tuple[str, ...]", options["env_files"])
@@ -100,8 +102,8 @@ def _run(
         run_dir = RunDirectory(cast("Path", options["out"]))
         replaced = claim_run_directory(run_dir, settings)
     node = {key: options[key] for key in ("budget", "power", "duration", "cells")}
-    if isinstance(options["cores"], int):
-        node["cells"] = options["cores"]
+    if cores is not None:
+        node["cells"] = cores
     command = Command(
         argv=argv,
         node={key: value for key, value in node.items() if value is not None},

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from maxwell.config import fleet_warnings
+from maxwell.config.cores import check_cores
 from maxwell.engine.core.clock import EPOCH_NS
 from maxwell.engine.core.driver import driver_name
 from maxwell.engine.core.economy import Economy
@@ -97,6 +98,8 @@ class AuctionEngine(Engine):
     ) -> None:
         super().__init__(fleet, journal, clock, is_run=processes_max is None)
         config = fleet.node
+        for process in fleet.processes:
+            check_cores(process, config.cells, "this run")
         self._config_warnings = fleet_warnings(fleet)
         self.model, idle_is_sure, learns_idle = select_energy_model(config, journal)
         self.energy = NodeEnergy(
@@ -161,6 +164,7 @@ class AuctionEngine(Engine):
             self.cell_pool,
             config=config,
             horizon_uj=fleet.horizon_default_uj if self._is_run else None,
+            shared_dir=self._workdir.shared,
         )
         self.stats = StatsSampler(
             self,
@@ -361,13 +365,17 @@ class AuctionEngine(Engine):
             for entry in lost
             if self.processes.slot(entry).state == 0 and entry.capabilities.movable
         ]
-        names = [entry.name for entry in lost if entry not in waiting]
+        secondary = self.placement.secondary_processes(cell)
+        names = [entry.name for entry in (*lost, *secondary) if entry not in waiting]
         now_ns = self.clock.elapsed_ns
         self.journal.event("cell_lost", now_ns, cell=cell.number, how=how, processes=names)
         self.warn(f"cell {cell.number} ended ({how}); its processes are lost")
+        reason = f"its cell {cell.number} ended: {how}"
+        for entry in secondary:
+            # The cell that holds the balance is still running and must settle it.
+            self.send(entry, {"op": "kill", "pid": entry.pid, "outcome": "lost", "reason": reason})
         for entry in lost:
             if entry not in waiting:
-                reason = f"its cell {cell.number} ended: {how}"
                 self.end(entry, ExitStatus(outcome="lost", reason=reason), now_ns)
         if not self.cell_pool.restart(cell):
             self.warn(f"cell {cell.number} is given up")

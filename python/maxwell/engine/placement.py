@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.config.schema import HORIZON_DIVISOR
+from maxwell.config.schema import ALL_CORES, HORIZON_DIVISOR
 from maxwell.engine.core.process import MOVED, ExitStatus
 from maxwell.engine.core.spending_limits import energy_exhausted
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import Revoked, Started
+from maxwell.engine.workers.core_group import CoreGroup
 from maxwell.errors import InsufficientEnergy, InternalError
 from maxwell.grants.job_names import unqualified_name
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from maxwell._native import Slot
     from maxwell.config import NodeConfig
     from maxwell.engine.core.process import ProcessEntry
@@ -28,6 +31,7 @@ class Placement(Subsystem):
 
     `horizon_uj` is the default bidding horizon: the amount of energy over which automatic bids
     spread a process's balance. If it is None, each process uses a quarter of its own funds.
+    `shared_dir` holds the state files of multi-core commands.
     """
 
     event_types = (Started, Revoked)
@@ -40,6 +44,7 @@ class Placement(Subsystem):
         *,
         config: NodeConfig,
         horizon_uj: int | None,
+        shared_dir: Path,
     ) -> None:
         self._engine = engine
         self._processes = processes
@@ -47,7 +52,9 @@ class Placement(Subsystem):
         self._config = config
         self._horizon_uj = horizon_uj
         self._kills: list[tuple[str, str]] = []
-        self._cell_of: dict[int, int] = {}
+        self._shared_dir = shared_dir
+        self._cells_of: dict[int, tuple[Cell, ...]] = {}
+        self._groups: dict[int, CoreGroup] = {}
         self._placed = [0] * config.cells
 
     def kill(self, name: str, reason: str) -> None:
@@ -82,10 +89,17 @@ class Placement(Subsystem):
         self._kills = deferred
 
     def place(self, entry: ProcessEntry) -> None:
-        """Starts a process on the least loaded worker, if its account has sufficient funds."""
+        """Starts a process on the least loaded workers, if its account has sufficient funds."""
         cells = self._cells.open
         if not cells:
             return
+        usable = sum(not cell.is_abandoned for cell in self._cells)
+        cores = usable if entry.config.cores == ALL_CORES else entry.config.cores
+        if cores > usable:
+            self._fail_start(entry, f"it requires {cores} cores, but only {usable} still work")
+            return
+        if cores > len(cells):
+            return  # A crashed worker is about to be restarted.
         if reason := energy_exhausted(entry):
             entry.limit_reached = True
             self._engine.end(
@@ -106,7 +120,7 @@ class Placement(Subsystem):
             self._engine.end(entry, status, self._engine.clock.elapsed_ns)
             return
         entry.placed = True
-        self.send(entry, credits, min(cells, key=self._load_of))
+        self.send(entry, credits, *sorted(cells, key=self._load_of)[:cores])
         self._engine.journal.event(
             "spawned",
             self._engine.clock.elapsed_ns,
@@ -116,33 +130,45 @@ class Placement(Subsystem):
             funds_credits=credits,
         )
 
+    def _fail_start(self, entry: ProcessEntry, reason: str) -> None:
+        status = ExitStatus(outcome="trapped", reason=f"could not start: {reason}")
+        self._engine.end(entry, status, self._engine.clock.elapsed_ns)
+
+    def secondary_processes(self, cell: Cell) -> list[ProcessEntry]:
+        """Returns the running commands that use a worker but keep their balance on another."""
+        pids = [pid for pid in self._groups if cell in self._cells_of[pid][1:]]
+        return [entry for pid in pids if (entry := self._processes.known[pid]).is_scheduled]
+
     def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
-        """Decrements the process count of the worker that the process has left."""
+        """Releases the workers that the process has left."""
         del slot, ending, t_ns
         self._uncount(entry)
+        if group := self._groups.pop(entry.pid, None):
+            group.close()
 
     def _uncount(self, entry: ProcessEntry) -> None:
-        before = self._cell_of.pop(entry.pid, None)
-        if before is not None:
-            self._placed[before] -= 1
+        for cell in self._cells_of.pop(entry.pid, ()):
+            self._placed[cell.number] -= 1
 
     def _load_of(self, cell: Cell) -> tuple[int, int]:
         placed, load = self._placed[cell.number], self._cells.loads[cell.number]
         return (load, placed) if load else (0, placed)
 
-    def send(self, entry: ProcessEntry, credits: int, cell: Cell) -> None:
-        """Spawns a process on the per-core worker `cell` with an initial balance of `credits`."""
+    def send(self, entry: ProcessEntry, credits: int, *cells: Cell) -> None:
+        """Spawns a process on its per-core workers. The first holds its balance of `credits`."""
         config, node = entry.config, self._config
         self._uncount(entry)
-        entry.cell = self._cell_of[entry.pid] = cell.number
-        self._placed[cell.number] += 1
+        entry.cell, self._cells_of[entry.pid] = cells[0].number, cells
         horizon = (
             config.horizon_uj or self._horizon_uj or max(1, config.funds_uj // HORIZON_DIVISOR)
         )
         # Add the expected auction rate, (bid/reserve)^(1/T), so deferred placements see the load.
         bid_ppm = config.bid_ppm or config.urgency_millis * credits * 1_000 // horizon
         ratio = max(1.0, min(256.0, bid_ppm / node.reserve_ppm))
-        self._cells.loads[cell.number] += int(ratio ** (1 << node.temperature_log2))
+        for cell in cells:
+            self._placed[cell.number] += 1
+            self._cells.loads[cell.number] += int(ratio ** (1 << node.temperature_log2))
+        deliver, cpus = cells[0].queue, [] if cells[0].core is None else [cells[0].core]
         common: Message = {
             "op": "spawn",
             "pid": entry.pid,
@@ -161,12 +187,19 @@ class Placement(Subsystem):
         def spawn(driver_fields: Message) -> None:
             purse, entry.withheld_credits = credits + entry.withheld_credits, 0
             entry.is_scheduled = True
-            cell.queue({**common, **driver_fields, "credits": purse})
+            deliver({**common, **driver_fields, "credits": purse})
 
         if not entry.capabilities.movable:
             self._processes.begin(entry)  # Started processes are never migrated.
         entry.is_scheduled = False
-        self._engine.driver_of(config).start(entry, cell.core, spawn)
+        if len(cells) > 1:
+            try:
+                group = self._groups[entry.pid] = CoreGroup(entry.pid, cells, self._shared_dir)
+            except OSError as error:
+                self._fail_start(entry, f"failed to allocate shared memory: {error.strerror}")
+                return
+            deliver, cpus = group.spawn, group.cpus
+        self._engine.driver_of(config).start(entry, cpus, spawn)
 
     # Work stealing.
 

@@ -80,7 +80,7 @@ class DirectEngine(Engine):
         # The gateway comes first: the driver's ceiling and final settlement depend on its charges.
         self._register(calls, self.driver, self._income, self._make_signing(), self.stats)
         fields: Message = {}
-        self.driver.start(self.entry, None, fields.update)
+        self.driver.start(self.entry, (), fields.update)
         self.main_pid: Final = cast("int", fields["main"])
 
     @property

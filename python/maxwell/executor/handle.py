@@ -52,7 +52,7 @@ class SupervisorChannel:
         memory_max: int | None = None,
         processes_max: int = PROCESSES_MAX,
         meter: str = "",
-        cell_core: int | None = None,
+        cpus: Sequence[int] = (),
         is_held: bool = False,
         umask: int | None = None,
     ) -> None:
@@ -66,7 +66,7 @@ class SupervisorChannel:
             processes_max: the tree's process limit.
             meter: one of `cgroups.METERS`, or empty for the first available. A forked
                 supervisor uses the fork server's.
-            cell_core: the core of the worker process that hosts the command.
+            cpus: the CPUs of the worker processes that host the command; overrides `cores`.
             is_held: whether a worker process schedules the command instead of the supervisor.
             umask: the file mode creation mask; inherited by default.
         """
@@ -75,7 +75,7 @@ class SupervisorChannel:
             "environ": None if environ is None else dict(environ),
             # Only a standalone command receives terminal signals.
             "group": 0 if is_held else os.getpgrp(),
-            "cores": _choose_cores(cores) if cell_core is None else [cell_core],
+            "cores": list(cpus) or _choose_cores(cores),
             "is_held": is_held,
             "memory_max": memory_max,
             "processes_max": processes_max,

@@ -133,18 +133,22 @@ class JobAssignment(LeaseManager):
         eligible = [
             self._with_current_load(node) if node.name == self.name else node for node in eligible
         ]
-        return choose_node(eligible, self._assigned, self._rng, self.name)
+        return choose_node(eligible, self._assigned, self._rng, self.name, row.cores)
 
     def _with_current_load(self, local: NodeRow) -> NodeRow:
-        """Returns this node's status, adjusted for jobs started since its last heartbeat."""
-        active = sum(attempt.state in ("starting", "running") for attempt in self.attempts.values())
+        """Returns this node's status, with current jobs counted once per core that they use."""
+        active = sum(
+            (self.jobs[name].cores or local.cells) if name in self.jobs else 1
+            for name, attempt in self.attempts.items()
+            if attempt.state in ("starting", "running")
+        )
         new_mw = JOB_MW * max(0, active - local.jobs)
         return replace(local, jobs=active, headroom_mw=max(0, local.headroom_mw - new_mw))
 
     def _is_eligible(self, row: JobRow, node: NodeRow) -> bool:
         if node.state != "up" or node.name in row.refused or len(row.lives) >= UNPAID_ATTEMPTS_MAX:
             return False
-        if node.heat in TOO_HOT or node.schema_max < row.schema:
+        if node.heat in TOO_HOT or node.schema_max < row.schema or max(1, node.cells) < row.cores:
             return False
         if node.name == self.name and (self.is_draining or self._free_slots() <= 0):
             return False

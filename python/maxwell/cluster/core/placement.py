@@ -23,7 +23,11 @@ MOVE_COST_RATIO = 1.1
 
 
 def choose_node(
-    nodes: Sequence[NodeRow], assigned: Mapping[str, int], rng: Random, local_node: str
+    nodes: Sequence[NodeRow],
+    assigned: Mapping[str, int],
+    rng: Random,
+    local_node: str,
+    cores: int = 1,
 ) -> str:
     """Chooses a node for a job; returns an empty string if there is none.
 
@@ -32,6 +36,7 @@ def choose_node(
         assigned: the number of jobs assigned to each node since its last heartbeat.
         rng: the random generator for sampling nodes.
         local_node: the node making the decision.
+        cores: the number of cores that the job requires; 0 for all.
     """
     local = [node for node in nodes if node.name == local_node]
     peers = [node for node in nodes if node.name != local_node]
@@ -40,7 +45,8 @@ def choose_node(
     if not candidates:
         return ""
     best = min(candidates, key=lambda node: _cost(node, assigned.get(node.name, 0)))
-    if local and local[0].jobs + assigned.get(local_node, 0) < local[0].cells:
+    free_cores = local[0].cells - local[0].jobs - assigned.get(local_node, 0) if local else 0
+    if free_cores > 0 and free_cores >= (cores or local[0].cells):
         local_cost, best_cost = (
             _cost(node, assigned.get(node.name, 0))[0] for node in (local[0], best)
         )

@@ -103,6 +103,8 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """The paying account, on the node that the job was submitted to."""
     funds: int = 0
     """The credits reserved each time the job starts."""
+    cores: int = 1
+    """The number of cores that the job requires; 0 for all cores of any node."""
     folder: str = ""
     """The SHA-256 of the latest archive of the `--carry` directory."""
     sent: str = ""

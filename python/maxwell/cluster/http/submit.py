@@ -21,6 +21,7 @@ from maxwell.cluster.jobs.spec import (
     to_submit_request,
     upload_files,
 )
+from maxwell.config.cores import check_cores
 from maxwell.daemon.name_generator import NameGenerator
 from maxwell.errors import ConfigError
 
@@ -74,6 +75,9 @@ class SubmissionRouter:
         assert spec.process is not None
         parsed = await to_submit_request(spec, self._uploads)
         config = parsed.processes[0]
+        reconciler = self._member.reconciler
+        sizes = [node.cells for node in reconciler.nodes.values() if node.state != "left"]
+        check_cores(config, max(1, reconciler.metrics.cells, *sizes), "the largest node")
         await self._member.billing.check_account(config.account)
         directory = carried_directory(submission)
         archive, warnings = "", list[str]()
@@ -87,6 +91,7 @@ class SubmissionRouter:
             work=msgspec.json.encode(replace(spec, id="")).decode(),
             account=config.account,
             funds=config.funds_uj,
+            cores=config.cores,
             restart=config.restart,
             folder=archive,
             sent=archive,

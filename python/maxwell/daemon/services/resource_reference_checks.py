@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from maxwell.config.cores import check_cores
 from maxwell.daemon.services.reward_funding import NODE_PREFIX
 from maxwell.errors import ConfigError, choices_hint
 
@@ -16,9 +17,10 @@ if TYPE_CHECKING:
 
 
 class ResourceCatalog:
-    """The names of the request rules, models and rewards configured on a node."""
+    """The cores, request rules, models and rewards configured on a node."""
 
     def __init__(self, fleet: FleetConfig) -> None:
+        self._cores = fleet.node.cells
         self._requests = {rule.name for rule in fleet.requests}
         self._models = {model.name for model in fleet.models}
         self._rewards = {reward.name.removeprefix(NODE_PREFIX) for reward in fleet.rewards}
@@ -30,13 +32,14 @@ class ResourceCatalog:
         self.check(replace(process, rewards=names), own)
 
     def check(self, process: ProcessConfig, rewards: Collection[str]) -> None:
-        """Rejects a process that refers to an unknown request rule, model or reward.
+        """Rejects a process that needs too many cores or an unknown request rule, model or reward.
 
         `rewards` lists additional rewards defined by the same submission.
 
         Raises:
-            ConfigError: MX1008, with the available names as a hint.
+            ConfigError: MX1006 for cores; MX1008, with the available names as a hint.
         """
+        check_cores(process, self._cores, "this node")
         for noun, names, known in (
             ("request rule", process.requests, self._requests),
             ("model", process.models, self._models),

@@ -88,13 +88,13 @@ class Driver(Subsystem, ABC):
 
     @abstractmethod
     def start(
-        self, entry: ProcessEntry, core: int | None, ready: Callable[[Message], None]
+        self, entry: ProcessEntry, cpus: Sequence[int], ready: Callable[[Message], None]
     ) -> None:
         """Starts a process on its assigned worker. A startup failure is reported as an exit.
 
         Args:
             entry: the process, which has already been funded.
-            core: the CPU core of its cell, or None if it is not pinned.
+            cpus: the CPUs of its cells; empty if they are not pinned.
             ready: call once, now or from `poll`, with the driver's fields of the `spawn` message.
         """
 

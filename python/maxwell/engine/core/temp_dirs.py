@@ -56,11 +56,12 @@ class WorkDir:
             _remove_stale(parent)
         prefix = f"{_PREFIX}{os.getpid()}-"
         self.directory = Path(tempfile.mkdtemp(prefix=prefix, dir=temporary))
-        self._shared = Path(tempfile.mkdtemp(prefix=prefix, dir=shared))
+        self.shared = Path(tempfile.mkdtemp(prefix=prefix, dir=shared))
+        """A directory in shared memory, if the host has any."""
         self._marker_fds = [
-            _create_marker(directory) for directory in (self.directory, self._shared)
+            _create_marker(directory) for directory in (self.directory, self.shared)
         ]
-        self.slots: Final = self._shared / "slots" if meters is None else meters
+        self.slots: Final = self.shared / "slots" if meters is None else meters
         """The memory-mapped file that holds each process's usage counters."""
 
     def utf8_path(self, path: Path) -> str:
@@ -74,7 +75,7 @@ class WorkDir:
 
     def close(self) -> None:
         """Removes the temporary directories."""
-        for directory in (self.directory, self._shared):
+        for directory in (self.directory, self.shared):
             shutil.rmtree(directory, ignore_errors=True)
         while self._marker_fds:
             os.close(self._marker_fds.pop())

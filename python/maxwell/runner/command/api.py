@@ -10,8 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, Final, TypeAlias
+from typing import IO, TYPE_CHECKING, Any, Final, Literal, TypeAlias
 
+from maxwell.config.cores import standalone_cores
 from maxwell.errors import ConfigError
 from maxwell.records.run_directory import RunDirectory
 from maxwell.runner.command import launch
@@ -49,6 +50,7 @@ def run(
     budget: str | None = None,
     power: str | None = None,
     duration: str | None = None,
+    cores: int | Literal["all"] | None = None,
     cells: int | None = None,
     memory_max: str | None = None,
     spend_max: str | None = None,
@@ -80,7 +82,8 @@ def run(
             else to 10 kJ with `spend_max`, else to 10 J.
         power: a power cap to use instead of a budget, such as `"10 W"`.
         duration: the time limit, such as `"75 s"`.
-        cells: the number of cores to use; all by default.
+        cores: the number of CPU cores to use, or `"all"` (the default).
+        cells: an alias for a numeric `cores`.
         memory_max: the memory limit for the whole process tree.
         spend_max: the cost limit for model calls, such as `"0.50 USD"`; unlimited by default. Their
             energy is charged to `budget` if one is given.
@@ -125,6 +128,10 @@ def run(
         if stdin is not None:
             raise ConfigError("input cannot be used with stdin")
         stdin = subprocess.PIPE
+    if cores is not None:
+        if cells is not None:
+            raise ConfigError("cores cannot be used with cells")
+        cells = standalone_cores(cores)
     node_settings = {"budget": budget, "power": power, "duration": duration, "cells": cells}
     codec = (encoding or "utf-8", errors or "strict") if text or encoding or errors else None
     with ExitStack() as stack:

@@ -15,7 +15,7 @@ from maxwell.executor.handle import chosen_meter
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Mapping, Sequence
 
     from maxwell.config import FleetConfig, ProcessConfig
     from maxwell.engine.core.process import ProcessEntry
@@ -79,7 +79,7 @@ class DirectDriver(CommandDriver):
         return min(((t - now_ns) / 1e9 for t in deadlines if t and t > now_ns), default=None)
 
     def start(
-        self, entry: ProcessEntry, core: int | None, ready: Callable[[Message], None]
+        self, entry: ProcessEntry, cpus: Sequence[int], ready: Callable[[Message], None]
     ) -> None:
         """Asks the supervisor to fork the command, and waits until the child process exists.
 
@@ -95,7 +95,7 @@ class DirectDriver(CommandDriver):
             launch.argv,
             environ=None if launch.environ is command.environ else launch.environ,
             cores=command.cores,
-            cell_core=core,
+            cpus=cpus,
             memory_max=launch.memory_max,
             meter=chosen_meter(),
         )

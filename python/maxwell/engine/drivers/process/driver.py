@@ -30,7 +30,7 @@ from maxwell.executor.fork_client import ForkClient, ForkedSupervisor
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Mapping, Sequence
     from pathlib import Path
 
     from maxwell._native import Slot
@@ -107,7 +107,7 @@ class ProcessDriver(CommandDriver):
         return self._selector.fileno()
 
     def start(
-        self, entry: ProcessEntry, core: int | None, ready: Callable[[Message], None]
+        self, entry: ProcessEntry, cpus: Sequence[int], ready: Callable[[Message], None]
     ) -> None:
         """Starts a command under a supervisor.
 
@@ -121,7 +121,7 @@ class ProcessDriver(CommandDriver):
         supervisor.prepare(
             launch.argv,
             environ=launch.environ,
-            cell_core=core,
+            cpus=cpus,
             memory_max=launch.memory_max,
             is_held=True,
             umask=entry.config.umask,

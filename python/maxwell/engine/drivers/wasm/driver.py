@@ -92,9 +92,9 @@ class WasmDriver(Driver):
                 self._mounts(spec)
 
     def start(
-        self, entry: ProcessEntry, core: int | None, ready: Callable[[Message], None]
+        self, entry: ProcessEntry, cpus: Sequence[int], ready: Callable[[Message], None]
     ) -> None:
-        del core
+        del cpus
         config, node = entry.config, self._fleet.node
         seed = list(derived_key(node.seed, f"random {entry.name}")) if node.deterministic else None
         ready(

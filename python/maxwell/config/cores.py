@@ -1,0 +1,45 @@
+"""Checks a command's request for CPU cores against the available capacity."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING
+
+from maxwell.errors import ConfigError
+
+if TYPE_CHECKING:
+    from maxwell.config.schema import ProcessConfig
+
+
+def check_cores(process: ProcessConfig, available: int, where: str) -> None:
+    """Raises MX1006 if a process requests more than the `available` cores of `where`."""
+    if process.cores > available:
+        raise _too_many(f"process {process.name!r}", process.cores, available, where)
+
+
+def standalone_cores(cores: object) -> int | None:
+    """Returns the number of cores for a standalone command, or None for all of them.
+
+    Raises:
+        ConfigError: MX1006 if the value is invalid or this machine has too few cores.
+    """
+    if cores is None or cores == "all":
+        return None
+    if type(cores) is not int or cores < 1:
+        raise ConfigError(
+            f"invalid number of cores: {cores!r}",
+            code="MX1006",
+            hint='use a positive integer or "all"',
+        )
+    available = len(os.sched_getaffinity(0))
+    if cores > available:
+        raise _too_many("the command", cores, available, "this machine")
+    return cores
+
+
+def _too_many(subject: str, requested: int, available: int, where: str) -> ConfigError:
+    return ConfigError(
+        f"{subject} requests {requested} cores, but {where} has only {available} available",
+        code="MX1006",
+        hint=f'request at most {available}, or "all" to use every available core',
+    )
