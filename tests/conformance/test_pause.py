@@ -9,7 +9,7 @@ from conformance import only
 from conformance.deployment import cli
 from conformance.job import Job, toml_table
 from conformance.modes import DAEMON_MODES
-from conformance.steps import on_sigterm, sleep, spin
+from conformance.steps import call_drawing, on_sigterm, sleep, spin
 from support import guests
 from support.program import await_true
 
@@ -26,7 +26,7 @@ def pausable(*steps, **options):
 
 def status(mode, run):
     listed = json.loads(mode.home.request("ps", "--all", "--json"))
-    return next(job for job in listed if job["name"] == run.name)
+    return max((job for job in listed if job["name"] == run.name), key=lambda job: job["pid"])
 
 
 def await_paused(mode, run):
@@ -162,3 +162,22 @@ def test_run_rejects_pausing(arguments, tmp_path):
     done = cli("run", *arguments, cwd=tmp_path)
     assert done.code == 2
     assert "on_broke" in done.err.replace("-", "_")
+
+
+@pytest.mark.extended
+@only("node")
+def test_top_up_job_pauses_until_its_account_is_funded(mode):
+    mode.home.request("account", "new", "small", "--funds", "3J")
+    run = mode.start(pausable(spin(0.8), top_up=True, energy_max="100J", account="small"))
+    await_true("the account is empty", lambda: status(mode, run)["paid_credits"] > 1_900_000)
+    await_paused(mode, run)
+    mode.home.request("account", "fund", "small", "50J")
+    mode.wait(run).verify("finished")
+
+
+@pytest.mark.extended
+@only("node")
+def test_model_calls_of_a_pausable_job_stay_within_energy_max(mode):
+    options = {"funds": "1kJ", "pause_reserve": "500J", "energy_max": "1.15kJ"}
+    result = mode.run(Job([call_drawing(100)] * 12, on_broke="pause", **options))
+    assert len(result.verify("bankrupt").invoice.lines) >= 5

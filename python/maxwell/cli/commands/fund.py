@@ -23,7 +23,8 @@ from maxwell.cli.options.output_flags import common_options
 def command(*, name: str, energy: str, json: bool, node: str | None) -> int:
     """Add energy to a process's balance.
 
-    Transfers ENERGY, such as 2J, from the account that pays for the process.
+    Transfers ENERGY, such as 2J, from the account that pays for the process. A paused process
+    resumes once its balance exceeds its pause reserve.
     """
     with connect(node) as client:
         process = client.process(name).fund(energy)
