@@ -10,6 +10,7 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
+from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
 from maxwell.records.model_bill import ModelBill
 from maxwell.records.states import Outcome, ProcessState
 
@@ -101,6 +102,13 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     exit_code: int | None = None
     restarts: int = 0
     """Number of times the process was restarted."""
+    restart: str = "never"
+    """The restart policy."""
+    attempts: AttemptHistory = NO_ATTEMPTS
+    holder: str = ""
+    """The holder of the grant that pays for the process; empty if an account pays."""
+    bits_q32: int = 0
+    """Verified information that the process has produced, in units of 2^-32 bits."""
     node: str | msgspec.UnsetType = msgspec.UNSET
     """The node that runs the process; set only in a cluster."""
     used_uj: int = 0
@@ -250,6 +258,8 @@ class Node(msgspec.Struct, kw_only=True, frozen=True):
     """Number of processes that have exited since the daemon started."""
     state: str
     """Path of the state directory."""
+    temperature_mc: int | None = None
+    """Temperature in millidegrees Celsius; None without a valid sensor reading."""
 
 
 class Supply(msgspec.Struct, kw_only=True, frozen=True):
@@ -306,6 +316,9 @@ class Sample(msgspec.Struct, kw_only=True, frozen=True):
 
     node: Node
     processes: list[Process]
+    """The active processes and batches; in a cluster, those of all nodes."""
+    cluster_power_mw: int | msgspec.UnsetType = msgspec.UNSET
+    """Total power of all nodes that are up; set only in a cluster."""
 
 
 What: TypeAlias = Literal["submitted", "started", "ended", "restarted"]

@@ -92,6 +92,14 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
                 "--carry is ignored because --wait passes standard input through; "
                 "use --input FILE, or redirect from /dev/null"
             )
+    retries = (work.process or {}).get("restart") == "on-failure"
+    if forwards_stdin and retries:
+        forwards_stdin = not stat.S_ISCHR(os.fstat(0).st_mode)
+        if forwards_stdin:
+            print_warning(
+                "with --restart on-failure, only the first attempt receives standard input; "
+                "use --input FILE, or redirect from /dev/null"
+            )
     interruption = InterruptHandler()
     with interruption.installed():
         processes = node.send(msgspec.structs.replace(work, attach=forwards_stdin))
@@ -102,7 +110,7 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
         if is_single:
             if forwards_stdin:
                 threading.Thread(target=_forward_stdin, args=(processes[0],), daemon=True).start()
-            output_delivered = _forward_output(processes[0])
+            output_delivered = _forward_output(processes[0], all_attempts=retries)
         results = [process.wait() for process in processes]
     for exited in results:
         print_bill(node, exited, settings)
@@ -138,13 +146,13 @@ def _forward_stdin(process: SyncProcess) -> None:
         print_maxwell_error(error)
 
 
-def _forward_output(process: SyncProcess) -> bool:
+def _forward_output(process: SyncProcess, *, all_attempts: bool) -> bool:
     """Copies the process's output to local stdout and stderr.
 
     Returns True when the output ends. On a broken pipe, kills the process and returns False.
     """
     targets = {STDOUT: sys.stdout.fileno(), STDERR: sys.stderr.fileno()}
-    for stream, data in process.output():
+    for stream, data in process.output(all_attempts=all_attempts):
         if stream not in targets:
             print_note(f"maxwell: {data.decode('utf-8', 'replace').strip()}")
             continue

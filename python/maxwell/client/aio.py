@@ -262,19 +262,35 @@ class AsyncProcess(Handle):
         """Explains why the process exited, or describes its current state."""
         return await self._node.ask(requests.why(self.name))
 
-    async def logs(self, *, follow: bool = True) -> AsyncIterator[str]:
-        """Yields stdout and stderr lines; with `follow`, until the process exits."""
+    async def logs(
+        self, *, follow: bool = True, previous: bool = False, all_attempts: bool = False
+    ) -> AsyncIterator[str]:
+        """Yields stdout and stderr lines.
+
+        Args:
+            follow: whether to stream output, across restarts, until the job exits.
+            previous: whether to read only the attempt before the latest restart.
+            all_attempts: whether to start with the earlier attempts, at most 16.
+        """
         decoder = LineDecoder()
-        async for data in self._log_chunks(follow=follow):
+        path = requests.logs_path(
+            self.name, follow=follow, previous=previous, all_attempts=all_attempts
+        )
+        async for data in self._log_chunks(path):
             for line in decoder.feed(data):
                 yield line
         for line in decoder.finish():
             yield line
 
-    async def output(self, *, follow: bool = True) -> AsyncIterator[tuple[int, bytes]]:
+    async def output(
+        self, *, follow: bool = True, previous: bool = False, all_attempts: bool = False
+    ) -> AsyncIterator[tuple[int, bytes]]:
         """Yields output as `(stream, bytes)`: 1 is stdout, 2 stderr and 0 a daemon message."""
         frames = FrameDecoder()
-        async for data in self._log_chunks(follow=follow):
+        path = requests.logs_path(
+            self.name, follow=follow, previous=previous, all_attempts=all_attempts
+        )
+        async for data in self._log_chunks(path):
             for frame in frames.feed(data):
                 yield frame
 
@@ -288,7 +304,7 @@ class AsyncProcess(Handle):
         writing = None if input is None else asyncio.create_task(self.write(input))
         collected = OutputCollector()
         try:
-            async for data in self._log_chunks(follow=True):
+            async for data in self._log_chunks(requests.communicate_path(await self.info())):
                 collected.feed(data)
             await self.wait()
         finally:
@@ -299,8 +315,7 @@ class AsyncProcess(Handle):
                     await writing
         return collected.streams()
 
-    async def _log_chunks(self, *, follow: bool) -> AsyncIterator[bytes]:
-        path = requests.logs_path(self.name, follow=follow)
+    async def _log_chunks(self, path: str) -> AsyncIterator[bytes]:
         async with self._node.opened("GET", path) as response:
             with _translate_errors(self._node.address):
                 async for data in response.content.iter_any():

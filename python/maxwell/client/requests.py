@@ -173,8 +173,18 @@ def process_path(name: str, detail: str = "") -> str:
     return f"{API}/processes/{quote(name, safe='@')}{detail}"
 
 
-def logs_path(name: str, *, follow: bool) -> str:
-    return process_path(name, "/logs" + ("?follow=1" if follow else ""))
+def logs_path(
+    name: str, *, follow: bool, previous: bool = False, all_attempts: bool = False, pid: int = 0
+) -> str:
+    values = {"follow": follow, "previous": previous, "all": all_attempts, "pid": pid}
+    query = "&".join(f"{key}={value:d}" for key, value in values.items() if value)
+    return process_path(name, f"/logs?{query}" if query else "/logs")
+
+
+def communicate_path(status: Process) -> str:
+    """Returns the log path for `communicate`, which must end even if the job always restarts."""
+    pid = status.pid if status.restart == "always" else 0
+    return logs_path(status.name, follow=True, all_attempts=status.restart == "on-failure", pid=pid)
 
 
 def events_path(*, samples: bool) -> str:

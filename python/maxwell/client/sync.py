@@ -290,21 +290,37 @@ class SyncProcess(Handle):
         """Explains why the process exited, or describes its current state."""
         return self._node.ask(requests.why(self.name))
 
-    def logs(self, *, follow: bool = True) -> Iterator[str]:
-        """Yields stdout and stderr lines; with `follow`, until the process exits."""
+    def logs(
+        self, *, follow: bool = True, previous: bool = False, all_attempts: bool = False
+    ) -> Iterator[str]:
+        """Yields stdout and stderr lines.
+
+        Args:
+            follow: whether to stream output, across restarts, until the job exits.
+            previous: whether to read only the attempt before the latest restart.
+            all_attempts: whether to start with the earlier attempts, at most 16.
+        """
         from maxwell.client.log_decoder import LineDecoder
 
         decoder = LineDecoder()
-        for data in self._log_chunks(follow=follow):
+        path = requests.logs_path(
+            self.name, follow=follow, previous=previous, all_attempts=all_attempts
+        )
+        for data in self._log_chunks(path):
             yield from decoder.feed(data)
         yield from decoder.finish()
 
-    def output(self, *, follow: bool = True) -> Iterator[tuple[int, bytes]]:
+    def output(
+        self, *, follow: bool = True, previous: bool = False, all_attempts: bool = False
+    ) -> Iterator[tuple[int, bytes]]:
         """Yields output as `(stream, bytes)`: 1 is stdout, 2 stderr and 0 a daemon message."""
         from maxwell.api.log_files import FrameDecoder
 
         frames = FrameDecoder()
-        for data in self._log_chunks(follow=follow):
+        path = requests.logs_path(
+            self.name, follow=follow, previous=previous, all_attempts=all_attempts
+        )
+        for data in self._log_chunks(path):
             yield from frames.feed(data)
 
     def write(self, data: bytes | Iterable[bytes]) -> None:
@@ -322,7 +338,7 @@ class SyncProcess(Handle):
         with ThreadPoolExecutor(1) as executor:
             writing = None if input is None else executor.submit(self.write, input)
             collected = OutputCollector()
-            for data in self._log_chunks(follow=True):
+            for data in self._log_chunks(requests.communicate_path(self.info())):
                 collected.feed(data)
             self.wait()
             with suppress(NodeError):  # The process may exit before reading all input.
@@ -330,8 +346,8 @@ class SyncProcess(Handle):
                     writing.result()
         return collected.streams()
 
-    def _log_chunks(self, *, follow: bool) -> Iterator[bytes]:
-        with self._node.opened("GET", requests.logs_path(self.name, follow=follow)) as response:
+    def _log_chunks(self, path: str) -> Iterator[bytes]:
+        with self._node.opened("GET", path) as response:
             yield from _read_chunks(self._node.address, lambda: response.read1(_READ_BYTES))
 
 

@@ -251,6 +251,8 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Restart policy, applied only by a daemon."""
     retries: int = RETRIES_DEFAULT
     """Maximum number of restarts under the `on-failure` policy."""
+    holder: str = ""
+    """The holder of the grant that pays. Set by the daemon."""
     cores: int = 1
     """Number of CPU cores that a command bids for, or `ALL_CORES`."""
     on_broke: OnBroke = "kill"

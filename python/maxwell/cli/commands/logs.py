@@ -26,29 +26,48 @@ CHUNK_BYTES: Final = 1 << 20
 @click.command()
 @click.argument("process", shell_complete=complete_process)
 @click.option(
-    "-f", "--follow", is_flag=True, help="Stream output until the process exits. Requires a node."
+    "-f",
+    "--follow",
+    is_flag=True,
+    help="Stream output, across restarts, until the job exits. Requires a node.",
+)
+@click.option(
+    "-p",
+    "--previous",
+    is_flag=True,
+    help="Print the attempt before the latest restart. Requires a node.",
 )
 @run_option
 @node_option
 @common_options
 @click.pass_obj
 def command(
-    settings: Settings, *, process: str, follow: bool, run: Path | None, node: str | None
+    settings: Settings,
+    *,
+    process: str,
+    follow: bool,
+    previous: bool,
+    run: Path | None,
+    node: str | None,
 ) -> int:
     """Print the output of a process.
 
-    Writes the captured stdout to stdout and the captured stderr to stderr. A fleet run retains 16
-    MiB per stream, and a node retains 16 MiB for both streams combined. `maxwell run MODULE.wasm`
-    does not capture output.
+    Writes the captured stdout to stdout and the captured stderr to stderr. A fleet run retains the
+    newest 16 MiB per stream, and a node retains the newest 8 to 16 MiB per attempt. `maxwell run
+    MODULE.wasm` does not capture output.
     """
     daemon_process = process_of_node(process, run, node, settings)
     if daemon_process is not None:
         writers = {STDOUT: Writer(sys.stdout), STDERR: Writer(sys.stderr)}
-        for stream, data in daemon_process.output(follow=follow):
-            writers.get(stream, writers[STDERR]).write(data)
+        for stream, data in daemon_process.output(follow=follow, previous=previous):
+            writers.get(stream, writers[STDERR]).write(
+                data if stream in writers else b"maxwell: " + data
+            )
         for writer in writers.values():
             writer.finish()
         return 0
+    if previous:
+        raise click.UsageError("--previous requires a process on a node; a run has no restarts")
     if follow:
         raise click.UsageError(
             "--follow requires a process on a node; a run stores its output in files"

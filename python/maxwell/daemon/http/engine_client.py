@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
+from contextlib import suppress
 from itertools import count
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -191,6 +192,26 @@ class EngineClient:
                 self.unwatch(watch)
             raise
         return watches[0]
+
+    async def follow_restart(self, watch: ProcessWatch) -> bool:
+        """Moves an exited process's watch to its job's latest attempt; False if there is none.
+
+        The engine restarts a process before it handles the next request, so one lookup suffices.
+        """
+        exited = watch.process
+
+        def move(response: ProcessList) -> None:
+            latest = response.processes[0]
+            # Another job may have reused the name.
+            if latest.attempts.first_pid == (exited.attempts.first_pid or exited.pid):
+                watch.process = latest
+                if not watch.has_ended:
+                    self._watches.setdefault(latest.pid, set()).add(watch)
+
+        if exited.restart != "never":
+            with suppress(MaxwellError):  # The record has expired, or the engine has stopped.
+                await self._request(GetProcess(exited.name), ProcessList, move)
+        return watch.process.pid != exited.pid
 
     def unwatch(self, watch: ProcessWatch) -> None:
         """Cancels a process watch."""

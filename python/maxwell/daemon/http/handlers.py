@@ -12,16 +12,15 @@ from starlette.responses import Response
 
 from maxwell.api import models as api
 from maxwell.api.daily_usage import read_daily_usage
-from maxwell.api.log_files import log_path
-from maxwell.api.log_reader import LogFormat
 from maxwell.api.metrics_snapshot import MetricsSnapshot
 from maxwell.api.state_dir import DATABASE_FILE
 from maxwell.daemon.http.engine_client import EventQueue
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT, check_submission, read_grant_terms
+from maxwell.daemon.http.job_logs import LocalLogs, LogQuery, stream_logs
 from maxwell.daemon.http.query import Query
 from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse, encode, json_response
 from maxwell.daemon.http.routes import LINES_TYPE, METRICS_TYPE, ROUTES, TEXT_TYPE
-from maxwell.daemon.http.streams import STREAMS, LogFollowThrottle, read_feed, read_log
+from maxwell.daemon.http.streams import LogFollowThrottle, read_feed
 from maxwell.daemon.http.upload import receive_upload
 from maxwell.daemon.http.validation import (
     read_account,
@@ -105,10 +104,10 @@ class Handlers:
     async def wait(self, request: Request) -> Response:
         """Responds with a process's final status once it has exited."""
         watch = await self._engine.watch(_name(request))
-        if watch.has_ended:
+        if watch.has_ended and watch.process.restart != "on-failure":
             return json_response(watch.process)
         return ClosingStreamingResponse(
-            _final_status(watch), JSON_TYPE, lambda: self._engine.unwatch(watch)
+            _final_status(self._engine, watch), JSON_TYPE, lambda: self._engine.unwatch(watch)
         )
 
     async def why(self, request: Request) -> Response:
@@ -118,22 +117,18 @@ class Handlers:
 
     async def logs(self, request: Request) -> Response:
         """Streams a process's log."""
-        query = _query(request, "logs")
-        start, as_text, stream_name = (
-            query.number("from"),
-            query.flag("text"),
-            query.string("stream"),
-        )
-        watch = await self._engine.watch(_name(request))
-        parts = read_log(
-            watch,
-            log_path(self._logs, watch.process.pid),
-            LogFormat(STREAMS.get(stream_name or ""), as_text),
-            start=start,
-            throttle=self._throttle if query.flag("follow") else None,
-        )
-        kind = TEXT_TYPE if as_text else api.LOGS_TYPE
-        return ClosingStreamingResponse(parts, kind, lambda: self._engine.unwatch(watch))
+        query = LogQuery(request.query_params)
+        source = await self._open_logs(_name(request), query)
+        try:
+            chunks = stream_logs(source, query, query.select(_name(request), source))
+        except MaxwellError:
+            source.close()
+            raise
+        return ClosingStreamingResponse(chunks, query.media_type, source.close)
+
+    async def _open_logs(self, name: str, query: LogQuery) -> LocalLogs:
+        watch = await self._engine.watch(name)
+        return LocalLogs(self._engine, watch, self._logs, query, self._throttle)
 
     async def stdin(self, request: Request) -> Response:
         """Forwards the request body to a process's stdin, with backpressure."""
@@ -273,9 +268,12 @@ class Handlers:
         )
 
 
-async def _final_status(watch: ProcessWatch) -> AsyncIterator[bytes]:
-    while not watch.has_ended:
-        await watch.wait_for_update()
+async def _final_status(engine: EngineClient, watch: ProcessWatch) -> AsyncIterator[bytes]:
+    while True:
+        while not watch.has_ended:
+            await watch.wait_for_update()
+        if watch.process.restart != "on-failure" or not await engine.follow_restart(watch):
+            break
     yield encode(watch.process)
 
 

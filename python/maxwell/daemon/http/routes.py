@@ -110,8 +110,11 @@ ROUTES: Final[Sequence[Route]] = (
         "a four-byte big-endian length, and the data",
         ContentTypes((api.LOGS_TYPE, TEXT_TYPE)),
         parameters=(
-            Parameter("follow", "Stream output until the process exits"),
-            Parameter("from", "Number of response bytes to skip", "integer"),
+            Parameter("follow", "Stream output, across restarts, until the job exits"),
+            Parameter("previous", "Return only the attempt before the latest restart"),
+            Parameter("all", "Start with the earlier attempts, at most 16"),
+            Parameter("pid", "Return only the attempt with this process ID", "integer"),
+            Parameter("from", "Offset in the first attempt's output, in bytes", "integer"),
             Parameter("text", "Return plain text instead of frames"),
             Parameter("stream", "Return only this output stream", "string", ("stdout", "stderr")),
         ),

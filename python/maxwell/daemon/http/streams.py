@@ -10,7 +10,7 @@ from maxwell.api.log_files import STDERR, STDOUT
 from maxwell.api.log_reader import LogFormat, LogReader
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncGenerator, AsyncIterator
     from pathlib import Path
 
     from maxwell.daemon.http.engine_client import EventQueue, ProcessWatch
@@ -48,7 +48,7 @@ async def read_log(
     *,
     start: int = 0,
     throttle: LogFollowThrottle | None = None,
-) -> AsyncIterator[bytes]:
+) -> AsyncGenerator[bytes]:
     """Yields a process's log from byte offset `start`. A missing file counts as empty.
 
     If `throttle` is given, follows the log under that throttle until the process exits.

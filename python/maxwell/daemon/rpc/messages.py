@@ -14,6 +14,7 @@ from maxwell.api.daily_usage import Used
 from maxwell.api.metrics_snapshot import MetricsSnapshot
 from maxwell.api.models import Account, Change, Grant, MadeGrant, Node, Process, Sample, Supply
 from maxwell.config.schema import AccountConfig, ProcessConfig, RewardConfig, SponsorConfig
+from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.states import Outcome
 
@@ -73,6 +74,8 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
     """For a cluster job, the generation of the node's cluster lease; see `Lease`."""
     prior: JobUsage = NO_USAGE
     """The usage of a cluster job before its latest restart."""
+    restarts: int = 0
+    attempts: AttemptHistory = NO_ATTEMPTS
     replicates_usage: bool = False
     """Whether the engine must send `Checkpoint` messages for the process."""
     warnings: tuple[str, ...] = ()

@@ -357,6 +357,7 @@ class GrantManager:
         if process.command:
             env = self._environment(env, text)
         process = replace(process, account=account, funds_uj=funds_uj, env=tuple(env.items()))
+        process = replace(process, holder=self._active[grant.accounts[0]].holder)
         # An active process from an earlier release still occupies its unqualified name.
         legacy = self._engine.processes.by_name.get(process.name)
         if not (work.is_named and legacy and grant_of(legacy.config.account) == grant.accounts[0]):

@@ -19,7 +19,7 @@ from maxwell.daemon.rpc import messages
 from maxwell.daemon.services.accounts import AccountManager, credit_supply, log_mint_limits
 from maxwell.daemon.services.batches import BatchManager
 from maxwell.daemon.services.grants import GrantManager
-from maxwell.daemon.services.restarts import RestartTracker
+from maxwell.daemon.services.restarts import RestartTracker, has_failed
 from maxwell.daemon.services.reward_funding import SponsorManager
 from maxwell.daemon.services.submissions import Payers, SubmissionManager
 from maxwell.daemon.services.usage_checkpoints import Checkpoints
@@ -230,6 +230,7 @@ class RequestDispatcher:
         if self._has_subscribers and time.monotonic() - self._sampled_s >= SAMPLE_INTERVAL_S:
             self._sampled_s = time.monotonic()
             processes = [process_status(entry) for entry in self._engine.processes.current.values()]
+            processes += self.batches.statuses(include_finished=False)
             self._channel.put(messages.Sampled(api.Sample(node=self._node(), processes=processes)))
 
     def drain(self) -> None:
@@ -484,6 +485,7 @@ class RequestDispatcher:
         due_ns = self._engine.clock.elapsed_ns + delay_ns
         restarted = self._engine.add(replace(entry.config, start_after_ns=due_ns), entry.admitted)
         restarted.restarts = entry.restarts + 1
+        restarted.attempts = entry.attempts.after(entry.number, failed=has_failed(entry))
         restarted.folder, restarted.prior = entry.folder, entry.usage
         self._restarts.record_attempt(restarted, delay_ns)
         self._engine.economy.rewards.hand_over(entry.pid, restarted.pid, entry.config.rewards)
@@ -503,7 +505,9 @@ class RequestDispatcher:
             self._persistent.delete_process(entry)
             self.batches.on_job_exit(entry.config, process_status(entry))
             return
-        entry.restarts += entry.placed
+        if entry.placed:
+            entry.restarts += 1
+            entry.attempts = entry.attempts.after(entry.number, failed=has_failed(entry))
         self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
 
     # Node status.
@@ -527,6 +531,7 @@ class RequestDispatcher:
             processes=len(engine.processes.current),
             ended=self._exit_count,
             state=str(self._state),
+            temperature_mc=None if engine.thermal is None else engine.thermal.view().temperature_mc,
         )
 
 

@@ -8,19 +8,33 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from maxwell.daemon.rpc.messages import SHUTDOWN_REASON
+from maxwell.records.attempts import BACKOFF_NS_MAX, BACKOFF_NS_MIN, is_retryable_failure
+
 if TYPE_CHECKING:
     from maxwell.engine.core.process import ProcessEntry
-    from maxwell.records.states import Outcome
 
-BACKOFF_NS_MIN: Final = 100_000_000
-BACKOFF_NS_MAX: Final = 60_000_000_000
 BACKOFF_RESET_NS: Final = 10_000_000_000
 """Run time after which the backoff resets."""
-_RESTART_OUTCOMES: Final[dict[str, frozenset[Outcome] | None]] = {
-    "never": frozenset(),
-    "lost": frozenset({"lost"}),
-    "always": None,
-}
+
+
+def has_failed(entry: ProcessEntry) -> bool:
+    """Returns whether an exit counts against `retries`. A daemon shutdown does not."""
+    status = entry.exit_status
+    assert status is not None
+    return status.reason != SHUTDOWN_REASON and is_retryable_failure(
+        status.outcome, status.exit_code
+    )
+
+
+def _policy_restarts(entry: ProcessEntry) -> bool:
+    assert entry.exit_status is not None
+    return {
+        "never": False,
+        "lost": entry.exit_status.outcome == "lost",
+        "on-failure": has_failed(entry) and entry.attempts.failures < entry.config.retries,
+        "always": True,
+    }[entry.config.restart]
 
 
 class RestartTracker:
@@ -41,9 +55,7 @@ class RestartTracker:
         last_ns = self._backoffs_ns.pop(entry.number, 0)
         is_suppressed = entry.limit_reached or entry.number in self._suppressed
         self._suppressed.discard(entry.number)
-        outcomes = _RESTART_OUTCOMES[entry.config.restart]
-        assert entry.exit_status is not None
-        if is_suppressed or (outcomes is not None and entry.exit_status.outcome not in outcomes):
+        if is_suppressed or not _policy_restarts(entry):
             return None
         began_ns = max(entry.registered_ns, entry.config.start_after_ns)
         if entry.ended_ns - began_ns >= BACKOFF_RESET_NS:

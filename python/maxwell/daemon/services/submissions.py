@@ -134,6 +134,8 @@ class SubmissionManager:
                 processes=(config,),
                 folder=str(row.folder),
                 prior=row.prior,
+                restarts=row.restarts,
+                attempts=row.attempts,
                 replicates_usage=row.replicates_usage,
             )
             self._admit(_PendingSubmission([], request, (config,), number))
@@ -266,6 +268,7 @@ class SubmissionManager:
                 pending.request.prior,
                 pending.request.replicates_usage,
             )
+            entry.restarts, entry.attempts = pending.request.restarts, pending.request.attempts
             if pending.request.epoch:
                 self._engine.processes.set_lease_epoch(entry, pending.request.epoch)
             entry.folder, entry.is_attached = Path(pending.request.folder), pending.request.attach
@@ -321,9 +324,9 @@ class SubmissionManager:
         return entries
 
     def _adopt_recovered(self, entry: ProcessEntry, previous_number: int) -> None:
-        """Restores the restart count and reward state of a process from the previous boot."""
+        """Restores the submission time and reward state of a process from the previous boot."""
         row = self._recovered.pop(previous_number)
-        entry.restarts, entry.registered_s = row.restarts, row.taken_in_s
+        entry.registered_s = row.taken_in_s
         del self._persistent.processes[previous_number]
         pid = self._previous_pids.get(previous_number)
         if pid is not None:

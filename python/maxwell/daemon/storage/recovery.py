@@ -12,7 +12,7 @@ it is safe to interrupt.
 from __future__ import annotations
 
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Final, NamedTuple, cast
+from typing import TYPE_CHECKING, NamedTuple, cast
 
 from msgspec.structs import replace
 
@@ -26,7 +26,7 @@ from maxwell.market.ledger import Ledger
 from maxwell.receipts.fields import COMPONENTS, CREDITS, ENERGY, ERASURE, METERS, PRICES
 from maxwell.records.job_usage import JobUsage
 from maxwell.records.ledger_types import LedgerCounters
-from maxwell.records.states import RESUMABLE_POLICIES
+from maxwell.records.states import CRASH_REASON, RESUMABLE_POLICIES
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -42,7 +42,6 @@ if TYPE_CHECKING:
     from maxwell.records.ledger_types import ProcessStatement
 
     ReceiptValues = Mapping[int, int | str]
-CRASH_REASON: Final = "its node ended without settling"
 
 
 class LostProcess(NamedTuple):
@@ -122,9 +121,15 @@ def recover(persistent: PersistentState, meters: MeterFiles) -> RecoveryResult:
         ):
             last_attempt = lost_by_number[number].exited.process
             prior = JobUsage(last_attempt.used_uj, last_attempt.models)
-            row = replace(row, restarts=row.restarts + 1, prior=prior, models=())
+            row = replace(
+                row,
+                restarts=row.restarts + 1,
+                attempts=row.attempts.after(number),
+                prior=prior,
+                models=(),
+            )
             waiting[number] = persistent.processes[number] = row
-        elif number in lost_by_number or row.is_attached:
+        elif number in lost_by_number or row.is_attached or _is_cluster_restart(row):
             del persistent.processes[number]
         else:
             waiting[number] = row
@@ -142,6 +147,11 @@ def recover(persistent: PersistentState, meters: MeterFiles) -> RecoveryResult:
         },
         warnings=warnings,
     )
+
+
+def _is_cluster_restart(row: ProcessRow) -> bool:
+    """Returns whether the cluster restarted this process, so resuming it would run it twice."""
+    return row.restarts > 0 and row.config.restart == "never"
 
 
 def _read_ledger(persistent: PersistentState, leases: dict[int, LeaseRow]) -> Ledger:
@@ -190,6 +200,7 @@ def _exit_record(
     entry = ProcessEntry(lease.number, row.config, admitted)
     entry.placed = entry.started = True
     entry.restarts, entry.registered_s = row.restarts, row.taken_in_s
+    entry.attempts = row.attempts
     entry.results, entry.earned_credits = lease.results, lease.lease.rewards
     entry.returned_credits = returned
     entry.prior, entry.models = row.prior, row.models

@@ -19,6 +19,7 @@ from maxwell.config.schema import ProcessConfig, RewardConfig
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
 from maxwell.daemon.storage.process_status_views import ExitedProcess
 from maxwell.market.grant_limits import Allowance
+from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.ledger_types import Lease, LedgerCounters
 from maxwell.records.model_bill import ModelBill
@@ -85,6 +86,7 @@ class ProcessRow(msgspec.Struct, frozen=True):
     models: tuple[ModelBill, ...] = ()
     """Model usage since the latest restart. Unfinished calls count at their maximum cost."""
     replicates_usage: bool = False
+    attempts: AttemptHistory = NO_ATTEMPTS
 
 
 class AccountRow(msgspec.Struct, frozen=True):
@@ -175,6 +177,7 @@ class PersistentState:
             admission_credits=entry.admitted.admission_credits,
             folder=entry.folder,
             restarts=entry.restarts,
+            attempts=entry.attempts,
             taken_in_s=entry.registered_s,
             due_s=time.time() + wait_ns / 1e9 if wait_ns > 0 else 0.0,
             is_attached=entry.is_attached,

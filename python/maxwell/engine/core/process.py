@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, cast
 import msgspec
 
 from maxwell.engine.core.driver import capabilities_of
+from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.run_metrics import ProcessRecord
 from maxwell.records.states import Outcome, ProcessState
@@ -84,6 +85,7 @@ class ProcessEntry:
         self.withheld_credits = 0
         """Credits to add to the balance once the process has finished starting or migrating."""
         self.restarts = 0
+        self.attempts: AttemptHistory = NO_ATTEMPTS
         self.exit_status: ExitStatus | None = None
         self.ended_ns = 0
         """When the engine saw the exit. `slot` has the exact time unless the worker crashed."""

@@ -1,0 +1,142 @@
+"""Streams a job's logs across its attempts."""
+
+from __future__ import annotations
+
+from collections import deque
+from contextlib import aclosing
+from typing import TYPE_CHECKING, NamedTuple, Protocol
+
+from maxwell.api.log_files import log_path
+from maxwell.api.log_reader import LogFormat
+from maxwell.api.models import LOGS_TYPE
+from maxwell.daemon.http.query import Query
+from maxwell.daemon.http.routes import ROUTES, TEXT_TYPE
+from maxwell.daemon.http.streams import STREAMS, read_log
+from maxwell.errors import ConfigError
+from maxwell.records.attempts import ATTEMPTS_MAX
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Mapping
+    from pathlib import Path
+
+    from maxwell.daemon.http.engine_client import EngineClient, ProcessWatch
+    from maxwell.daemon.http.streams import LogFollowThrottle
+
+_ROUTE = next(route for route in ROUTES if route.name == "logs")
+
+
+class Attempt(NamedTuple):
+    """The location of one attempt's log. `node` is empty outside a cluster."""
+
+    node: str
+    pid: int
+
+
+class LogSource(Protocol):
+    """The attempts of one job, on a node or in a cluster."""
+
+    def earlier(self) -> list[Attempt]:
+        """Returns the retained earlier attempts, oldest first."""
+        ...
+
+    def current(self) -> list[Attempt]:
+        """Returns the current attempt, or an empty list if no node has started it."""
+        ...
+
+    def restarts(self) -> int: ...
+
+    def read(self, attempt: Attempt, start: int) -> AsyncGenerator[bytes]: ...
+
+    async def advance(self) -> bool:
+        """Waits for another attempt; returns False if there will be none."""
+        ...
+
+
+class LogQuery:
+    """The parameters of a log request. Raises `ConfigError` if they are invalid."""
+
+    def __init__(self, parameters: Mapping[str, str]) -> None:
+        query = Query(_ROUTE, parameters)
+        self.format = LogFormat(STREAMS.get(query.string("stream") or ""), query.flag("text"))
+        self.media_type = TEXT_TYPE if self.format.as_text else LOGS_TYPE
+        self.start, self.follow = query.number("from"), query.flag("follow")
+        self.previous, self.all = query.flag("previous"), query.flag("all")
+        self.pid = query.number("pid")
+        if self.previous + self.all + bool(self.pid) > 1:
+            raise ConfigError("previous, all and pid are mutually exclusive", code="MX1009")
+
+    def select(self, name: str, source: LogSource) -> list[Attempt]:
+        """Returns the existing attempts to read; raises `ConfigError` for a missing one."""
+        attempts = source.earlier() + source.current()
+        if not (self.previous or self.pid):
+            return attempts if self.all else source.current()
+        found = source.earlier() if self.previous else [a for a in attempts if a.pid == self.pid]
+        if not found:
+            wanted = "previous attempt" if self.previous else f"recent attempt with pid {self.pid}"
+            raise ConfigError(
+                f"process {name!r} has no {wanted}",
+                code="MX1006",
+                hint=f"run `maxwell logs {name}` to show its latest attempt",
+            )
+        return found[-1:]
+
+
+async def stream_logs(
+    source: LogSource, query: LogQuery, attempts: list[Attempt]
+) -> AsyncGenerator[bytes]:
+    """Yields the logs of `attempts`, then those of later attempts if the query follows the job."""
+    seen = deque(source.earlier() + source.current(), maxlen=2 * ATTEMPTS_MAX)
+    is_first = True
+    while True:
+        last_number = source.restarts() + len(source.current())
+        for number, attempt in enumerate(attempts, last_number - len(attempts) + 1):
+            if not is_first and (note := query.format.note(f"restarted: attempt {number}")):
+                yield note
+            async with aclosing(source.read(attempt, query.start if is_first else 0)) as chunks:
+                async for chunk in chunks:
+                    yield chunk
+            is_first = False
+        if not query.follow or query.previous or query.pid or not await source.advance():
+            return
+        attempts = [a for a in source.earlier() + source.current() if a not in seen]
+        seen.extend(attempts)
+
+
+class LocalLogs:
+    """The `LogSource` for a job on this node. Takes ownership of `watch`."""
+
+    def __init__(
+        self,
+        engine: EngineClient,
+        watch: ProcessWatch,
+        directory: Path,
+        query: LogQuery,
+        throttle: LogFollowThrottle,
+    ) -> None:
+        self._engine, self._watch, self._directory = engine, watch, directory
+        self._query, self._throttle = query, throttle
+
+    def earlier(self) -> list[Attempt]:
+        return [Attempt("", pid) for pid in self._watch.process.attempts.pids]
+
+    def current(self) -> list[Attempt]:
+        return [Attempt("", self._watch.process.pid)]
+
+    def restarts(self) -> int:
+        return self._watch.process.restarts
+
+    def read(self, attempt: Attempt, start: int) -> AsyncGenerator[bytes]:
+        follows = self._query.follow and attempt.pid == self._watch.process.pid
+        return read_log(
+            self._watch,
+            log_path(self._directory, attempt.pid),
+            self._query.format,
+            start=start,
+            throttle=self._throttle if follows else None,
+        )
+
+    async def advance(self) -> bool:
+        return await self._engine.follow_restart(self._watch)
+
+    def close(self) -> None:
+        self._engine.unwatch(self._watch)

@@ -1,0 +1,47 @@
+"""The restart history of a job, and the retry rules that nodes and clusters share."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+if TYPE_CHECKING:
+    from maxwell.records.states import Outcome
+
+ATTEMPTS_MAX: Final = 16
+"""Number of earlier attempts whose logs can be requested."""
+BACKOFF_NS_MIN: Final = 100_000_000
+BACKOFF_NS_MAX: Final = 60_000_000_000
+
+
+class AttemptHistory(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The earlier attempts of a job."""
+
+    failures: int = 0
+    """Number of attempts that failed, which `retries` limits."""
+    first_pid: int = 0
+    """Process ID of the first attempt; 0 for a cluster job and before the first restart."""
+    pids: tuple[int, ...] = ()
+    """Process IDs of the latest earlier attempts on this node, oldest first."""
+
+    def after(self, pid: int, *, failed: bool = False) -> AttemptHistory:
+        """Returns the history for the attempt that follows process `pid`."""
+        pids = (*self.pids, pid)[-ATTEMPTS_MAX:]
+        return AttemptHistory(self.failures + failed, self.first_pid or pid, pids)
+
+
+NO_ATTEMPTS: Final = AttemptHistory()
+
+
+def is_retryable_failure(outcome: Outcome | None, exit_code: int | None) -> bool:
+    """Returns whether `on-failure` retries an exit that the user did not request.
+
+    Bankruptcy is final, because each retry would spend the same budget again.
+    """
+    return bool(exit_code) if outcome == "finished" else outcome != "bankrupt"
+
+
+def retry_delay_ns(failures: int) -> int:
+    """Returns the exponential backoff after a positive number of failures."""
+    return min(BACKOFF_NS_MIN << (failures - 1), BACKOFF_NS_MAX)
