@@ -205,7 +205,7 @@ def test_submit_forwards_options(node: ApiFixture, maxwell: Maxwell, tmp_path: P
         (("a.wasm", "--bid", "1", "--urgency", "0"), "mutually exclusive"),
         (("a.py",), "no such file: a.py"),
         (("a.wasm", "--confine"), "modules are always sandboxed"),
-        (("--dir", "a:/a", "--", "true"), "--dir applies only to modules"),
+        (("--dir", "a:/a", "--", "true"), "--dir requires --confine"),
         (("a.wasm", "--wait", "--json"), "mutually exclusive"),
         (("--", "no/such", "x"), "not found: no/such"),
         (("--", "shh"), "command not found: shh"),

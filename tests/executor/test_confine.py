@@ -127,7 +127,9 @@ def test_only_allowed_variables_are_passed(workspace: Workspace) -> None:
     env = {"LANG": "C.UTF-8", "TERM": "dumb", "SECRET": "x", "WANTED": "y"}
     env_options = ("--env", "WANTED", "--env", "MADE=z")
     result = workspace.confined(*env_options, "--", sys.executable, "-c", program, env=env)
-    assert result.stdout == '["LANG", "MADE", "PATH", "TERM", "WANTED"]\n', result.stderr
+    assert result.stdout == '["HOME", "LANG", "MADE", "PATH", "PWD", "TERM", "WANTED"]\n', (
+        result.stderr
+    )
 
 
 def test_home_exposes_only_interpreter(workspace: Workspace) -> None:
@@ -187,7 +189,7 @@ def test_missing_kernel_support_is_reported(workspace: Workspace) -> None:
         check=False,
     )
     assert result.returncode == 2, result.stderr
-    expected = sandbox_error() or "cannot confine: no more user namespaces are allowed here"
+    expected = sandbox_error() or "sandbox: the user namespace limit was reached"
     assert str(expected) in result.stderr
     assert "MX1061" in result.stderr
 
@@ -228,7 +230,7 @@ def test_python_api_supports_confine(workspace: Workspace) -> None:
         capture_output=True,
         text=True,
     )
-    assert result.stdout == "False ['LANG', 'MINE', 'PATH']\n"
+    assert result.stdout == "False ['HOME', 'LANG', 'MINE', 'PATH', 'PWD']\n"
     assert result.returncode == 1
     assert "Read-only file system: 'run/new'" in result.stderr
     assert (workspace.work / "run" / "report.json").exists()

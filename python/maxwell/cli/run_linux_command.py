@@ -29,7 +29,6 @@ _UNSUPPORTED_OPTIONS: Final = {
     "deterministic": (
         "--deterministic is not supported for Linux commands, which cannot be replayed"
     ),
-    "dirs": "--dir requires a Wasm module or --wasm; a command uses the working directory",
     "seed": "--seed is not supported for a single command, which runs without an auction",
     "heat": "--heat requires a Wasm module or a fleet file",
     "prometheus": "--prometheus requires a fleet file",
@@ -45,7 +44,7 @@ def run_command_target(context: click.Context, settings: Settings) -> int:
     """
     options = cast("dict[str, object]", context.params)
     argv = (cast("str", options["target"]), *cast("tuple[str, ...]", options["args"]))
-    confined = "no network except model calls" if options["confine"] else ""
+    confined = _describe_sandbox(options) if options["confine"] else ""
     return _run(options, settings, argv, confined=confined)
 
 
@@ -64,7 +63,14 @@ def run_script(context: click.Context, settings: Settings) -> int:
     python = find_python(os.environ)
     argv = (str(python), script, *cast("tuple[str, ...]", options["args"]))
     options = {**options, "name": options["name"] or process_name(script)}
-    return _run(options, settings, argv, confined=f"no network except model calls, using {python}")
+    return _run(options, settings, argv, confined=f"{_describe_sandbox(options)}, using {python}")
+
+
+def _describe_sandbox(options: Mapping[str, object]) -> str:
+    dirs, hosts = (cast("tuple[str, ...]", options[key]) for key in ("dirs", "allow_hosts"))
+    more_dirs = f" and {len(dirs)} more" if dirs else ""
+    more_hosts = f" and {', '.join(hosts)}" if hosts else ""
+    return f"confined to this directory{more_dirs}, no network except model calls{more_hosts}"
 
 
 def _run(
@@ -78,6 +84,9 @@ def _run(
     for name, message in _UNSUPPORTED_OPTIONS.items():
         if options[name] not in (None, ()) and options[name] is not False:
             raise click.UsageError(message)
+    for flag, name in (("--dir", "dirs"), ("--allow-host", "allow_hosts")):
+        if options[name] and not confined:
+            raise click.UsageError(f"{flag} requires --confine when running a command")
     if options["cores"] is not None and options["cells"] is not None:
         raise click.UsageError("--cores and --cells are mutually exclusive")
     from maxwell.config.cores import standalone_cores
@@ -114,6 +123,8 @@ def _run(
         spend_max=cast("str | None", options["spend_max"]),
         energy_max=cast("str | None", options["energy_max"]),
         confinement=confinement,
+        dirs=cast("tuple[str, ...]", options["dirs"]),
+        allow_hosts=cast("tuple[str, ...]", options["allow_hosts"]),
     )
     as_json = bool(options["json"])
 
@@ -121,7 +132,7 @@ def _run(
         from maxwell.engine.drivers.process.model_call_warnings import budget_notes
 
         if not settings.quiet:
-            how = f"confined to this directory, {confined}" if confined else "not confined"
+            how = confined or "not confined"
             _print_status(f"{entry.name}: metered by {entry.metered_by}, {how}")
             for note in budget_notes(entry.config):
                 _print_status(note)

@@ -8,12 +8,15 @@ or a list of `host:guest:options` strings::
 
     dirs = ["data:/work", "tools:/tools:ro"]
 
+A command may omit the guest path to use the host path.
+
 A host path must exist. It is relative to the fleet file, the cache directory (`cache:fleet/out`) or
 an installed package (`pypi:package/share`).
 """
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from itertools import pairwise
 from pathlib import PurePosixPath
@@ -29,7 +32,7 @@ if TYPE_CHECKING:
     from maxwell.config.table_reader import Table
 
 
-def read_dirs(table: Table, base_dir: Path) -> tuple[DirConfig, ...]:
+def read_dirs(table: Table, base_dir: Path, *, is_command: bool = False) -> tuple[DirConfig, ...]:
     """Returns a process's directory mounts, sorted by guest path.
 
     Raises:
@@ -44,7 +47,9 @@ def read_dirs(table: Table, base_dir: Path) -> tuple[DirConfig, ...]:
             for guest, entry in cast(Mapping[str, object], value).items()
         ]
     else:
-        dirs = [_from_text(table, text, base_dir) for text in table.texts("dirs")]
+        dirs = [
+            _from_text(table, text, base_dir, is_command=is_command) for text in table.texts("dirs")
+        ]
     dirs.sort(key=lambda entry: entry.guest)
     for one, other in pairwise(dirs):
         if one.guest == other.guest:
@@ -108,10 +113,12 @@ def _from_table(table: Table, guest: str, entry: object, base_dir: Path) -> DirC
     return _make_mount(table, host, guest, read_only=read_only, base_dir=base_dir)
 
 
-def _from_text(table: Table, text: str, base_dir: Path) -> DirConfig:
+def _from_text(table: Table, text: str, base_dir: Path, *, is_command: bool) -> DirConfig:
     spec, read_only = _split_mode(text)
     host, colon, guest = spec.rpartition(":")
-    if not colon:
+    if not colon and is_command:
+        host, guest = spec, os.path.abspath(base_dir / os.path.expanduser(spec))
+    elif not colon:
         table.fail(
             "dirs",
             f"dirs: missing guest path in {text!r}",

@@ -11,6 +11,7 @@ import msgspec
 from maxwell.config.batches import BATCH_COUNT_MAX, COUNT_MAX, member_config
 from maxwell.config.mounts import read_dirs, read_stdin
 from maxwell.config.node import CELLS_MAX
+from maxwell.config.sandbox import read_allow_hosts
 from maxwell.config.schema import (
     ALL_CORES,
     COMMAND_MEMORY_MAX_BYTES,
@@ -143,13 +144,14 @@ def read_process(
         umask=table.integer("umask", default=0, minimum=0, maximum=0o777)
         if table.has("umask")
         else None,
-        allow_hosts=table.texts("allow_hosts"),
+        allow_hosts=read_allow_hosts(table),
     )
     _check_prerequisites(table, config)
     is_template = keep_template and table.has("parallel")
     config = _read_batch(table, config, BATCH_COUNT_MAX if is_template else COUNT_MAX)
     with table.collecting():
-        config = msgspec.structs.replace(config, dirs=read_dirs(table, base_dir))
+        dirs = read_dirs(table, base_dir, is_command=bool(config.command))
+        config = msgspec.structs.replace(config, dirs=dirs)
     with table.collecting():
         stdin = read_stdin(table, base_dir)
         key = "stdin_data" if isinstance(stdin, bytes) else "stdin"
@@ -198,6 +200,7 @@ def _check_prerequisites(table: Table, config: ProcessConfig) -> None:
         ("retries", 'restart = "on-failure"', config.restart == "on-failure"),
         ("pause_reserve", 'on_broke = "pause"', config.on_broke == "pause"),
         ("allow_hosts", "confine = true", config.confine),
+        ("dirs", "confine = true", config.confine or not config.command),
     ):
         if table.has(key) and not is_met:
             table.report_error(key, f"{key}: requires {prerequisite}", code="MX1009")
@@ -219,7 +222,7 @@ def _check_module(table: Table) -> None:
 
 def _check_command(table: Table) -> None:
     """Rejects an empty command and keys that apply only to modules."""
-    for key in ("module", "args", "dirs", "requests", "models"):
+    for key in ("module", "args", "requests", "models"):
         if table.has(key):
             table.report_error(
                 key,

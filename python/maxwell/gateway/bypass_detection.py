@@ -180,6 +180,18 @@ def bypass_warnings(environ: Mapping[str, str], cwd: Path, argv: Sequence[str]) 
     return warnings
 
 
+def withheld_key_warnings(environ: Mapping[str, str]) -> list[str]:
+    """Warns about keys that have no gateway substitute in a sandbox with network access.
+
+    Args:
+        environ: the command's environment after `without_keys`.
+    """
+    keys = {n for n in environ.keys() - _RETAINED_KEYS if is_provider_key(n) and environ[n].strip()}
+    if not keys:
+        return []
+    return [f"provider keys are not passed to a sandbox with allowed hosts: {_join(keys)}"]
+
+
 def _assigned_provider_variables(data: bytes) -> set[str]:
     from maxwell.config.env_file import find_assignments
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.outbound.errors import EACCES, EHOSTUNREACH, OutboundError
 
 if TYPE_CHECKING:
+    from maxwell.util.host_port import Endpoint
     from maxwell.util.url_parser import Target
 
 _LOCAL_V6: Final = tuple(
@@ -25,7 +26,7 @@ _NAT64: Final = ipaddress.IPv6Network("64:ff9b::/96")
 """NAT64 prefix (RFC 6052). The last 32 bits hold the destination IPv4 address."""
 
 
-def resolve(target: Target, *, local: bool) -> list[str]:
+def resolve(target: Target | Endpoint, *, local: bool) -> list[str]:
     """Resolves a host and returns its validated addresses.
 
     The caller must connect to these addresses instead of resolving the name again, to prevent DNS
@@ -41,12 +42,18 @@ def resolve(target: Target, *, local: bool) -> list[str]:
     addresses = list(dict.fromkeys(str(entry[4][0]) for entry in found))
     if not local:
         for address in addresses:
-            if _is_local(address):
+            if is_local(address):
                 raise OutboundError(EACCES, f"{target.host} is {address}, a local address")
     return addresses
 
 
-def _is_local(text: str) -> bool:
+def is_same_host(first: str, second: str) -> bool:
+    """Returns whether two IP addresses are equal or both belong to this machine."""
+    return first == second or (_is_host_address(first) and _is_host_address(second))
+
+
+def is_local(text: str) -> bool:
+    """Returns whether an IP address is private, reserved or belongs to this machine."""
     address = ipaddress.ip_address(text.partition("%")[0])
     if isinstance(address, ipaddress.IPv6Address):
         if any(address in network for network in _LOCAL_V6):
@@ -55,7 +62,7 @@ def _is_local(text: str) -> bool:
         if inner is None and address in _NAT64:
             inner = ipaddress.IPv4Address(int(address) & 0xFFFF_FFFF)
         if inner is not None:
-            return _is_local(str(inner))
+            return is_local(str(inner))
     elif any(address in network for network in _LOCAL_V4):
         return True
     return not address.is_global or address.is_multicast or _is_host_address(str(address))

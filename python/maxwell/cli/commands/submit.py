@@ -255,10 +255,9 @@ def command(
     is_remote = client.address.is_remote
     work: Submission
     if is_command or is_script:
-        if dirs:
-            raise click.UsageError(
-                "--dir applies only to modules; use --folder to set a command's working directory"
-            )
+        for flag, value in (("--dir", dirs), ("--allow-host", allow_hosts)):
+            if value and not (confine or is_script):
+                raise click.UsageError(f"{flag} requires --confine when running a command")
         words = [target]
         if is_script:
             from maxwell.cli.script_resolver import find_python, find_script

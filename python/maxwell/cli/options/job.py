@@ -68,15 +68,17 @@ _OPTIONS: Final = (
         "--dir",
         "dirs",
         multiple=True,
-        metavar="HOST:GUEST[:ro]",
-        help="Mount a host directory in a module's file system; :ro makes it read-only.",
+        metavar="HOST[:GUEST][:ro]",
+        help="Mount a host directory for a module or a confined command; :ro makes it read-only. "
+        "For a command, GUEST defaults to the host path.",
     ),
     click.option(
         "--allow-host",
         "allow_hosts",
         multiple=True,
         metavar="NAME[:PORT]",
-        help="Allow a confined command to connect to this host.",
+        help="Allow a confined command to connect to this host through an HTTP proxy. The "
+        "default ports are 80 and 443.",
     ),
     click.option(
         "--cores",

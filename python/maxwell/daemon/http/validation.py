@@ -107,6 +107,12 @@ async def read_submission(body: Submission, uploads: UploadStore) -> Submit:
             code="MX1003",
             hint='send a body such as {"process": {"module": "x.wasm"}}',
         )
+    if body.carry and body.process is not None and body.process.get("dirs"):
+        raise ConfigError(
+            "dirs: cannot be used with --carry, which transfers only the working directory",
+            code="MX1009",
+            hint="move the files into the working directory, or omit --carry to run on this node",
+        )
     if body.process is not None and not (body.files or body.process.keys() & {"dirs", "stdin"}):
         return _read_processes(body, {})
     # Keep disk I/O off the event loop.

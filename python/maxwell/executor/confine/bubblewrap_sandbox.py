@@ -1,7 +1,7 @@
 """Builds the bubblewrap sandbox for an untrusted command.
 
 The command runs in its own namespaces and sees only system files, its working directory and its
-interpreter. Its network reaches only the model gateway.
+interpreter, plus any requested directories. It can reach only the model gateway and allowed hosts.
 """
 
 from __future__ import annotations
@@ -15,16 +15,20 @@ import msgspec
 
 from maxwell.errors import ConfigError, ModuleError
 from maxwell.executor.confine.env_secret_masking import mask_env_files
-from maxwell.executor.confine.interpreter import find_program
-from maxwell.executor.confine.mounts import MountPlan
+from maxwell.executor.confine.git_repository import expose_repository
+from maxwell.executor.confine.interpreter import find_program, passwd_home, resolve_symlinks
+from maxwell.executor.confine.mounts import HOME, MountPlan, unsafe_directory_reason
 from maxwell.executor.confine.probe import SandboxProbe
 from maxwell.executor.confine.seccomp import seccomp_filter
-from maxwell.executor.confine.signal_proxy import FILES_VARIABLE, SECCOMP_FD
+from maxwell.executor.confine.signal_proxy import FILES_VARIABLE, NETWORK_VARIABLE, SECCOMP_FD
 from maxwell.executor.supervisor_protocol import CONFINED
 from maxwell.gateway.bypass_detection import gateway_variables, is_provider_key, retained_keys
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
+
+    from maxwell.config.schema import DirConfig
+    from maxwell.executor.confine.network import NetworkPolicy
 
 VARIABLES: Final = ("PATH", "LANG", "TERM")
 """Environment variables passed by default, in addition to the gateway's."""
@@ -61,6 +65,8 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         environ: Mapping[str, str],
         cwd: str | os.PathLike[str] | None,
         gateway_address: GatewayAddress | None,
+        dirs: Sequence[DirConfig] = (),
+        network: NetworkPolicy | None = None,
     ) -> tuple[tuple[str, ...], dict[str, str]]:
         """Returns the arguments and environment that run a command in the sandbox.
 
@@ -68,7 +74,9 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
             argv: the command.
             environ: the environment, including the gateway's variables.
             cwd: the working directory; defaults to the current one.
-            gateway_address: the gateway's address, or None for no network access.
+            gateway_address: the gateway's address, or None if there is no gateway.
+            dirs: additional directories to mount.
+            network: the allowed hosts, if any.
 
         Raises:
             ConfigError: MX1060 if the directory or program cannot be sandboxed, MX1061 if the
@@ -80,7 +88,7 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
             {} if gateway_address is None else gateway_variables(environ) | retained_keys(environ)
         )
         with SandboxProbe() as probe:
-            mounts = MountPlan(directory, environ)
+            mounts = MountPlan(directory, environ, dirs)
             program = find_program(argv[0], environ, directory)
             if program is None:
                 raise ModuleError(f"command not found: {argv[0]}", code="MX1105")
@@ -89,16 +97,24 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
             assert init_python is not None, "BUG: Python interpreter not found; please report"
             for found in filter(None, (init_python, python, program)):
                 for path in found.needs:
-                    mounts.expose(path)
+                    mounts.expose_installation(path)
+                    if path.name == "site-packages" and path.is_relative_to(passwd_home()):
+                        # Python finds the user's packages through HOME.
+                        mounts.link_into_home(path)
                 mounts.follow(found.path)
+            defaults = {"HOME": str(HOME)} | expose_repository(mounts, environ)
+            if "/" not in argv[0]:
+                _expose_tool(mounts, program.path)
+            if program.path.name in {"uv", "uvx"}:
+                defaults |= _expose_uv(mounts, environ)
             for path in (sys.prefix, *self.kept):
                 mounts.protect(directory / path)
             if not mounts.is_visible(mounts.follow(program.path)):
                 raise ConfigError(
-                    f"a confined command does not see its program: {program.path}",
+                    f"program is outside the sandbox: {program.path}",
                     code="MX1060",
-                    hint="move the program into the working directory, or install it in a "
-                    "virtual environment",
+                    hint="move the program into the working directory, or mount its directory "
+                    "with --dir DIR:ro",
                 )
             mounts.mount(Path(__file__).with_name("init.py"), _INIT_SCRIPT)
             if gateway_address is not None:
@@ -106,13 +122,20 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
             mask_env_files(mounts, self.env_files, gateway)
             probe.check()
         seccomp_args = ("--seccomp", str(SECCOMP_FD)) if seccomp_filter() else ()
+        gateway_port = gateway_address.port if gateway_address else 0
+        proxy_ports, proxy = network.proxy_settings(gateway_port) if network else ((), None)
         command = (
-            CONFINED, *probe.bubblewrap, *seccomp_args, *mounts.arguments(), "--",
+            CONFINED, *probe.bubblewrap, *seccomp_args,
+            *mounts.arguments(supports_size=probe.supports_size), "--",
             str(init_python.path), "-I", "-S", str(_INIT_SCRIPT),
-            str(gateway_address.port if gateway_address else 0), str(_SOCKET),
+            str(gateway_port), str(_SOCKET), ",".join(map(str, proxy_ports)),
             str(program.path), *argv[1:],
         )  # fmt: skip
-        variables = self._variables(environ, gateway, program.path, python and python.path)
+        if self.env_files or network:
+            # Keys that are masked in a file, or that could be sent to a host, must not be passed.
+            environ = {**environ, **dict.fromkeys(filter(is_provider_key, environ), "")}
+        passed = self._variables(environ, gateway, program.path, python and python.path)
+        variables = defaults | passed | (proxy or {})
         if mounts.files:
             variables[FILES_VARIABLE] = ",".join(content.hex() for content in mounts.files)
         return command, variables
@@ -120,11 +143,8 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
     def _variables(
         self, environ: Mapping[str, str], gateway: Mapping[str, str], *programs: Path | None
     ) -> dict[str, str]:
-        names = {*VARIABLES, *self.env} - {FILES_VARIABLE}
+        names = {*VARIABLES, *self.env} - {FILES_VARIABLE, NETWORK_VARIABLE}
         found = {name: value for name, value in environ.items() if name in names}
-        if self.env_files:
-            # A key that is masked in the file must not arrive through the environment instead.
-            found |= dict.fromkeys(filter(is_provider_key, found), "")
         found |= gateway
         directories = found.get("PATH", os.defpath).split(":")
         for program in programs:
@@ -134,6 +154,30 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
             if str(program.parent) not in directories:
                 directories.insert(0, str(program.parent))
         return found | {"PATH": ":".join(directories)}
+
+
+def _expose_tool(mounts: MountPlan, path: Path) -> None:
+    """Mounts an installed tool, unless sandboxed code could have redirected its path."""
+    real, links = resolve_symlinks(path)
+    if not mounts.is_visible(real) and not any(map(mounts.is_writable, links)):
+        mounts.expose(path)
+
+
+def _expose_uv(mounts: MountPlan, environ: Mapping[str, str]) -> dict[str, str]:
+    """Mounts uv and the interpreters that it manages; returns the variables that uv needs.
+
+    uv recreates a project's environment if the interpreter is missing.
+    """
+    if uv := find_program("uv", environ, mounts.cwd):
+        _expose_tool(mounts, uv.path)
+    # The cache is on another mount, so hard links would fail with a warning.
+    variables = {"UV_LINK_MODE": "copy"}
+    data = environ.get("XDG_DATA_HOME") or f"{environ.get('HOME') or passwd_home()}/.local/share"
+    pythons = mounts.cwd / (environ.get("UV_PYTHON_INSTALL_DIR") or f"{data}/uv/python")
+    if os.path.isdir(pythons) and not unsafe_directory_reason(pythons.resolve(), environ):
+        _expose_tool(mounts, pythons)
+        variables["UV_PYTHON_INSTALL_DIR"] = str(pythons)
+    return variables
 
 
 def _base_python() -> str:

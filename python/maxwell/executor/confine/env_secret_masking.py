@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import re
 from contextlib import suppress
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -66,7 +66,8 @@ def mask_env_files(mounts: MountPlan, explicit: Sequence[str], gateway: Mapping[
     """
     explicit_paths = [Path(os.path.realpath(path)) for path in explicit]
     targets = dict.fromkeys(filter(mounts.is_visible, explicit_paths))
-    found = list(islice(_find_env_files(mounts.cwd), FILES_MAX + 1))
+    candidates = chain.from_iterable(map(_find_env_files, mounts.directories))
+    found = list(islice(candidates, FILES_MAX + 1))
     if len(found) > FILES_MAX:
         raise _limit_error(mounts.cwd, f"{FILES_MAX:,} .env files")
     for path in found:
@@ -94,7 +95,7 @@ def mask_env_files(mounts: MountPlan, explicit: Sequence[str], gateway: Mapping[
 
 def _limit_error(cwd: Path, files: str) -> ConfigError:
     return ConfigError(
-        f"cannot confine code to {cwd}: it contains more than {files}",
+        f"failed to create the sandbox in {cwd}: found more than {files}",
         code="MX1060",
         hint="run the command from a subdirectory that contains only the files it needs",
     )

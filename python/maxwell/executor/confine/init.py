@@ -1,11 +1,12 @@
 """The sandbox's init process: starts the command and proxies to the model gateway.
 
-    python init.py PORT SOCKET COMMAND...
+    python init.py PORT SOCKET PROXY_PORTS COMMAND...
 
-Connections to 127.0.0.1:PORT are forwarded to the Unix SOCKET, the only route out; port 0 disables
-this. Descriptor 3 connects to `signal_proxy`, which sends the initially ignored signals, then
-signals to deliver, and receives stop and exit events. Descriptors 4 to 6 are the command's standard
-streams, which no other process keeps open.
+Connections to 127.0.0.1:PORT are forwarded to the Unix SOCKET; port 0 disables this. Listeners on
+the comma-separated PROXY_PORTS are passed to `signal_proxy`, which serves the allowed hosts.
+Descriptor 3 connects to `signal_proxy`, which sends the initially ignored signals, then signals to
+deliver, and receives stop and exit events. Descriptors 4 to 6 are the command's standard streams,
+which no other process keeps open.
 
 This process holds no secrets or privileges, since the command runs as the same user and can control
 it. To start quickly, it imports few modules and none from Maxwell.
@@ -67,9 +68,7 @@ class GatewayProxy:
 
     def __init__(self, port: int, path: str) -> None:
         self._path = path
-        self._listener = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
-        self._listener.bind(("127.0.0.1", port))
-        self._listener.listen(CONNECTIONS_MAX)
+        self._listener = listen(port)
         self._listener.setblocking(False)
         self._flows: list[tuple[Flow, Flow]] = []
 
@@ -208,16 +207,33 @@ class Command:
             pass  # The signal proxy has exited.
 
 
+def listen(port: int) -> socket.socket:
+    """Listens on a loopback port in the sandbox's network namespace."""
+    listener = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+    listener.bind(("127.0.0.1", port))
+    listener.listen(CONNECTIONS_MAX)
+    return listener
+
+
+def send_listeners(control: socket.socket, ports: str) -> None:
+    """Passes a listening socket for each comma-separated port to the signal proxy."""
+    listeners = [listen(int(port)) for port in ports.split(",")]
+    descriptors = b"".join(one.fileno().to_bytes(4, sys.byteorder) for one in listeners)
+    control.sendmsg([b"l"], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, descriptors)])
+    for listener in listeners:
+        listener.close()
+
+
 def original_environment() -> dict[bytes, bytes]:
-    """Returns the original environment, without additions by bubblewrap or Python."""
+    """Returns the original environment, with bubblewrap's PWD but not Python's additions."""
     with open("/proc/self/environ", "rb") as file:
         pairs = (pair.partition(b"=") for pair in file.read().split(b"\0") if pair)
-        return {name: value for name, _, value in pairs if name != b"PWD"}
+        return {name: value for name, _, value in pairs}
 
 
 def main() -> None:
     """Runs the command until all of its descendants have exited."""
-    port, path, *argv = sys.argv[1:]
+    port, path, proxy_ports, *argv = sys.argv[1:]
     for descriptor in (CONTROL, *STREAMS):
         os.set_inheritable(descriptor, False)
     control = socket.socket(fileno=CONTROL)
@@ -227,6 +243,8 @@ def main() -> None:
     signal.set_wakeup_fd(wakeup_writer, warn_on_full_buffer=False)
     signal.signal(signal.SIGCHLD, lambda number, frame: None)
     proxy = GatewayProxy(int(port), path) if int(port) else None
+    if proxy_ports:
+        send_listeners(control, proxy_ports)
     command = Command(argv, control)
     while True:
         command.reap()

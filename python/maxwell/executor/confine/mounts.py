@@ -1,6 +1,7 @@
 """Builds the sandbox's file system layout as bubblewrap arguments.
 
-The root contains only world-readable system files, the working directory and required interpreters.
+The root contains only world-readable system files, the working directory, requested directories and
+required interpreters. Host files keep their host paths, so one rule masks or protects each of them.
 The most specific rule for a path wins.
 """
 
@@ -17,7 +18,9 @@ from maxwell.executor.confine.interpreter import passwd_home, resolve_symlinks
 from maxwell.executor.confine.signal_proxy import FIRST_FILE_FD
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+    from maxwell.config.schema import DirConfig
 
 _SYSTEM: Final = (
     "/usr", "/bin", "/etc", "/gnu", "/home/linuxbrew/.linuxbrew", "/lib", "/lib32", "/lib64",
@@ -39,8 +42,12 @@ _SECRET_SCAN_ROOTS: Final = ("/etc", "/opt", "/usr/local")
 _ENTRIES_MAX: Final = 50_000
 """The scan limit, about 0.1 s. When running as root, unscanned directories are hidden."""
 _SCRATCH: Final = (Path("/tmp"), Path("/dev/shm"))  # noqa: S108 - confined code gets its own
+HOME: Final = Path("/run/home")
+"""The private home directory. It is outside /home, where host paths and symlinks may be mounted."""
+DIRECTORIES_MAX: Final = 32
+"""Limit on requested directories, since each is searched for `.env` files."""
 SCRATCH_BYTES: Final = 1 << 30
-"""The size limit of each scratch tmpfs, whose memory is not billed to the command."""
+"""The size limit of each writable tmpfs."""
 _SOCKETS: Final = Path("/proc/net/unix")
 """Lists the Unix sockets of all users."""
 
@@ -51,40 +58,77 @@ class MountPlan:
     Args:
         cwd: the writable working directory.
         environ: the caller's environment.
+        dirs: additional directories to mount.
 
     Attributes:
+        directories: the resolved working directory and additional directories.
         files: the contents given to `replace`, in the order of their descriptors.
 
     Raises:
         ConfigError: MX1060 if the directory would expose home or system files.
     """
 
-    def __init__(self, cwd: Path, environ: Mapping[str, str]) -> None:
+    def __init__(
+        self, cwd: Path, environ: Mapping[str, str], dirs: Sequence[DirConfig] = ()
+    ) -> None:
         self.cwd = cwd
         self.files: list[bytes] = []
         check_working_directory(cwd, environ)
+        check_directories(dirs, cwd, environ)
+        self._requested = {Path(os.path.realpath(entry.host)): entry.read_only for entry in dirs}
+        self.directories = tuple(dict.fromkeys([cwd, *self._requested]))
+        self._links = {Path(e.guest): e.host for e in dirs if Path(e.guest) != e.host}
         self._rules: dict[Path, tuple[str, ...]] = {}
         self._read_only = [Path("/dev"), Path("/proc")]
         for name in _SYSTEM:
             self.expose(Path(name))
         self._rules[Path("/proc")] = ("--proc", "/proc")
         self._rules[Path("/dev")] = ("--dev", "/dev")
-        for scratch in _SCRATCH:
+        for scratch in (*_SCRATCH, HOME):
             self._rules[scratch] = ("--size", str(SCRATCH_BYTES), "--tmpfs", str(scratch))
         self._rules[Path("/var/tmp")] = ("--symlink", "/tmp", "/var/tmp")  # noqa: S108
         for secret in (*_secrets(), *_homes(environ)):
             if self.is_visible(secret) and secret not in _PLACEHOLDER_HOMES:
                 self._hide(secret)
-        self._rules[cwd] = ("--bind", str(cwd), str(cwd))
-        # Users can review other output before running it, but git runs hooks automatically.
-        self.protect(cwd / ".git")
+        for path, is_read_only in sorted(({cwd: False} | self._requested).items()):
+            self._pin(path)
+            self._rules[path] = ("--ro-bind" if is_read_only else "--bind", str(path), str(path))
+            if path in self._read_only:
+                self._read_only.remove(path)
+        for entry in dirs:
+            self.follow(entry.host)
+        for path in self.directories:
+            # Users can review other output before running it, but git runs hooks automatically.
+            self.protect(path / ".git")
 
     def expose(self, path: Path) -> None:
-        """Mounts a path read-only, along with the symlinks leading to it."""
+        """Mounts a path read-only, along with the symlinks leading to it.
+
+        A requested directory keeps the access that the user chose.
+        """
         real = self.follow(path)
-        if real.exists() and not (self.is_visible(real) and not self._is_writable(real)):
+        if real in self._requested or not real.exists():
+            return
+        if self.is_writable(real) or not self.is_visible(real):
             self._pin(real)
             self._rules[real] = ("--ro-bind", str(real), str(real))
+
+    def expose_installation(self, path: Path) -> None:
+        """Mounts part of an interpreter's installation, such as its `lib` directory."""
+        prefix = Path(os.path.realpath(path.parent))
+        is_conda = os.path.isdir(path / "conda-meta")
+        # An earlier command could have replaced `.venv/lib` with a link to any directory.
+        is_untrusted = path.is_symlink() and self.is_writable(prefix)
+        if is_conda or not (is_untrusted or prefix in self._requested):
+            self.expose(path)
+        else:
+            self.follow(path.parent)
+
+    def link_into_home(self, path: Path) -> None:
+        """Links a path under the user's home directory from the same place in the private one."""
+        link = HOME / path.relative_to(passwd_home())
+        if not any(_overlap(link, other) for other in self._links):
+            self._links[link] = path
 
     def follow(self, path: Path) -> Path:
         """Recreates a path's symlinks in the sandbox and returns the resolved path."""
@@ -95,9 +139,9 @@ class MountPlan:
         return real
 
     def protect(self, path: Path) -> None:
-        """Makes a path read-only if it is inside the working directory."""
+        """Makes a path read-only if it is inside a writable directory."""
         real = Path(os.path.realpath(path))
-        if self.cwd in real.parents and real.exists():
+        if real != self.cwd and self.is_writable(real):
             self.expose(real)
 
     def mount(self, source: Path, target: Path) -> None:
@@ -109,8 +153,7 @@ class MountPlan:
 
         The command cannot rename the file or its parent directories.
         """
-        if self._is_writable(path):
-            self._pin(path)
+        self._pin(path)
         self._rules[path] = ("--ro-bind-data", str(FIRST_FILE_FD + len(self.files)), str(path))
         self.files.append(content)
 
@@ -119,8 +162,19 @@ class MountPlan:
         rule = self._rule(path)
         return rule is not None and rule[0] in {"--bind", "--ro-bind"} and rule[1] == rule[2]
 
-    def arguments(self) -> list[str]:
-        """Returns the bubblewrap arguments, with parent mounts first."""
+    def arguments(self, *, supports_size: bool = True) -> list[str]:
+        """Returns the bubblewrap arguments, with parent mounts first.
+
+        Raises:
+            ConfigError: MX1060 if a requested guest path is already in use.
+        """
+        if HOME in self._links:
+            del self._rules[HOME]
+        for link, target in self._links.items():
+            rule = self._rule(link)
+            if (rule and "--tmpfs" not in rule) or any(p.is_relative_to(link) for p in self._rules):
+                raise _guest_path_error(link)
+            self._rules[link] = ("--symlink", os.path.realpath(target), str(link))
         for socket in _sockets():
             if self.is_visible(socket):
                 self._hide(socket)
@@ -128,7 +182,7 @@ class MountPlan:
             self._protect_mount_parents(scratch)
         parts: list[str] = []
         for _, rule in sorted(self._rules.items(), key=lambda rule: rule[0].parts):
-            parts += rule
+            parts += rule[2:] if rule[0] == "--size" and not supports_size else rule
         for directory in (*self._read_only, Path("/")):
             parts += ("--remount-ro", str(directory))
         return [*parts, "--chdir", str(self.cwd)]
@@ -139,14 +193,15 @@ class MountPlan:
                 return self._rules[directory]
         return None
 
-    def _is_writable(self, path: Path) -> bool:
+    def is_writable(self, path: Path) -> bool:
+        """Returns whether the command can modify a resolved host path."""
         rule = self._rule(path)
         return rule is not None and rule[0] == "--bind"
 
     def _pin(self, path: Path) -> None:
-        """Bind-mounts a path's parents below the working directory to prevent renames."""
+        """Bind-mounts a path's writable parents to prevent renames."""
         for directory in path.parents:
-            if directory in self._rules or self.cwd not in directory.parents:
+            if directory in self._rules or not self.is_writable(directory):
                 return
             self._rules[directory] = ("--bind", str(directory), str(directory))
 
@@ -175,22 +230,78 @@ def check_working_directory(cwd: Path, environ: Mapping[str, str]) -> None:
     Raises:
         ConfigError: MX1060.
     """
-    homes = _homes(environ)
-    system = {Path(name) for name in (*_SYSTEM, *_RESERVED, *_SHARED)}
-    if any(cwd == directory or cwd in directory.parents for directory in homes):
-        reason = "it holds your home folder"
-    elif any(cwd == directory or cwd in directory.parents for directory in system):
-        reason = "it holds what belongs to the system"
-    elif _is_in(cwd, _RESERVED) and not _is_in(cwd, _RESERVED_EXCEPTIONS):
-        reason = "it belongs to the system"
-    else:
-        return
-    raise ConfigError(
-        f"cannot confine code to {cwd}: {reason}",
+    if reason := unsafe_directory_reason(cwd, environ):
+        raise ConfigError(
+            f"cannot use {cwd} as the sandbox's working directory: {reason}",
+            code="MX1060",
+            hint="run the command from a dedicated directory, because sandboxed code can read and "
+            "write its working directory",
+        )
+
+
+def check_directories(dirs: Sequence[DirConfig], cwd: Path, environ: Mapping[str, str]) -> None:
+    """Rejects additional directories that are unsafe or that conflict with other mounts.
+
+    Raises:
+        ConfigError: MX1060.
+    """
+    if len(dirs) > DIRECTORIES_MAX:
+        raise ConfigError(
+            f"dirs: too many entries (maximum {DIRECTORIES_MAX})",
+            code="MX1060",
+            hint="mount a common parent directory",
+        )
+    hosts = {entry: Path(os.path.realpath(entry.host)) for entry in dirs}
+    writable = [real for entry, real in hosts.items() if not entry.read_only]
+    used = [cwd, *hosts.values()]
+    for entry, real in hosts.items():
+        reason, hint = unsafe_directory_reason(real, environ), "mount a more specific directory"
+        if not os.path.isdir(real):
+            reason, hint = "no such directory", "create the directory"
+        if entry.read_only and real in writable:
+            reason, hint = "it is listed as both read-only and writable", "remove one entry"
+        for link in resolve_symlinks(entry.host)[1]:
+            if _is_in(link, (cwd, *writable)):
+                reason = f"{link} is a symlink that sandboxed code can modify"
+                hint = f"if you trust its target, mount {real} instead"
+        if reason:
+            raise ConfigError(
+                f"dirs: cannot mount {entry.host}: {reason}", code="MX1060", hint=hint
+            )
+        guest = Path(entry.guest)
+        if guest == entry.host:
+            continue
+        system = () if guest.is_relative_to(HOME) else map(Path, (*_SYSTEM, *_RESERVED))
+        if (
+            guest.root != "/"
+            or guest in _SCRATCH
+            or any(_overlap(guest, p) for p in (*used, *system))
+        ):
+            raise _guest_path_error(guest)
+        used.append(guest)
+
+
+def unsafe_directory_reason(path: Path, environ: Mapping[str, str]) -> str | None:
+    """Returns why a resolved directory must not be mounted, or None if it is safe."""
+    if any(home.is_relative_to(path) for home in _homes(environ)):
+        return "it contains your home directory"
+    if any(Path(name).is_relative_to(path) for name in (*_SYSTEM, *_RESERVED, *_SHARED)):
+        return "it contains system files or files of other users"
+    if _is_in(path, _RESERVED) and not _is_in(path, _RESERVED_EXCEPTIONS):
+        return "it is a system directory"
+    return None
+
+
+def _guest_path_error(guest: Path) -> ConfigError:
+    return ConfigError(
+        f"dirs: guest path {guest} overlaps another directory in the sandbox",
         code="MX1060",
-        hint="run the command from a dedicated directory, because sandboxed code can read and "
-        "write its working directory",
+        hint="use an unused path such as /data, or omit the guest path to use the host path",
     )
+
+
+def _overlap(first: Path, second: Path) -> bool:
+    return first.is_relative_to(second) or second.is_relative_to(first)
 
 
 def _homes(environ: Mapping[str, str]) -> set[Path]:
@@ -236,5 +347,5 @@ def _sockets() -> Iterable[Path]:
     return found
 
 
-def _is_in(path: Path, directories: Iterable[str]) -> bool:
+def _is_in(path: Path, directories: Iterable[str | Path]) -> bool:
     return any(Path(directory) in path.parents for directory in directories)

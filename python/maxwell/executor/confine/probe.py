@@ -18,6 +18,7 @@ _ISOLATION_FLAGS: Final = (
 _DISABLE_USERNS: Final = "--disable-userns"
 """Nested user namespaces would expose more of the kernel."""
 _PROBE_MOUNTS: Final = ("--ro-bind", "/", "/", "--proc", "/proc", "--dev", "/dev")
+_SIZED_TMPFS: Final = ("--size", "4096", "--tmpfs", "/dev/shm")  # noqa: S108 - inside the probe
 _BLOCKING_SYSCTLS: Final = {
     "kernel/unprivileged_userns_clone": (
         "0",
@@ -26,8 +27,10 @@ _BLOCKING_SYSCTLS: Final = {
     "user/max_user_namespaces": ("0", "run `sudo sysctl user.max_user_namespaces=10000`"),
     "kernel/apparmor_restrict_unprivileged_userns": (
         "1",
-        "enable the AppArmor profile `bwrap-userns-restrict`, which allows user namespaces "
-        "for bubblewrap only",
+        "allow user namespaces for bubblewrap; on Ubuntu 24.04, run `sudo apt install "
+        "apparmor-profiles && sudo install -m 0644 "
+        "/usr/share/apparmor/extra-profiles/bwrap-userns-restrict /etc/apparmor.d/ && "
+        "sudo apparmor_parser -r /etc/apparmor.d/bwrap-userns-restrict`",
     ),
 }
 """Maps each sysctl to the value that blocks namespaces and a suggested fix."""
@@ -38,6 +41,7 @@ class SandboxProbe:
 
     Attributes:
         bubblewrap: the executable's path and isolation options.
+        supports_size: whether bubblewrap can limit the size of a tmpfs; valid after `check`.
 
     Raises:
         ConfigError: MX1061 if bubblewrap is not installed.
@@ -47,11 +51,12 @@ class SandboxProbe:
         path = shutil.which("bwrap")
         if path is None:
             raise ConfigError(
-                "cannot confine: bubblewrap is not installed",
+                "failed to create the sandbox: bubblewrap is not installed",
                 code="MX1061",
                 hint="install the bubblewrap package, for example with `apt install bubblewrap`",
             )
         self.bubblewrap = (path, *_ISOLATION_FLAGS, _DISABLE_USERNS)
+        self.supports_size = True
         self._process = self._spawn()
 
     def __enter__(self) -> Self:
@@ -73,17 +78,22 @@ class SandboxProbe:
             self.bubblewrap = self.bubblewrap[:-1]
             self._process = self._spawn()
             output = self._error_output()
+        if "--size" in output:  # Added in bubblewrap 0.7.
+            self.supports_size = False
+            self._process = self._spawn()
+            output = self._error_output()
         if output:
             reason, hint = _diagnose(output)
             raise ConfigError(
-                f"cannot confine: {reason}; bubblewrap says: {output[:200]}",
+                f"failed to create the sandbox: {reason} (bwrap: {output[:200]})",
                 code="MX1061",
                 hint=hint,
             )
 
     def _spawn(self) -> subprocess.Popen[bytes]:
+        mounts = (*_PROBE_MOUNTS, *(_SIZED_TMPFS if self.supports_size else ()))
         return subprocess.Popen(  # noqa: S603 - found in PATH
-            [*self.bubblewrap, *_PROBE_MOUNTS, "--", self.bubblewrap[0], "--version"],
+            [*self.bubblewrap, *mounts, "--", self.bubblewrap[0], "--version"],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.PIPE,
@@ -101,7 +111,7 @@ def _diagnose(output: str) -> tuple[str, str]:
     """Returns the reason that namespaces are unavailable, and a hint."""
     if not Path("/proc/self/ns/user").exists():
         return (
-            "this kernel has no user namespaces",
+            "the kernel does not support user namespaces",
             "use a kernel with user namespaces, or run Python scripts with `--wasm`",
         )
     for name, (blocking_value, hint) in _BLOCKING_SYSCTLS.items():
@@ -110,11 +120,11 @@ def _diagnose(output: str) -> tuple[str, str]:
                 return f"{name.replace('/', '.')} is {blocking_value}", hint
     if "ENOSPC" in output:
         return (
-            "no more user namespaces are allowed here",
+            "the user namespace limit was reached",
             "check whether Maxwell is already running inside a sandbox",
         )
     return (
-        "the kernel refuses namespaces here",
+        "creating namespaces is not permitted",
         "run Python scripts with `--wasm`, or allow namespaces in the container; for "
         "Docker, pass `--security-opt seccomp=unconfined --security-opt "
         "apparmor=unconfined --security-opt systempaths=unconfined`",

@@ -41,6 +41,10 @@ FIRST_FILE_FD: Final = 8
 """First of the consecutive descriptors that pass masked `.env` file contents to bubblewrap."""
 FILES_VARIABLE: Final = "maxwell:files"
 """Carries replaced files' contents as comma-separated hex. It is removed before `execve`."""
+NETWORK_VARIABLE: Final = "maxwell:network"
+"""Carries the HTTP proxy's settings. It is removed before `execve`."""
+_ANCILLARY_BYTES: Final = 2_048
+"""Enough for the 253 descriptors that one message can pass."""
 
 
 def run_signal_proxy(argv: Sequence[str], environ: Mapping[str, str], error_fd: int) -> NoReturn:
@@ -57,6 +61,12 @@ def run_signal_proxy(argv: Sequence[str], environ: Mapping[str, str], error_fd: 
     ]
     handled = _FORWARDED_SIGNALS.difference(ignored) | {signal.SIGCHLD, signal.SIGIO}
     signal.pthread_sigmask(signal.SIG_BLOCK, handled)
+    environ = dict(environ)
+    http_proxy = None
+    if settings := environ.pop(NETWORK_VARIABLE, None):
+        from maxwell.executor.confine.http_proxy import HttpProxy
+
+        http_proxy = HttpProxy.from_json(settings)
     control, sandbox_control = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     stderr_reader, stderr_fd = os.pipe()
     sandbox_pid = os.fork()
@@ -65,17 +75,27 @@ def run_signal_proxy(argv: Sequence[str], environ: Mapping[str, str], error_fd: 
     _close_all_but(0, 1, 2, control.fileno(), stderr_reader, error_fd)
     sandbox_control.detach()
     control.send(bytes([0, *ignored]))
+    listeners = _receive_listeners(control) if http_proxy else []
     control.setblocking(False)
     fcntl.fcntl(control.fileno(), fcntl.F_SETOWN, os.getpid())
     flags = fcntl.fcntl(control.fileno(), fcntl.F_GETFL)
     fcntl.fcntl(control.fileno(), fcntl.F_SETFL, flags | os.O_ASYNC)
     has_started = False
     while True:
-        has_started = _handle_events(control, error_fd) or has_started
+        if _handle_events(control, error_fd) and not has_started:
+            has_started = True
+            # Unblock the supervisor, and let readers see EOF when the command closes its output.
+            _close_all_but(control.fileno(), *listeners)
+            if http_proxy:
+                for _ in range(3):  # Keep connections off the standard descriptors.
+                    os.open(os.devnull, os.O_RDWR)
+                http_proxy.start(listeners)
+            continue
         info = signal.sigwaitinfo(handled)
         if info.si_signo == signal.SIGCHLD:
             if os.waitpid(sandbox_pid, os.WNOHANG)[0]:
-                _handle_events(control, error_fd)
+                while _handle_events(control, error_fd):
+                    has_started = True
                 if has_started:
                     # Init was killed before it reported a status.
                     _exit_with_signal(signal.SIGKILL)
@@ -85,6 +105,14 @@ def run_signal_proxy(argv: Sequence[str], environ: Mapping[str, str], error_fd: 
             # Signals from the kernel target the whole foreground process group.
             with suppress(OSError):
                 control.send(bytes([info.si_code > 0, info.si_signo]))
+
+
+def _receive_listeners(control: socket.socket) -> list[int]:
+    """Returns the listening sockets that init sends before it starts the command."""
+    with suppress(OSError):  # The caller reports a failure of bubblewrap.
+        for _, _, data in control.recvmsg(1, _ANCILLARY_BYTES)[1]:
+            return list(memoryview(data).cast("i"))
+    return []
 
 
 def _exec_bubblewrap(
@@ -137,17 +165,13 @@ def _close_all_but(*kept: int) -> None:
 
 
 def _handle_events(control: socket.socket, error_fd: int) -> bool:
-    """Mirrors the command's stop and exit events; returns whether a start was reported."""
-    has_started = False
+    """Mirrors the command's stop and exit events; returns True as soon as it has started."""
     with suppress(OSError):
         while len(message := control.recv(2)) == 2:
             kind, number = message[:1], message[1]
             if kind == b"b":
-                has_started = True
-                # Unblock the supervisor, and let readers see EOF when the command closes its
-                # output.
-                _close_all_but(control.fileno())
-            elif kind == b"s":
+                return True  # The caller must finish starting before a stop is mirrored.
+            if kind == b"s":
                 os.kill(os.getpid(), signal.SIGSTOP)
             elif kind == b"e":
                 os._exit(number)
@@ -155,7 +179,7 @@ def _handle_events(control: socket.socket, error_fd: int) -> bool:
                 _exit_with_signal(number)
             elif kind == b"f":
                 _fail(number, error_fd)
-    return has_started
+    return False
 
 
 def _fail(number: int, error_fd: int) -> NoReturn:

@@ -56,6 +56,8 @@ def run(
     spend_max: str | None = None,
     energy_max: str | None = None,
     confine: bool = False,
+    dirs: Sequence[str] | Mapping[str, str] = (),
+    allow_hosts: Sequence[str] = (),
     name: str | None = None,
     out: str | os.PathLike[str] | None = None,
     stdin: Stream = None,
@@ -91,7 +93,10 @@ def run(
         confine: whether to sandbox untrusted code. It can then access only its working directory
             and system files, and has no network except for model calls. It receives all of `env`,
             so `{**os.environ}` exposes your secrets. Without `env`, it receives PATH, LANG and
-            TERM.
+            TERM. HOME defaults to a private, temporary directory.
+        dirs: additional directories for the sandbox, each as `"HOST[:GUEST][:ro]"`, or a mapping
+            from guest to host paths. Host paths are relative to the caller's working directory.
+        allow_hosts: hosts that the sandbox may connect to, each as `"NAME[:PORT]"`.
         name: the process name in the report.
         out: the directory for the run's report, events and receipts.
         stdin: as in `subprocess.run`.
@@ -120,6 +125,8 @@ def run(
             "no command specified",
             hint='pass a program and its arguments, such as maxwell.run(["python", "agent.py"])',
         )
+    if (dirs or allow_hosts) and not confine:
+        raise ConfigError(f"{'dirs' if dirs else 'allow_hosts'} requires confine=True")
     if capture_output:
         if stdout is not None or stderr is not None:
             raise ConfigError("capture_output cannot be used with stdout or stderr")
@@ -147,6 +154,8 @@ def run(
                 spend_max=spend_max,
                 energy_max=energy_max,
                 confinement=_confinement(env, out) if confine else None,
+                dirs=dirs,
+                allow_hosts=allow_hosts,
                 environ=None if env is None else dict(env),
                 cwd=None if cwd is None else os.fspath(cwd),
                 out=None if run_dir is None else run_dir.path,

@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import threading
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
@@ -18,8 +19,6 @@ from maxwell.executor.program_check import check_program, exec_error
 from maxwell.runner.receipts import enable_receipts
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.standalone_engine import DirectEngine
     from maxwell.executor.confine.bubblewrap_sandbox import Confinement  # noqa: TC004 - this record is never decoded
@@ -41,6 +40,8 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
         spend_max: the cost limit for model calls, such as `0.50 USD`.
         energy_max: the limit on all energy charges, such as `100 kJ`.
         confinement: sandbox options, or None for no sandbox.
+        dirs: additional directories in the sandbox, as in a fleet file.
+        allow_hosts: hosts that the sandbox may connect to.
         environ: the environment; inherited by default.
         cwd: the working directory; inherited by default.
         out: an existing output directory, or None to write no files.
@@ -53,6 +54,8 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     spend_max: str | None = None
     energy_max: str | None = None
     confinement: Confinement | None = None
+    dirs: Sequence[str] | Mapping[str, str] = ()
+    allow_hosts: Sequence[str] = ()
     environ: dict[str, str] | None = None
     cwd: str | None = None
     out: Path | None = None
@@ -105,6 +108,7 @@ def run_command(
         if pipes is not None:
             stack.callback(pipes.close)
         stack.callback(supervisor.close)
+        from maxwell.config.sandbox import parse_sandbox_options
         from maxwell.engine.core.event_log_writer import Journal
         from maxwell.engine.drivers.process.direct_driver import DirectCommand
         from maxwell.engine.drivers.process.single_command_fleet import (
@@ -113,6 +117,7 @@ def run_command(
         from maxwell.engine.standalone_engine import DirectEngine
         from maxwell.observe.report import Report
 
+        dirs, allow_hosts = parse_sandbox_options(command.dirs, command.allow_hosts)
         fleet = command_fleet(
             command.argv,
             node=command.node,
@@ -121,6 +126,8 @@ def run_command(
             spend_max=command.spend_max,
             energy_max=command.energy_max,
             confine=command.confinement is not None,
+            dirs=dirs,
+            allow_hosts=allow_hosts,
             cwd=command.cwd,
         )
         journal = Journal(command.out, None, None, on_start=on_start)

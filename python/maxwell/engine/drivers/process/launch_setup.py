@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from maxwell.config.schema import COMMAND_MEMORY_MAX_BYTES
@@ -14,13 +15,13 @@ from maxwell.gateway.environment import is_set_up
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
-    from pathlib import Path
 
     from maxwell.config import ProcessConfig
     from maxwell.engine.core.prepared_workload import Admitted
     from maxwell.engine.core.process import ProcessEntry
     from maxwell.engine.drivers.process.gateway_manager import CommandCalls
     from maxwell.executor.confine.bubblewrap_sandbox import Confinement
+    from maxwell.executor.confine.network import NetworkPolicy
 
 
 class LaunchSpec(NamedTuple):
@@ -57,15 +58,44 @@ def prepare_launch(
         MaxwellError: the command cannot be sandboxed, or its limit cannot be enforced.
     """
     argv, limit = entry.config.command, entry.config.memory_max_bytes
+    network = _network_policy(entry.config, environ)
     if calls is not None and needs_gateway(entry.config, environ):
         environ = calls.start(entry, environ)
     host_environ = environ
     if confinement is not None:
         address = None if entry.calls is None else entry.calls.address
-        argv, environ = confinement.wrap(argv, environ=environ, cwd=cwd, gateway_address=address)
+        argv, environ = confinement.wrap(
+            argv,
+            environ=environ,
+            cwd=cwd,
+            gateway_address=address,
+            dirs=entry.config.dirs,
+            network=network,
+        )
     return LaunchSpec(
         argv, environ, host_environ, limit if limit < COMMAND_MEMORY_MAX_BYTES else None
     )
+
+
+def _network_policy(spec: ProcessConfig, environ: Mapping[str, str]) -> NetworkPolicy | None:
+    if not spec.allow_hosts:
+        return None
+    from maxwell.executor.confine.network import NetworkPolicy
+
+    return NetworkPolicy(spec.allow_hosts, environ)
+
+
+def check_sandbox(spec: ProcessConfig, environ: Mapping[str, str]) -> None:
+    """Validates a command's directories and allowed hosts before it is funded.
+
+    Raises:
+        ConfigError: MX1060.
+    """
+    _network_policy(spec, environ)
+    if spec.dirs:
+        from maxwell.executor.confine.mounts import check_directories
+
+        check_directories(spec.dirs, Path(os.path.realpath(spec.folder or ".")), environ)
 
 
 class CommandDriver(Driver):
@@ -80,6 +110,9 @@ class CommandDriver(Driver):
     def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, Admitted]:
         """Hashes each command's executable. A missing executable is reported at launch."""
         del base
+        for spec in specs:
+            if spec.confine:
+                check_sandbox(spec, self._environment(spec))
         return {
             spec.name: admitted_program(spec.command[0], self._environment(spec)) for spec in specs
         }

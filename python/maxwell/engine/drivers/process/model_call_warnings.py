@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from maxwell.gateway.bypass_detection import bypass_warnings
-from maxwell.gateway.environment import without_keys
+from maxwell.gateway.bypass_detection import bypass_warnings, withheld_key_warnings
+from maxwell.gateway.environment import is_set_up, without_keys
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
@@ -25,8 +25,18 @@ def start_warnings(config: ProcessConfig, environ: Mapping[str, str]) -> list[st
         environ: its environment before the gateway changes it.
     """
     if config.confine:
-        return []
+        return _allowed_host_warnings(config, environ) if config.allow_hosts else []
     return bypass_warnings(without_keys(environ), config.folder or Path(), config.command)
+
+
+def _allowed_host_warnings(config: ProcessConfig, environ: Mapping[str, str]) -> list[str]:
+    warnings = withheld_key_warnings(without_keys(environ))
+    if config.spend_max_microusd is not None or is_set_up(environ):
+        warnings.append(
+            "connections to allowed hosts do not pass through the model gateway; any model calls "
+            "that those hosts serve are not counted or limited"
+        )
+    return warnings
 
 
 def fleet_wide(warnings: Iterable[tuple[str, Sequence[str]]]) -> list[str]:

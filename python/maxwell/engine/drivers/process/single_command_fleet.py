@@ -35,6 +35,8 @@ from maxwell.units import parse_bytes, parse_cost_microusd
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
+    from maxwell.config.schema import DirConfig
+
 BUDGET_UJ_DEFAULT: Final = 10_000_000
 """The default budget of a command that sets no limit: 10 J, or two seconds on a 5 W core."""
 FUNDS_UJ_POWER: Final = 2_000_000
@@ -50,6 +52,8 @@ def command_fleet(
     spend_max: str | None = None,
     energy_max: str | None = None,
     confine: bool = False,
+    dirs: tuple[DirConfig, ...] = (),
+    allow_hosts: tuple[str, ...] = (),
     cwd: str | None = None,
 ) -> FleetConfig:
     """Builds a fleet in which one command owns the whole budget.
@@ -62,6 +66,8 @@ def command_fleet(
         spend_max: the cost limit for model calls.
         energy_max: the limit on all energy charges.
         confine: whether to use a sandbox.
+        dirs: additional directories in the sandbox.
+        allow_hosts: hosts that the sandbox may connect to.
         cwd: the working directory; defaults to the current one.
 
     Raises:
@@ -94,6 +100,8 @@ def command_fleet(
                 account=title,
                 command=tuple(argv),
                 confine=confine,
+                dirs=dirs,
+                allow_hosts=allow_hosts,
                 folder=None if cwd is None else Path(cwd),
                 funds_uj=funds_uj,
                 memory_max_bytes=limit or default_limit,

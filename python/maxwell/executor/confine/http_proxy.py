@@ -1,0 +1,219 @@
+"""An HTTP and CONNECT proxy that connects a sandbox to its allowed hosts.
+
+The proxy runs in threads of the signal proxy: outside the sandbox, but billed, paused and killed
+with the command. That process has no site-packages, so this module needs only the standard library.
+The listening sockets belong to the sandbox's network namespace, so other users cannot reach them.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import select
+import socket
+import threading
+import time
+from contextlib import suppress
+from itertools import chain, zip_longest
+from typing import TYPE_CHECKING, Final
+
+from maxwell.executor.confine.init import Flow
+from maxwell.outbound.address_filter import is_local, is_same_host, resolve
+from maxwell.outbound.errors import EACCES, ECONNREFUSED, EINVAL, OutboundError
+from maxwell.util.host_port import SANDBOX_LOOPBACK, Endpoint, parse_endpoint
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+CONNECTIONS_MAX: Final = 256
+"""Each connection uses a thread and two descriptors. Further ones wait in the listen backlog."""
+HEAD_BYTES_MAX: Final = 64 << 10
+_CONNECT_TIMEOUT_S: Final = 30
+_FALLBACK_TIMEOUT_S: Final = 3
+"""The connection timeout while there is another address to try."""
+_ACCEPT_RETRY_S: Final = 0.1
+_STACK_BYTES: Final = 1 << 20
+"""Thread stacks count towards the command's `RLIMIT_DATA`."""
+_CONNECT: Final = re.compile(rb"CONNECT ([!-~]+) HTTP/1\.[01]")
+_REQUEST: Final = re.compile(rb"([A-Z]+) http://([\w.:\[\]-]+)([/?][!-~]*)? (HTTP/1\.[01])")
+_HEADER: Final = re.compile(rb"([\w!#$%&'*+.^`|~-]+):[^\0\r\n]*")
+_DROPPED_HEADERS: Final = frozenset(
+    {b"host", b"connection", b"keep-alive", b"proxy-connection", b"proxy-authorization"}
+)
+_STATUS: Final = {EINVAL: 400, EACCES: 403}
+
+
+class HttpProxy:
+    """Relays a sandbox's connections.
+
+    Args:
+        allowed: the endpoints that the command may connect to.
+        providers: the configured model servers, which it must call through the gateway.
+    """
+
+    def __init__(self, allowed: Iterable[Endpoint], providers: Iterable[Endpoint]) -> None:
+        self._allowed = tuple(allowed)
+        self._providers = tuple(providers)
+        self._forwarded = {e.port: e for e in self._allowed if e.host in SANDBOX_LOOPBACK}
+        self._slots = threading.Semaphore(CONNECTIONS_MAX)
+
+    @classmethod
+    def from_json(cls, text: str) -> HttpProxy:
+        """Creates a proxy from a JSON array of its arguments."""
+        allowed, providers = json.loads(text)
+        return cls(map(Endpoint._make, allowed), map(Endpoint._make, providers))
+
+    def start(self, descriptors: Sequence[int]) -> None:
+        """Serves the listening sockets in the background until this process exits."""
+        threading.stack_size(_STACK_BYTES)
+        for descriptor in descriptors:
+            listener = socket.socket(fileno=descriptor)
+            threading.Thread(target=self._accept, args=(listener,), daemon=True).start()
+
+    def addresses(self, target: Endpoint) -> list[str]:
+        """Returns the addresses to connect to for a target.
+
+        Raises:
+            OutboundError: the target is not allowed or cannot be resolved.
+        """
+        # Check the name before resolving it, because a DNS query can leak data.
+        if target not in self._allowed:
+            raise OutboundError(EACCES, f"blocked by the sandbox; add --allow-host {target}")
+        addresses = resolve(target, local=True)
+        for address in filter(is_local, addresses):
+            endpoint = Endpoint(address, target.port)
+            if target.host != "localhost" and endpoint not in self._allowed:
+                reason = f"{target.host} resolves to a private address; add --allow-host {endpoint}"
+                raise OutboundError(EACCES, reason)
+            if self._is_provider(endpoint):
+                raise OutboundError(EACCES, f"{target} is a model provider; use the gateway")
+        return addresses
+
+    def _is_provider(self, endpoint: Endpoint) -> bool:
+        for provider in self._providers:
+            with suppress(OutboundError):
+                if provider.port == endpoint.port and any(
+                    is_same_host(address, endpoint.host)
+                    for address in resolve(provider, local=True)
+                ):
+                    return True
+        return False
+
+    def _accept(self, listener: socket.socket) -> None:
+        forwarded = self._forwarded.get(listener.getsockname()[1])
+        while self._slots.acquire():
+            try:
+                threading.Thread(
+                    target=self._serve, args=(listener.accept()[0], forwarded), daemon=True
+                ).start()
+            except (OSError, RuntimeError):  # Out of descriptors or threads.
+                self._slots.release()
+                time.sleep(_ACCEPT_RETRY_S)
+
+    def _serve(self, client: socket.socket, forwarded: Endpoint | None) -> None:
+        try:
+            with client, suppress(OSError):
+                try:
+                    self._handle(client, forwarded)
+                except OutboundError as error:
+                    _send_error(client, error)
+        finally:
+            self._slots.release()
+
+    def _handle(self, client: socket.socket, target: Endpoint | None) -> None:
+        request = reply = b""
+        if target is None:
+            head, body = _read_head(client)
+            target, request = parse_request(head)
+            reply = b"" if request else b"HTTP/1.1 200 Connection established\r\n\r\n"
+            request += body
+        with _connect(target, self.addresses(target)) as server:
+            client.sendall(reply)
+            server.sendall(request)
+            _relay(client, server)
+
+
+def parse_request(head: bytes) -> tuple[Endpoint, bytes]:
+    """Returns a proxy request's target and the head to send there, which is empty for CONNECT.
+
+    Raises:
+        OutboundError: EINVAL if the request is malformed.
+    """
+    line, *fields = head.split(b"\r\n")
+    if tunnel := _CONNECT.fullmatch(line):
+        return _parse_target(tunnel[1], 443), b""
+    request = _REQUEST.fullmatch(line)
+    if request is None:
+        raise OutboundError(EINVAL, "expected CONNECT or a request for an absolute http:// URL")
+    method, authority, path, version = request.groups(b"")
+    lines = [b"%s /%s %s" % (method, path.removeprefix(b"/"), version), b"Host: " + authority]
+    for field in fields:
+        header = _HEADER.fullmatch(field)
+        if header is None:
+            raise OutboundError(EINVAL, "invalid request header")
+        if header[1].lower() not in _DROPPED_HEADERS:
+            lines.append(field)
+    # The connection is tied to one server, so the client must not reuse it for another.
+    return _parse_target(authority, 80), b"\r\n".join([*lines, b"Connection: close", b"", b""])
+
+
+def _parse_target(authority: bytes, default_port: int) -> Endpoint:
+    try:
+        return parse_endpoint(authority.decode(), default_port)
+    except ValueError as error:
+        raise OutboundError(EINVAL, f"invalid request target: {error}") from error
+
+
+def _read_head(client: socket.socket) -> tuple[bytes, bytes]:
+    """Returns a request's head and any bytes received after it."""
+    data = b""
+    while len(data) < HEAD_BYTES_MAX and (chunk := client.recv(HEAD_BYTES_MAX - len(data))):
+        data += chunk
+        head, separator, rest = data.partition(b"\r\n\r\n")
+        if separator:
+            return head, rest
+    raise OutboundError(EINVAL, "request headers are incomplete or too large")
+
+
+def _send_error(client: socket.socket, error: OutboundError) -> None:
+    # Clients report only the status line of a failed CONNECT, so it includes the reason.
+    reason = b"maxwell: " + error.reason.encode("ascii", "replace")
+    client.sendall(
+        b"HTTP/1.1 %d %s\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s\n"
+        % (_STATUS.get(error.errno, 502), reason, len(reason) + 1, reason)
+    )
+    # Closing with unread input would reset the connection and discard the response.
+    client.shutdown(socket.SHUT_WR)
+    client.settimeout(_CONNECT_TIMEOUT_S)
+    while client.recv(HEAD_BYTES_MAX):
+        pass
+
+
+def _connect(target: Endpoint, addresses: Sequence[str]) -> socket.socket:
+    """Connects to the first address that accepts, alternating between IPv4 and IPv6."""
+    pairs = zip_longest((a for a in addresses if ":" not in a), (a for a in addresses if ":" in a))
+    *others, last = filter(None, chain.from_iterable(pairs))
+    for address in others:
+        with suppress(OSError):
+            return socket.create_connection((address, target.port), _FALLBACK_TIMEOUT_S)
+    try:
+        return socket.create_connection((last, target.port), _CONNECT_TIMEOUT_S)
+    except OSError as error:
+        raise OutboundError(ECONNREFUSED, f"failed to connect to {target}: {error}") from error
+
+
+def _relay(client: socket.socket, server: socket.socket) -> None:
+    """Copies data in both directions until both reach EOF."""
+    for connection in (client, server):
+        connection.setblocking(False)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    flows = [Flow(client, server), Flow(server, client)]
+    while flows := [flow for flow in flows if not flow.at_eof]:
+        poller = select.poll()
+        masks: dict[int, int] = {}
+        for endpoint, event in map(Flow.poll_target, flows):
+            masks[endpoint.fileno()] = masks.get(endpoint.fileno(), 0) | event
+            poller.register(endpoint, masks[endpoint.fileno()])
+        poller.poll()
+        for flow in flows:
+            flow.forward()

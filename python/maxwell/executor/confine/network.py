@@ -1,0 +1,72 @@
+"""Validates a sandbox's allowed hosts and configures its HTTP proxy."""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from itertools import count
+from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
+
+from maxwell.errors import ConfigError
+from maxwell.executor.confine.signal_proxy import NETWORK_VARIABLE
+from maxwell.gateway.providers import OLLAMA, OLLAMA_PORT, PROVIDERS
+from maxwell.util.host_port import SANDBOX_LOOPBACK, Endpoint, parse_allowlist
+from maxwell.util.ip_classification import is_loopback
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+
+_PROXY_PORT: Final = 3128
+
+
+class NetworkPolicy:
+    """The endpoints that a confined command may connect to.
+
+    Args:
+        allow_hosts: validated `HOST[:PORT]` entries.
+        environ: the command's environment before the gateway replaces the providers' addresses.
+
+    Raises:
+        ConfigError: MX1060 if an entry is a model provider.
+    """
+
+    def __init__(self, allow_hosts: Sequence[str], environ: Mapping[str, str]) -> None:
+        self._allowed = parse_allowlist(allow_hosts)
+        self._providers = sorted(set(_configured_providers(environ)))
+        default_hosts = {urlsplit(spec.address).hostname for spec in PROVIDERS.values()}
+        loopback_ports = {port for host, port in self._providers if is_loopback(host)}
+        for endpoint in self._allowed:
+            if (
+                endpoint.host in default_hosts
+                or endpoint in self._providers
+                or (is_loopback(endpoint.host) and endpoint.port in loopback_ports)
+            ):
+                raise ConfigError(
+                    f"allow_hosts: {endpoint} is a model provider, and direct calls to it would "
+                    "not be billed",
+                    code="MX1060",
+                    hint="remove this host; the command reaches configured providers through the "
+                    "model gateway",
+                )
+
+    def proxy_settings(self, gateway_port: int) -> tuple[list[int], dict[str, str]]:
+        """Returns the ports to listen on inside the sandbox, and the proxy's variables."""
+        forwarded = {port for host, port in self._allowed if host in SANDBOX_LOOPBACK}
+        port = next(p for p in count(_PROXY_PORT) if p not in {*forwarded, gateway_port})
+        url = f"http://127.0.0.1:{port}"
+        variables = {"http_proxy": url, "https_proxy": url, "no_proxy": ",".join(SANDBOX_LOOPBACK)}
+        variables |= {name.upper(): value for name, value in variables.items()}
+        variables[NETWORK_VARIABLE] = json.dumps([self._allowed, self._providers])
+        return [port, *sorted(forwarded - {gateway_port})], variables
+
+
+def _configured_providers(environ: Mapping[str, str]) -> Iterator[Endpoint]:
+    """Yields the endpoint of every provider base URL in an environment."""
+    for name, spec in PROVIDERS.items():
+        for value in filter(None, (environ.get(key, "").strip() for key in spec.addresses)):
+            with suppress(ValueError):  # The gateway reports invalid URLs.
+                url = urlsplit(value if "://" in value else f"//{value}")
+                ports = {"http": 80, "": OLLAMA_PORT if name == OLLAMA else 443}
+                host = (url.hostname or "127.0.0.1").removesuffix(".")
+                yield Endpoint(host, url.port or ports.get(url.scheme, 443))

@@ -1,0 +1,66 @@
+"""Parses the `HOST[:PORT]` values of a sandbox's network allowlist and of proxy requests."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+SANDBOX_LOOPBACK: Final = ("localhost", "127.0.0.1")
+"""Hosts that sandboxed clients connect to directly instead of through the HTTP proxy."""
+_DEFAULT_PORTS: Final = (80, 443)
+_UNPRIVILEGED_PORT_MIN: Final = 1_024
+_AUTHORITY: Final = re.compile(r"(?:\[([0-9a-fA-F:.]+)\]|([\w.-]{1,254}))(?::(\d{1,5}))?", re.ASCII)
+# The last label starts with a letter, because resolvers read `127.1` and `0x7f000001` as addresses.
+_HOSTNAME: Final = re.compile(r"(?:\w[\w-]{0,62}\.)*[a-z][\w-]{0,62}")
+
+
+class Endpoint(NamedTuple):
+    """A normalised host name or IP address, and a TCP port."""
+
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+
+def parse_endpoint(text: str, default_port: int) -> Endpoint:
+    """Parses `HOST[:PORT]`.
+
+    Raises:
+        ValueError: the host or the port is invalid.
+    """
+    match = _AUTHORITY.fullmatch(text)
+    if match is None:
+        raise ValueError("expected HOST or HOST:PORT, without a scheme, path or wildcard")
+    port = default_port if match[3] is None else int(match[3])
+    if not 0 < port < 1 << 16:
+        raise ValueError("expected a port from 1 to 65535")
+    host = (match[2] or "").lower().removesuffix(".")
+    if _HOSTNAME.fullmatch(host):
+        return Endpoint(host, port)
+    try:
+        address = ipaddress.IPv6Address(match[1]) if match[1] else ipaddress.IPv4Address(host)
+    except ValueError:
+        raise ValueError("expected a host name or an IP address") from None
+    if isinstance(address, ipaddress.IPv6Address):
+        address = address.ipv4_mapped or address
+    return Endpoint(str(address), port)
+
+
+def parse_allowlist(entries: Iterable[str]) -> list[Endpoint]:
+    """Returns the allowed endpoints. An entry without a port allows ports 80 and 443.
+
+    Raises:
+        ValueError: an entry is invalid.
+    """
+    endpoints = [parse_endpoint(entry, port) for entry in entries for port in _DEFAULT_PORTS]
+    for host, port in endpoints:
+        if host in SANDBOX_LOOPBACK and port < _UNPRIVILEGED_PORT_MIN:
+            # The port is forwarded into the sandbox, which cannot bind a privileged port.
+            raise ValueError(f"{host} requires a port of at least {_UNPRIVILEGED_PORT_MIN}")
+    return list(dict.fromkeys(endpoints))

@@ -1,0 +1,76 @@
+"""The sandbox's home, directories and allowed hosts behave the same in every mode."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from dataclasses import dataclass, replace
+from urllib.parse import urlsplit
+
+import pytest
+
+from conformance.job import Job
+from conformance.steps import one_cent_call
+from executor.sandbox import skip_without_sandbox
+from support.package_index import package_index
+
+pytestmark = pytest.mark.extended
+
+
+@dataclass(frozen=True)
+class SandboxJob(Job):
+    """Runs a shell script and then the workload."""
+
+    confine: bool = True
+    script: str = "true"
+    dirs: tuple[str, ...] = ()
+    allow_hosts: tuple[str, ...] = ()
+
+    def options(self):
+        lists = {"dirs": self.dirs, "allow_hosts": self.allow_hosts}
+        return super().options() | {key: value for key, value in lists.items() if value}
+
+    def flags(self):
+        return [
+            *Job.flags(replace(self, dirs=(), allow_hosts=())),
+            *(f"--dir={entry}" for entry in self.dirs),
+            *(f"--allow-host={entry}" for entry in self.allow_hosts),
+        ]
+
+    def command(self, directory):
+        script = f"import subprocess; subprocess.check_call(['sh', '-ec', {self.script!r}])"
+        workload = super().command(directory)
+        return [sys.executable, "-c", f"{script}; subprocess.check_call({workload!r})"]
+
+
+def test_allowed_host_is_reachable_and_model_calls_are_billed(mode):
+    skip_without_sandbox()
+    with package_index() as host:
+        fetch = f"import urllib.request as r; r.urlopen('http://{host}')"
+        job = SandboxJob(
+            [one_cent_call()],
+            script=f"mkdir ~/.cache; {shlex.join([sys.executable, '-c', fetch])}",
+            allow_hosts=(host,),
+            spend_max="1USD",
+        )
+        result = mode.run(job).verify("finished")
+    assert result.run.invoice.total_microusd == 10_000
+    assert "allowed hosts" in result.summary
+
+
+def test_directory_is_mounted(mode, mode_name, tmp_path):
+    skip_without_sandbox()
+    (tmp_path / "results").mkdir()
+    job = SandboxJob(script="touch /results/file", dirs=("../results:/results",), services=())
+    if mode_name == "cluster":
+        with pytest.raises(AssertionError, match=r"error: .*dirs: .*--carry"):
+            mode.run(job)
+    else:
+        mode.run(job).verify("finished")
+        assert (tmp_path / "results/file").exists()
+
+
+def test_model_provider_cannot_be_allowed(mode, provider):
+    host = urlsplit(provider.environ("openai")["OPENAI_BASE_URL"]).netloc
+    with pytest.raises(AssertionError, match=r"error: .*allow_hosts: .* is a model provider"):
+        mode.run(SandboxJob(allow_hosts=(host,), spend_max="1USD"))

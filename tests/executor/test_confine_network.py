@@ -1,0 +1,188 @@
+"""Tests `--allow-host` against servers on loopback."""
+
+from __future__ import annotations
+
+import os
+import random
+import shutil
+import socket
+import ssl
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+import maxwell
+from executor.sandbox import Workspace, skip_without_sandbox
+from maxwell.errors import ConfigError
+from maxwell.executor.confine.http_proxy import HEAD_BYTES_MAX, HttpProxy, parse_request
+from maxwell.executor.confine.network import NetworkPolicy
+from maxwell.outbound.errors import OutboundError
+from maxwell.util.host_port import Endpoint, parse_allowlist, parse_endpoint
+from support.package_index import PROXIED_HOST, package_index
+
+CLIENT = """
+import os, socket, sys, urllib.request
+from concurrent.futures import ThreadPoolExecutor
+allowed, forwarded, denied, head_bytes = sys.argv[1:]
+body = os.urandom(1 << 20)
+def echo(url):
+    try:
+        return urllib.request.urlopen(url, body).read() == body
+    except OSError as error:
+        return error
+print(set(ThreadPoolExecutor(4).map(echo, [f'http://{allowed}', f'http://{forwarded}'] * 4)))
+print(echo(f'http://{denied}'))
+print(echo(f'https://{denied}'))
+host, port = allowed.split(':')
+print(socket.socket().connect_ex((host, int(port))) != 0)
+proxy = socket.create_connection(('127.0.0.1', os.environ['HTTP_PROXY'].split(':')[2]))
+proxy.sendall(bytes(int(head_bytes) + 1))
+print(proxy.recv(12).decode())
+"""
+
+
+def test_only_allowed_hosts_are_reachable(tmp_path: Path) -> None:
+    skip_without_sandbox()
+    with package_index() as allowed, package_index("localhost") as local, package_index() as denied:
+        result = maxwell.run(
+            [sys.executable, "-c", CLIENT, allowed, local, denied, str(HEAD_BYTES_MAX)],
+            confine=True,
+            allow_hosts=[allowed, local],
+            budget="1kJ",
+            cwd=tmp_path,
+            capture_output=True,
+            text=True,
+        )
+    reason = f"maxwell: blocked by the sandbox; add --allow-host {denied}"
+    assert result.stdout.splitlines() == [
+        "{True}",
+        f"HTTP Error 403: {reason}",
+        f"<urlopen error Tunnel connection failed: 403 {reason}>",
+        "True",
+        "HTTP/1.1 400",
+    ], result.stderr
+    assert not result.report.warnings
+
+
+def tls_context(directory: Path) -> ssl.SSLContext:
+    """Writes `ca.pem` and returns a server context with a certificate that it signed."""
+    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+    for options in (
+        "-subj /CN=ca -keyout ca.key -out ca.pem -addext keyUsage=keyCertSign",
+        (
+            "-subj /CN=index -keyout key.pem -out cert.pem -CA ca.pem -CAkey ca.key "
+            f"-addext basicConstraints=CA:FALSE -addext subjectAltName=IP:{PROXIED_HOST}"
+        ),
+    ):
+        subprocess.run(f"{request} {options}".split(), cwd=directory, check=True)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(directory / "cert.pem", directory / "key.pem")
+    return context
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("scheme", ["http", "https"])
+@pytest.mark.parametrize("tool", ["pip", "uv"])
+def test_package_is_installed(tool: str, scheme: str, tmp_path: Path) -> None:
+    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    if shutil.which(tool, path=path) is None:
+        pytest.skip(f"{tool} is not installed")
+    (tmp_path / "pyproject.toml").write_text(
+        '[project]\nname = "app"\nversion = "1"\ndependencies = ["greeting"]\n'
+    )
+    tls = tls_context(tmp_path)
+    with package_index(tls=tls if scheme == "https" else None) as host:
+        url = f"{scheme}://{host}/simple"
+        pip = f"python3 -m pip install -q --cert ca.pem -t . -i {url} greeting"
+        command = {
+            "pip": ["sh", "-c", f"{pip} && python3 -m greeting"],
+            "uv": ["uv", "run", "--no-config", "--default-index", url, "-m", "greeting"],
+        }[tool]
+        result = Workspace(tmp_path.parent, tmp_path).confined(
+            *("--budget=1kJ", "--allow-host", host, "--env=SSL_CERT_FILE=ca.pem"),
+            *("--env=PIP_CONFIG_FILE=/dev/null", "--env=PIP_DISABLE_PIP_VERSION_CHECK=1"),
+            *("--", *command),
+            env={"PATH": path},
+        )
+    assert (result.returncode, result.stdout) == (0, "hello\n"), result.stderr
+    assert f"no network except model calls and {host}" in result.stderr
+
+
+def test_private_address_must_be_listed(monkeypatch: pytest.MonkeyPatch) -> None:
+    lookups = []
+
+    def resolver(host: str, port: int, **_: object) -> list[tuple]:
+        lookups.append(host)
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (PROXIED_HOST, port))]
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolver)
+    name, address = Endpoint("index.test", 443), Endpoint(PROXIED_HOST, 443)
+    with pytest.raises(OutboundError, match="blocked by the sandbox"):
+        HttpProxy([address], []).addresses(name)
+    assert not lookups
+    with pytest.raises(OutboundError, match=f"private address; add --allow-host {address}"):
+        HttpProxy([name], []).addresses(name)
+    assert HttpProxy([name, address], []).addresses(name) == [PROXIED_HOST]
+    with pytest.raises(OutboundError, match="is a model provider"):
+        HttpProxy([name, address], [Endpoint("models.test", 443)]).addresses(name)
+
+
+@pytest.mark.parametrize(
+    ("host", "environ"),
+    [
+        ("API.openai.com.", {}),
+        ("models.test", {"AZURE_OPENAI_ENDPOINT": "https://Models.test/openai"}),
+        ("localhost:11434", {"OLLAMA_HOST": "127.0.0.1"}),
+        ("[::ffff:127.0.0.1]:8000", {"OPENAI_BASE_URL": "http://localhost:8000/v1"}),
+    ],
+)
+def test_policy_rejects_model_providers(host: str, environ: dict[str, str]) -> None:
+    with pytest.raises(ConfigError, match="is a model provider"):
+        NetworkPolicy([host], environ)
+
+
+@pytest.mark.parametrize(
+    "entry",
+    ["", "*.a.test", "https://a.test", "a:0", "a:65536", "127.1", "0x7f000001", "a..b", "a\n"],
+)
+def test_invalid_entry_is_rejected(entry: str) -> None:
+    with pytest.raises(ValueError, match="expected"):
+        parse_allowlist([entry])
+
+
+def test_request_cannot_select_another_virtual_host() -> None:
+    head = b"GET http://a.test?q HTTP/1.1\r\nhost: b.test\r\nProxy-Authorization: x\r\nAccept: */*"
+    assert parse_request(head) == (
+        ("a.test", 80),
+        b"GET /?q HTTP/1.1\r\nHost: a.test\r\nAccept: */*\r\nConnection: close\r\n\r\n",
+    )
+
+
+def test_fuzzed_requests_are_parsed_or_rejected() -> None:
+    rng = random.Random(0)
+    seeds = (b"GET http://a.test:81/x HTTP/1.1\r\nHost: b\r\nA: b", b"CONNECT [::1]:443 HTTP/1.1")
+    for _ in range(10_000):
+        head = bytearray(rng.choice(seeds))
+        for _ in range(rng.randint(1, 3)):
+            at = rng.randrange(len(head))
+            head[at : at + rng.randrange(3)] = rng.choices(b"\0\r\n :@/[].%09aZ\xff", k=1)
+        with suppress(OutboundError):
+            target, request = parse_request(bytes(head))
+            assert parse_endpoint(str(target), 1) == target
+            assert request.count(b"\n") == request.count(b"\r\n")
+            assert request.lower().count(b"\nhost:") == bool(request)
+
+
+def test_provider_keys_are_withheld(tmp_path: Path) -> None:
+    skip_without_sandbox()
+    env = {"REPLICATE_API_TOKEN": "fake-token", "OTHER": "kept"}
+    with package_index() as host:
+        result = maxwell.run(
+            ["env"], confine=True, allow_hosts=[host], env=env, cwd=tmp_path, capture_output=True
+        )
+    assert {b"REPLICATE_API_TOKEN=", b"OTHER=kept"} <= set(result.stdout.splitlines())
+    assert b"maxwell:" not in result.stdout
+    assert "REPLICATE_API_TOKEN" in " ".join(result.report.warnings)
