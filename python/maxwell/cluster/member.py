@@ -36,7 +36,7 @@ from maxwell.util.user_file_io import put_file
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
 
     from starlette.types import ASGIApp
 
@@ -53,6 +53,8 @@ RECONCILE_INTERVAL_S: Final = 0.5
 METRICS_INTERVAL_S: Final = 2.0
 FINISHED_JOBS_MAX: Final = 1_000
 """The number of finished jobs to retain."""
+PRUNE_BATCH_MAX: Final = 1_000
+"""Maximum number of jobs deleted per metrics interval; must keep up with batches of short jobs."""
 RETRIES_BEFORE_WARNING: Final = 5
 LEAVE_TIMEOUT_S: Final = 3.0
 WATCH_TIMEOUT_S: Final = 1.0
@@ -68,6 +70,7 @@ class Member:
         name: the node name.
         reconciler: the reconciler.
         relay: sends requests to peers; set once connected.
+        retained_ids: IDs of jobs that must not be pruned until their batch has counted them.
     """
 
     relay: Relay
@@ -84,6 +87,7 @@ class Member:
         self._store: ClusterStore | None = None
         self._is_full = False
         """Whether the current out-of-storage condition has been logged."""
+        self.retained_ids: set[str] = set()
         self._is_denied = False
         self._wakeup = asyncio.Event()
         self._waiters: set[asyncio.Event] = set()
@@ -118,8 +122,11 @@ class Member:
     def _free_slots(self) -> int:
         return JOBS_MAX - len(self.reconciler.attempts)
 
-    async def run(self, app: ASGIApp) -> None:
-        """Participates in the cluster until shutdown, serving peer requests with `app`."""
+    async def run(self, app: ASGIApp, **services: Callable[[], Awaitable[None]]) -> None:
+        """Participates in the cluster until shutdown, serving peer requests with `app`.
+
+        `services` are further background loops to run once connected.
+        """
         self.local_jobs.adopt()
         join_task = asyncio.ensure_future(self._join())
         ended = asyncio.ensure_future(self._engine.ended.wait())
@@ -136,6 +143,7 @@ class Member:
                 for work in (
                     store.listen(),
                     self._reconcile_loop(app),
+                    *(supervise(name, loop) for name, loop in services.items()),
                     supervise("publishing metrics", self._metrics_loop),
                     supervise("billing", self.billing.run),
                     supervise("retaining job files", self.files.retain),
@@ -344,17 +352,20 @@ class Member:
                 self.reconciler.metrics = _with_metrics(
                     self.reconciler.metrics, node, self._config.full_mw
                 )
-            await self._prune_jobs()
             await asyncio.sleep(METRICS_INTERVAL_S)
+            await self._prune_jobs()
 
     async def _prune_jobs(self) -> None:
         """Deletes this node's oldest finished jobs if the cluster exceeds `FINISHED_JOBS_MAX`."""
         assert self._store is not None
         ended = [row for row in self.jobs.values() if row.state == "ended" and not row.lives]
         prunable = [
-            row for row in ended if row.home == self.name and not (row.grants or row.folder_at)
+            row
+            for row in ended
+            if row.home == self.name
+            and not (row.grants or row.folder_at or row.id in self.retained_ids)
         ]
-        for row in prunable[: max(0, len(ended) - FINISHED_JOBS_MAX)][:50]:
+        for row in prunable[: max(0, len(ended) - FINISHED_JOBS_MAX)][:PRUNE_BATCH_MAX]:
             await self._store.delete_job(row.name, self.reconciler.revision_of(row.name))
 
     async def _leave(self) -> None:

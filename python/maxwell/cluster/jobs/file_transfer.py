@@ -56,6 +56,8 @@ class JobFiles:
         self._download_locks: dict[str, asyncio.Lock] = {}
         self._pinned: set[tuple[str, str]] = set()
         """The ID and current archive digest of each job whose files are protected from expiry."""
+        self.batch_templates: list[JobRow] = []
+        """The templates of this node's batches, whose files queued jobs still need."""
         self._written_back: set[str] = set()
         """IDs of jobs whose results are written back, until the cluster store records that."""
 
@@ -121,6 +123,7 @@ class JobFiles:
         while True:
             await asyncio.sleep(POLL_INTERVAL_S)
             rows = [row for row in member.jobs.values() if row.state != "ended" or row.folder_at]
+            rows += self.batch_templates
             new = _referenced_digests(
                 row for row in rows if (row.id, row.folder) not in self._pinned
             )
