@@ -12,6 +12,7 @@ from maxwell.cluster.core.placement import JOB_MW, choose_node, rank_coordinator
 from maxwell.cluster.core.row_versions import with_required_schema
 from maxwell.cluster.core.state_cache import ObservedRevision
 from maxwell.cluster.core.state_schema import JobRow, NodeRow, RemoteAttempt
+from maxwell.records.attempts import ATTEMPTS_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -108,7 +109,10 @@ class JobAssignment(LeaseManager):
         seen_ms = self._node_revisions[row.node].at_ms if node else 0
         silent_ms = self._awake_ms - max(seen_ms, self._connected_since_ms)
         if silent_ms >= self._rank(row) * COORDINATOR_DELAY_MS:
-            self._offer(replace(row, refused=(), reason=f"node {row.node} is gone"), actions)
+            self._offer(
+                replace(row, refused=(), retry_delay_ns=0, reason=f"node {row.node} is gone"),
+                actions,
+            )
 
     def _rank(self, row: JobRow) -> int:
         """Returns this node's position in the order in which nodes try to assign a job."""
@@ -118,6 +122,9 @@ class JobAssignment(LeaseManager):
 
     def _offer(self, row: JobRow, actions: list[Action], *, target: str = "") -> None:
         """Offers a job to `target`, or by default to the best eligible node."""
+        if row.pid:
+            previous = (*row.previous, (row.node, row.pid))[-ATTEMPTS_MAX:]
+            row = replace(row, restarts=row.restarts + 1, previous=previous)
         target = target or self._choose_node(row)
         if target == self.name and self._is_eligible(row, self.nodes[self.name]):
             self._reserve(row, actions)

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from maxwell.api import models as api
 from maxwell.client import requests
 from maxwell.errors import MaxwellError, NodeError, error_of
+from maxwell.records.attempts import AttemptHistory
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import JobRow
@@ -62,13 +63,21 @@ def failure_of(row: JobRow) -> str | None:
     return None
 
 
+def attempt_history(row: JobRow) -> AttemptHistory:
+    """Returns a job's history, with the process IDs of the attempts on its assigned node."""
+    pids = tuple(pid for node, pid in row.previous if node == row.node)
+    return AttemptHistory(failures=row.failures, pids=pids)
+
+
 def process_of(row: JobRow, *, is_lost: bool = False) -> api.Process:
     """Converts a job's stored cluster state to an API process status."""
     node = row.node or msgspec.UNSET
     if row.ending[:1] == "{" and '"name"' in row.ending:
         ended = _process.decode(row.ending)
         warnings = tuple(dict.fromkeys((*ended.warnings, *row.warnings)))
-        return replace(ended, node=node, account=row.account, warnings=warnings)
+        return replace(
+            ended, node=node, restart=row.restart, account=row.account, warnings=warnings
+        )
     state: ProcessState = "dead" if row.state == "ended" else "running" if row.pid else "pending"
     if is_lost:
         state = "unknown"
@@ -98,4 +107,7 @@ def process_of(row: JobRow, *, is_lost: bool = False) -> api.Process:
         node=node,
         used_uj=row.usage.used_uj,
         models=row.usage.models,
+        restart=row.restart,
+        restarts=row.restarts,
+        attempts=attempt_history(row),
     )

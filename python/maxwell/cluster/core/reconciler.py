@@ -19,6 +19,7 @@ from maxwell.cluster.core.assignment import JobAssignment
 from maxwell.cluster.core.job_status import encode_error, name_taken_error
 from maxwell.cluster.core.state_cache import LocalAttempt, ObservedRevision
 from maxwell.cluster.core.state_schema import LEASE_MS, JobRow
+from maxwell.records.attempts import retry_delay_ns
 
 if TYPE_CHECKING:
     from maxwell.records.job_usage import JobUsage
@@ -69,6 +70,7 @@ class Reconciler(JobAssignment):
         exit_record: str,
         *,
         is_lost: bool = False,
+        has_failed: bool = False,
         is_final: bool = False,
         usage: JobUsage | None = None,
     ) -> None:
@@ -79,6 +81,7 @@ class Reconciler(JobAssignment):
             fence: the attempt's fencing token.
             exit_record: the exit record, as JSON.
             is_lost: whether the attempt ended because its cell or node stopped.
+            has_failed: whether the exit counts against the job's `retries`.
             is_final: whether the job was killed or exhausted a lifetime limit.
             usage: the total across all attempts, if known.
         """
@@ -86,7 +89,7 @@ class Reconciler(JobAssignment):
         if attempt is not None:
             attempt.state, attempt.exit_record, attempt.is_lost = "ended", exit_record, is_lost
             attempt.is_final |= is_final
-            attempt.usage = usage
+            attempt.usage, attempt.has_failed = usage, has_failed
 
     def migrate(self, name: str, target: str) -> bool:
         """Requests a migration; returns False unless the job is running and restartable."""
@@ -248,13 +251,19 @@ class Reconciler(JobAssignment):
     def _finish_or_restart(self, row: JobRow, attempt: LocalAttempt, actions: list[Action]) -> None:
         """Marks a job as ended or reschedules it, according to its restart policy."""
         row = _with_pid(row, attempt)
+        has_failed = attempt.has_failed and not attempt.is_stopping
+        was_interrupted = attempt.is_lost or attempt.is_stopping
         should_restart = {
             "never": False,
             "lost": attempt.is_lost or bool(attempt.target),
+            "on-failure": row.failures < row.retries if has_failed else was_interrupted,
             "always": True,
         }[row.restart]
         if should_restart and not attempt.is_final:
             row = replace(row, refused=(), reason="", usage=attempt.usage or row.usage)
+            failures = row.failures + has_failed
+            delay_ns = retry_delay_ns(failures) if has_failed and row.retries else 0
+            row = replace(row, failures=failures, retry_delay_ns=delay_ns)
             self._offer(row, actions, target=attempt.target)
         else:
             self._write(self._ended_row(row, attempt), actions)
@@ -290,4 +299,4 @@ def _with_pid(row: JobRow, local: LocalAttempt) -> JobRow:
         replace(attempt, pid=local.pid) if attempt.fence == row.fence else attempt
         for attempt in row.lives
     )
-    return replace(row, pid=local.pid, lives=attempts)
+    return replace(row, pid=local.pid or row.pid, lives=attempts)

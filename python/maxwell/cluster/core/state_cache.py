@@ -37,6 +37,8 @@ class LocalAttempt:
         """The job's usage when this attempt ended; None if unknown."""
         self.is_lost = False
         """Whether the attempt ended because its node or cell stopped."""
+        self.has_failed = False
+        """Whether the exit counts against the job's `retries`."""
         self.is_final = False
         """Whether the job must not be retried, for example after a kill or permanent error."""
         self.epoch = epoch

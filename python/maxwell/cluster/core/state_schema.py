@@ -22,7 +22,7 @@ HEARTBEAT_MS: Final = 4_000
 
 NodeState: TypeAlias = Literal["up", "draining", "fenced", "left"]
 JobState: TypeAlias = Literal["waiting", "reserved", "running", "ended"]
-Restart: TypeAlias = Literal["never", "lost", "always"]
+Restart: TypeAlias = Literal["never", "lost", "on-failure", "always"]
 
 
 class NodeRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
@@ -114,6 +114,15 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     warnings: tuple[str, ...] = ()
     """Warnings about files skipped when the job's directory was sent, saved or written back."""
     restart: Restart = "never"
+    retries: int = 0
+    """The maximum number of failed attempts to retry under `on-failure`."""
+    failures: int = 0
+    """The number of earlier attempts that failed. Migrations and node failures do not count."""
+    retry_delay_ns: int = 0
+    """The backoff before the next or current attempt starts."""
+    restarts: int = 0
+    previous: tuple[tuple[str, int], ...] = ()
+    """The node and process ID of the latest earlier attempts, oldest first."""
     made_at: str = ""
     """The submission time in UTC, ISO 8601."""
     state: JobState = "waiting"

@@ -93,6 +93,7 @@ class SubmissionRouter:
             funds=config.funds_uj,
             cores=config.cores,
             restart=config.restart,
+            retries=config.retries if config.restart == "on-failure" else 0,
             folder=archive,
             sent=archive,
             warnings=tuple(warnings),

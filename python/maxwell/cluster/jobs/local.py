@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from maxwell.api import models as api
 from maxwell.cluster.core.actions import Lease
-from maxwell.cluster.core.job_status import encode_error
+from maxwell.cluster.core.job_status import attempt_history, encode_error
 from maxwell.cluster.jobs.attempt_journal import AttemptJournal
 from maxwell.cluster.jobs.error_boundary import as_job_error, log, log_errors
 from maxwell.cluster.jobs.file_transfer import UNREACHABLE
@@ -20,7 +20,9 @@ from maxwell.cluster.jobs.spec import to_submit_request
 from maxwell.cluster.jobs.usage_checkpoints import store_checkpoint
 from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError
+from maxwell.records.attempts import is_retryable_failure
 from maxwell.records.job_usage import JobUsage
+from maxwell.records.states import CRASH_REASON
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable
@@ -231,9 +233,12 @@ class LocalJobs:
         # A version 1 home node does not report the usage that it pays for.
         if row.node != row.home and (home is None or home.schema_max > 1):
             process = replace(process, home_node=row.home)
+        if row.retry_delay_ns:
+            process = replace(process, start_after_ns=row.retry_delay_ns)
         request = replace(parsed, id=f"{row.id}.{row.fence}", processes=(process,), is_named=True)
         replicates = row.restart != "never" and process.has_lifetime_limit
         request = replace(request, epoch=row.epoch, prior=row.usage, replicates_usage=replicates)
+        request = replace(request, restarts=row.restarts, attempts=attempt_history(row))
         return await self._engine.submit(request)
 
     async def _monitor(self, name: str, fence: int, watch: ProcessWatch) -> None:
@@ -260,13 +265,21 @@ class LocalJobs:
                 await self._save_directory(row)
             with log_errors(f"billing job {name}"):  # The billing loop retries.
                 await self._member.billing.bill(row, process.pid)
-        is_lost = process.outcome == "lost" or process.reason == messages.SHUTDOWN_REASON
+        node_stopped = process.reason in (messages.SHUTDOWN_REASON, CRASH_REASON)
+        is_lost = process.outcome == "lost" or node_stopped
+        has_failed = not node_stopped and is_retryable_failure(process.outcome, process.exit_code)
         await self._clean_up(name, fence)
         is_final = name in self.killed or process.limit_reached
         self.killed.discard(name)
         exit_record, usage = _encode(process).decode(), JobUsage(process.used_uj, process.models)
         self._reconciler.on_exited(
-            name, fence, exit_record, is_lost=is_lost, is_final=is_final, usage=usage
+            name,
+            fence,
+            exit_record,
+            is_lost=is_lost,
+            has_failed=has_failed,
+            is_final=is_final,
+            usage=usage,
         )
 
     async def _clean_up(self, name: str, fence: int) -> None:
@@ -319,6 +332,7 @@ def _process_settings(row: JobRow, work: api.Submission) -> dict[str, object]:
     """Returns a job's local process settings. The cluster handles restarts itself."""
     settings = {**(work.process or {}), "name": row.name}
     settings.pop("restart", None)
+    settings.pop("retries", None)
     if row.node != row.home:
         settings.pop("account", None)
     return settings
