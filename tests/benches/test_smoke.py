@@ -18,6 +18,7 @@ KEYS = {"bench", "value", "unit", "target", "peer", "peer_value", "ok", "what"}
 EXTENDED = {
     "cluster",
     "metering",
+    "multicore",
     "node",
     "onnx_agreement",
     "proofs",
@@ -41,7 +42,7 @@ TIME_UNITS = {"ns", "us", "ms", "s"}
 def test_expected_benchmarks_exist() -> None:
     names = ["books", "cluster", "command", "erasure", "gateway", "grants", "heat_cost"]
     names += ["heat_scenarios"]
-    names += ["information", "market_cost", "metering", "node"]
+    names += ["information", "market_cost", "metering", "multicore", "node"]
     names += ["onnx_agreement", "proofs", "proofs_vs_ezkl", "receipts", "scientist_vs_leech"]
     names += ["secret_vectors", "startup", "streams", "wakeup"]
     assert [path.stem for path in BENCHES] == names

@@ -1,4 +1,4 @@
-"""A burst of jobs is spread across nodes before their metrics are updated."""
+"""Jobs go to nodes with enough cores, and a burst is spread before metrics are updated."""
 
 from __future__ import annotations
 
@@ -7,7 +7,17 @@ from random import Random
 
 from maxwell.cluster.core.actions import Start
 from maxwell.cluster.core.reconciler import Reconciler
-from maxwell.cluster.core.state_schema import JobRow, NodeRow
+from maxwell.cluster.core.state_schema import SCHEMA_VERSION, JobRow, NodeRow
+
+
+def test_job_is_placed_only_on_nodes_with_enough_cores() -> None:
+    reconciler = Reconciler("a", "id-a", rng=Random(1))
+    for name, cells in (("a", 1), ("b", 2), ("c", 4)):
+        node = NodeRow(name=name, id=f"id-{name}", epoch=1, cells=cells, schema_max=SCHEMA_VERSION)
+        reconciler.on_node_update(node, 1, 0)
+    for cores, expected in ((1, {"a"}), (2, {"b", "c"}), (3, {"c"}), (5, {""})):
+        job = JobRow(name="job", id="job", home="a", work="{}", cores=cores)
+        assert {reconciler.pick_node(job) for _ in range(20)} == expected
 
 
 def test_burst_of_jobs_is_spread_across_nodes() -> None:
