@@ -228,6 +228,7 @@ DOCGEN := PYTHONPATH=tools:benches $(PY) -m docgen
 BENCH ?=
 .PHONY: bench
 bench: $(DEV_STAMP) build guests fleet lua ## Updates docs/measurements.md (15 minutes). Select benchmarks with BENCH='gateway market/decision'.
+	@.ci/system-packages parallel
 	@$(PY) benches $(BENCH)
 	@$(DOCGEN)
 

@@ -16,6 +16,7 @@ BENCHES = sorted((REPOSITORY / "benches").glob("[a-z]*.py"))
 KEYS = {"bench", "value", "unit", "target", "peer", "peer_value", "ok", "what"}
 
 EXTENDED = {
+    "batch",
     "cluster",
     "metering",
     "multicore",
@@ -40,7 +41,8 @@ TIME_UNITS = {"ns", "us", "ms", "s"}
 
 
 def test_expected_benchmarks_exist() -> None:
-    names = ["books", "cluster", "command", "erasure", "gateway", "grants", "heat_cost"]
+    names = ["batch"]
+    names += ["books", "cluster", "command", "erasure", "gateway", "grants", "heat_cost"]
     names += ["heat_scenarios"]
     names += ["information", "market_cost", "metering", "multicore", "node"]
     names += ["onnx_agreement", "proofs", "proofs_vs_ezkl", "receipts", "scientist_vs_leech"]

@@ -123,7 +123,8 @@ class Engine(ABC):
         check_memory(process, admitted)
         entry = ProcessEntry(self.processes.new_pid(), process, admitted)
         entry.registered_ns = entry.seen_ns = self.clock.elapsed_ns
-        entry.warnings = self.driver_of(process).start_warnings(process)
+        if self._is_run or not process.batch:  # A daemon checks a batch once, on submission.
+            entry.warnings = self.driver_of(process).start_warnings(process)
         self.processes.add(entry)
         return entry
 
