@@ -146,6 +146,8 @@ class Account(msgspec.Struct, kw_only=True, frozen=True):
     """The account's share of the node's income."""
     processes: int
     """Number of active processes that the account pays for."""
+    node: str | msgspec.UnsetType = msgspec.UNSET
+    """The node that holds the credits; set only for the operator of a cluster."""
 
 
 class NewAccount(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -178,6 +180,8 @@ class Grant(msgspec.Struct, kw_only=True, frozen=True):
     """Expiry time in UTC, ISO 8601."""
     processes: int = 0
     """Number of active processes that the grant pays for."""
+    node: str | msgspec.UnsetType = msgspec.UNSET
+    """The node that holds the credits; set only for the operator of a cluster."""
 
 
 class NewGrant(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):

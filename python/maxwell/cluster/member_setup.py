@@ -7,12 +7,18 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from maxwell.cluster.core.config import ClusterConfig
+from maxwell.cluster.http.accounts import AccountHandlers
+from maxwell.cluster.http.forwarding import HomeForwarder
 from maxwell.cluster.http.handlers import ClusterHandlers, LocalHandlers
+from maxwell.cluster.http.holders import HolderHandlers, route_by_credential
+from maxwell.cluster.http.home_nodes import HomeNodes
 from maxwell.cluster.http.nodes import NodeHandlers
 from maxwell.cluster.http.peer_endpoints import PeerHandlers
+from maxwell.cluster.http.proxy import ProxyClient, ProxyServer
 from maxwell.cluster.http.usage import ClusterUsage
 from maxwell.cluster.member import Member
 from maxwell.daemon.http.app import App, ClusterService
+from maxwell.daemon.http.grant_auth import GrantAuthMiddleware
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -38,13 +44,24 @@ def join(
         logs: the process log directory.
         uploads: the upload store.
     """
-    local = LocalHandlers(engine, history, logs, uploads)
     member = Member(msgspec.json.decode(config_json, type=ClusterConfig), engine, uploads)
-    local.name = member.name
+    local = LocalHandlers(engine, history, logs, uploads, member)
     handlers = ClusterHandlers(engine, history, logs, uploads, member)
     local.cluster_usage = handlers.cluster_usage = ClusterUsage(member, engine)
     nodes = NodeHandlers(member)
-    peer_app = App(
-        local, PeerHandlers(member, handlers.killer, handlers.funding, nodes, uploads).routes
+    homes, proxy = HomeNodes(member, engine), ProxyClient(member)
+    forwarder = HomeForwarder(member, handlers, homes, proxy, uploads)
+    accounts = AccountHandlers(member, engine, homes)
+    operator_app = App(handlers, [*nodes.routes, *forwarder.routes, *accounts.routes])
+    holder_app = App(HolderHandlers(engine, history, logs, uploads, member))
+    proxied = ProxyServer(
+        member,
+        holder_app=GrantAuthMiddleware(holder_app, owner_only=False),
+        operator_app=App(local, forwarder.home_routes),
     )
-    return ClusterService(App(handlers, nodes.routes), member.run(peer_app))
+    peers = PeerHandlers(member, handlers.killer, handlers.funding, nodes, uploads)
+    peer_app = App(
+        local, [*peers.routes, *homes.peer_routes, *proxy.peer_routes, *proxied.peer_routes]
+    )
+    app = route_by_credential(holder_app=holder_app, operator_app=operator_app)
+    return ClusterService(app, member.run(peer_app), forwarder.route_grant)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Literal
 
@@ -95,8 +96,7 @@ def short_name(name: str, width: int = NAME_WIDTH_MAX) -> str:
     >>> short_name("job@0123456789abcdef")  # Subcommands accept an abbreviated grant ID.
     'job@01234567'
     """
-    base, separator, grant_id = name.partition("@")
-    name = base + separator + grant_id[:8]
+    name = re.sub(r"(@[0-9a-f]{8})[0-9a-f]{8}$", r"\1", name)
     if len(name) <= width:
         return name
     head = (width - 1) // 2

@@ -24,4 +24,7 @@ def grant_lines(grants: Sequence[Grant], width: int | None) -> list[str]:
         Column(title="processes", cells=[f"{g.processes:,}" for g in grants], rank=3),
         Column(title="account", cells=[g.account for g in grants], rank=4, justify="left"),
     ]
+    if any(grant.node for grant in grants):
+        nodes = [grant.node or "–" for grant in grants]
+        columns.append(Column(title="node", cells=nodes, rank=1, justify="left"))
     return plain_lines(columns, width)

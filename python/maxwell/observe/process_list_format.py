@@ -85,6 +85,9 @@ def account_lines(accounts: Sequence[Account], width: int | None) -> list[str]:
         Column(title="share", cells=[share(a.share_ppm / 1e6) for a in accounts], rank=1),
         Column(title="processes", cells=[f"{a.processes:,}" for a in accounts], rank=2),
     ]
+    if any(account.node for account in accounts):
+        nodes = [account.node or "–" for account in accounts]
+        columns.append(Column(title="node", cells=nodes, rank=1, justify="left"))
     return plain_lines(columns, width)
 
 

@@ -18,10 +18,6 @@ if TYPE_CHECKING:
 
 def announce(node: SyncNode, work: Submission, names: Sequence[str], settings: Settings) -> None:
     """Prints the default budgets and the warnings of processes that were just submitted."""
-    if work.process is not None and "command" not in work.process:
-        return
-    from maxwell.engine.drivers.process.model_call_warnings import budget_notes, fleet_wide
-
     try:
         if len(names) == 1:
             processes = [node.ask(requests.process(names[0]))]
@@ -30,6 +26,11 @@ def announce(node: SyncNode, work: Submission, names: Sequence[str], settings: S
             processes = [latest[name] for name in names if name in latest]
     except MaxwellError:
         return  # the submission itself succeeded, and the bill repeats the warnings
+    is_module = work.process is not None and "command" not in work.process
+    if is_module and not any(process.warnings for process in processes):
+        return
+    from maxwell.engine.drivers.process.model_call_warnings import budget_notes, fleet_wide
+
     if not settings.quiet:
         for note in fleet_wide((process.name, budget_notes(process)) for process in processes):
             print_note(f"maxwell: {note}")

@@ -110,7 +110,9 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     sent: str = ""
     """The SHA-256 of the directory archive as submitted."""
     folder_at: str = ""
-    """The `--carry` directory's path on the home node; cleared once results are copied there."""
+    """The `--carry` directory's path; cleared once results are copied there."""
+    origin: str = ""
+    """The node that has the `--carry` directory, if it forwarded the job to the home node."""
     warnings: tuple[str, ...] = ()
     """Warnings about files skipped when the job's directory was sent, saved or written back."""
     restart: Restart = "never"
@@ -151,3 +153,8 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """
     checkpoint: tuple[int, int] = (0, 0)
     """The fencing token and version of the last checkpoint written to `usage`."""
+
+    @property
+    def directory_node(self) -> str:
+        """The node that writes the job's results to `folder_at`."""
+        return self.origin or self.home

@@ -45,7 +45,7 @@ class JobFunding:
         """
         if row.home != self._member.name:
             return await self._post_to_peer(row.home, f"{row.name}/fund", TopUp("", credits))
-        row = self._member.reconciler.with_local_state(row)
+        row = await self._wait_for_start(row)
         if row.state != "running":
             raise NodeError(
                 f"job {row.name!r} is not running",
@@ -71,6 +71,19 @@ class JobFunding:
                 )
             raise cluster_timeout_error(f"{row.name!r} was not funded")
         return await self._post_to_peer(row.node, f"{row.name}/give", top_up)
+
+    async def _wait_for_start(self, row: JobRow) -> JobRow:
+        """Returns a job's current state, first waiting for a start that is not yet published."""
+        reconciler = self._member.reconciler
+
+        def current() -> JobRow:
+            found = reconciler.jobs.get(row.name, row)
+            return reconciler.with_local_state(found if found.id == row.id else row)
+
+        await self._member.wait_until(
+            lambda: current().state != "reserved", timeout_s=CONFIRM_TIMEOUT_S
+        )
+        return current()
 
     async def apply_top_up(self, name: str, top_up: TopUp) -> api.Process:
         """Adds credits to a local job once the cluster store shows that they are reserved."""

@@ -17,12 +17,11 @@ from maxwell.cluster.http.kill import JobKiller
 from maxwell.cluster.http.pinned_process_lookup import PEER_TIMEOUT_S
 from maxwell.cluster.http.submit import SubmissionRouter
 from maxwell.cluster.node_api_models import NODES
-from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.http.handlers import Handlers
 from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse, encode, json_response
 from maxwell.daemon.http.validation import read_funding, read_json_body
 from maxwell.daemon.rpc import messages
-from maxwell.errors import MaxwellError, NodeError
+from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -44,8 +43,24 @@ _process_decoder: Final = msgspec.json.Decoder(api.Process)
 class LocalHandlers(Handlers):
     """Serves requests for local processes, adding this node's name to responses."""
 
-    name = ""
     cluster_usage: ClusterUsage
+
+    def __init__(
+        self,
+        engine: EngineClient,
+        history: History,
+        logs: Path,
+        uploads: UploadStore,
+        member: Member,
+    ) -> None:
+        super().__init__(engine, history, logs, uploads)
+        self._member = member
+        self.name = member.name
+
+    def _submission_warnings(self) -> tuple[str, ...]:
+        if not self._member.reconciler.is_draining:
+            return ()
+        return (f"node {self.name} is drained, but the job is pinned to it and runs there anyway",)
 
     async def usage(self, request: Request) -> Response:
         """Returns this node's daily usage and reserved credits."""
@@ -69,19 +84,17 @@ class ClusterHandlers(LocalHandlers):
         uploads: UploadStore,
         member: Member,
     ) -> None:
-        super().__init__(engine, history, logs, uploads)
-        self._member = member
+        super().__init__(engine, history, logs, uploads, member)
         self._locator = JobLocator(member, engine)
-        self._router = SubmissionRouter(member, uploads, self._locator, super().take)
+        self.router: Final = SubmissionRouter(member, uploads, self._locator, super().take)
         self.killer: Final = JobKiller(member, self._process_response)
         self.funding: Final = JobFunding(member, engine)
-        self.name = member.name
 
     async def take(self, submission: api.Submission) -> list[str]:
         """Schedules a job on any node, or runs it here if it depends on this node."""
-        if REQUEST_GRANT.get() or not self._member.is_connected:
+        if not self._member.is_connected:
             return await super().take(submission)
-        return await self._router.submit(submission)
+        return await self.router.submit(submission)
 
     async def usage(self, request: Request) -> Response:
         """Returns the daily usage of the accounts on all nodes."""
@@ -175,7 +188,8 @@ class ClusterHandlers(LocalHandlers):
         if found is None or found.id != row.id:
             return True
         # Results must be written back before a waiting client sees the exit.
-        return found.state == "ended" and not (found.folder_at and self._locator.is_up(found.home))
+        is_delivering = found.folder_at and self._locator.is_up(found.directory_node)
+        return found.state == "ended" and not is_delivering
 
     def _is_stranded(self, row: JobRow) -> bool:
         """Returns whether a job's node is down and its policy forbids a restart."""
@@ -231,15 +245,7 @@ class ClusterHandlers(LocalHandlers):
             requested = read_funding(await read_json_body(request, api.Fund), row.name)
             found = await self.funding.fund(row, requested.credits)
             return json_response(self._with_job_details(found, row.node))
-        name: str = request.path_params["name"]
-        is_local = REQUEST_GRANT.get() or await self._locator.local_process(name) is not None
-        found = None if is_local else await self._locator.peers.find(name)
-        if found is None:
-            return await super().fund(request)
-        raise NodeError(
-            f"cannot fund process {name!r} from this node: its account is on node {found.node}",
-            hint="select that node with --node or MAXWELL_NODE",
-        )
+        return await self._locator.route_to_owner(request, super().fund)
 
     async def bid(self, request: Request) -> Response:
         """Changes the bid of a process on any node."""

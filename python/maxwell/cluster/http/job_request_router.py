@@ -12,7 +12,6 @@ from starlette.responses import Response
 
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.http.pinned_process_lookup import PEER_TIMEOUT_S, PeerProcesses
-from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.http.responses import ClosingStreamingResponse, encode
 from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError
@@ -42,7 +41,7 @@ class JobLocator:
     async def job(self, request: Request) -> JobRow | None:
         """Returns the requested job's state, or None if the name is not a cluster job."""
         name: str = request.path_params["name"]
-        row = None if REQUEST_GRANT.get() else self._member.jobs.get(name)
+        row = self._member.jobs.get(name)
         if row is not None and row.state == "ended" and await self.peers.has_live_process(name):
             return None  # A pinned process has reused the name.
         if row is None or row.node == self._member.name:
@@ -73,8 +72,8 @@ class JobLocator:
     ) -> Response:
         """Forwards a request to the peer that has the process, or calls `local_handler`."""
         name: str = request.path_params["name"]
-        local = None if REQUEST_GRANT.get() else await self.local_process(name)
-        if REQUEST_GRANT.get() or (local is not None and local.outcome is None):
+        local = await self.local_process(name)
+        if local is not None and local.outcome is None:
             return await local_handler(request)
         found = await self.peers.find(name)
         if found is None or (local is not None and found.outcome is not None):

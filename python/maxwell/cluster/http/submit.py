@@ -39,6 +39,15 @@ SPEC_BYTES_MAX: Final = 256 << 10
 """Maximum job spec size. Every node caches specs, and each is stored with its job's result."""
 
 
+class CarriedDirectory(msgspec.Struct, frozen=True):
+    """The archive of a `--carry` directory, and where to write the job's results."""
+
+    node: str
+    path: str = ""
+    digest: str = ""
+    warnings: tuple[str, ...] = ()
+
+
 class SubmissionRouter:
     """Routes submissions to the cluster or the local engine.
 
@@ -64,8 +73,21 @@ class SubmissionRouter:
         self._submit_local = submit_local
         self._registration = JobRegistration(member, self._is_live)
 
-    async def submit(self, submission: api.Submission) -> list[str]:
-        """Schedules a job on any node, or runs it here if it needs this node's resources."""
+    async def pack(self, submission: api.Submission) -> CarriedDirectory | None:
+        """Archives a submission's `--carry` directory, if it has one."""
+        path = carried_directory(submission)
+        if path is None:
+            return None
+        digest, warnings = await asyncio.to_thread(self._member.directories.pack, path)
+        return CarriedDirectory(self._member.name, str(path), digest, tuple(warnings))
+
+    async def submit(
+        self, submission: api.Submission, directory: CarriedDirectory | None = None
+    ) -> list[str]:
+        """Schedules a job on any node, or runs it here if it needs this node's resources.
+
+        `directory` is set if a peer forwarded the submission with its `--carry` directory.
+        """
         if not is_portable(submission):
             return await self._submit_pinned(submission)
         if pending_uploads(submission):
@@ -73,16 +95,15 @@ class SubmissionRouter:
         else:
             spec = replace(submission, folder="/")
         assert spec.process is not None
+        if directory is not None:  # The path exists only on the peer.
+            spec.process = spec.process | {"folder": "/"}
         parsed = await to_submit_request(spec, self._uploads)
         config = parsed.processes[0]
         reconciler = self._member.reconciler
         sizes = [node.cells for node in reconciler.nodes.values() if node.state != "left"]
         check_cores(config, max(1, reconciler.metrics.cells, *sizes), "the largest node")
         await self._member.billing.check_account(config.account)
-        directory = carried_directory(submission)
-        archive, warnings = "", list[str]()
-        if directory is not None:
-            archive, warnings = await asyncio.to_thread(self._member.directories.pack, directory)
+        carried = directory or await self.pack(submission) or CarriedDirectory(self._member.name)
         id_ = spec.id or secrets.token_hex(16)
         row = JobRow(
             name=config.name,
@@ -94,10 +115,11 @@ class SubmissionRouter:
             cores=config.cores,
             restart=config.restart,
             retries=config.retries if config.restart == "on-failure" else 0,
-            folder=archive,
-            sent=archive,
-            warnings=tuple(warnings),
-            folder_at="" if directory is None else str(directory),
+            folder=carried.digest,
+            sent=carried.digest,
+            warnings=carried.warnings,
+            folder_at=carried.path,
+            origin="" if directory is None else directory.node,
             made_at=datetime.now(UTC).isoformat(timespec="seconds"),
         )
         if len(row.work) > SPEC_BYTES_MAX:
@@ -126,7 +148,7 @@ class SubmissionRouter:
             error = decode_error(current.ending)
             if error.code == "MX2005" and "name" not in spec.process:
                 return await self.submit(
-                    replace(submission, id=hashlib.sha256(id_.encode()).hexdigest())
+                    replace(submission, id=hashlib.sha256(id_.encode()).hexdigest()), directory
                 )
             raise error
         return [row.name]

@@ -145,7 +145,9 @@ class JobFiles:
             rows = [
                 row
                 for row in self._member.jobs.values()
-                if row.state == "ended" and row.folder_at and row.home == self._member.name
+                if row.state == "ended"
+                and row.folder_at
+                and row.directory_node == self._member.name
             ]
             self._written_back &= {row.id for row in rows}
             for row in rows:

@@ -70,10 +70,16 @@ class Handlers:
             operation = await read_submission(submission, self._uploads)
             if "funds" not in (submission.process or {}):
                 operation = replace(operation, is_funded=False)
+            if warnings := self._submission_warnings():
+                operation = replace(operation, warnings=operation.warnings + warnings)
             return (await self._engine.request(operation, messages.SubmitResult)).names
         except MaxwellError as error:
             error.message = self._uploads.strip_store_paths(error.message)
             raise
+
+    def _submission_warnings(self) -> tuple[str, ...]:
+        """Returns warnings about this node's state to attach to a new job."""
+        return ()
 
     async def upload(self, request: Request) -> Response:
         """Reports whether a file is already stored, or rejects one that would not fit."""

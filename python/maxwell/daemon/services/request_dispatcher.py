@@ -296,8 +296,7 @@ class RequestDispatcher:
                 self._accounts.fund(name, credits)
                 return messages.AccountList([self._accounts.record(name)])
             case messages.Give(name=name, credits=credits):
-                self._fund(name, credits)
-                return messages.ProcessList([self._find(name)])
+                return messages.ProcessList([self._fund(name, credits)])
             case messages.Rebid():
                 return self._rebid(operation)
             case messages.Lease(epoch=epoch, until_ms=until_ms):
@@ -387,7 +386,7 @@ class RequestDispatcher:
         entry = self._require_active(name)
         return explain_process(entry, before=exited if entry.restarts else None)
 
-    def _fund(self, name: str, credits: int) -> None:
+    def _fund(self, name: str, credits: int) -> api.Process:
         entry = self._require_active(name)
         account = entry.config.account
         if not entry.placed:
@@ -408,6 +407,14 @@ class RequestDispatcher:
         if room is None and entry.config.default_budget_uj is not None:
             budget_uj = entry.config.default_budget_uj + credits
             entry.config = replace(entry.config, default_budget_uj=budget_uj)
+        # The cell's counters include the new credits only from the next epoch.
+        unavailable = entry.parked_credits + (0 if entry.slot is None else entry.slot.bond)
+        balance = max(0, self._engine.economy.ledger.lease_balance(entry.pid) - unavailable)
+        status = process_status(entry)
+        left_ms = None
+        if status.bankrupt_in_ms and status.balance_credits and not status.paused:
+            left_ms = status.bankrupt_in_ms * balance // status.balance_credits
+        return replace(status, balance_credits=balance, bankrupt_in_ms=left_ms)
 
     def _rebid(self, operation: messages.Rebid) -> messages.Result:
         entry = self._require_active(operation.name)

@@ -1,0 +1,132 @@
+"""The operator's account and grant endpoints, which act on the home node."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+from starlette.routing import Route
+
+from maxwell.api import models as api
+from maxwell.api.state_dir import TOKEN_LENGTH_MAX
+from maxwell.client import requests
+from maxwell.cluster.http.home_nodes import home_down_error
+from maxwell.daemon.http.grant_auth import read_grant_terms
+from maxwell.daemon.http.responses import json_response
+from maxwell.daemon.http.routes import ROUTES
+from maxwell.daemon.http.validation import read_account, read_funding, read_json_body
+from maxwell.daemon.rpc import messages
+from maxwell.errors import MaxwellError
+from maxwell.grants.token import PREFIX
+
+if TYPE_CHECKING:
+    from starlette.requests import Request
+    from starlette.responses import Response
+
+    from maxwell.cluster.http.home_nodes import HomeNodes
+    from maxwell.cluster.member import Member
+    from maxwell.daemon.http.engine_client import EngineClient
+
+_GRANT_ID: Final = re.compile(rf"(?:{PREFIX})?([0-9a-f]{{16}})")
+
+T = TypeVar("T")
+
+
+class AccountHandlers:
+    """Overrides the routes in `ROUTES` that have a method of the same name."""
+
+    def __init__(self, member: Member, engine: EngineClient, homes: HomeNodes) -> None:
+        self._member, self._engine, self._homes = member, engine, homes
+        self.routes: Final = [
+            Route(route.path, getattr(self, route.name), methods=[route.method])
+            for route in ROUTES
+            if hasattr(self, route.name)
+        ]
+
+    async def accounts(self, _request: Request) -> Response:
+        """Lists all reachable accounts under names that resolve to them from this node."""
+        local = (await self._engine.request(messages.ListAccounts(), messages.AccountList)).accounts
+        remote = await self._homes.query(f"{api.API}/accounts", list[api.Account])
+        counts = Counter(account.name for found in (local, *remote.values()) for account in found)
+        listed = [replace(account, node=self._member.name) for account in local]
+        for node, found in remote.items():
+            for account in found:
+                name = account.name if counts[account.name] == 1 else f"{account.name}@{node}"
+                listed.append(replace(account, name=name, node=node))
+        return json_response(listed)
+
+    async def open_account(self, request: Request) -> Response:
+        """Opens an account on this node, or on the node given as `NAME@NODE`."""
+        body, node = await read_json_body(request, api.NewAccount), self._member.name
+        if "@" in body.name:
+            node, body.name = await self._homes.of_account(body.name)
+        opened = await self._apply(node, read_account(body), requests.open_account(body))
+        return json_response(opened, 201)
+
+    async def fund_account(self, request: Request) -> Response:
+        """Funds an account from the `default` account of its home node."""
+        body = await read_json_body(request, api.Fund)
+        node, name = await self._homes.of_account(request.path_params["name"])
+        operation = read_funding(body, name, is_account=True)
+        return json_response(
+            await self._apply(node, operation, requests.fund_account(name, body.energy))
+        )
+
+    async def close_account(self, request: Request) -> Response:
+        node, name = await self._homes.of_account(request.path_params["name"])
+        return json_response(
+            await self._apply(node, messages.CloseAccount(name), requests.close_account(name))
+        )
+
+    async def grants(self, _request: Request) -> Response:
+        """Lists the grants of all reachable nodes."""
+        local = (await self._engine.request(messages.ListGrants(), messages.GrantList)).grants
+        remote = await self._homes.query(f"{api.API}/grants", list[api.Grant])
+        listed = {self._member.name: local, **remote}
+        return json_response([replace(g, node=node) for node in listed for g in listed[node]])
+
+    async def make_grant(self, request: Request) -> Response:
+        """Issues a grant on the home node of the account that funds it."""
+        body = await read_json_body(request, api.NewGrant)
+        node, body.account = await self._homes.of_account(body.account)
+        if node == self._member.name:
+            made = (await self._engine.request(read_grant_terms(body), messages.GrantMade)).made
+        else:
+            made = await self._forward(node, "the account", requests.make_grant(body))
+        self._homes.remember(made.grant.id, node)
+        return json_response(replace(made, grant=replace(made.grant, node=node)), 201)
+
+    async def revoke_grant(self, request: Request) -> Response:
+        text, node = (await read_json_body(request, api.Revocation)).grant, self._member.name
+        if match := _GRANT_ID.fullmatch(text):
+            node = await self._homes.of_grant(match[1])
+        elif len(text) > TOKEN_LENGTH_MAX:
+            node = await self._homes.of_token(text)
+        if node == self._member.name:
+            result = await self._engine.request(messages.Revoke(text), messages.GrantList)
+            revoked = result.grants[0]
+        else:
+            revoked = await self._forward(node, "the grant", requests.revoke_grant(text))
+        return json_response(replace(revoked, node=node))
+
+    async def _apply(
+        self, node: str, local: messages.Operation, remote: requests.ApiRequest[api.Account]
+    ) -> api.Account:
+        """Changes an account on `node`, and returns its status."""
+        if node == self._member.name:
+            account = (await self._engine.request(local, messages.AccountList)).accounts[0]
+        else:
+            account = await self._forward(node, "the account", remote)
+        return replace(account, node=node)
+
+    async def _forward(self, node: str, subject: str, call: requests.ApiRequest[T]) -> T:
+        try:
+            response = await self._member.relay.request(node, call.method, call.path, call.body)
+        except MaxwellError as error:
+            if error.code == "MX2031":
+                raise home_down_error(subject, node) from error
+            raise
+        return msgspec.json.decode(response.body, type=call.response_type)

@@ -1,0 +1,161 @@
+"""Forwards submissions and grant holders' requests to the home node of their payer."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from msgspec.structs import replace
+from starlette.requests import Request
+from starlette.routing import Route
+
+from maxwell.api import models as api
+from maxwell.cluster.http.home_nodes import home_down_error
+from maxwell.cluster.http.pinned_process_lookup import PEER_TIMEOUT_S, PeerProcesses
+from maxwell.cluster.http.submit import CarriedDirectory
+from maxwell.cluster.jobs.spec import is_portable, upload_files
+from maxwell.daemon.http.responses import encode, error_response, json_response
+from maxwell.daemon.http.validation import read_json_body
+from maxwell.errors import ConfigError, MaxwellError
+
+if TYPE_CHECKING:
+    from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+    from maxwell.cluster.http.handlers import ClusterHandlers
+    from maxwell.cluster.http.home_nodes import HomeNodes
+    from maxwell.cluster.http.proxy import ProxyClient
+    from maxwell.cluster.member import Member
+    from maxwell.daemon.storage.uploads import UploadStore
+
+_SUBMIT_PATH: Final = f"{api.API}/processes"
+_CREATED: Final = 201
+
+
+class _ForwardedSubmission(msgspec.Struct, frozen=True):
+    submission: api.Submission
+    directory: CarriedDirectory | None
+
+
+class HomeForwarder:
+    """Routes requests that an account or a grant on another node pays for.
+
+    Attributes:
+        routes: override the operator's routes on the node that the client connects to.
+        home_routes: serve the operator's forwarded requests on the home node.
+    """
+
+    def __init__(
+        self,
+        member: Member,
+        handlers: ClusterHandlers,
+        homes: HomeNodes,
+        proxy: ProxyClient,
+        uploads: UploadStore,
+    ) -> None:
+        self._member, self._handlers, self._homes = member, handlers, homes
+        self._proxy, self._uploads = proxy, uploads
+        self.routes: Final = [
+            Route(_SUBMIT_PATH, self._submit, methods=["POST"]),
+            Route(f"{_SUBMIT_PATH}/{{name}}/stdin", self._stdin, methods=["POST"]),
+        ]
+        self.home_routes: Final = [Route(_SUBMIT_PATH, self._accept, methods=["POST"])]
+
+    async def route_grant(self, token: str, is_owner: bool) -> ASGIApp | None:
+        """Implements `GrantRouter`. The home node treats the client as a remote holder."""
+        node = await self._homes.of_token(token)
+        if node == self._member.name:
+            return None
+        down = home_down_error("the grant", node)
+
+        async def forward(scope: Scope, receive: Receive, send: Send) -> None:
+            app = self._proxy.to(node, grant=token, unreachable=down)
+            # Unix socket clients send paths instead of uploads. Only they may read local files.
+            if is_owner and (scope["method"], scope["path"]) == ("POST", _SUBMIT_PATH):
+                try:
+                    submission = await read_json_body(Request(scope, receive), api.Submission)
+                    if not _is_forwardable(replace(submission, carry=False)):
+                        raise ConfigError(
+                            f"the grant is on node {node}; through another node, it can run only "
+                            "modules that use no local resources",
+                            code="MX1009",
+                            hint=f"submit the job on node {node}, or use --account with --carry",
+                        )
+                    spec = await asyncio.to_thread(upload_files, submission, self._uploads)
+                    files = tuple(spec.files.values())
+                    app = self._proxy.to(
+                        node, grant=token, unreachable=down, body=encode(spec), files=files
+                    )
+                except (MaxwellError, OSError) as error:
+                    app = error_response(error)
+            await app(scope, receive, send)
+
+        return forward
+
+    async def _submit(self, request: Request) -> ASGIApp:
+        submission = await read_json_body(request, api.Submission)
+        process = submission.process or {}
+        if isinstance(reference := process.get("account"), str):
+            node, account = await self._homes.of_account(reference)
+            submission = replace(submission, process=process | {"account": account})
+            if node != self._member.name:
+                return await self._forward(submission, account, node)
+        names = await self._handlers.take(submission)
+        return json_response(api.Submitted(processes=names), _CREATED)
+
+    async def _forward(self, submission: api.Submission, account: str, node: str) -> ASGIApp:
+        member = self._member
+        if not _is_forwardable(submission):
+            raise ConfigError(
+                f"account {account!r} is on node {node} and cannot pay for a job that is pinned to "
+                f"node {member.name}",
+                code="MX1009",
+                hint=f"submit the job on node {node}, or run a command with --carry and without "
+                "piped input",
+            )
+        spec = await asyncio.to_thread(upload_files, submission, self._uploads)
+        spec.id = spec.id or secrets.token_hex(16)
+        directory = await self._handlers.router.pack(submission)
+        proxy = self._proxy.to(
+            node,
+            grant=None,
+            unreachable=home_down_error(f"account {account!r}", node),
+            body=encode(_ForwardedSubmission(spec, directory)),
+            files=(*spec.files.values(), *([directory.digest] if directory else [])),
+        )
+
+        def is_cached() -> bool:
+            has_row = not spec.attach and "count" not in (spec.process or {})
+            return not has_row or any(row.id == spec.id for row in member.jobs.values())
+
+        async def respond(scope: Scope, receive: Receive, send: Send) -> None:
+            async def send_when_cached(message: Message) -> None:
+                if message.get("status") == _CREATED:  # The client's next request needs the row.
+                    await member.wait_until(is_cached, timeout_s=PEER_TIMEOUT_S)
+                await send(message)
+
+            await proxy(scope, receive, send_when_cached)
+
+        return respond
+
+    async def _accept(self, request: Request) -> ASGIApp:
+        forwarded = await read_json_body(request, _ForwardedSubmission)
+        names = await self._handlers.router.submit(forwarded.submission, forwarded.directory)
+        return json_response(api.Submitted(processes=names), _CREATED)
+
+    async def _stdin(self, request: Request) -> ASGIApp:
+        """Writes to an attached process, which runs on its account's home node."""
+        name: str = request.path_params["name"]
+        is_local = self._member.pinned.is_live(name)
+        found = None if is_local else await PeerProcesses(self._member).find(name)
+        if found is None:
+            return await self._handlers.stdin(request)
+        node = str(found.node)
+        down = home_down_error(f"process {name!r}", node)
+        return self._proxy.to(node, grant=None, unreachable=down)
+
+
+def _is_forwardable(submission: api.Submission) -> bool:
+    """Returns whether a job needs nothing from this node but uploads and a module's stdin."""
+    return is_portable(replace(submission, attach=submission.attach and submission.carry))

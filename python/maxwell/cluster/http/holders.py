@@ -1,0 +1,36 @@
+"""Serves grant holders, who never reach the handlers that act with this node's peer authority."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.api import models as api
+from maxwell.cluster.http.handlers import LocalHandlers
+from maxwell.daemon.http.grant_auth import REQUEST_GRANT
+from maxwell.daemon.http.responses import json_response
+
+if TYPE_CHECKING:
+    from starlette.requests import Request
+    from starlette.responses import Response
+    from starlette.types import ASGIApp, Receive, Scope, Send
+
+
+class HolderHandlers(LocalHandlers):
+    """Serves a grant on its home node, where all of its jobs run."""
+
+    async def processes(self, request: Request) -> Response:
+        response = await super().processes(request)
+        listed = msgspec.json.decode(response.body, type=list[api.Process])
+        return json_response([replace(process, node=self.name) for process in listed])
+
+
+def route_by_credential(*, holder_app: ASGIApp, operator_app: ASGIApp) -> ASGIApp:
+    """Returns an application that passes requests with a grant to `holder_app`."""
+
+    async def route(scope: Scope, receive: Receive, send: Send) -> None:
+        await (holder_app if REQUEST_GRANT.get() else operator_app)(scope, receive, send)
+
+    return route

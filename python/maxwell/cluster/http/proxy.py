@@ -1,0 +1,304 @@
+"""Proxies a client's request to a peer, streaming the body in both directions.
+
+The relay streams only responses, so the peer downloads the request body from the proxying node. The
+peer's response is a sequence of frames. Keep-alive frames let each side detect the loss of the
+other during a long poll.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import struct
+from contextlib import suppress
+from enum import IntEnum
+from functools import partial
+from typing import TYPE_CHECKING, Final
+from urllib.parse import quote
+
+import msgspec
+from nats.errors import Error as NatsError
+from starlette.routing import Route
+
+from maxwell.daemon.http.responses import ClosingStreamingResponse, encode, error_response
+from maxwell.errors import MaxwellError, NodeError
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Coroutine
+
+    from starlette.requests import Request
+    from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+    from maxwell.cluster.member import Member
+
+PROXY_PATH: Final = "/v1/cluster/proxy"
+KEEP_ALIVE_S: Final = 2.0
+IDLE_TIMEOUT_S: Final = 20.0
+"""A peer that sends no frame for this long is considered down."""
+_FRAME_HEADER: Final = struct.Struct(">BI")
+
+
+class Frame(IntEnum):
+    """The frame types of a proxied response."""
+
+    KEEP_ALIVE = 0
+    HEAD = 1
+    DATA = 2
+    END = 3
+
+
+def encode_frame(kind: Frame, data: bytes = b"") -> bytes:
+    return _FRAME_HEADER.pack(kind, len(data)) + data
+
+
+async def read_frames(chunks: AsyncIterator[bytes]) -> AsyncIterator[tuple[int, bytes]]:
+    """Yields the type and data of each complete frame; raises `TimeoutError` on a stall."""
+    buffer = bytearray()
+    while chunk := await asyncio.wait_for(anext(chunks, b""), IDLE_TIMEOUT_S):
+        buffer += chunk
+        while len(buffer) >= _FRAME_HEADER.size:
+            kind, length = _FRAME_HEADER.unpack_from(buffer)
+            end = _FRAME_HEADER.size + length
+            if len(buffer) < end:
+                break
+            yield kind, bytes(buffer[_FRAME_HEADER.size : end])
+            del buffer[:end]
+
+
+class _Envelope(msgspec.Struct, frozen=True, kw_only=True):
+    """A proxied request, without its body."""
+
+    source: str
+    id: str
+    method: str
+    path: str
+    query: bytes
+    length: bytes | None
+    grant: str | None
+    """The client's grant token, or None for the operator."""
+    files: tuple[str, ...]
+    """Digests of files to download before serving the request."""
+
+
+class _BodyPipe:
+    """Passes a request body between two tasks, with backpressure. An empty chunk ends the body."""
+
+    def __init__(self) -> None:
+        self._chunks: asyncio.Queue[bytes] = asyncio.Queue(1)
+        self.is_closed = False
+        self.is_complete = False
+
+    async def write(self, chunk: bytes) -> None:
+        await self._chunks.put(chunk)
+
+    def close(self) -> None:
+        self.is_closed = True
+        with suppress(asyncio.QueueFull):
+            self._chunks.put_nowait(b"")
+
+    async def read(self) -> bytes:
+        return b"" if self.is_closed and self._chunks.empty() else await self._chunks.get()
+
+    async def stream(self) -> AsyncIterator[bytes]:
+        while chunk := await self.read():
+            yield chunk
+        self.is_complete = True
+
+    async def receive(self) -> Message:
+        chunk = await self.read()
+        if self.is_closed and not chunk:
+            return {"type": "http.disconnect"}
+        return {"type": "http.request", "body": chunk, "more_body": bool(chunk)}
+
+
+class ProxyClient:
+    """Sends client requests to peers."""
+
+    def __init__(self, member: Member) -> None:
+        self._member = member
+        self._bodies: dict[str, _BodyPipe] = {}
+        self.peer_routes: Final = [Route(f"{PROXY_PATH}/{{id}}", self._serve_body)]
+
+    def to(
+        self,
+        node: str,
+        *,
+        grant: str | None,
+        unreachable: NodeError,
+        body: bytes | None = None,
+        files: tuple[str, ...] = (),
+    ) -> ASGIApp:
+        """Returns an application that proxies one request.
+
+        Args:
+            node: the peer.
+            grant: the token that limits the request, or None for the operator's authority.
+            unreachable: the error to respond with if the peer is down.
+            body: replaces a request body that the caller has already read.
+            files: digests of uploads that the peer needs.
+        """
+
+        async def proxy(scope: Scope, receive: Receive, send: Send) -> None:
+            envelope = _Envelope(
+                source=self._member.name,
+                id=secrets.token_hex(16),
+                method=scope["method"],
+                path=scope["path"],
+                query=scope["query_string"],
+                length=dict(scope["headers"]).get(b"content-length") if body is None else None,
+                grant=grant,
+                files=files,
+            )
+            pipe = self._bodies[envelope.id] = _BodyPipe()
+            upload = asyncio.create_task(_copy_request(receive, pipe, body))
+            download = asyncio.create_task(self._copy_response(node, envelope, send, unreachable))
+            try:
+                await asyncio.wait((upload, download), return_when=asyncio.FIRST_COMPLETED)
+                if download.done() and (error := download.result()) is not None:
+                    await error_response(error)(scope, receive, send)
+            finally:
+                upload.cancel()
+                download.cancel()
+                self._bodies.pop(envelope.id).close()
+
+        return proxy
+
+    async def _copy_response(
+        self, node: str, envelope: _Envelope, send: Send, unreachable: NodeError
+    ) -> MaxwellError | None:
+        """Relays a peer's response. Returns an error, or raises it if the response has started."""
+        pipe, has_started = self._bodies[envelope.id], False
+        head: Message | None = None
+        try:
+            path = f"{PROXY_PATH}?request={quote(encode(envelope))}"
+            _, chunks = await self._member.relay.stream(node, path)
+            async for kind, data in read_frames(chunks):
+                if kind == Frame.HEAD:
+                    head = msgspec.msgpack.decode(data)
+                elif kind == Frame.KEEP_ALIVE and pipe.is_closed and not pipe.is_complete:
+                    break  # The transfer of the request body timed out.
+                has_body = kind in (Frame.DATA, Frame.END)
+                # Withhold the status of a long poll, so that a failure can still be reported.
+                if head is not None and (has_body or not envelope.path.endswith("/wait")):
+                    await send(head)
+                    head, has_started = None, True
+                if has_body:
+                    await send(_body_message(data, has_more=kind == Frame.DATA))
+                if kind == Frame.END:
+                    return None
+        except MaxwellError as error:
+            if error.code == "MX1001":
+                return NodeError(
+                    f"node {node} runs an older version that does not accept forwarded requests",
+                    hint="upgrade it, or select it with --node or MAXWELL_NODE",
+                )
+        except (TimeoutError, NatsError):
+            pass
+        if has_started:
+            raise unreachable
+        return unreachable
+
+    async def _serve_body(self, request: Request) -> ASGIApp:
+        pipe = self._bodies.get(request.path_params["id"])
+        if pipe is None:
+            raise NodeError("the client has disconnected")
+        return ClosingStreamingResponse(pipe.stream(), "application/octet-stream", pipe.close)
+
+
+async def _copy_request(receive: Receive, pipe: _BodyPipe, replacement: bytes | None) -> None:
+    """Writes a request body to `pipe`, and returns when the client disconnects."""
+    if replacement is not None:
+        await pipe.write(replacement)
+        await pipe.write(b"")
+    while (message := await receive())["type"] == "http.request":
+        if message.get("body"):
+            await pipe.write(message["body"])
+        if not message.get("more_body"):
+            await pipe.write(b"")
+
+
+class ProxyServer:
+    """Serves proxied requests: with `holder_app` if they have a grant, else `operator_app`."""
+
+    def __init__(self, member: Member, *, holder_app: ASGIApp, operator_app: ASGIApp) -> None:
+        self._member = member
+        self._holder_app, self._operator_app = holder_app, operator_app
+        self._tasks: set[asyncio.Task[None]] = set()
+        self.peer_routes: Final = [Route(PROXY_PATH, self._accept)]
+
+    async def _accept(self, request: Request) -> ASGIApp:
+        envelope = msgspec.json.decode(request.query_params["request"], type=_Envelope)
+        return partial(self._respond, envelope)
+
+    async def _respond(
+        self, envelope: _Envelope, _scope: Scope, _receive: Receive, send: Send
+    ) -> None:
+        body, frames = _BodyPipe(), asyncio.Queue[bytes](1)
+
+        async def send_frames(message: Message) -> None:
+            if message["type"] == "http.response.start":
+                frame = encode_frame(Frame.HEAD, msgspec.msgpack.encode(message))
+            else:
+                kind = Frame.DATA if message.get("more_body") else Frame.END
+                frame = encode_frame(kind, message.get("body", b""))
+            if not body.is_closed:
+                await frames.put(frame)
+
+        download = self._spawn(self._download_body(envelope, body))
+        handler = self._spawn(self._handle(envelope, body.receive, send_frames))
+        try:
+            await send({"type": "http.response.start", "status": 200, "headers": []})
+            frame = encode_frame(Frame.KEEP_ALIVE)
+            while frame[0] != Frame.END and not (handler.done() and frames.empty()):
+                frame = encode_frame(Frame.KEEP_ALIVE)
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(KEEP_ALIVE_S):
+                        frame = await frames.get()
+                await send(_body_message(frame, has_more=True))
+        finally:
+            # Report a disconnect instead of cancelling the handler, which may be moving credits.
+            download.cancel()
+            body.close()
+            with suppress(asyncio.QueueEmpty):
+                frames.get_nowait()
+
+    async def _handle(self, envelope: _Envelope, receive: Receive, send: Send) -> None:
+        headers = [] if envelope.length is None else [(b"content-length", envelope.length)]
+        app = self._operator_app
+        if envelope.grant is not None:
+            app = self._holder_app
+            headers.append((b"authorization", f"Bearer {envelope.grant}".encode()))
+        scope: Scope = {
+            "type": "http",
+            "method": envelope.method,
+            "path": envelope.path,
+            "query_string": envelope.query,
+            "headers": headers,
+        }
+        try:
+            await self._member.files.fetch(envelope.files)
+        except MaxwellError as error:
+            app = error_response(error)
+        with suppress(MaxwellError):  # The node is stopping; the client sees a truncated response.
+            await app(scope, receive, send)
+
+    async def _download_body(self, envelope: _Envelope, body: _BodyPipe) -> None:
+        try:
+            if envelope.method != "GET":
+                path = f"{PROXY_PATH}/{envelope.id}"
+                _, chunks = await self._member.relay.stream(envelope.source, path)
+                async for chunk in chunks:
+                    await body.write(chunk)
+            await body.write(b"")
+        except (MaxwellError, NatsError):
+            body.close()
+
+    def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+
+def _body_message(data: bytes, *, has_more: bool) -> Message:
+    return {"type": "http.response.body", "body": data, "more_body": has_more}
