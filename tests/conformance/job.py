@@ -18,6 +18,7 @@ OPTIONS = (
     "restart",
     "top_up",
     "account",
+    "memory_max",
     "cores",
     "on_broke",
     "pause_reserve",
@@ -46,6 +47,7 @@ class Job:
     restart: str | None = None
     top_up: bool = False
     account: str | None = None
+    memory_max: str | None = None
     cores: int | str | None = None
     on_broke: str | None = None
     pause_reserve: str | None = None

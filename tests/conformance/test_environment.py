@@ -2,14 +2,20 @@
 
 import re
 import resource
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
 
 import pytest
 
 from conformance import only
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES
-from conformance.steps import INSPECT, LOAD_DOTENV, one_cent_call
+from conformance.steps import INSPECT, LOAD_DOTENV, PAUSE, one_cent_call
+from executor.meters import MEMORY_METERS
 from executor.sandbox import skip_without_sandbox
+from maxwell.executor.cgroups import own_cgroups
+from support.program import await_true
 from support.provider import KEYS
 
 
@@ -71,6 +77,7 @@ def test_funds_that_leave_calls_unlimited_cause_a_warning(mode):
 
 
 @pytest.mark.extended
+@pytest.mark.skipif(bool(MEMORY_METERS), reason="the memory controller replaces RLIMIT_DATA")
 def test_confined_job_has_a_default_memory_limit(mode):
     """Reads the RLIMIT_DATA that backs a memory limit, instead of allocating 4 GiB."""
     skip_without_sandbox()
@@ -78,3 +85,32 @@ def test_confined_job_has_a_default_memory_limit(mode):
     limit_bytes = result.run.events("inspect")[0]["data_limit_bytes"]
     assert limit_bytes != resource.RLIM_INFINITY
     assert limit_bytes <= 17 << 30, "four times the limit, plus 1 GiB"
+
+
+@pytest.mark.extended
+@pytest.mark.skipif(not MEMORY_METERS, reason="requires the cgroup memory controller")
+def test_confined_job_has_a_default_cgroup_memory_limit(mode, tmp_path):
+    skip_without_sandbox()
+    job = Job([PAUSE], confine=True, services=(), files={"marker": str(tmp_path)})
+
+    def find_workload():
+        for process in Path("/proc").glob("[0-9]*"):
+            with suppress(OSError):
+                is_workload = (process / "cmdline").read_bytes().split(b"\0")[1:3] == [
+                    b"-IS",
+                    b"workload.py",
+                ]
+                if is_workload and (process / "cwd/marker").read_text() == str(tmp_path):
+                    return process
+        return None
+
+    with ThreadPoolExecutor() as pool:
+        result = pool.submit(mode.run, job)
+        await_true("the job is running", find_workload)
+        process = find_workload()
+        groups = own_cgroups(cgroup=(process / "cgroup").read_text())
+        key, name = ("memory", "limit_in_bytes") if "memory" in groups else ("", "max")
+        limit = Path(groups[key].directory, f"memory.{name}").read_text()
+        (process / "cwd/resume").touch()
+    result.result().verify("finished")
+    assert int(limit) == 4 << 30

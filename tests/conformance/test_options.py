@@ -23,7 +23,9 @@ from support import guests
 from support.program import CliResult, report_of
 
 PROBE_SCRIPT = (
-    "env; ls; cat; nproc; readlink /proc/self/ns/net; echo data=$(ulimit -d); exec sleep $0"
+    "env; ls; cat; nproc; readlink /proc/self/ns/net; echo data=$(ulimit -d); "
+    "for g in $(cut -d: -f3 /proc/self/cgroup); do sed s/^/memory=/ /sys/fs/cgroup$g/memory.max "
+    "/sys/fs/cgroup/memory$g/memory.limit_in_bytes 2>/dev/null; done; exec sleep $0"
 )
 PROBE_MODULE = """(module
   (import "wasi_snapshot_preview1" "environ_get" (func $env (param i32 i32) (result i32)))
@@ -105,7 +107,7 @@ def is_looked_up(probe):
 
 
 def limits_memory(probe):
-    return probe.printed(r"data=\d") or probe.process["outcome"] != "finished"
+    return probe.printed(r"data=\d|memory=67108864\b") or probe.process["outcome"] != "finished"
 
 
 def has_own_network(probe):

@@ -107,7 +107,15 @@ class Workload:
 
     def inspect(self):
         data_limit_bytes = resource.getrlimit(resource.RLIMIT_DATA)[0]
-        self.log("inspect", environ=dict(os.environ), data_limit_bytes=data_limit_bytes)
+        os.umask(umask := os.umask(0))
+        self.log(
+            "inspect", environ=dict(os.environ), data_limit_bytes=data_limit_bytes, umask=umask
+        )
+
+    def fill_memfd(self, mebibytes):
+        descriptor = os.memfd_create("data")
+        for _ in range(mebibytes):
+            os.write(descriptor, bytes(1 << 20))
 
     def echo(self, text):
         os.write(1, f"{text}\n".encode())

@@ -1,8 +1,8 @@
 """Meters and controls a command's process tree with cgroups.
 
-Each command gets a child of Maxwell's cgroup, on v2 or else v1. If root owns that cgroup, a systemd
-user scope is used (`systemd_scope`). No other cgroup is modified. CPU accounting includes exited
-processes and any nested cgroups that the command creates.
+Each command gets a child of Maxwell's cgroup, on v2 or else v1. If Maxwell cannot manage that
+cgroup, it requests a systemd scope (`systemd_scope`). CPU accounting includes exited processes and
+any nested cgroups that the command creates.
 """
 
 from __future__ import annotations
@@ -12,6 +12,8 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from maxwell.executor.cgroup_delegation import LEAF, enable_controllers, is_unlimited_scope
+from maxwell.executor.cgroup_memory import MemoryController
 from maxwell.executor.kernel_files import read_kernel_file, write_kernel_file
 from maxwell.executor.process_tree import is_alive, kill_each
 from maxwell.executor.systemd_scope import join_scope
@@ -90,15 +92,23 @@ class Cgroup:
         accounting: the CPU accounting cgroup.
         freezer: the freezer cgroup, if any.
         limits: the cgroup that limits the process count, if any.
+        memory: the cgroup with the memory controller, if any.
     """
 
     def __init__(
-        self, version: int, accounting: str, freezer: str | None, limits: str | None
+        self,
+        version: int,
+        accounting: str,
+        freezer: str | None,
+        limits: str | None,
+        memory: str | None,
     ) -> None:
         self._version = version
         self._accounting = accounting
         self._freezer = freezer
         self._limits = limits
+        self._memory = memory
+        self.memory: Final = None if memory is None else MemoryController(memory)
         self.label: Final = f"control group v{version}"
         self.limits_processes: Final = limits is not None
 
@@ -108,7 +118,7 @@ class Cgroup:
 
         The CPU accounting cgroup is last, so that as little setup time as possible is billed.
         """
-        directories = [self._limits, self._freezer, self._accounting]
+        directories = [self._limits, self._memory, self._freezer, self._accounting]
         return list(dict.fromkeys(directory for directory in directories if directory is not None))
 
     def limit_processes(self, count: int) -> None:
@@ -127,9 +137,9 @@ class Cgroup:
             write_kernel_file(f"{directory}/cgroup.procs", "0")
 
     @property
-    def address(self) -> tuple[int, str, str | None, str | None]:
+    def address(self) -> tuple[int, str, str | None, str | None, str | None]:
         """The constructor arguments that recreate this object in another process."""
-        return self._version, self._accounting, self._freezer, self._limits
+        return self._version, self._accounting, self._freezer, self._limits, self._memory
 
     def pids(self) -> list[int]:
         """Returns the PIDs in this cgroup and its nested cgroups."""
@@ -230,13 +240,13 @@ class CgroupFactory:
 
     def __init__(self, meter: str) -> None:
         parents = {} if meter == METERS[2] else own_cgroups()
-        if meter != METERS[1] and join_scope(parents.get("")):
-            parents = own_cgroups()
+        if meter != METERS[1] and "" in parents:
+            parents = _delegated_parents(parents)
         if meter == METERS[1]:
             parents.pop("", None)
         elif meter == METERS[0]:
             parents.pop("cpuacct", None)
-        for controller in parents.keys() & {"", "cpuacct", "freezer", "pids"}:
+        for controller in parents.keys() & {"", "cpuacct", "freezer", "memory", "pids"}:
             _remove_stale(parents[controller].directory)
         self._parents = parents
 
@@ -251,10 +261,27 @@ class CgroupFactory:
             if accounting is None:
                 return None
             freezer = _create_child(parents.get("freezer"), name)
-        limits = accounting if version == 2 and os.path.exists(f"{accounting}/pids.max") else None
-        if limits is None:
-            limits = _create_child(parents.get("pids"), name)
-        return Cgroup(version, accounting, freezer, limits)
+        limits, memory = (
+            accounting
+            if version == 2 and os.path.exists(f"{accounting}/{controller}.max")
+            else _create_child(parents.get(controller), name)
+            for controller in ("pids", "memory")
+        )
+        return Cgroup(version, accounting, freezer, limits, memory)
+
+
+def _delegated_parents(parents: dict[str, Hierarchy]) -> dict[str, Hierarchy]:
+    """Enables the v2 controllers, in a new systemd scope if necessary; returns the new parents."""
+    directory = parents[""].directory.removesuffix(f"/{LEAF}")
+    if os.access(directory, os.W_OK):
+        needs_scope = not enable_controllers(directory) and is_unlimited_scope(directory)
+    else:
+        needs_scope = os.geteuid() != 0
+    if needs_scope and join_scope():
+        parents = own_cgroups()
+        directory = parents[""].directory
+        enable_controllers(directory)
+    return parents | {"": Hierarchy(directory, 2)}
 
 
 def _create_child(hierarchy: Hierarchy | None, name: str) -> str | None:
@@ -264,6 +291,8 @@ def _create_child(hierarchy: Hierarchy | None, name: str) -> str | None:
     directory = f"{hierarchy.directory}/{name}"
     try:
         os.mkdir(directory)
+    except FileExistsError:
+        pass  # Several v1 controllers can share a hierarchy.
     except OSError:
         return None
     return directory

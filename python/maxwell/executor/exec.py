@@ -9,6 +9,7 @@ import resource
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NoReturn, cast
 
+from maxwell.executor.process_tree import ProcessTree
 from maxwell.executor.supervisor_protocol import CONFINED
 from maxwell.executor.watchdog import COMMAND_SIGNALS
 
@@ -17,12 +18,13 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
     from maxwell.executor.cgroups import Cgroup
-    from maxwell.executor.process_tree import ProcessTree
 else:
     import _signal as signal  # The public module's enum conversions slow down every launch.
 
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_CHILD_SUBREAPER: Final = 36
+_STACKS_BYTES: Final = 8 << 30
+"""Room for 1,024 default thread stacks, which `RLIMIT_DATA` counts even if they are untouched."""
 _PRCTL: Final = ctypes.CDLL(None).prctl
 _NEVER_INHERITED: Final = frozenset({signal.SIGTERM, signal.SIGCHLD})
 """Signals that are always reset to their defaults. SIGTERM warns the command of a limit, and
@@ -62,14 +64,14 @@ def exec_command(
         cores = cast("list[int]", settings["cores"])
         if cores:
             os.sched_setaffinity(0, cores)
-        _set_rlimits(
-            cast("int | None", settings["memory_max"]), cast("int", settings["processes_max"]), tree
-        )
+        limits = cast("int | None", settings["memory_max"]), cast("int", settings["processes_max"])
+        _set_rlimits(*limits, tree)
         reply = b"+"
         try:
             tree.enter()
         except OSError:
             reply = b"-"
+            _set_rlimits(*limits, ProcessTree())
         os.write(joined_fd, reply)
         if not os.read(start_fd, 1):
             os._exit(1)
@@ -128,9 +130,11 @@ def become_subreaper() -> None:
 
 def _set_rlimits(memory_max: int | None, processes_max: int, tree: Cgroup | ProcessTree) -> None:
     """Sets resource limits to catch growth that polling would detect too late."""
-    if memory_max is not None:
+    if memory_max is not None and tree.memory is None:
         # Allow for untouched allocations; resident memory is polled separately.
-        _lower_limit(resource.RLIMIT_DATA, 4 * memory_max + (1 << 30))
+        _lower_limit(
+            resource.RLIMIT_DATA, max(4 * memory_max + (1 << 30), memory_max + _STACKS_BYTES)
+        )
     if not tree.limits_processes and os.getuid() != 0:
         _lower_limit(resource.RLIMIT_NPROC, _user_thread_count() + processes_max)
 

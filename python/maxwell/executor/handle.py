@@ -99,8 +99,8 @@ class SupervisorChannel:
         reports: list[Message] = []
         for report in self._reports.read():
             match report:
-                case ("group", int(version), str(account), freezer, limits):
-                    controllers = cast("tuple[str | None, str | None]", (freezer, limits))
+                case ("group", int(version), str(account), *others):
+                    controllers = cast("list[str | None]", others)
                     self._group = Cgroup(version, account, *controllers)
                 case ("used", int(cpu_ns), *_) | ("gone", int(), int(cpu_ns), *_):
                     # If the supervisor was killed, the watchdog may report a lower total.
@@ -276,7 +276,7 @@ def chosen_meter() -> str:
 
 def _cgroup_settings(group: Cgroup) -> dict[str, object] | None:
     """Returns the files and values used to freeze and meter a cgroup."""
-    version, accounting, freezer, _ = group.address
+    version, accounting, freezer, *_ = group.address
     if freezer is None:
         return None
     first = version == 1

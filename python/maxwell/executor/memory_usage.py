@@ -21,6 +21,15 @@ def resident_bytes(pid: int) -> int:
         return 0
 
 
+def anonymous_bytes(pid: int) -> int:
+    """Returns a process's resident anonymous memory, without taking its mmap lock."""
+    try:
+        _, resident, shared, *_ = read_kernel_file(f"/proc/{pid}/statm").split()
+    except (OSError, ValueError):
+        return 0
+    return (int(resident) - int(shared)) * _PAGE_BYTES
+
+
 def proportional_bytes(pid: int) -> int:
     """Returns a process's proportional set size (PSS).
 

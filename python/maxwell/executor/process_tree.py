@@ -33,6 +33,7 @@ class ProcessTree:
 
     label: Final = "process group"
     limits_processes: Final = False
+    memory: Final = None
 
     def __init__(self, excluded: Collection[int] = ()) -> None:
         self._excluded = excluded

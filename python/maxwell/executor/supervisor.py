@@ -24,7 +24,12 @@ from typing import TYPE_CHECKING, Final, NoReturn, cast
 from maxwell.executor.cgroups import CgroupFactory
 from maxwell.executor.exec import become_subreaper, exec_command
 from maxwell.executor.kill import kill_all
-from maxwell.executor.memory_usage import is_host_overloaded, proportional_bytes, resident_bytes
+from maxwell.executor.memory_usage import (
+    anonymous_bytes,
+    is_host_overloaded,
+    proportional_bytes,
+    resident_bytes,
+)
 from maxwell.executor.process_tree import ProcessTree, descendants, is_alive
 from maxwell.executor.supervisor_priority import lower_oom_score, raise_priority
 from maxwell.executor.supervisor_protocol import CONFINED, MessageReader, send
@@ -54,7 +59,9 @@ POLL_NS_MIN: Final = 1_000_000
 POLL_NS_IDLE: Final = 16_000_000
 """The shortest polling interval while the tree is idle."""
 MEMORY_SHARE: Final = 200
-"""Ratio of the memory sampling interval to one sample's duration, which limits the overhead."""
+"""Ratio of the memory sampling interval to one sample's CPU time, which limits the overhead."""
+ESTIMATE_PROCESSES_MAX: Final = 16
+"""The number of processes that a memory estimate reads on an overloaded host."""
 TERM_DELAY_NS: Final = 100_000_000
 """Delay between the command's exit and SIGTERM to its remaining descendants."""
 KILL_DELAY_NS: Final = 5_000_000_000
@@ -113,6 +120,8 @@ class Supervisor:
         self._cpu_ns = 0
         self._memory_bytes = 0
         self._memory_due_ns = 0
+        self._kernel_limit: int | None = None
+        """The memory limit if the kernel enforces it; `_memory_max` is then None."""
         self._processes = 0
         self._is_realtime = False
         self._orphan_count = 0
@@ -158,6 +167,8 @@ class Supervisor:
                 self._is_orphaned = True  # Maxwell or the watchdog has exited.
                 self._kill()
             self._reap()
+            if self._is_scheduled and self._is_finished():
+                break
             if time.monotonic_ns() >= self._next_sample_ns or self._kill_at_ns:
                 self._sample()
         self._cpu_ns = max(self._cpu_ns, self._tree.cpu_ns())
@@ -200,7 +211,11 @@ class Supervisor:
             self._kill()
             return False
         self._handle_request(request)
-        os.write(start[1], b"+")
+        memory, limit = self._tree.memory, self._memory_max
+        if memory is not None and limit is not None and memory.set_limit(limit):
+            self._kernel_limit, self._memory_max = limit, None
+        with suppress(BrokenPipeError):  # The child has already been killed.
+            os.write(start[1], b"+")
         os.close(start[1])
         code = os.read(failed[0], 16)
         os.close(failed[0])
@@ -212,6 +227,8 @@ class Supervisor:
             # The signal proxy, bubblewrap and sandbox init are not part of the command.
             self._sandbox_pids = frozenset(islice(descendants(), 3))
         self._report("started")
+        if self._is_scheduled:  # Short jobs exit before their first sample.
+            self._next_sample_ns = time.monotonic_ns() + POLL_NS_IDLE
         return True
 
     # Monitoring.
@@ -278,9 +295,21 @@ class Supervisor:
 
     def _on_command_exit(self) -> None:
         """Reports the command's exit and schedules termination of its descendants."""
+        is_out_of_memory = self._report_oom_kill()
         self._report("ended", self._status)
         self._term_at_ns = time.monotonic_ns() + TERM_DELAY_NS
         self._kill_at_ns = self._term_at_ns + KILL_DELAY_NS
+        if is_out_of_memory:
+            self._kill_at_ns = time.monotonic_ns()
+
+    def _report_oom_kill(self) -> bool:
+        """Reports the first kill at the kernel's memory limit; returns whether it did."""
+        memory = self._tree.memory
+        if self._kernel_limit is None or memory is None or not memory.was_oom_killed():
+            return False
+        self._report("limit", "memory", self._kernel_limit)
+        self._kernel_limit = None
+        return True
 
     def _terminate_orphans(self) -> None:
         orphans = self._live_pids()
@@ -307,14 +336,19 @@ class Supervisor:
         self._cpu_ns = max(before_ns, self._tree.cpu_ns())
         if self._cpu_ns >= self._ceiling_ns and not self._frozen:
             self._freeze(True)
+        if self._report_oom_kill():
+            self._kill()  # On cgroup v1, the kernel kills only one process.
         is_overloaded = is_host_overloaded(self._cores)
-        if self._is_realtime or not is_overloaded or self._memory_max is not None:
+        has_limit = self._memory_max is not None or self._kernel_limit is not None
+        if self._is_realtime or not is_overloaded or has_limit:
             self._check_limits(now_ns, is_overloaded=is_overloaded)
             notice_due = 0 < self._notice_ns <= self._cpu_ns
             if notice_due and self._notice_ns < self._ceiling_ns and not self._is_terminating:
                 # Signal now; waiting for Maxwell would use up the shutdown budget.
                 self._report_acked, self._reported_ns = True, 0
                 self._terminate_all()
+        elif now_ns >= self._memory_due_ns:
+            self._estimate_memory(now_ns)
         thresholds = (self._notice_ns, self._ceiling_ns)
         crossed = any(before_ns < threshold <= self._cpu_ns for threshold in thresholds)
         # Allow one unacknowledged report, so that a stopped Maxwell is not flooded.
@@ -366,18 +400,31 @@ class Supervisor:
         # Under load, reading memory can block on a descheduled process's mmap lock.
         needs_freeze = is_overloaded and not self._frozen and not self._is_scheduled
         if not rss_exceeds_limit and (needs_freeze or now_ns < self._memory_due_ns):
+            if now_ns >= self._memory_due_ns:
+                self._estimate_memory(now_ns)
             return
         if needs_freeze:
             self._freeze(True)
-        started_ns = time.monotonic_ns()
+        started_ns = time.process_time_ns()
         self._memory_bytes = sum(map(proportional_bytes, pids))
-        elapsed_ns = time.monotonic_ns() - started_ns
+        if self._tree.memory is not None:  # PSS omits unmapped memfd and tmpfs pages.
+            self._memory_bytes = max(self._memory_bytes, self._tree.memory.used_bytes())
+        elapsed_ns = time.process_time_ns() - started_ns
         self._memory_due_ns = now_ns + max(POLL_NS, MEMORY_SHARE * elapsed_ns)
         if limit is not None and self._memory_bytes > limit:
             self._report("limit", "memory", self._memory_bytes)
             self._kill()
         elif needs_freeze:
             self._freeze(False)
+
+    def _estimate_memory(self, now_ns: int) -> None:
+        """Records a lower bound for memory use, when the host is too busy to sample PSS."""
+        if self._tree.memory is not None:
+            self._memory_bytes = self._tree.memory.used_bytes()
+        else:
+            pids = islice(descendants(), ESTIMATE_PROCESSES_MAX)
+            self._memory_bytes = max(map(anonymous_bytes, pids), default=0)
+        self._memory_due_ns = now_ns + POLL_NS
 
     def _freeze(self, frozen: bool) -> None:
         with suppress(OSError):

@@ -1,4 +1,4 @@
-"""Obtains a delegated cgroup from the user's systemd instance.
+"""Obtains a delegated cgroup from systemd.
 
 Root owns the cgroup of a console or SSH session. Like rootless container tools, Maxwell asks
 systemd to move the process into a transient scope in which it can create cgroups.
@@ -15,8 +15,6 @@ from maxwell.executor.kernel_files import read_kernel_file
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from maxwell.executor.cgroups import Hierarchy
-
 TIMEOUT_S: Final = 2
 """Timeout for systemd, after which another metering backend is used."""
 _MANAGER: Final = (
@@ -26,26 +24,20 @@ _MANAGER: Final = (
 )
 
 
-def join_scope(hierarchy: Hierarchy | None) -> bool:
-    """Moves this process into a systemd user scope if its cgroup is not writable.
-
-    Args:
-        hierarchy: this process's v2 cgroup.
-
-    Returns:
-        Whether the process moved.
-    """
-    if hierarchy is None or os.geteuid() == 0 or os.access(hierarchy.directory, os.W_OK):
-        return False
+def join_scope() -> bool:
+    """Moves this process into a new delegated scope; returns whether it moved."""
+    is_root = os.geteuid() == 0
     environ = dict(os.environ)
     runtime = environ.setdefault("XDG_RUNTIME_DIR", f"/run/user/{os.getuid()}")
-    if "DBUS_SESSION_BUS_ADDRESS" not in environ and not os.path.exists(f"{runtime}/bus"):
+    has_user_bus = "DBUS_SESSION_BUS_ADDRESS" in environ or os.path.exists(f"{runtime}/bus")
+    if not (os.path.isdir("/run/systemd/system") if is_root else has_user_bus):
         return False
     name = f"maxwell-{os.getpid()}-{time.monotonic_ns()}.scope"
     properties = ("PIDs", "au", "1", str(os.getpid()), "Delegate", "b", "true")
     collected = ("CollectMode", "s", "inactive-or-failed")
     call = ("StartTransientUnit", "ssa(sv)a(sa(sv))", name, "fail", "3", *properties, *collected)
-    argv = ("busctl", "--user", f"--timeout={TIMEOUT_S}", "call", *_MANAGER, *call, "0")
+    bus = "--system" if is_root else "--user"
+    argv = ("busctl", bus, f"--timeout={TIMEOUT_S}", "call", *_MANAGER, *call, "0")
     return _succeeds(argv, environ) and _wait_for_scope(name)
 
 

@@ -61,6 +61,8 @@ def prepare_launch(
     network = _network_policy(entry.config, environ)
     if calls is not None and needs_gateway(entry.config, environ):
         environ = calls.start(entry, environ)
+    if "PWD" in environ and not _is_path_of(environ["PWD"], cwd or "."):
+        environ = {**environ, "PWD": os.path.realpath(cwd or "/proc/self/cwd")}
     host_environ = environ
     if confinement is not None:
         address = None if entry.calls is None else entry.calls.address
@@ -96,6 +98,13 @@ def check_sandbox(spec: ProcessConfig, environ: Mapping[str, str]) -> None:
         from maxwell.executor.confine.mounts import check_directories
 
         check_directories(spec.dirs, Path(os.path.realpath(spec.folder or ".")), environ)
+
+
+def _is_path_of(path: str, directory: str) -> bool:
+    try:
+        return os.path.isabs(path) and os.path.samefile(path, directory)
+    except OSError:
+        return False
 
 
 class CommandDriver(Driver):
