@@ -131,12 +131,14 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "the sandbox. A confined command can write to its working directory, so that directory "
         "must not contain your home directory or system files. Within your home directory, the "
         "command sees only the working directory and its interpreter. Run it from a project "
-        "directory that contains the program."
+        "directory that contains the program. The same rules apply to `--dir`, whose guest path "
+        "must not overlap another mount. `--allow-host` must not name a model provider."
     ),
     "MX1061": (
         "The sandbox is unavailable on this system. It requires bubblewrap (`bwrap`) and "
         "permission to create user namespaces. The message identifies the missing program or the "
-        "setting that blocks it. Python scripts can run without either by using `--wasm`."
+        "setting that blocks it. Python scripts can run without either by using `--wasm`. "
+        "`maxwell docs commands` has the setup steps for Ubuntu 24.04."
     ),
     "MX1100": (
         "A module or directory reference is malformed. Use a file system path, "
@@ -502,9 +504,9 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "not started by Maxwell, has no reward assigned, or has already exited."
     ),
     "MX2007": (
-        "The node's disk is full. The node saves every change before acknowledging it, so nothing "
-        "acknowledged is lost, but it accepts no work until space is available. Free disk space, "
-        "or stop the node and move its state directory to a larger disk."
+        "The node cannot write its state database, because the disk is full or another program has "
+        "locked the database. Nothing acknowledged is lost, but the node accepts no work until "
+        "writes succeed. Free disk space or close the other program, as the hint indicates."
     ),
     "MX2008": (
         "The state database (`node.db`) or a backup of it cannot be read or written. The file may "

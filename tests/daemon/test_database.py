@@ -110,6 +110,21 @@ def test_commit_can_be_retried_after_full_disk(tmp_path):
     assert table.load() == {0: "small", 1: "x" * 500_000, 2: "after it"}
 
 
+def test_locked_database_is_not_reported_as_a_full_disk(tmp_path):
+    store = Store(tmp_path / "node.db")
+    table = store.table("rows", str)
+    table[0] = "staged"
+    other = sqlite3.connect(tmp_path / "node.db")
+    other.execute("BEGIN IMMEDIATE")
+    with pytest.raises(NodeError, match="locked") as caught:
+        store.commit()
+    assert caught.value.code == "MX2007"
+    assert caught.value.hint.startswith("close the program")
+    other.close()
+    store.commit()
+    assert table.load() == {0: "staged"}
+
+
 def test_copy_contains_only_committed_rows(tmp_path):
     store = Store(tmp_path / "node.db")
     table = store.table("rows", int)

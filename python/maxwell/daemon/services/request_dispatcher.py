@@ -544,7 +544,7 @@ class RequestDispatcher:
 
 def _uncommitted_error(error: MaxwellError) -> messages.ErrorResult:
     """Returns the error for a request that was applied in memory but not committed."""
-    text = f"{error.message}; the request will take effect once disk space is available"
+    text = f"{error.message}; the request will take effect once the database is writable"
     return messages.ErrorResult(error.code, text, error.hint)
 
 

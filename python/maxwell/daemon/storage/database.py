@@ -29,7 +29,13 @@ APPLICATION_ID: Final = 0x4D58574C
 CACHE_KIB: Final = 8 << 10
 JOURNAL_BYTES_KEPT: Final = 16 << 20
 """Size to which SQLite truncates a larger write-ahead log."""
-_FULL: Final = {sqlite3.SQLITE_FULL, sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED}
+_LOCKED_HINT: Final = "close the program that has locked the database, such as a sqlite3 shell"
+_RETRY_HINTS: Final = {
+    sqlite3.SQLITE_FULL: "free some disk space",
+    sqlite3.SQLITE_BUSY: _LOCKED_HINT,
+    sqlite3.SQLITE_LOCKED: _LOCKED_HINT,
+}
+"""The remedy for each result code after which a commit can be retried."""
 _PRIMARY_CODE: Final = 0xFF
 """Mask that extracts the primary code from an extended SQLite result code."""
 
@@ -277,11 +283,11 @@ class Store:
         except sqlite3.Error as error:
             with suppress(sqlite3.Error):
                 execute("ROLLBACK")
-            if getattr(error, "sqlite_errorcode", 0) & _PRIMARY_CODE in _FULL:
+            if hint := _RETRY_HINTS.get(getattr(error, "sqlite_errorcode", 0) & _PRIMARY_CODE):
                 raise NodeError(
                     f"failed to write the state database {self.path}: {error}",
                     code="MX2007",
-                    hint="free some disk space; the node then resumes accepting work",
+                    hint=f"{hint}; the node then resumes accepting work",
                 ) from error
             raise self._fatal_error(str(error)) from error
         for table in changed:
