@@ -3,9 +3,19 @@
 from __future__ import annotations
 
 import json
+import os
 from pathlib import Path
 
+import pytest
+
 from cli.conftest import Maxwell
+from maxwell.gateway.bypass_detection import provider_variables
+
+
+@pytest.fixture(autouse=True)
+def _no_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("MAXWELL_JOIN", *provider_variables(os.environ)):
+        monkeypatch.delenv(name, raising=False)
 
 
 def command_of(unit: str) -> str:
@@ -31,3 +41,29 @@ def test_system_unit(maxwell: Maxwell) -> None:
 
 def test_dashboard_is_printed(maxwell: Maxwell) -> None:
     assert json.loads(maxwell("up", "--board").out)["title"] == "Maxwell"
+
+
+def test_unit_keeps_settings_from_the_environment(
+    maxwell: Maxwell, here: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("MAXWELL_JOIN", "nats://nats.test:4222")
+    monkeypatch.setenv("MAXWELL_DATA_DIR", "100% $data")
+    unit = maxwell("up", "--unit").out
+    assert command_of(unit).endswith(" up --join nats://nats.test:4222")
+    assert f'\nEnvironment="MAXWELL_DATA_DIR={here}/100%% $data"\n' in unit
+    assert "\nEnvironmentFile=-%h/.config/maxwell.env\n" in unit
+    assert "\nTimeoutStartSec=600\n" in unit
+
+
+@pytest.mark.parametrize("is_flag", [False, True])
+def test_unit_omits_secrets(
+    maxwell: Maxwell, is_flag: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    url = "tls://node:hunter2@nats.test:4222"
+    monkeypatch.setenv("OPENAI_API_KEY", "hunter2")
+    monkeypatch.setenv("MAXWELL_JOIN", "" if is_flag else url)
+    result = maxwell("up", "--unit", "--system", *(("--join", url) if is_flag else ()))
+    assert "hunter2" not in result.out + result.err
+    assert "\nEnvironmentFile=/etc/maxwell.env\n" in result.out
+    for name in ("MAXWELL_JOIN", "OPENAI_API_KEY", "/etc/maxwell.env"):
+        assert name in result.err

@@ -27,6 +27,7 @@ def test_daemon_reports_to_systemd_and_prometheus(tmp_path: Path) -> None:
         environ = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "60000000"}
         options = ("--state", str(folder), "--no-page", "--cells", "1", "--power", "30W")
         with started("up", *options, cwd=tmp_path, env=environ) as node:
+            assert manager.recv(4096).startswith(b"EXTEND_TIMEOUT_USEC=600000000\n")
             while b"READY=1" not in manager.recv(4096):
                 pass
             with connect_sync(folder) as client:

@@ -24,7 +24,8 @@ def fields(text: str) -> dict[str, str]:
 @pytest.mark.parametrize("options", [[], OPTIONS])
 def test_unit_passes_systemd_analyze(tmp_path: Path, system: bool, options: list[str]) -> None:
     unit = tmp_path / "maxwell.service"
-    unit.write_text(unit_text(options, system=system, has_state=bool(options)))
+    environ = {"MAXWELL_DATA_DIR": OPTIONS[-1]}
+    unit.write_text(unit_text(options, system=system, has_state=bool(options), environ=environ))
     manager = "--system" if system else "--user"
     checked = subprocess.run(
         ["systemd-analyze", "verify", manager, "--man=no", "--recursive-errors=no", unit],

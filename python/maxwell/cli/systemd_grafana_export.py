@@ -11,6 +11,7 @@ import click
 from click.core import ParameterSource
 
 from maxwell.cli.options.output_flags import Settings
+from maxwell.cli.ui.console import print_warning
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -57,11 +58,30 @@ def _record_flag(context: click.Context, parameter: click.Parameter, is_set: boo
 
 
 def _print_unit(context: click.Context, *, system: bool) -> None:
-    from maxwell.daemon.systemd_unit import unit_text
+    from maxwell.daemon.systemd_unit import secrets_file, unit_text
+    from maxwell.gateway.bypass_detection import provider_variables
 
     options = [*_settings(context.find_object(Settings)), *_explicit_arguments(context)]
-    text = unit_text(options, system=system, has_state="--state" in options)
+    omitted = sorted(provider_variables(filter(os.environ.get, os.environ)))
+    join = cast("str | None", context.params["join"]) or ""
+    has_credentials = "@" in join
+    if has_credentials:
+        omitted.insert(0, "MAXWELL_JOIN (the --join URL)")
+    elif join:
+        options += ["--join", join]
+    text = unit_text(
+        options,
+        system=system,
+        has_state="--state" in options,
+        environ=os.environ,
+        requires_secrets=has_credentials,
+    )
     sys.stdout.write(text)
+    if omitted:
+        print_warning(
+            f"the unit omits settings that may contain secrets: {', '.join(omitted)}; add them to "
+            f"{secrets_file(system=system)} (mode 0600) as NAME=VALUE lines"
+        )
 
 
 def _settings(settings: Settings | None) -> Iterator[str]:
@@ -79,6 +99,7 @@ def _explicit_arguments(context: click.Context) -> Iterator[str]:
         if (
             not isinstance(option, click.Option)
             or name not in context.params
+            or name == "join"  # The URL may contain credentials.
             or context.get_parameter_source(str(name)) != ParameterSource.COMMANDLINE
         ):
             continue

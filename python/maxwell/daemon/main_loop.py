@@ -30,6 +30,7 @@ from maxwell.daemon.services.resource_reference_checks import ResourceCatalog
 from maxwell.daemon.services.reward_funding import with_node_prefix
 from maxwell.daemon.startup import open_and_recover
 from maxwell.daemon.storage.usage import RETENTION_DAYS
+from maxwell.daemon.systemd_unit import START_TIMEOUT_S
 from maxwell.engine.auction_engine import AuctionEngine, RecoveredState
 from maxwell.engine.core.clock import EPOCH_NS, RunClock
 from maxwell.engine.core.temp_dirs import MARK_VARIABLE
@@ -104,6 +105,8 @@ class Daemon:
         self._audit_retention = audit_retention
         self._log_retention = log_retention
         self._notifier = SystemdNotifier()
+        # Also covers units that do not set TimeoutStartSec.
+        self._notifier.extend_timeout(START_TIMEOUT_S, "starting")
         model = energy_model(config, cells=config.cells, on_measure=on_measure)
         full_mw = model.idle_power_mw + config.cells * model.core_power_mw
         if config.power_mw is None and config.budget_uj is None:

@@ -5,12 +5,23 @@ from __future__ import annotations
 import os
 import re
 import sys
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
 SYSTEM_STATE: Final = "/var/lib/maxwell"
+START_TIMEOUT_S: Final = 600
+"""Calibration and recovery can take longer than systemd's default of 90 s."""
+_PATH_VARIABLES: Final = (
+    "MAXWELL_CACHE_DIR", "MAXWELL_DATA_DIR", "MAXWELL_TARIFF", "SSL_CERT_FILE",
+)  # fmt: skip
+_OTHER_VARIABLES: Final = (
+    "MAXWELL_DEBUG", "MAXWELL_GATEWAY_SKIP", "MAXWELL_METER", "PATH", "SSL_CERT_DIR",
+    "XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME",
+)  # fmt: skip
+"""With `_PATH_VARIABLES`, the variables that configure the daemon and hold no secrets."""
 _PLAIN: Final = re.compile(r"[A-Za-z0-9_@%+=:,./-]+")
 
 _UNIT: Final = """\
@@ -26,7 +37,8 @@ StartLimitIntervalSec=0
 Type=notify
 NotifyAccess=main
 ExecStart={command}
-{user_settings}Restart=on-failure
+{environment}{user_settings}TimeoutStartSec={start_timeout_s}
+Restart=on-failure
 RestartSec=10
 WatchdogSec=60
 
@@ -49,17 +61,33 @@ WantedBy={wanted_by}
 """
 
 
-def unit_text(options: Sequence[str], *, system: bool, has_state: bool = False) -> str:
+def unit_text(
+    options: Sequence[str],
+    *,
+    system: bool,
+    has_state: bool = False,
+    environ: Mapping[str, str] | None = None,
+    requires_secrets: bool = False,
+) -> str:
     """Returns a systemd unit that runs the daemon as the current user.
 
     Args:
         options: arguments for `maxwell up`, with absolute paths.
         system: whether to generate a system unit instead of a user unit.
         has_state: whether `options` includes `--state`.
+        environ: the caller's environment, from which the daemon's settings are copied.
+        requires_secrets: whether the service must fail to start without its `secrets_file`.
     """
     command = [*program(), "up", *options]
+    secrets = secrets_file(system=system).replace("~", "%h")
+    environment = (
+        f"{_environment_lines(environ or {})}"
+        "# Unit files are world-readable. Put passwords and API keys in this file (mode 0600).\n"
+        f"EnvironmentFile={'' if requires_secrets else '-'}{secrets}\n"
+    )
+    render = partial(_UNIT.format, environment=environment, start_timeout_s=START_TIMEOUT_S)
     if not system:
-        return _UNIT.format(
+        return render(
             where="maxwell up --unit > ~/.config/systemd/user/maxwell.service",
             start="systemctl --user enable --now maxwell; loginctl enable-linger",
             after="",
@@ -75,7 +103,7 @@ def unit_text(options: Sequence[str], *, system: bool, has_state: bool = False) 
     if not has_state:
         command += ["--state", SYSTEM_STATE]
         user_settings += "StateDirectory=maxwell\nStateDirectoryMode=0700\n"
-    return _UNIT.format(
+    return render(
         where="maxwell up --unit --system | sudo tee /etc/systemd/system/maxwell.service",
         start="sudo systemctl enable --now maxwell",
         after="Wants=network-online.target\nAfter=network-online.target\n",
@@ -84,6 +112,21 @@ def unit_text(options: Sequence[str], *, system: bool, has_state: bool = False) 
         hardening="" if user == "root" else "CapabilityBoundingSet=\n",
         wanted_by="multi-user.target",
     )
+
+
+def secrets_file(*, system: bool) -> str:
+    """Returns the path of the unit's `EnvironmentFile`."""
+    return "/etc/maxwell.env" if system else "~/.config/maxwell.env"
+
+
+def _environment_lines(environ: Mapping[str, str]) -> str:
+    lines: list[str] = []
+    for name in filter(environ.get, sorted(_PATH_VARIABLES + _OTHER_VARIABLES)):
+        value = environ[name]
+        if name in _PATH_VARIABLES:
+            value = os.path.abspath(os.path.expanduser(value))
+        lines.append(f"Environment={quoted(f'{name}={value}')}\n")
+    return "".join(lines)
 
 
 def program() -> list[str]:
