@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
-import sys
 from dataclasses import dataclass, replace
 from urllib.parse import urlsplit
 
@@ -19,10 +17,10 @@ pytestmark = pytest.mark.extended
 
 @dataclass(frozen=True)
 class SandboxJob(Job):
-    """Runs a shell script and then the workload."""
+    """Runs Python code and then the workload, in one process."""
 
     confine: bool = True
-    script: str = "true"
+    script: str = "pass"
     dirs: tuple[str, ...] = ()
     allow_hosts: tuple[str, ...] = ()
 
@@ -38,9 +36,8 @@ class SandboxJob(Job):
         ]
 
     def command(self, directory):
-        script = f"import subprocess; subprocess.check_call(['sh', '-ec', {self.script!r}])"
-        workload = super().command(directory)
-        return [sys.executable, "-c", f"{script}; subprocess.check_call({workload!r})"]
+        python, flags, workload, *arguments = super().command(directory)
+        return [python, flags, "-c", f"{self.script}; exec(open({workload!r}).read())", *arguments]
 
 
 def test_allowed_host_is_reachable_and_model_calls_are_billed(mode):
@@ -49,7 +46,7 @@ def test_allowed_host_is_reachable_and_model_calls_are_billed(mode):
         fetch = f"import urllib.request as r; r.urlopen('http://{host}')"
         job = SandboxJob(
             [one_cent_call()],
-            script=f"mkdir ~/.cache; {shlex.join([sys.executable, '-c', fetch])}",
+            script=f"import os; os.mkdir(os.path.expanduser('~/.cache')); {fetch}",
             allow_hosts=(host,),
             spend_max="1USD",
         )
@@ -61,7 +58,9 @@ def test_allowed_host_is_reachable_and_model_calls_are_billed(mode):
 def test_directory_is_mounted(mode, mode_name, tmp_path):
     skip_without_sandbox()
     (tmp_path / "results").mkdir()
-    job = SandboxJob(script="touch /results/file", dirs=("../results:/results",), services=())
+    job = SandboxJob(
+        script="open('/results/file', 'w')", dirs=("../results:/results",), services=()
+    )
     if mode_name == "cluster":
         with pytest.raises(AssertionError, match=r"error: .*dirs: .*--carry"):
             mode.run(job)

@@ -7,7 +7,9 @@ import random
 import shutil
 import socket
 import subprocess
+import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -177,3 +179,14 @@ def test_options_missing_from_bubblewrap_0_6_are_omitted(
     Path("out/bwrap").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path / "out"), prepend=":")
     confined("touch /tmp/file ~/file")
+
+
+def test_user_site_packages_stay_importable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    account = SimpleNamespace(pw_dir=str(tmp_path / "data"))
+    monkeypatch.setattr("pwd.getpwuid", lambda _: account)
+    python = f"python3.{sys.version_info.minor}"
+    packages = f"data/.local/lib/{python}/site-packages"
+    host(f"mkdir -p {packages}; echo 'print(1)' > {packages}/installed.py")
+    assert confined(f"{sys.base_exec_prefix}/bin/{python} -m installed") == ["1"]
