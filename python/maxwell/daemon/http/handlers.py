@@ -30,7 +30,7 @@ from maxwell.daemon.http.validation import (
     read_submission,
 )
 from maxwell.daemon.rpc import messages
-from maxwell.errors import MaxwellError
+from maxwell.errors import ConfigError, MaxwellError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -134,6 +134,12 @@ class Handlers:
 
     async def _open_logs(self, name: str, query: LogQuery) -> LocalLogs:
         watch = await self._engine.watch(name)
+        if watch.process.batch:
+            self._engine.unwatch(watch)
+            raise ConfigError(
+                f"{name!r} is a batch, which has no log of its own",
+                hint="select one of its jobs from `maxwell ps --all`",
+            )
         return LocalLogs(self._engine, watch, self._logs, query, self._throttle)
 
     async def stdin(self, request: Request) -> Response:
