@@ -122,7 +122,7 @@ class SubmissionRouter:
             origin="" if directory is None else directory.node,
             made_at=datetime.now(UTC).isoformat(timespec="seconds"),
         )
-        if len(row.work) > SPEC_BYTES_MAX:
+        if len(msgspec.json.encode(row.work)) > SPEC_BYTES_MAX:
             raise ConfigError(
                 f"job {row.name!r}: arguments and environment exceed {SPEC_BYTES_MAX >> 10} KiB",
                 code="MX1006",
