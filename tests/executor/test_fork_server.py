@@ -1,0 +1,124 @@
+"""Forked supervisors isolate jobs from each other and leave no orphans."""
+
+import os
+import signal
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from executor.meters import AVAILABLE_METERS
+from maxwell.executor.fork_client import ForkClient
+from maxwell.executor.process_tree import stat_fields
+from support.program import await_true, environment, is_running
+
+DAEMONISE = "setsid sleep 100 & echo $! $PPID; wait"
+OWNER = f"""
+import os, time
+from maxwell.executor.fork_client import ForkClient
+client = ForkClient()
+job = client.spawn("/", 0)
+job.prepare(["sh", "-c", {DAEMONISE!r}], is_held=True)
+while not any(report[0] == "ready" for report in job.read()):
+    pass
+job.allow(1 << 62, 0)
+os.write(1, os.read(job.outputs[1], 100))
+time.sleep(100)
+"""
+
+
+@pytest.fixture(params=AVAILABLE_METERS)
+def meter(request, monkeypatch):
+    monkeypatch.setenv("MAXWELL_METER", request.param)
+    return request.param
+
+
+@pytest.fixture
+def start():
+    """Starts a shell script; returns its supervisor and its standard output."""
+    with ExitStack() as stack, open(os.devnull) as stdin:
+        client = ForkClient()
+        stack.callback(client.close)
+
+        def start(script, cwd="/", umask=None, **variables):
+            job = client.spawn(cwd, stdin.fileno())
+            stack.callback(os.close, job.outputs[2])
+            stack.callback(job.close)
+            job.prepare(["sh", "-c", script], environ=variables, umask=umask, is_held=True)
+            while not any(report[0] == "ready" for report in job.read()):
+                assert not job.closed
+            job.allow(1 << 62, 0)
+            return job, stack.enter_context(os.fdopen(job.outputs[1]))
+
+        yield start
+
+
+def read_pids(output):
+    """Returns the PIDs of the job's detached child, its supervisor and the fork server."""
+    child, supervisor = map(int, output.readline().split())
+    return child, supervisor, int(stat_fields(supervisor)[1])
+
+
+def test_jobs_share_no_state(start, tmp_path, monkeypatch):
+    monkeypatch.setenv("OPENAI_API_KEY", "fake-secret")
+    script = "env; umask; pwd; cat /proc/$PPID/environ"
+    before = start(script)[1].read()
+    start("sleep 100", cwd=str(tmp_path), umask=0o777, TOKEN="fake-secret")
+    assert start(script)[1].read() == before
+    assert "fake-secret" not in before
+    assert start("ls /proc/$$/fd; true")[1].read().split() == ["0", "1", "2"]
+
+
+def test_supervisor_crash_kills_only_its_job(meter, start):
+    bystander, *_ = read_pids(start(DAEMONISE)[1])
+    job, output = start(DAEMONISE)
+    child, supervisor, _ = read_pids(output)
+    os.kill(supervisor, signal.SIGKILL)
+    job.close()
+    assert not is_running(child)
+    assert is_running(bystander)
+
+
+def test_jobs_survive_a_server_crash(meter, start):
+    job, output = start(DAEMONISE)
+    child, supervisor, server = read_pids(output)
+    os.kill(server, signal.SIGKILL)
+    await_true("the server has exited", lambda: not is_running(server))
+    assert start("echo restarted")[1].read() == "restarted\n"
+    assert is_running(child)
+    if meter != "process-group":  # Only a cgroup tracks the orphans of both.
+        os.kill(supervisor, signal.SIGKILL)
+    job.close()
+    assert not is_running(child)
+
+
+@pytest.mark.parametrize("also_killed", [None, "supervisor", "server"])
+def test_nothing_outlives_maxwell(meter, also_killed):
+    with subprocess.Popen(
+        [sys.executable, "-c", OWNER],
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        env=environment() | {"MAXWELL_METER": meter},
+    ) as owner:
+        _, supervisor, server = pids = read_pids(owner.stdout)
+        if also_killed:
+            os.kill(server if also_killed == "server" else supervisor, signal.SIGKILL)
+        owner.kill()
+    await_true("all processes have exited", lambda: not any(map(is_running, pids)))
+
+
+def test_finished_and_rejected_jobs_leak_no_descriptors(start):
+    *_, server = read_pids(start(DAEMONISE)[1])
+
+    def count(pid):
+        return len(list(Path(f"/proc/{pid}/fd").iterdir()))
+
+    own_before, server_before = count("self"), count(server)
+    with pytest.raises(FileNotFoundError):
+        start("true", cwd="/no/such/directory")
+    assert count("self") <= own_before
+    for _ in range(10):
+        start("true")[0].close()
+    await_true("the server has closed the pipes", lambda: count(server) <= server_before)
