@@ -39,6 +39,8 @@ class Submission(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknow
     """Whether the client writes the standard input of the process."""
     carry: bool = False
     """Whether to copy the command's directory if another cluster node runs it."""
+    umask: int | None = None
+    """The umask of commands that do not set their own."""
     masked_files: list[str] = []
     """Files, besides `.env`, whose provider keys a confined command must not see. Relative paths
     start from the command's directory."""

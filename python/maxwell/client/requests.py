@@ -80,7 +80,22 @@ def submit(submission: Submission) -> ApiRequest[Submitted]:
     """Builds an idempotent submit request with no timeout; compiling may take minutes."""
     if not submission.id:
         submission = msgspec.structs.replace(submission, id=os.urandom(16).hex())
-    return ApiRequest("POST", f"{API}/processes", Submitted, _json(submission), is_long_poll=True)
+    path = f"{API}/processes"
+    if submission.process is None or "command" in submission.process:
+        # Older nodes ignore this query parameter, but would reject an unknown field in the body.
+        path += f"?umask={_current_umask()}"
+    return ApiRequest("POST", path, Submitted, _json(submission), is_long_poll=True)
+
+
+def _current_umask() -> int:
+    """Reads the umask from `/proc` if possible, because `os.umask` affects other threads."""
+    try:
+        with open("/proc/self/status", "rb") as status:
+            return int(status.read().partition(b"\nUmask:")[2].split()[0], 8)
+    except (OSError, IndexError):
+        umask = os.umask(0o077)
+        os.umask(umask)
+        return umask
 
 
 def process(name: str) -> ApiRequest[Process]:

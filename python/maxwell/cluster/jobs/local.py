@@ -16,7 +16,7 @@ from maxwell.cluster.core.job_status import attempt_history, encode_error
 from maxwell.cluster.jobs.attempt_journal import AttemptJournal
 from maxwell.cluster.jobs.error_boundary import as_job_error, log, log_errors
 from maxwell.cluster.jobs.file_transfer import UNREACHABLE
-from maxwell.cluster.jobs.spec import to_submit_request
+from maxwell.cluster.jobs.spec import DEFAULT_UMASK, to_submit_request
 from maxwell.cluster.jobs.usage_checkpoints import store_checkpoint
 from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError
@@ -331,6 +331,8 @@ def _directory_name(name: str, fence: int) -> str:
 def _process_settings(row: JobRow, work: api.Submission) -> dict[str, object]:
     """Returns a job's local process settings. The cluster handles restarts itself."""
     settings = {**(work.process or {}), "name": row.name}
+    if "command" in settings and work.umask is None:
+        settings.setdefault("umask", DEFAULT_UMASK)
     settings.pop("restart", None)
     settings.pop("retries", None)
     if row.node != row.home:

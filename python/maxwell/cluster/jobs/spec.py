@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from maxwell.daemon.rpc.messages import Submit
     from maxwell.daemon.storage.uploads import UploadStore
 
+DEFAULT_UMASK: Final = 0o022
+"""The umask of a carried command. Job rows omit this value, so older nodes can still run them."""
 _PINNING_KEYS: Final = frozenset({"command", "dirs", "requests", "models", "rewards", "folder"})
 """Process settings that refer to local resources and so pin a process to its node."""
 _PORTABLE_REFERENCE: Final = re.compile(r"(samples|pypi):")

@@ -67,6 +67,7 @@ ROUTES: Final[Sequence[Route]] = (
         api.Submitted,
         status=201,
         body=api.Submission,
+        parameters=(Parameter("umask", "Default for the body's `umask`, in decimal", "integer"),),
         error_statuses=(400, 402, 409, 413),
     ),
     Route(

@@ -95,6 +95,8 @@ async def read_submission(body: Submission, uploads: UploadStore) -> Submit:
     """
     if len(body.id) > ID_LENGTH_MAX:
         raise ConfigError(f"id: longer than {ID_LENGTH_MAX} characters", code="MX1006")
+    if body.umask is not None and not 0 <= body.umask <= 0o777:
+        raise ConfigError(f"umask: expected 0 to 511 (0o777), found {body.umask}", code="MX1006")
     if not body.folder.startswith("/"):
         raise ConfigError(
             f"folder: expected an absolute path, found {body.folder[:80]!r}",
@@ -185,7 +187,9 @@ def _read_processes(body: Submission, files: Mapping[str, Path]) -> Submit:
         )
     return Submit(
         id=body.id,
-        processes=tuple(_with_masks(p, body.masked_files) for p in fleet.processes),
+        processes=tuple(
+            _with_masks(_with_umask(p, body.umask), body.masked_files) for p in fleet.processes
+        ),
         accounts=accounts,
         sponsors=fleet.sponsors,
         offers=tuple(
@@ -197,6 +201,12 @@ def _read_processes(body: Submission, files: Mapping[str, Path]) -> Submit:
         is_named=is_named,
         warnings=warnings,
     )
+
+
+def _with_umask(process: ProcessConfig, umask: int | None) -> ProcessConfig:
+    if not process.command or process.umask is not None:
+        return process
+    return msgspec.structs.replace(process, umask=umask)
 
 
 def _with_masks(process: ProcessConfig, names: list[str]) -> ProcessConfig:
