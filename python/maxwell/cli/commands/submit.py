@@ -137,7 +137,8 @@ UPLOAD_NOTICE_BYTES: Final = 16 << 20
 @click.option(
     "--pause-reserve",
     metavar="ENERGY",
-    help="Part of the job's funds to set aside for rent while it is paused.",
+    help="Part of the job's funds to set aside for rent while it is paused.  [default: 10 "
+    "minutes of rent, between 10% and 50% of the funds]",
 )
 @json_option
 @node_option
