@@ -47,3 +47,6 @@ class MetricsSnapshot(msgspec.Struct, frozen=True, kw_only=True, tag="measured")
     commits: CommitMetrics
     accounts: list[AccountMetrics]
     processes: list[Process]
+    paused: int = 0
+    succeeded: int = 0
+    """Number of processes that exited with code 0."""

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 COMMIT_BOUNDS_S: Final = tuple((1 << power) / 1e3 for power in range(13))
 """Histogram bucket bounds for commit latency, from 1 ms to 4 s."""
+COMMAND_LABEL_LENGTH_MAX: Final = 200
 
 
 def _micro(value: int) -> str:
@@ -82,6 +83,16 @@ _PROCESS: Final[Mapping[str, tuple[Kind, str, Callable[[Process], str]]]] = {
         lambda p: str(p.results),
     ),
     "balance_credits": ("gauge", "Process balance in credits", lambda p: str(p.balance_credits)),
+    "model_cost_dollars_total": (
+        "counter",
+        "Cost of a job's model API calls in US dollars",
+        lambda p: _micro(sum(model.cost_microusd for model in p.models)),
+    ),
+    "information_bytes": (
+        "gauge",
+        "Verified information that a process has produced, at 8 bits per byte",
+        lambda p: f"{p.bits_q32 / (8 << 32):.9g}",
+    ),
     "memory_bytes": ("gauge", "Process memory usage", lambda p: str(p.memory_bytes)),
 }
 
@@ -127,6 +138,16 @@ def _node_metrics(snapshot: MetricsSnapshot) -> list[str]:
             []
             if cap_mw is None
             else _single_metric("power_cap_watts", "gauge", "Power cap of the node", _milli(cap_mw))
+        ),
+        *(
+            []
+            if node.temperature_mc is None
+            else _single_metric(
+                "temperature_celsius",
+                "gauge",
+                "Temperature of the node's hottest component",
+                _milli(node.temperature_mc),
+            )
         ),
         *_single_metric(
             "price_ratio", "gauge", "Mean price of a microjoule, in credits", _micro(node.price_ppm)
@@ -195,6 +216,35 @@ def _process_metrics(snapshot: MetricsSnapshot) -> list[str]:
         ),
         *_labelled_metric(
             "ended_processes_total", "outcome", "Exited processes by outcome", snapshot.endings, str
+        ),
+        *_single_metric(
+            "succeeded_processes_total",
+            "counter",
+            "Processes that exited with code 0",
+            str(snapshot.succeeded),
+        ),
+        *_single_metric(
+            "failed_processes_total",
+            "counter",
+            "Processes that exited with another code, crashed or were stopped",
+            str(sum(snapshot.endings.values()) - snapshot.succeeded),
+        ),
+        *_single_metric(
+            "paused_processes",
+            "gauge",
+            "Processes paused until they are funded",
+            str(snapshot.paused),
+        ),
+        *_table(
+            "process",
+            snapshot.processes,
+            {"info": ("gauge", "Command line and payer of a process", lambda _: "1")},
+            lambda process: {
+                "process": process.name,
+                "account": process.account,
+                "holder": process.holder,
+                "command": process.what[:COMMAND_LABEL_LENGTH_MAX],
+            },
         ),
         *_table(
             "process",

@@ -38,7 +38,7 @@ def process_lines(processes: Sequence[Process], width: int | None) -> list[str]:
         ),
         Column(title="balance", cells=[joules(p.balance_credits) for p in processes], rank=0),
         Column(title="empty in", cells=[time_to_bankruptcy(p) for p in processes], rank=1),
-        Column(title="account", cells=[p.account for p in processes], rank=4, justify="left"),
+        Column(title="account", cells=[payer(p) for p in processes], rank=4, justify="left"),
     ]
     if any(p.node for p in processes):
         nodes = [p.node or "–" for p in processes]
@@ -117,6 +117,11 @@ def bid_text(process: Process) -> str:
     else:
         bids += f", empty in {time_to_bankruptcy(process)}"
     return f"{process.name}: balance {joules(process.balance_credits)}, {bids}"
+
+
+def payer(process: Process) -> str:
+    """Returns the account or the grant holder that pays for a process."""
+    return f"{process.holder} (grant)" if process.holder else process.account
 
 
 def state(process: Process) -> str:

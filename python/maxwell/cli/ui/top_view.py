@@ -9,6 +9,7 @@ import msgspec
 
 from maxwell.observe.column_fitting import Column, build_table
 from maxwell.observe.number_format import joules, seconds, watts
+from maxwell.observe.process_list_format import payer
 from maxwell.observe.process_tables import (
     STATE_STYLES,
     head_line,
@@ -60,7 +61,7 @@ class TopView:
     """Process table state, independent of the terminal.
 
     Attributes:
-        filter: Substring to match in a process's name, account or command.
+        filter: Substring to match in a process's name, payer, node or command.
         selected: Name of the selected process, or None if the table is empty.
         order: Current sort order.
         inverted: Whether the sort order is reversed.
@@ -72,6 +73,8 @@ class TopView:
         self.order = ORDERS[0]
         self.inverted = False
         self._node: Node | None = None
+        self._totals: list[tuple[str, str]] = []
+        """Header fields that apply only to clusters and batches."""
         self._processes: list[Process] = []
         self._shown: list[Process] = []
         self._prices: deque[int] = deque(maxlen=PRICES_MAX)
@@ -79,7 +82,12 @@ class TopView:
     def update(self, sample: Sample) -> None:
         """Updates the table from a metrics sample."""
         self._node = sample.node
-        self._processes = sample.processes
+        self._processes = [p for p in sample.processes if not p.batch]
+        self._totals = []
+        if queued := sum(p.batch.queued for p in sample.processes if p.batch):
+            self._totals.append(("queued", f"{queued:,}"))
+        if isinstance(sample.cluster_power_mw, int):
+            self._totals.append(("cluster", watts(sample.cluster_power_mw)))
         self._prices.append(sample.node.price_ppm)
         self.arrange()
 
@@ -88,7 +96,7 @@ class TopView:
         order, word = self.order, self.filter.casefold()
         row = self._row()
         self._shown = sorted(
-            (p for p in self._processes if word in f"{p.name} {p.account} {p.what}".casefold()),
+            (p for p in self._processes if word in _search_text(p)),
             key=lambda p: p.name,
         )
 
@@ -144,7 +152,8 @@ class TopView:
             *price_parts(node.price_ppm, list(self._prices), width=width),
             ("power", f"{watts(node.power_mw) + cap:<{7 + len(cap)}}"),
             ("energy", f"{joules(node.energy_uj):<7}"),
-            ("active", f"{node.processes:,}" + (f" ({hidden:,} hidden)" if hidden else "")),
+            ("active", f"{len(self._processes):,}" + (f" ({hidden:,} hidden)" if hidden else "")),
+            *self._totals,
         ]
 
     def _row(self) -> int:
@@ -157,11 +166,25 @@ class TopView:
 
 
 def _columns(shown: Sequence[Process], all_processes: Sequence[Process]) -> list[Column]:
-    """Returns the columns of `maxwell run`'s live table, plus a memory column."""
+    """Returns the columns of `maxwell run`'s live table, plus memory, node and payer."""
     columns = live_columns([_as_view(p) for p in shown], [_as_view(p) for p in all_processes])
     memory = [format_bytes(p.memory_bytes) for p in shown]
     columns.insert(-2, Column(title="memory", cells=memory, rank=4, fixed=9))
+    is_cluster = any(p.node for p in all_processes)
+    columns = [column for column in columns if column.title != "account"]
+    if is_cluster or any(p.account != "default" for p in all_processes):
+        columns.insert(
+            1, Column(title="payer", cells=[payer(p) for p in shown], rank=1, justify="left")
+        )
+    if is_cluster:
+        nodes = [p.node or "–" for p in shown]
+        columns.insert(1, Column(title="node", cells=nodes, rank=0, justify="left"))
     return columns
+
+
+def _search_text(process: Process) -> str:
+    fields = (process.name, process.account, process.holder, process.node or "", process.what)
+    return " ".join(fields).casefold()
 
 
 def _as_view(process: Process) -> ProcessView:

@@ -7,14 +7,17 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 from msgspec.structs import replace
+from starlette.requests import Request
 from starlette.responses import Response
 
 from maxwell.api import models as api
 from maxwell.cluster.core.job_status import describe_status, failure_of, process_of
 from maxwell.cluster.http.fund import JobFunding
+from maxwell.cluster.http.job_logs import ClusterLogs
 from maxwell.cluster.http.job_request_router import NODE_DOWN_REASON, JobLocator
 from maxwell.cluster.http.kill import JobKiller
 from maxwell.cluster.http.pinned_process_lookup import PEER_TIMEOUT_S
+from maxwell.cluster.http.samples import with_cluster_samples
 from maxwell.cluster.http.submit import SubmissionRouter
 from maxwell.cluster.node_api_models import NODES
 from maxwell.daemon.http.handlers import Handlers
@@ -27,12 +30,10 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
-    from starlette.requests import Request
-
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.http.usage import ClusterUsage
     from maxwell.cluster.member import Member
-    from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.daemon.http.engine_client import EngineClient, EventQueue
     from maxwell.daemon.http.recent_samples import History
     from maxwell.daemon.storage.uploads import UploadStore
 
@@ -100,6 +101,13 @@ class ClusterHandlers(LocalHandlers):
         """Returns the daily usage of the accounts on all nodes."""
         return await self.cluster_usage.add_peers(request, await super().usage(request))
 
+    def _event_lines(self, request: Request, feed: EventQueue) -> AsyncIterator[bytes]:
+        async def list_active() -> list[api.Process]:
+            response = await self.processes(Request({**request.scope, "query_string": b""}))
+            return _process_list_decoder.decode(response.body)
+
+        return with_cluster_samples(super()._event_lines(request, feed), self._member, list_active)
+
     # Process endpoints.
 
     async def processes(self, request: Request) -> Response:
@@ -128,9 +136,12 @@ class ClusterHandlers(LocalHandlers):
     def _with_job_details(self, process: api.Process, node: str) -> api.Process:
         """Adds the node name, and a job's paying account and warnings, to a process record."""
         row = self._member.jobs.get(process.name)
+        row = row and self._member.reconciler.with_local_state(row)
         if row is not None and (row.node, row.pid) == (node, process.pid):
             warnings = tuple(dict.fromkeys((*process.warnings, *row.warnings)))
-            return replace(process, node=node, account=row.account, warnings=warnings)
+            return replace(
+                process, node=node, restart=row.restart, account=row.account, warnings=warnings
+            )
         return replace(process, node=node)
 
     async def _process_response(
@@ -210,25 +221,11 @@ class ClusterHandlers(LocalHandlers):
 
     async def logs(self, request: Request) -> Response:
         """Streams a process's output, which is empty if it has not started."""
-        row = await self._locator.remote_job(request)
-        if row is not None and not row.pid:
-            if request.query_params.get("follow") in ("1", "true"):
-                awaited = row
-                await self._member.wait_until(lambda: self._has_started(awaited))
-            row = await self._locator.remote_job(request)
-            if row is not None and not row.pid:
-                return Response(b"", media_type=api.LOGS_TYPE)
+        row = await self._locator.job(request)
         if row is None:
             return await self._locator.route_to_owner(request, super().logs)
-        path = f"{request.url.path}?{request.url.query}"
-        response, chunks = await self._member.relay.stream(row.node, path)
-        return ClosingStreamingResponse(
-            self._locator.stream_while_up(row.node, chunks), response.kind, lambda: None
-        )
-
-    def _has_started(self, row: JobRow) -> bool:
-        found = self._member.jobs.get(row.name)
-        return found is None or found.id != row.id or found.state == "ended" or bool(found.pid)
+        logs = ClusterLogs(self._member, self._locator, row, request.query_params, self._open_logs)
+        return await logs.response()
 
     async def kill(self, request: Request) -> Response:
         """Kills a process on any node."""

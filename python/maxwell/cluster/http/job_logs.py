@@ -8,7 +8,6 @@ from urllib.parse import urlencode
 
 from maxwell.api.log_files import FrameDecoder, frame
 from maxwell.api.models import API
-from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.http.job_logs import Attempt, LogQuery, stream_logs
 from maxwell.daemon.http.responses import ClosingStreamingResponse
 from maxwell.errors import MaxwellError, NodeError
@@ -98,13 +97,7 @@ class ClusterLogs:
         return self._row is not before
 
     async def _read_local(self, attempt: Attempt, start: int) -> AsyncGenerator[bytes]:
-        # The local engine cannot verify a grant that another node issued.
-        token = REQUEST_GRANT.set("")
-        try:
-            logs = await self._open_local(self._row.name, self._query)
-        finally:
-            REQUEST_GRANT.reset(token)
-        with closing(logs):
+        with closing(await self._open_local(self._row.name, self._query)) as logs:
             async with aclosing(logs.read(attempt, start)) as chunks:
                 async for chunk in chunks:
                     yield chunk

@@ -237,8 +237,11 @@ class Handlers:
         feed = EventQueue(samples=_query(request, "events").flag("samples"))
         self._engine.subscribe(feed)
         return ClosingStreamingResponse(
-            read_feed(feed), LINES_TYPE, lambda: self._engine.unsubscribe(feed)
+            self._event_lines(request, feed), LINES_TYPE, lambda: self._engine.unsubscribe(feed)
         )
+
+    def _event_lines(self, request: Request, feed: EventQueue) -> AsyncIterator[bytes]:
+        return read_feed(feed)
 
     async def metrics(self, request: Request) -> Response:
         """Returns metrics in the Prometheus text format."""

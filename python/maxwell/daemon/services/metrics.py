@@ -56,6 +56,7 @@ class MetricsCollector:
         self._warnings = _WarningCounter(logging.WARNING)
         logging.getLogger("maxwell").addHandler(self._warnings)
         self._exit_counts = Counter[str]()
+        self._succeeded = 0
         self._high_water_uj: dict[str, int] = dict.fromkeys(PARTS, 0)
 
     @property
@@ -71,6 +72,7 @@ class MetricsCollector:
         """Records a process exit. Call in the transaction that settles its final charges."""
         self._usage.record_exit(number, record)
         self._exit_counts[record.outcome] += 1
+        self._succeeded += record.outcome == "finished" and not record.exit_code
 
     def snapshot(self, node: Node) -> MetricsSnapshot:
         """Returns a snapshot of all metrics, including the status summary `node`."""
@@ -94,6 +96,8 @@ class MetricsCollector:
             credits=engine.economy.totals({}),
             states={state: states[state] for state in _STATES},
             endings={outcome: self._exit_counts[outcome] for outcome in _OUTCOMES},
+            succeeded=self._succeeded,
+            paused=sum(entry.view().paused for entry in active if entry.config.on_broke == "pause"),
             cells_lost=sum(cell.restarts + cell.is_abandoned for cell in engine.cell_pool),
             warnings=self._warnings.count,
             commits=CommitMetrics(count=stats.commits, total_ns=stats.commit_ns, by_ms=stats.by_ms),

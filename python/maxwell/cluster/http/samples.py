@@ -1,0 +1,39 @@
+"""Extends the status samples that `top` and the web UI display to the whole cluster."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.api import models as api
+from maxwell.daemon.http.responses import encode
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable
+
+    from maxwell.cluster.member import Member
+
+_SAMPLE_PREFIX: Final = b'{"node":'
+_sample_decoder: Final = msgspec.json.Decoder(api.Sample)
+
+
+async def with_cluster_samples(
+    events: AsyncIterator[bytes],
+    member: Member,
+    list_active: Callable[[], Awaitable[list[api.Process]]],
+) -> AsyncIterator[bytes]:
+    """Yields event lines, adding the processes and power of all nodes to each sample."""
+    async for lines in events:
+        for line in lines.splitlines(keepends=True):
+            if not line.startswith(_SAMPLE_PREFIX):
+                yield line
+                continue
+            sample = _sample_decoder.decode(line)
+            peers = (
+                n for n in member.reconciler.nodes.values() if n.is_up and n.name != member.name
+            )
+            power_mw = sample.node.power_mw + sum(peer.power_mw for peer in peers)
+            sample = replace(sample, processes=await list_active(), cluster_power_mw=power_mw)
+            yield encode(sample) + b"\n"
