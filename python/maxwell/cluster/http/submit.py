@@ -15,6 +15,7 @@ from maxwell.cluster.core.job_status import decode_error, name_taken_error
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.http.job_registration import JobRegistration
 from maxwell.cluster.jobs.spec import (
+    DEFAULT_UMASK,
     carried_directory,
     is_portable,
     pending_uploads,
@@ -94,6 +95,8 @@ class SubmissionRouter:
             spec = await asyncio.to_thread(upload_files, submission, self._uploads)
         else:
             spec = replace(submission, folder="/")
+        if spec.umask == DEFAULT_UMASK:
+            spec = replace(spec, umask=None)
         assert spec.process is not None
         if directory is not None:  # The path exists only on the peer.
             spec.process = spec.process | {"folder": "/"}
