@@ -6,6 +6,7 @@ The targets are at most 2 % extra CPU time and a startup delay of at most 20 Pyt
 CPU overhead is the ratio of median CPU times for a fixed hashing workload, alternating with and
 without Maxwell. Startup delay is the median extra wall time of `true`, interleaved with `python -c
 pass`. Supervisor CPU usage is measured with 300 sleeping processes on each available meter.
+Supervision memory is the PSS of the fork server and the supervisors, divided by 50 sleeping jobs.
 
 `python benches/command.py [--smoke]`
 """
@@ -16,12 +17,16 @@ import os
 import subprocess
 import sys
 import time
+from contextlib import ExitStack
 from statistics import median
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from harness import emit, note, parse_options
 from maxwell.executor.cgroups import METERS, create_cgroup
+from maxwell.executor.fork_client import ForkClient
 from maxwell.executor.handle import SupervisorHandle
+from maxwell.executor.memory_usage import proportional_bytes
+from maxwell.executor.process_tree import descendants
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -29,6 +34,7 @@ if TYPE_CHECKING:
 RUNS = 21
 ADDED_PERCENT = 2
 START_TIMES_PYTHON = 20
+SUPERVISION_MIB = 3
 MAXWELL = (sys.executable, "-m", "maxwell", "run", "--budget", "100kJ", "--")
 PEER = ("timeout", "1000")
 PYTHON = (sys.executable, "-c", "pass")
@@ -88,6 +94,26 @@ def supervisor_cpu_percent(meter: str, processes: int, seconds: float) -> float:
     return 100 * (last[1] - first[1]) / max(1, last[0] - first[0])
 
 
+def supervision_mib(jobs: int, seconds: float) -> float:
+    """Returns the supervision memory per sleeping job, started as in a fleet or node."""
+    commands: set[int] = set()
+    with ExitStack() as stack, open(os.devnull, "rb") as stdin:
+        client = ForkClient()
+        stack.callback(client.close)
+        for count in range(jobs):
+            supervisor = client.spawn("/", stdin.fileno())
+            stack.callback(supervisor.close)
+            for descriptor in supervisor.outputs.values():
+                stack.callback(os.close, descriptor)
+            supervisor.prepare(["sleep", "1000"], environ=os.environ, is_held=True)
+            while len(commands) == count:
+                assert not supervisor.closed
+                commands |= {cast("int", r[1]) for r in supervisor.read() if r[0] == "ready"}
+            supervisor.allow(1 << 60, 0)
+        time.sleep(seconds)
+        return sum(map(proportional_bytes, descendants(commands))) / jobs / (1 << 20)
+
+
 def meter_available(meter: str) -> bool:
     """Returns whether the current user can use this metering backend."""
     if meter == METERS[-1]:
@@ -133,6 +159,13 @@ def main() -> None:
         peer="python -c pass",
         peer_value=python,
         more={"timeout_ms": round(peer - bare, 2)},
+    )
+    emit(
+        "command_supervision_memory",
+        supervision_mib(2, 0) if is_short else supervision_mib(50, 5),
+        "MiB",
+        what="supervision memory per sleeping job",
+        target=None if is_short else SUPERVISION_MIB,
     )
     for meter in filter(meter_available, METERS):
         note(f"command: supervisor CPU usage, {meter}")
