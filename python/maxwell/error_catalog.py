@@ -497,7 +497,8 @@ EXPLANATIONS: Final[dict[str, str]] = {
     "MX2005": (
         "The name is already used by an active process or an account, or the account that you are "
         "closing is still in use. For a process, choose another `--name` or omit the option to "
-        "generate one."
+        "generate one. If the name is ambiguous, use `NAME@GRANT_ID` for a process or `NAME@NODE` "
+        "for an account."
     ),
     "MX2006": (
         "`maxwell guest` could not reach the node that runs the calling program. The program was "

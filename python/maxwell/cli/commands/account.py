@@ -21,7 +21,7 @@ def command() -> None:
     """Manage the accounts that pay for a node's processes.
 
     The `default` account receives all income that is not assigned to another account, and pays for
-    processes that do not specify an account.
+    processes that do not specify an account. In a cluster, NAME@NODE selects the account on a node.
     """
 
 
