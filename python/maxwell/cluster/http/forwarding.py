@@ -16,6 +16,7 @@ from maxwell.cluster.http.home_nodes import home_down_error
 from maxwell.cluster.http.pinned_process_lookup import PEER_TIMEOUT_S, PeerProcesses
 from maxwell.cluster.http.submit import CarriedDirectory
 from maxwell.cluster.jobs.spec import is_portable, upload_files
+from maxwell.daemon.http.handlers import read_submit_body
 from maxwell.daemon.http.responses import encode, error_response, json_response
 from maxwell.daemon.http.validation import read_json_body
 from maxwell.errors import ConfigError, MaxwellError
@@ -94,7 +95,7 @@ class HomeForwarder:
         return forward
 
     async def _submit(self, request: Request) -> ASGIApp:
-        submission = await read_json_body(request, api.Submission)
+        submission = await read_submit_body(request)
         process = submission.process or {}
         if isinstance(reference := process.get("account"), str):
             node, account = await self._homes.of_account(reference)

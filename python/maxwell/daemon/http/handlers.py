@@ -60,7 +60,7 @@ class Handlers:
         self._throttle = LogFollowThrottle()
 
     async def submit(self, request: Request) -> Response:
-        names = await self.take(await read_json_body(request, api.Submission))
+        names = await self.take(await read_submit_body(request))
         return json_response(api.Submitted(processes=names), 201)
 
     async def take(self, submission: api.Submission) -> list[str]:
@@ -300,6 +300,14 @@ def _name(request: Request) -> str:
 def _digest(request: Request) -> str:
     digest: str = request.path_params["digest"]
     return digest.lower()
+
+
+async def read_submit_body(request: Request) -> api.Submission:
+    """Reads a submission and applies the `umask` query parameter."""
+    submission = await read_json_body(request, api.Submission)
+    if submission.umask is None and "umask" in request.query_params:
+        submission.umask = _query(request, "submit").number("umask")
+    return submission
 
 
 def _query(request: Request, route: str) -> Query:
