@@ -19,7 +19,7 @@ def report(member: Member, *options: str) -> tuple[dict[str, dict[str, str]], st
     """Returns the report's rows by account, and its warnings."""
     done = maxwell("report", "--csv", "--node", str(member.state), *options, cwd=member.state)
     assert done.code == 0, done.err
-    return {row["account"]: row for row in csv.DictReader(done.out.splitlines())}, done.err
+    return {row["account"]: row for row in csv.DictReader(done.out.decode().splitlines())}, done.err
 
 
 def spent(member: Member) -> int:
@@ -59,7 +59,11 @@ def test_report_equals_the_account_change_when_a_node_is_killed(tmp_path: Path) 
 def test_report_names_the_holder_of_a_revoked_grant(tmp_path: Path) -> None:
     with cluster(tmp_path, "a") as (a,):
         env = {"MAXWELL_NODE": str(a.state)}
-        token = maxwell("grant", "new", "20J", "--for", "alice", cwd=tmp_path, env=env).out.strip()
+        token = (
+            maxwell("grant", "new", "20J", "--for", "alice", cwd=tmp_path, env=env)
+            .out.decode()
+            .strip()
+        )
         env["MAXWELL_GRANT"] = token
         assert maxwell("submit", "--wait", "samples:hello.wasm", cwd=tmp_path, env=env).code == 0
         grant = a.client.revoke_grant(token)

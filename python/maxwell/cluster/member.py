@@ -17,6 +17,7 @@ from random import SystemRandom
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
+from nats.errors import Error as NatsError
 
 from maxwell.cluster.core import actions
 from maxwell.cluster.core.reconciler import Reconciler
@@ -51,6 +52,7 @@ ATTEMPTS_FILE: Final = "cluster.lives"
 RECONCILE_INTERVAL_S: Final = 0.5
 """Maximum interval between reconciliation passes."""
 METRICS_INTERVAL_S: Final = 2.0
+STREAM_CHECK_INTERVAL_S: Final = 60.0
 FINISHED_JOBS_MAX: Final = 1_000
 """The number of finished jobs to retain."""
 PRUNE_BATCH_MAX: Final = 1_000
@@ -149,6 +151,7 @@ class Member:
                     supervise("retaining job files", self.files.retain),
                     supervise("delivering results", self.files.deliver_results),
                     self._run_thermal(store),
+                    _maintain_stream(store),
                 )
             ]
             await self._engine.ended.wait()
@@ -168,7 +171,12 @@ class Member:
         client = await self._connect()
         await self.pinned.start()
         store = ClusterStore(
-            client, self._on_node_update, self._on_job_update, self._on_rollback, self.wake
+            client,
+            self._on_node_update,
+            self._on_job_update,
+            self._on_rollback,
+            self.wake,
+            on_expired=self.reconciler.forget_job,
         )
         self.relay = Relay(client)
         await _retry(store.open, is_logged=lambda: self._is_denied)
@@ -186,7 +194,7 @@ class Member:
         while True:
             try:
                 return await connect(
-                    self._config.url, self.name, on_denied=self._on_permission_denied
+                    self._config.url, self.name, on_denied=self._on_permission_denied, log=log
                 )
             except MaxwellError as error:
                 if not is_logged:
@@ -365,8 +373,12 @@ class Member:
             if row.home == self.name
             and not (row.grants or row.folder_at or row.id in self.retained_ids)
         ]
+        # Version 1 nodes cannot reuse the name of a job whose delete marker has expired.
+        expires = all(node.schema_max > 1 for node in self.reconciler.nodes.values() if node.is_up)
         for row in prunable[: max(0, len(ended) - FINISHED_JOBS_MAX)][:PRUNE_BATCH_MAX]:
-            await self._store.delete_job(row.name, self.reconciler.revision_of(row.name))
+            await self._store.delete_job(
+                row.name, self.reconciler.revision_of(row.name), expires=expires
+            )
 
     async def _leave(self) -> None:
         """Releases jobs and leaves the cluster, so that peers need not wait for lease expiry."""
@@ -383,6 +395,17 @@ class Member:
             action = self.reconciler.leave()
             if action is not None:
                 await self._write_and_forget(action)
+
+
+async def _maintain_stream(store: ClusterStore) -> None:
+    """Periodically upgrades the stream's settings, logging each problem once."""
+    logged: set[str] = set()
+    while True:
+        with suppress(TimeoutError, NatsError):
+            for warning in set(await store.upgrade_stream()) - logged:
+                logged.add(warning)
+                log(warning)
+        await asyncio.sleep(STREAM_CHECK_INTERVAL_S)
 
 
 def _with_metrics(before: NodeRow, node: api.Node, full_mw: int) -> NodeRow:

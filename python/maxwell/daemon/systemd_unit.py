@@ -16,6 +16,7 @@ START_TIMEOUT_S: Final = 600
 """Calibration and recovery can take longer than systemd's default of 90 s."""
 _PATH_VARIABLES: Final = (
     "MAXWELL_CACHE_DIR", "MAXWELL_DATA_DIR", "MAXWELL_TARIFF", "SSL_CERT_FILE",
+    "MAXWELL_NATS_CREDS", "MAXWELL_NATS_CERT", "MAXWELL_NATS_KEY",
 )  # fmt: skip
 _OTHER_VARIABLES: Final = (
     "MAXWELL_DEBUG", "MAXWELL_GATEWAY_SKIP", "MAXWELL_METER", "PATH", "SSL_CERT_DIR",

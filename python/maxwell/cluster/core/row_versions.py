@@ -12,8 +12,11 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from maxwell.cluster.core.state_schema import SCHEMA_VERSION, JobRow, NodeRow
+from maxwell.cluster.core.state_schema import ROW_BYTES_MAX, SCHEMA_VERSION, JobRow, NodeRow
 
+_OVERHEAD_BYTES: Final = 1_024
+"""Allowance for the envelope and the NATS headers."""
+_TRUNCATED_LENGTH: Final = 4_096
 _V1_ROW_FIELDS: Final = frozenset({
     "name", "id", "home", "work", "account", "funds", "folder", "sent", "folder_at", "restart",
     "made_at", "state", "node", "epoch", "fence", "pid", "grants", "lives", "refused", "ending",
@@ -60,9 +63,15 @@ def with_required_schema(row: JobRow) -> JobRow:
 
 def encode_row(row: NodeRow | JobRow) -> bytes:
     """Encodes a row for the cluster store."""
-    if row.schema == 1:
-        return _encode(row)
-    return _encode(_Envelope(row.schema, msgspec.Raw(_encode(row))))
+    data = _encode(row)
+    if len(data) > ROW_BYTES_MAX - _OVERHEAD_BYTES and isinstance(row, JobRow) and row.ending:
+        # The exit record repeats the command line, which can be half of the size limit.
+        ending: dict[str, object] = msgspec.json.decode(row.ending)
+        for key, value in ending.items():
+            if isinstance(value, str):
+                ending[key] = value[:_TRUNCATED_LENGTH]
+        data = _encode(replace(row, ending=_encode(ending).decode()))
+    return data if row.schema == 1 else _encode(_Envelope(row.schema, msgspec.Raw(data)))
 
 
 def decode_node(data: bytes) -> NodeRow:

@@ -129,6 +129,14 @@ class ClusterState:
         else:
             self.jobs[name] = row
 
+    def forget_job(self, name: str, revision: int) -> None:
+        """Drops a job whose delete marker has expired, unless it changed after `revision`."""
+        seen = self._job_revisions.get(name)
+        if seen is not None and seen.revision == revision:
+            del self._job_revisions[name]
+            self.jobs.pop(name, None)
+            self._dirty.add(name)
+
     def _needs_reconcile(self, name: str, row: JobRow | None) -> bool:
         """Returns whether a row update needs immediate reconciliation on this node.
 

@@ -13,6 +13,8 @@ from maxwell.records.job_usage import NO_USAGE, JobUsage
 
 SCHEMA_VERSION: Final = 2
 """The newest row schema that this release supports; see `row_versions`."""
+ROW_BYTES_MAX: Final = 512 << 10
+"""Size limit of a row, including a job's arguments and environment. NATS allows 1 MiB."""
 LEASE_MS: Final = 20_000
 """A node pauses its cluster jobs after this long without a confirmed heartbeat."""
 MARGIN_MS: Final = 2_000

@@ -5,19 +5,19 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-import ssl
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 from urllib.parse import urlsplit
 
 import msgspec
-import nats
 from nats.errors import Error as NatsError
 from nats.js.api import DeliverPolicy, DiscardPolicy, StreamConfig
 from nats.js.errors import APIError, BadRequestError, KeyNotFoundError, NotFoundError
 
 from maxwell.cluster.core import row_versions
-from maxwell.cluster.core.state_schema import JobRow, NodeRow
+from maxwell.cluster.core.state_schema import ROW_BYTES_MAX, JobRow, NodeRow
+from maxwell.cluster.transport.credentials import CREDS_VARIABLE, tls_context
+from maxwell.cluster.transport.nats_client import ReconnectingClient
 from maxwell.errors import NodeError
 
 if TYPE_CHECKING:
@@ -41,8 +41,8 @@ Failover takes three 2 s ping intervals plus this timeout. That fits within the 
 remain on the node's lease.
 """
 REPLICAS: Final = 3
-ROW_BYTES_MAX: Final = 512 << 10
-"""Size limit of a row, including a job's arguments and environment. NATS allows 1 MiB."""
+DELETE_MARKER_TTL_S: Final = 3_600
+"""The server removes a deleted job's marker after this long."""
 _CONSUMER_TTL_S: Final = 300.0
 """The server deletes a consumer that is inactive for this long."""
 STALL_CHECK_S: Final = 4.0
@@ -52,6 +52,8 @@ _WRONG_REVISION: Final = (10071, 10164)
 _FULL: Final = (10002, 10023, 10028, 10047, 10077)
 """Error codes for exhausted server or account storage."""
 _NO_REPLICAS: Final = (10074, 10005)
+"""Error codes for a standalone server, and for too few servers being available now."""
+_TOO_LARGE: Final = 10054
 
 
 class Message(Protocol):
@@ -124,6 +126,7 @@ class ClusterStore:
         on_job: called with each job's name, row (None if deleted) and revision.
         on_rollback: called when JetStream has lost acknowledged writes.
         on_synced: called when the initial sync completes.
+        on_expired: called with a job's name and last known revision once its key no longer exists.
 
     Attributes:
         last_revision: the latest revision received; rows arrive in revision order.
@@ -137,7 +140,11 @@ class ClusterStore:
         on_job: Callable[[str, JobRow | None, int], None],
         on_rollback: Callable[[], None] = lambda: None,
         on_synced: Callable[[], None] = lambda: None,
+        *,
+        on_expired: Callable[[str, int], None] = lambda _name, _revision: None,
     ) -> None:
+        self._on_expired = on_expired
+        self._allows_ttl = False
         self._client = client
         self._js = client.jetstream(timeout=REQUEST_TIMEOUT_S)
         self._on_node, self._on_job, self._on_rollback = on_node, on_job, on_rollback
@@ -161,6 +168,38 @@ class ClusterStore:
                 else:
                     return
 
+    async def upgrade_stream(self) -> list[str]:
+        """Enables message TTLs and replication if missing; returns a warning for each failure."""
+        info = await self._js.stream_info(STREAM)
+        warnings: list[str] = []
+        self._allows_ttl = bool(info.config.allow_msg_ttl) or await self._set(
+            "allow_msg_ttl", value=True
+        )
+        if not self._allows_ttl:
+            warnings.append(
+                "deleted jobs accumulate in NATS; with NATS 2.11 or later, run "
+                f"`nats stream edit {STREAM} --allow-msg-ttl`"
+            )
+        is_clustered = info.cluster is not None and bool(info.cluster.name)
+        if (
+            is_clustered
+            and info.config.num_replicas == 1
+            and not await self._set("num_replicas", value=REPLICAS)
+        ):
+            warnings.append(
+                f"the cluster state has only one replica; once {REPLICAS} NATS servers are up, run "
+                f"`nats stream edit {STREAM} --replicas {REPLICAS}`"
+            )
+        return warnings
+
+    async def _set(self, setting: str, *, value: int) -> bool:
+        """Changes one stream setting and returns whether the server applied it."""
+        try:
+            config = (await self._js.stream_info(STREAM)).config.evolve(**{setting: value})
+            return getattr((await self._js.update_stream(config)).config, setting) == value
+        except (TimeoutError, NatsError):
+            return False
+
     async def shared_key(self) -> bytes:
         """Returns the cluster-wide shared key, creating it on first use."""
         bucket = await self._js.key_value(BUCKET)
@@ -180,7 +219,7 @@ class ClusterStore:
         """Writes a row and returns its revision, or None on conflict or timeout.
 
         Raises:
-            NodeError: MX2034 if JetStream is full.
+            NodeError: MX2034 if JetStream is full or the row is too large.
         """
         kind = "node" if isinstance(action.row, NodeRow) else "job"
         headers = {"Nats-Expected-Last-Subject-Sequence": str(action.last)}
@@ -191,8 +230,20 @@ class ClusterStore:
         try:
             return (await self._js.publish(subject, data, headers=headers)).seq
         except BadRequestError as error:
+            if error.err_code == _TOO_LARGE:
+                raise NodeError(
+                    f"the record of {kind} {action.row.name!r} exceeds the cluster's size limit",
+                    code="MX2034",
+                    hint="use shorter arguments and a smaller environment",
+                ) from error
             if error.err_code not in _WRONG_REVISION:
                 raise
+            if kind == "job" and str(error.description).endswith("sequence: 0"):
+                with suppress(TimeoutError, NatsError):
+                    # A rollback also removes keys, but those rows must be restored.
+                    seen = self.last_revision
+                    if (await self._js.stream_info(STREAM)).state.last_seq >= seen:
+                        self._on_expired(action.row.name, action.last)
             return None
         except (TimeoutError, NatsError) as error:
             if isinstance(error, APIError) and error.err_code in _FULL:
@@ -203,9 +254,11 @@ class ClusterStore:
                 ) from error
             return None  # The outcome is unknown until the watch delivers the row.
 
-    async def delete_job(self, name: str, last: int) -> None:
-        """Deletes a job from the store if its revision is still `last`."""
+    async def delete_job(self, name: str, last: int, *, expires: bool) -> None:
+        """Deletes a job if its revision is still `last`. With `expires`, its marker has a TTL."""
         headers = {"KV-Operation": "DEL", "Nats-Expected-Last-Subject-Sequence": str(last)}
+        if expires and self._allows_ttl:
+            headers["Nats-TTL"] = str(DELETE_MARKER_TTL_S)
         with suppress(NatsError, asyncio.TimeoutError):  # The next cleanup retries.
             await self._js.publish(f"{SUBJECTS}{key_of('job', name)}", b"", headers=headers)
 
@@ -242,6 +295,11 @@ class ClusterStore:
         self._message_count += 1
         meta = message.metadata
         self._apply_update(message.subject[len(SUBJECTS) :], message.data, meta.sequence.stream)
+        if not message.data and "Nats-TTL" in (message.headers or ()):
+            name = message.subject.rpartition(".")[2].replace("=", ".")
+            asyncio.get_running_loop().call_later(
+                2 * DELETE_MARKER_TTL_S, self._on_expired, name, meta.sequence.stream
+            )
         if not (self.is_synced or meta.num_pending):
             self._mark_synced()
 
@@ -295,6 +353,7 @@ def _stream(replicas: int) -> StreamConfig:
         discard=DiscardPolicy.NEW,
         allow_rollup_hdrs=True,
         allow_direct=True,
+        allow_msg_ttl=True,
         deny_delete=True,
         num_replicas=replicas,
         max_msg_size=ROW_BYTES_MAX,
@@ -302,7 +361,11 @@ def _stream(replicas: int) -> StreamConfig:
 
 
 async def connect(
-    url: str, name: str, *, on_denied: Callable[[str], None] = lambda _: None
+    url: str,
+    name: str,
+    *,
+    on_denied: Callable[[str], None] = lambda _: None,
+    log: Callable[[str], None] = lambda _: None,
 ) -> Client:
     """Connects to NATS, with automatic reconnection after the first success.
 
@@ -311,25 +374,41 @@ async def connect(
             system or by SSL_CERT_FILE.
         name: the node name, used as the inbox prefix so that replies can be kept private.
         on_denied: called with the text of each permission violation.
+        log: called with a message when the connection is lost, rejected or restored.
 
     Raises:
         NodeError: MX2030 if the connection fails.
     """
     last: list[Exception] = []
+    logged: set[type[Exception]] = set()
 
     async def note(error: Exception) -> None:
         """Records the latest connection error and reports permission violations."""
         last[:] = [error]
         if "permissions violation" in str(error).lower():
-            on_denied(str(error).removeprefix("nats: "))
+            if "stream.update" not in str(error).lower():  # This permission is optional.
+                on_denied(str(error).removeprefix("nats: "))
+        elif (
+            client.options["allow_reconnect"]
+            and not client.is_connected
+            and type(error) not in logged
+        ):
+            logged.add(type(error))
+            reason = str(error).removeprefix("nats: ") or type(error).__name__
+            log(f"failed to reconnect to NATS at {redact_url(url)}: {reason}; retrying")
+
+    async def on_reconnected() -> None:
+        logged.clear()
+        log(f"reconnected to NATS at {redact_url(url)}")
 
     servers = [server.strip() for server in url.split(",")]
-    client = cast("Any", nats).NATS()
+    client = cast("Any", ReconnectingClient())
+    tls = tls_context(url)
     try:
         await client.connect(
             servers=servers,
             name=f"maxwell {name}",
-            tls=ssl.create_default_context() if servers[0].startswith("tls:") else None,
+            tls=tls,
             connect_timeout=5,
             reconnect_time_wait=0.5,
             # Otherwise the first connect would retry forever without reporting an error.
@@ -339,6 +418,7 @@ async def connect(
             max_outstanding_pings=MISSED_PINGS_MAX,
             inbox_prefix=f"_INBOX.{name}".encode(),
             error_cb=note,
+            reconnected_cb=on_reconnected,
         )
     except (TimeoutError, NatsError, OSError, ValueError) as error:
         reason = last[0] if last else error
@@ -346,7 +426,8 @@ async def connect(
             raise NodeError(
                 f"failed to authenticate with the NATS server at {redact_url(url)}",
                 code="MX2030",
-                hint="set the user and password with MAXWELL_JOIN=nats://USER:PASSWORD@HOST:PORT",
+                hint="set the user and password with MAXWELL_JOIN=nats://USER:PASSWORD@HOST:PORT, "
+                f"or set {CREDS_VARIABLE} to a credentials file",
             ) from error
         raise unreachable_error(url, str(reason) or type(reason).__name__) from error
     finally:

@@ -7,6 +7,7 @@ from importlib.util import find_spec
 from typing import Final
 from urllib.parse import urlsplit
 
+from maxwell.cluster.transport.credentials import load_credentials, tls_context
 from maxwell.errors import ConfigError
 from maxwell.util.install_hints import extra_command
 
@@ -17,7 +18,7 @@ def check_join(url: str, name: str) -> None:
     """Validates the `--join` and `--as` options.
 
     Raises:
-        ConfigError: MX1000 if the URL or name is invalid, or the NATS client is not installed.
+        ConfigError: MX1000 if the URL, name or credentials are invalid, or nats-py is missing.
     """
     for server in url.split(","):
         try:
@@ -35,6 +36,8 @@ def check_join(url: str, name: str) -> None:
             f"--as: invalid node name {name[:80]!r}",
             hint="use 1 to 64 letters, digits, '_' or '-', starting with a letter or digit",
         )
+    load_credentials()
+    tls_context(url)
     if find_spec("nats") is None:
         raise ConfigError(
             "--join requires the `cluster` extra",
