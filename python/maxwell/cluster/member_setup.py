@@ -64,4 +64,6 @@ def join(
         local, [*peers.routes, *homes.peer_routes, *proxy.peer_routes, *proxied.peer_routes]
     )
     app = route_by_credential(holder_app=holder_app, operator_app=operator_app)
-    return ClusterService(app, member.run(peer_app), forwarder.route_grant)
+    return ClusterService(
+        app, member.run(peer_app, batches=handlers.router.batches.run), forwarder.route_grant
+    )

@@ -180,7 +180,8 @@ class BatchSubmitter:
         if stored is None:
             return self._member.is_connected
         if stored.state == "ended":
-            return not (stored.folder_at and self._locator.is_up(stored.node))
+            nodes = (stored.node, stored.directory_node)
+            return not (stored.folder_at and all(map(self._locator.is_up, nodes)))
         return stored.restart == "never" and self._locator.is_lost(stored)
 
     def _stored(self, row: JobRow) -> JobRow | None:

@@ -87,8 +87,10 @@ class ClusterHandlers(LocalHandlers):
     ) -> None:
         super().__init__(engine, history, logs, uploads, member)
         self._locator = JobLocator(member, engine)
-        self.router: Final = SubmissionRouter(member, uploads, self._locator, super().take)
         self.killer: Final = JobKiller(member, self._process_response)
+        self.router: Final = SubmissionRouter(
+            member, uploads, self._locator, super().take, engine=engine, killer=self.killer
+        )
         self.funding: Final = JobFunding(member, engine)
 
     async def take(self, submission: api.Submission) -> list[str]:

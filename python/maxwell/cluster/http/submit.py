@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from maxwell.cluster.core.job_status import decode_error, name_taken_error
 from maxwell.cluster.core.state_schema import JobRow
+from maxwell.cluster.http.batches import BatchSubmitter
 from maxwell.cluster.http.job_registration import JobRegistration
 from maxwell.cluster.jobs.spec import (
     DEFAULT_UMASK,
@@ -22,6 +23,7 @@ from maxwell.cluster.jobs.spec import (
     to_submit_request,
     upload_files,
 )
+from maxwell.config.batches import batch_names, is_member_name
 from maxwell.config.cores import check_cores
 from maxwell.daemon.name_generator import NameGenerator
 from maxwell.errors import ConfigError
@@ -31,7 +33,10 @@ if TYPE_CHECKING:
 
     from maxwell.api import models as api
     from maxwell.cluster.http.job_request_router import JobLocator
+    from maxwell.cluster.http.kill import JobKiller
     from maxwell.cluster.member import Member
+    from maxwell.config import ProcessConfig
+    from maxwell.daemon.http.engine_client import EngineClient
     from maxwell.daemon.storage.uploads import UploadStore
 
 PLACEMENT_TIMEOUT_S: Final = 10.0
@@ -57,6 +62,8 @@ class SubmissionRouter:
         uploads: the upload store.
         locator: looks up processes on this node and its peers.
         submit_local: submits to the local engine and returns the process names.
+        engine: stores portable batches.
+        killer: kills the jobs of a killed batch.
     """
 
     def __init__(
@@ -65,6 +72,9 @@ class SubmissionRouter:
         uploads: UploadStore,
         locator: JobLocator,
         submit_local: Callable[[api.Submission], Awaitable[list[str]]],
+        *,
+        engine: EngineClient,
+        killer: JobKiller,
     ) -> None:
         self._member = member
         self._uploads = uploads
@@ -73,6 +83,7 @@ class SubmissionRouter:
         self._names = NameGenerator()
         self._submit_local = submit_local
         self._registration = JobRegistration(member, self._is_live)
+        self.batches: Final = BatchSubmitter(member, engine, self._registration, locator, killer)
 
     async def pack(self, submission: api.Submission) -> CarriedDirectory | None:
         """Archives a submission's `--carry` directory, if it has one."""
@@ -101,6 +112,10 @@ class SubmissionRouter:
         if directory is not None:  # The path exists only on the peer.
             spec.process = spec.process | {"folder": "/"}
         parsed = await to_submit_request(spec, self._uploads)
+        if len(parsed.processes) > 1:  # `count` without `parallel` behaves like a fleet file.
+            if submission.carry:
+                raise ConfigError("count: requires parallel when carry is set", code="MX1009")
+            return await self._submit_local(submission)
         config = parsed.processes[0]
         reconciler = self._member.reconciler
         sizes = [node.cells for node in reconciler.nodes.values() if node.state != "left"]
@@ -131,6 +146,8 @@ class SubmissionRouter:
                 code="MX1006",
                 hint="pass large input with --input FILE",
             )
+        if config.is_template:
+            return await self._submit_pinned(spec, batch_template=row)
         self._member.local_jobs.parsed[id_] = parsed
         try:
             row = await self._registration.register(row, is_named="name" in spec.process)
@@ -156,26 +173,44 @@ class SubmissionRouter:
             raise error
         return [row.name]
 
-    async def _submit_pinned(self, submission: api.Submission) -> list[str]:
-        """Runs a submission that needs this node's resources, under a cluster-wide unique name."""
+    async def _submit_pinned(
+        self, submission: api.Submission, batch_template: JobRow | None = None
+    ) -> list[str]:
+        """Gives a node-local process or a batch to the engine, under a cluster-wide unique name."""
         process, pinned = submission.process, self._member.pinned
         if process is None:
             return await self._submit_local(submission)
-        stem = (await to_submit_request(submission, self._uploads)).processes[0].name
-        for name in (stem,) if "name" in process else self._names.candidates(stem):
+        config = (await to_submit_request(submission, self._uploads)).processes[0]
+        if config.index:
+            return await self._submit_local(submission)
+        stem = config.name
+        candidates = batch_names if config.is_template else self._names.candidates
+        for name in (stem,) if "name" in process else candidates(stem):
             if "name" not in process and await self._locator.local_process(name) is not None:
                 continue  # Reusing an exited process's name would hide its status and logs.
             is_resubmission = "name" in process and pinned.is_live(name)
             if not is_resubmission and (await self._is_taken(name) or pinned.is_live(name)):
                 continue
+            if config.is_template and not is_resubmission:
+                self._check_member_names(replace(config, name=name))
             try:
                 if await pinned.claim(name):
                     # Without an explicit name, the engine could choose one that is not claimed.
                     named = replace(submission, process=process | {"name": name})
-                    return await self._submit_local(named)
+                    if batch_template is None:
+                        return await self._submit_local(named)
+                    request = await to_submit_request(named, self._uploads)
+                    request = replace(request, warnings=request.warnings + batch_template.warnings)
+                    return await self.batches.submit(request, batch_template)
             finally:
                 pinned.release(name)
         raise name_taken_error(stem)
+
+    def _check_member_names(self, template: ProcessConfig) -> None:
+        """Rejects a batch if an unfinished cluster job has the name of one of its jobs."""
+        for row in self._member.jobs.values():
+            if row.state != "ended" and is_member_name(row.name, template):
+                raise name_taken_error(row.name)
 
     async def _is_taken(self, name: str) -> bool:
         """Returns whether an unfinished job or a process on a peer has this name."""

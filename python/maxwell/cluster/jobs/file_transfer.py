@@ -26,6 +26,8 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.uploads import UploadStore
 
 POLL_INTERVAL_S: Final = 0.5
+BATCH_POLL_INTERVAL_S: Final = 0.05
+"""Used while a batch runs, because each job holds its slot until its results are delivered."""
 CLEANUP_S: Final = 60.0
 """Interval between cleanups of unused job files. Losing the cluster lease resets the timer."""
 STALL_TIMEOUT_S: Final = 60.0
@@ -141,7 +143,7 @@ class JobFiles:
     async def deliver_results(self) -> None:
         """Writes back the results of finished jobs that were submitted to this node."""
         while True:
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(BATCH_POLL_INTERVAL_S if self.batch_templates else POLL_INTERVAL_S)
             rows = [
                 row
                 for row in self._member.jobs.values()
