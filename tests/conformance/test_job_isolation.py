@@ -1,0 +1,34 @@
+"""Jobs get the submitter's umask and a correct PWD, and the kernel enforces their memory limit."""
+
+import os
+
+import pytest
+
+from conformance.job import Job
+from conformance.steps import INSPECT
+from executor.meters import MEMORY_METERS
+from executor.sandbox import skip_without_sandbox
+
+pytestmark = pytest.mark.extended
+
+
+@pytest.mark.parametrize("confine", [False, True])
+def test_job_gets_umask_and_pwd(mode, confine):
+    if confine:
+        skip_without_sandbox()
+    previous = os.umask(0o057)
+    try:
+        run = mode.run(Job([INSPECT], confine=confine, services=(), environ={"PWD": "/"})).run
+    finally:
+        os.umask(previous)
+    (seen,) = run.events("inspect")
+    assert seen["umask"] == 0o057
+    assert seen["environ"]["PWD"] == run.events("start")[0]["cwd"]
+
+
+@pytest.mark.skipif(not MEMORY_METERS, reason="requires the cgroup memory controller")
+def test_memfd_counts_against_the_memory_limit(mode):
+    result = mode.run(Job([("fill_memfd", 200)], memory_max="64MiB", services=()))
+    assert result.record["outcome"] == "out_of_memory"
+    assert result.done.code == (137 if mode.forwards_exit_code else 0)
+    mode.audit(result.run)
