@@ -121,7 +121,7 @@ def test_fleet_keeps_the_newest_output_and_rejects_previous(tmp_path):
     assert "--previous requires" in cli("logs", "j", "-p", "--run", tmp_path / "out").err
 
 
-@on_daemons
+@pytest.mark.parametrize("mode_name", ["node", pytest.param("cluster", marks=pytest.mark.slow)])
 @pytest.mark.parametrize(
     "number", [pytest.param(signal.SIGTERM, marks=pytest.mark.slow), signal.SIGKILL]
 )
