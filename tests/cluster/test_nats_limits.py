@@ -158,6 +158,10 @@ def test_delete_marker_expires_and_the_name_is_reusable(
 @pytest.mark.slow
 def test_stream_is_replicated_once_the_third_server_starts(tmp_path: Path) -> None:
     async def check(url: str) -> None:
+        # A new NATS cluster elects its first leader only after all servers have started.
+        async with open_store(url) as (_, _, js):
+            await js.delete_stream(STREAM)
+        await asyncio.to_thread(third.close)
         async with open_store(url) as (store, _, js):
             assert "only one replica" in str(await store.upgrade_stream())
             await asyncio.to_thread(third.start)
@@ -169,8 +173,5 @@ def test_stream_is_replicated_once_the_third_server_starts(tmp_path: Path) -> No
                     replicas = (await js.stream_info(STREAM)).config.num_replicas
 
     first, second, third = local_servers(tmp_path, 3)
-    try:
-        with first, second:
-            asyncio.run(check(first.url))
-    finally:
-        third.close()
+    with first, second, third:
+        asyncio.run(check(first.url))

@@ -26,6 +26,7 @@ from maxwell.cluster.jobs.file_transfer import JobFiles
 from maxwell.cluster.jobs.local import LocalJobs
 from maxwell.cluster.jobs.name_reservations import PinnedProcesses
 from maxwell.cluster.jobs.remote_billing import RemoteBilling
+from maxwell.cluster.jobs.rewards import ClusterRewards
 from maxwell.cluster.jobs.thermal_migration import ThermalMigration
 from maxwell.cluster.jobs.workdir_transfer import JOBS_DIR, JobDirectories
 from maxwell.cluster.transport.jetstream import ClusterStore, connect, redact_url
@@ -98,6 +99,7 @@ class Member:
         self.directories: Final = JobDirectories(Path(config.state) / JOBS_DIR, uploads)
         self.thermal: Final = ThermalMigration(self, config, engine, key=secret)
         self.billing: Final = RemoteBilling(self, engine)
+        self.rewards: Final = ClusterRewards(self, engine)
         self.pinned: Final = PinnedProcesses(self, engine)
         self.local_jobs: Final = LocalJobs(
             self,
@@ -150,6 +152,7 @@ class Member:
                     supervise("billing", self.billing.run),
                     supervise("retaining job files", self.files.retain),
                     supervise("delivering results", self.files.deliver_results),
+                    self.rewards.register(store),
                     self._run_thermal(store),
                     _maintain_stream(store),
                 )

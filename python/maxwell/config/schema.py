@@ -265,6 +265,10 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Hosts that a confined command may connect to."""
     home_node: str = ""
     """The cluster peer that is billed for this process; empty if a local account pays."""
+    job_id: str = ""
+    """The ID of the cluster job, if `result_streams` is set."""
+    result_streams: tuple[str, ...] = ()
+    """Streams that are sent to a cluster job's home node instead of being verified locally."""
 
     @property
     def is_template(self) -> bool:

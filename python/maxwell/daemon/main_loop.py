@@ -191,6 +191,8 @@ class Daemon:
             engine.announce()
             for text in startup.recovered.warnings:
                 engine.warn(text)
+            if self._cluster is not None:
+                dispatcher.rewards.enable_forwarding()
             dispatcher.resume(startup.recovered.waiting, startup.recovered.previous_pids)
             # Each command and each attached process needs several file descriptors.
             _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -25,7 +25,7 @@ from maxwell.market.result_verifier_interface import Resolver, ResolverState
 from maxwell.market.verification_queue import VerificationQueue
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
     from maxwell.config.result_verifier_options import Stream
@@ -99,6 +99,7 @@ class RewardBook:
         self._rewards: dict[str, _Reward] = {}
         self.add(rewards, base_dir=base_dir, resolvers=resolvers)
         self._subscriptions: dict[ProcessId, tuple[_Reward, ...]] = {}
+        self._forwarded: dict[ProcessId, tuple[Container[str], Callable[[str, str], None]]] = {}
         self._splitters: dict[tuple[ProcessId, Stream], LineSplitter] = {}
         self._results: dict[ProcessId, int] = {}
         self._earned: dict[ProcessId, int] = {}
@@ -111,6 +112,11 @@ class RewardBook:
         """Streams whose last chunk was dropped."""
         self._payouts: dict[ProcessId, list[Payout]] = {}
         self._queue = VerificationQueue(self._judge, bounded=not deterministic)
+
+    @property
+    def by_name(self) -> Mapping[str, _Reward]:
+        """Each reward's configuration and verifier."""
+        return self._rewards
 
     def track(self) -> None:
         """Enables change tracking in all resolvers, for persistence; see `memories`."""
@@ -166,6 +172,7 @@ class RewardBook:
                 reward.resolver.forget(process)
         for table in (self._subscriptions, self._results, self._earned, self._unjudged):
             table.pop(process, None)
+        self.stop_forwarding(process)
         for stream in STREAMS:
             self._gaps.discard((process, stream))
 
@@ -183,6 +190,16 @@ class RewardBook:
                     hint=choices_hint(name, self._rewards),
                 )
         self._subscriptions[process] = tuple(self._rewards[n] for n in dict.fromkeys(reward_names))
+
+    def forward(
+        self, process: ProcessId, streams: Container[str], send: Callable[[str, str], None]
+    ) -> None:
+        """Passes each line of `streams` to `send(stream, line)`, for verification elsewhere."""
+        self._forwarded[process] = streams, send
+
+    def stop_forwarding(self, process: ProcessId) -> None:
+        """Cancels `forward`."""
+        self._forwarded.pop(process, None)
 
     def on_report(self, process: ProcessId, line: bytes) -> list[Payout]:
         """Verifies and pays a line that a guest submitted through `maxwell.report`.
@@ -238,6 +255,8 @@ class RewardBook:
 
     def is_open(self, process: ProcessId) -> bool:
         """Returns whether any reward of the process can still pay."""
+        if process in self._forwarded:
+            return True
         return any(self._can_pay(reward) for reward in self._subscriptions.get(process, ()))
 
     def results(self, process: ProcessId) -> int:
@@ -265,6 +284,8 @@ class RewardBook:
         return self._refusals_lost
 
     def _reads_stream(self, process: ProcessId, stream: Stream) -> bool:
+        if process in self._forwarded and stream in self._forwarded[process][0]:
+            return True
         return any(stream in r.resolver.streams for r in self._subscriptions.get(process, ()))
 
     def _can_pay(self, reward: _Reward) -> bool:
@@ -274,6 +295,10 @@ class RewardBook:
         return self._payouts.pop(process, [])
 
     def _judge(self, process: ProcessId, stream: Stream, line: str) -> None:
+        if process in self._forwarded:
+            streams, send = self._forwarded[process]
+            if stream in streams:
+                send(stream, line)
         for reward in self._subscriptions.get(process, ()):
             if stream not in reward.resolver.streams:
                 continue

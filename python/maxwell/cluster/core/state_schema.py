@@ -109,6 +109,8 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """The number of cores that the job requires; 0 for all cores of any node."""
     folder: str = ""
     """The SHA-256 of the latest archive of the `--carry` directory."""
+    result_streams: tuple[str, ...] = ()
+    """The output streams that the job's rewards read."""
     sent: str = ""
     """The SHA-256 of the directory archive as submitted."""
     folder_at: str = ""

@@ -12,9 +12,11 @@ from maxwell.api import models as api
 from maxwell.cluster.core.state_schema import TopUp
 from maxwell.cluster.jobs.file_transfer import FILES_PATH, ReplicationRequest, read_blocks
 from maxwell.cluster.jobs.remote_billing import Bill
+from maxwell.cluster.jobs.rewards import PAY_PATH, VERIFY_PATH
 from maxwell.cluster.node_api_models import NODES, Drain
 from maxwell.daemon.http.responses import ClosingStreamingResponse, json_response
 from maxwell.daemon.http.validation import read_json_body
+from maxwell.daemon.rpc.reward_messages import VerifyResults
 from maxwell.errors import NodeError
 
 if TYPE_CHECKING:
@@ -50,6 +52,8 @@ class PeerHandlers:
         """The peer-only routes, served in addition to the client API."""
         return [
             Route("/v1/cluster/bills", self.pay, methods=["POST"]),
+            Route(PAY_PATH, self.pay_results, methods=["POST"]),
+            Route(VERIFY_PATH, self.verify_results, methods=["POST"]),
             Route("/v1/cluster/jobs/{name}", self.job, methods=["GET"]),
             Route("/v1/cluster/jobs/{name}/kill", self.kill, methods=["POST"]),
             Route("/v1/cluster/jobs/{name}/fund", self.fund, methods=["POST"]),
@@ -65,6 +69,16 @@ class PeerHandlers:
         """Pays a peer for running a job that was submitted to this node."""
         await self._member.billing.pay(await read_json_body(request, Bill))
         return Response(status_code=204)
+
+    async def pay_results(self, request: Request) -> Response:
+        """Pays for the results of a job that was submitted to this node."""
+        batch = await read_json_body(request, VerifyResults)
+        return json_response(await self._member.rewards.pay_job(batch))
+
+    async def verify_results(self, request: Request) -> Response:
+        """Verifies results for a reward that this node owns."""
+        batch = await read_json_body(request, VerifyResults)
+        return json_response(await self._member.rewards.verify(batch))
 
     async def job(self, request: Request) -> Response:
         """Returns a job's state, including local changes that are not yet published."""

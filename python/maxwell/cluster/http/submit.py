@@ -117,6 +117,14 @@ class SubmissionRouter:
                 raise ConfigError("count: requires parallel when carry is set", code="MX1009")
             return await self._submit_local(submission)
         config = parsed.processes[0]
+        result_streams = await self._member.rewards.streams_of(config.rewards)
+        if result_streams is None:
+            if directory is not None:
+                raise ConfigError(
+                    f"--reward: node {self._member.name} offers no such reward to --carry jobs",
+                    code="MX1008",
+                )
+            return await self._submit_pinned(submission)
         reconciler = self._member.reconciler
         sizes = [node.cells for node in reconciler.nodes.values() if node.state != "left"]
         check_cores(config, max(1, reconciler.metrics.cells, *sizes), "the largest node")
@@ -130,6 +138,7 @@ class SubmissionRouter:
             work=msgspec.json.encode(replace(spec, id="")).decode(),
             account=config.account,
             funds=config.funds_uj,
+            result_streams=result_streams,
             cores=config.cores,
             restart=config.restart,
             retries=config.retries if config.restart == "on-failure" else 0,

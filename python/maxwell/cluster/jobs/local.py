@@ -231,10 +231,12 @@ class LocalJobs:
         process = replace(parsed.processes[0], name=row.name, restart="never")
         home = self._reconciler.nodes.get(row.home)
         # A version 1 home node does not report the usage that it pays for.
-        if row.node != row.home and (home is None or home.schema_max > 1):
+        if row.node != row.home and (row.schema > 1 or home is None or home.schema_max > 1):
             process = replace(process, home_node=row.home)
         if row.retry_delay_ns:
             process = replace(process, start_after_ns=row.retry_delay_ns)
+        if row.result_streams and (row.node != row.home or row.restart != "never"):
+            process = replace(process, job_id=row.id, result_streams=row.result_streams)
         request = replace(parsed, id=f"{row.id}.{row.fence}", processes=(process,), is_named=True)
         replicates = row.restart != "never" and process.has_lifetime_limit
         request = replace(request, epoch=row.epoch, prior=row.usage, replicates_usage=replicates)
@@ -261,6 +263,8 @@ class LocalJobs:
         )
         row = self._reconciler.jobs.get(name)
         if row is not None and row.fence == fence:
+            if row.result_streams:
+                process = await self._member.rewards.final_status(process)
             if row.folder:
                 await self._save_directory(row)
             with log_errors(f"billing job {name}"):  # The billing loop retries.

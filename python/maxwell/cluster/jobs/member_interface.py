@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.jobs.file_transfer import JobFiles
     from maxwell.cluster.jobs.local import LocalJobs
     from maxwell.cluster.jobs.remote_billing import RemoteBilling
+    from maxwell.cluster.jobs.rewards import ClusterRewards
     from maxwell.cluster.jobs.workdir_transfer import JobDirectories
     from maxwell.cluster.transport.relay import Relay
 
@@ -42,6 +43,9 @@ class MemberContext(Protocol):
 
     @property
     def billing(self) -> RemoteBilling: ...
+
+    @property
+    def rewards(self) -> ClusterRewards: ...
 
     @property
     def local_jobs(self) -> LocalJobs: ...

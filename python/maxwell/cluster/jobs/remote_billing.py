@@ -98,6 +98,7 @@ class RemoteBilling:
 
     async def _send(self, row: JobRow, attempt: RemoteAttempt, pid: int) -> None:
         used = (await self._engine.request(messages.GetUsage(pid), messages.UsageResult)).used
+        used = replace(used, earned_credits=0, results=0)  # The home node counted them on payment.
         credits = used.paid_credits
         relay, parts = self._member.relay, [(attempt.grant, row.funds)]
         parts += [(top_up.grant, top_up.credits) for top_up in attempt.gifts]

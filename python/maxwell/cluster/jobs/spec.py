@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 DEFAULT_UMASK: Final = 0o022
 """The umask of a carried command. Job rows omit this value, so older nodes can still run them."""
-_PINNING_KEYS: Final = frozenset({"command", "dirs", "requests", "models", "rewards", "folder"})
+_PINNING_KEYS: Final = frozenset({"command", "dirs", "requests", "models", "folder"})
 """Process settings that refer to local resources and so pin a process to its node."""
 _PORTABLE_REFERENCE: Final = re.compile(r"(samples|pypi):")
 """Prefixes of references that every node can resolve."""

@@ -202,16 +202,20 @@ class ClusterStore:
 
     async def shared_key(self) -> bytes:
         """Returns the cluster-wide shared key, creating it on first use."""
-        bucket = await self._js.key_value(BUCKET)
+        return await self.get_or_create(KEY, secrets.token_bytes(KEY_BYTES))
+
+    async def get_or_create(self, key: str, default: bytes) -> bytes:
+        """Returns the value of an immutable key, which is set to `default` if it is missing."""
         while True:
             try:
-                return bytes((await bucket.get(KEY)).value)
+                bucket = await self._js.key_value(BUCKET)
+                return bytes((await bucket.get(key)).value)
             except KeyNotFoundError:
                 headers = {"Nats-Expected-Last-Subject-Sequence": "0"}
-                with suppress(NatsError, asyncio.TimeoutError):  # A peer may create it first.
-                    await self._js.publish(
-                        f"{SUBJECTS}{KEY}", secrets.token_bytes(KEY_BYTES), headers=headers
-                    )
+                try:
+                    await self._js.publish(f"{SUBJECTS}{key}", default, headers=headers)
+                except (TimeoutError, NatsError):  # A peer may have created it first.
+                    await asyncio.sleep(0.2)
             except (TimeoutError, NatsError):
                 await asyncio.sleep(1)
 

@@ -27,6 +27,7 @@ from maxwell.daemon.rpc.messages import (
     SetSampling,
     SubmitResult,
 )
+from maxwell.daemon.rpc.reward_messages import ResultLines
 from maxwell.errors import MaxwellError, NodeError
 
 if TYPE_CHECKING:
@@ -121,9 +122,11 @@ class EngineClient:
         ended: set when the engine disconnects.
         on_change: receives every process lifecycle event.
         on_checkpoint: receives the usage that the cluster must store.
+        on_result_lines: receives the output that the cluster must verify.
     """
 
     on_change: Callable[[Change], None] | None = None
+    on_result_lines: Callable[[ResultLines], None] | None = None
     on_checkpoint: Callable[[Checkpoint], None] | None = None
 
     def __init__(self, channel: RpcChannel[EngineMessage]) -> None:
@@ -332,6 +335,9 @@ class EngineClient:
                 self._broadcast(change, is_sample=False)
             case Sampled(sample):
                 self._broadcast(sample, is_sample=True)
+            case ResultLines():
+                if self.on_result_lines is not None:
+                    self.on_result_lines(message)
             case Checkpoint():
                 if self.on_checkpoint is not None:
                     self.on_checkpoint(message)

@@ -14,6 +14,7 @@ from maxwell.api.daily_usage import Used
 from maxwell.api.metrics_snapshot import MetricsSnapshot
 from maxwell.api.models import Account, Change, Grant, MadeGrant, Node, Process, Sample, Supply
 from maxwell.config.schema import AccountConfig, ProcessConfig, RewardConfig, SponsorConfig
+from maxwell.daemon.rpc.reward_messages import ResultLines, RewardList, RewardOperation, Verdicts
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.states import Outcome
@@ -249,6 +250,7 @@ Operation: TypeAlias = (
     | Revoke
     | Settle
     | GetUsage
+    | RewardOperation
     | GetSupply
     | GetNode
     | GetMetrics
@@ -358,6 +360,8 @@ Result: TypeAlias = (
     | GrantMade
     | GrantList
     | UsageResult
+    | RewardList
+    | Verdicts
     | SupplyResult
     | NodeInfo
     | MetricsSnapshot
@@ -403,4 +407,6 @@ class Ready(msgspec.Struct, frozen=True, tag="ready"):
     """Reports that the engine is accepting requests."""
 
 
-EngineMessage: TypeAlias = RpcResponse | ProcessChanged | LogAppended | Sampled | Checkpoint | Ready
+EngineMessage: TypeAlias = (
+    RpcResponse | ProcessChanged | LogAppended | Sampled | ResultLines | Checkpoint | Ready
+)

@@ -15,9 +15,10 @@ from msgspec.structs import replace
 
 from maxwell.api import models as api
 from maxwell.api.daily_usage import Used
-from maxwell.daemon.rpc import messages
+from maxwell.daemon.rpc import messages, reward_messages
 from maxwell.daemon.services.accounts import AccountManager, credit_supply, log_mint_limits
 from maxwell.daemon.services.batches import BatchManager
+from maxwell.daemon.services.cluster_rewards import ClusterRewardService
 from maxwell.daemon.services.grants import GrantManager
 from maxwell.daemon.services.restarts import RestartTracker, has_failed
 from maxwell.daemon.services.reward_funding import SponsorManager
@@ -70,6 +71,8 @@ _READ_ONLY_REQUESTS: Final = (
         messages.ListGrants,
         messages.GetSupply,
         messages.GetUsage,
+        reward_messages.ListRewards,
+        reward_messages.OwnReward,
         messages.Lease,
         messages.Renew,
         messages.Replicated,
@@ -83,6 +86,7 @@ class RequestDispatcher:
 
     Attributes:
         batches: the node's batches.
+        rewards: verifies and pays results for the cluster.
         storage_error: the storage error that currently blocks writes, if any.
     """
 
@@ -115,6 +119,7 @@ class RequestDispatcher:
         self._exit_count = 0
         self._accounts = AccountManager(engine, persistent)
         self._sponsors = SponsorManager(engine.economy, persistent)
+        self.rewards: Final = ClusterRewardService(engine, persistent, metrics.usage, self._exited)
         self._grants = GrantManager(
             engine,
             persistent,
@@ -338,6 +343,8 @@ class RequestDispatcher:
                 return messages.Done()
             case messages.WriteStdin():
                 return self._forward_stdin(number, operation)
+            case _:
+                return self.rewards.handle(operation)
 
     def _kill_without_restart(self, entry: ProcessEntry, reason: str) -> None:
         self._restarts.suppress(entry)
@@ -451,6 +458,8 @@ class RequestDispatcher:
         for entry in active.drain_started():
             self._publish_event("started", entry)
             self._checkpoints.start(entry)
+        for lines in self.rewards.take_lines():
+            self._channel.put(lines)
         for entry in active.drain_exited():
             exited = exited_process(entry)
             self._exit_count += 1

@@ -43,7 +43,11 @@ class ResourceCatalog:
         for noun, names, known in (
             ("request rule", process.requests, self._requests),
             ("model", process.models, self._models),
-            ("reward", process.rewards, self._rewards.union(rewards)),
+            (
+                "reward",
+                () if process.result_streams else process.rewards,
+                self._rewards.union(rewards),
+            ),
         ):
             for name in names:
                 if name not in known:

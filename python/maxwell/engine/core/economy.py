@@ -14,7 +14,7 @@ from maxwell.market.ledger import Ledger
 from maxwell.market.mint import make_mint, open_books
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
     from maxwell._native import Slot
     from maxwell.config import FleetConfig, RewardConfig, SponsorConfig
@@ -53,6 +53,9 @@ class Economy:
         common_account: a shared account whose processes bid individually; empty for none.
         payers: maps each grant's account to the account that funded it. A grant's processes bid and
             receive income as the funder's, so splitting a grant gains nothing.
+        forward_rewards: subscribes a process to the rewards that the cluster verifies, and returns
+            their names.
+        remote_jobs: verifier keys of cluster jobs, whose state survives a restart.
 
     Raises:
         ConfigError: the budget or power cap does not cover the fleet. Nothing is minted.
@@ -70,6 +73,8 @@ class Economy:
     ) -> None:
         self.ledger: Final = Ledger() if ledger is None else ledger
         self.common_account = ""
+        self.forward_rewards: Callable[[ProcessEntry], Collection[str]] = lambda _: ()
+        self.remote_jobs: Collection[int] = ()
         self.payers: Final[dict[str, str]] = {}
         self._account_ids = {a.name: number for number, a in enumerate(fleet.accounts, start=1)}
         self._income_ppm = fleet.income_shares_ppm if fleet.node.power_mw is not None else {}
@@ -127,7 +132,7 @@ class Economy:
         for reward, history in self.memories():
             history.recall(paid.get(reward, {}))
             history.track()
-            history.keep_only(successors)
+            history.keep_only({*successors, *self.remote_jobs})
         self.rewards.track()
 
     def open_lease(self, entry: ProcessEntry) -> int:
@@ -163,7 +168,9 @@ class Economy:
         return credits
 
     def _subscribe(self, entry: ProcessEntry) -> None:
-        names = entry.config.rewards
+        forwarded = self.forward_rewards(entry)
+        # Questions are identified by position, so keep a placeholder for each forwarded reward.
+        names = ["" if name in forwarded else name for name in entry.config.rewards]
         self.rewards.subscribe(entry.pid, [n for n in names if n in self._results])
         self.questions.ask(entry.pid, names)
 
