@@ -72,7 +72,7 @@ def resolve_folder(ref: str, base_dir: Path, *, environ: Mapping[str, str] | Non
         path = _cache_path(ref, rest, variables)
         hint = _cache_hint(variables)
     else:
-        path = _normal(base_dir / Path(ref).expanduser())
+        path = _normal(base_dir / os.path.expanduser(ref))
         hint = _base_dir_hint(ref, base_dir)
     if not path.is_dir():
         raise ModuleError(f"no such directory: {path}", code="MX1101", hint=hint)
@@ -90,7 +90,7 @@ def resolve_file(ref: str, base_dir: Path, *, environ: Mapping[str, str] | None 
         path = _cache_path(ref, rest, os.environ if environ is None else environ)
         hint = _cache_hint(os.environ if environ is None else environ)
     else:
-        path = base_dir / Path(ref).expanduser()
+        path = base_dir / os.path.expanduser(ref)
         hint = "check the path; relative paths start from the fleet file's directory"
     if not path.is_file():
         raise ModuleError(f"no such file: {path}", code="MX1101", hint=hint)
@@ -98,7 +98,7 @@ def resolve_file(ref: str, base_dir: Path, *, environ: Mapping[str, str] | None 
 
 
 def _from_path(ref: str, base_dir: Path) -> Path:
-    path = _normal(base_dir / Path(ref).expanduser())
+    path = _normal(base_dir / os.path.expanduser(ref))
     if path.is_file():
         return path
     what = "module is a directory" if path.is_dir() else "no such module"
@@ -118,7 +118,7 @@ def _normal(path: Path) -> Path:
 
 def _base_dir_hint(ref: str, base_dir: Path) -> str:
     """Returns an error hint that names the base directory of relative paths."""
-    if Path(ref).expanduser().is_absolute():
+    if os.path.isabs(os.path.expanduser(ref)):
         return "check the absolute path"
     return f"relative paths start from {base_dir}"
 

@@ -77,6 +77,7 @@ def test_directories_get_the_working_directory_protections(tmp_path: Path) -> No
     ("dirs", "message"),
     [
         (["missing"], "no such directory"),
+        (["~no-such-user"], "no such directory"),
         (["~a\0"], "NUL character"),
         (["home:ro"], "contains your home directory"),
         (["data:/usr/data"], "overlaps"),

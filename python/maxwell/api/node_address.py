@@ -128,7 +128,7 @@ def find_node(
     if "://" in text:
         token = environ.get(TOKEN_VARIABLE, "") if token is None else token
         return _from_url(text, token)._replace(grant=grant)
-    path = Path(text).expanduser().absolute() if text else default_state_dir(environ)
+    path = Path(os.path.expanduser(text)).absolute() if text else default_state_dir(environ)
     if path.name != SOCKET_FILE and not path.is_socket():
         path /= SOCKET_FILE
     if len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple, cast, get_args
 
 import msgspec
@@ -26,6 +25,8 @@ from maxwell.config.schema import (
 )
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from maxwell.config.table_reader import Table
 
 PROCESS_KEYS: Final = (
@@ -289,7 +290,7 @@ def _read_working_directory(table: Table, base_dir: Path) -> Path | None:
     if not table.has("folder"):
         # Set explicitly, because a daemon accepts fleets from many directories.
         return base_dir if table.has("command") else None
-    directory = base_dir / Path(table.text("folder", default="")).expanduser()
+    directory = base_dir / os.path.expanduser(table.text("folder", default=""))
     if not directory.is_dir():
         table.report_error("folder", f"folder: no such directory: {directory}", code="MX1015")
     return directory
