@@ -84,6 +84,10 @@ class SupplyAuditor:
         before = self._allowed
         self._allowed = allowed = allowed or before
         if first is None or last is None:
+            if self._last is not None and allowed is not None and before is not None:
+                # The next snapshot includes the credits that this boot authorized.
+                minted = self._last.minted + allowed.credits - before.credits
+                self._last = MintSnapshot(minted, self._last.t_ns)
             return
         start, self._last = self._last or first, last
         if allowed is None:
