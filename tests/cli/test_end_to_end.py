@@ -298,5 +298,5 @@ def test_cold_cache_prints_compile_progress(tmp_path: Path) -> None:
     )
     environment = {"MAXWELL_CACHE_DIR": str(tmp_path / "cache")}
     result = subprocess_maxwell("run", "fleet.toml", cwd=tmp_path, env=environment)
-    line = f"compiling python3.11.wasm (2 of 2, kept in {tmp_path / 'cache/compiled'})"
+    line = f"compiling python3.11.wasm (2 of 2, cached in {tmp_path / 'cache/compiled'})"
     assert line in result.stderr.splitlines(), result.stderr
