@@ -112,7 +112,7 @@ class SubmissionRouter:
         if directory is not None:  # The path exists only on the peer.
             spec.process = spec.process | {"folder": "/"}
         parsed = await to_submit_request(spec, self._uploads)
-        if len(parsed.processes) > 1:  # `count` without `parallel` behaves like a fleet file.
+        if parsed.processes[0].index:  # `count` without `parallel` behaves like a fleet file.
             if submission.carry:
                 raise ConfigError("count: requires parallel when carry is set", code="MX1009")
             return await self._submit_local(submission)
