@@ -70,7 +70,7 @@ def write_c_project(directory: Path, objects: int) -> None:
 
 def measure_speed(node: SyncNode, directory: Path, *, is_short: bool) -> None:
     """Alternates runs on an idle node with runs outside Maxwell."""
-    write_c_project(directory, 2 if is_short else 30)
+    write_c_project(directory, 2 if is_short else 16)
     for key, row, command in (
         ("make", "`make -j2`", ["make", "-srBj2"]),
         ("numpy", "numpy, two threads", [sys.executable, "-c", MATMUL, "1" if is_short else "100"]),
