@@ -169,6 +169,20 @@ def test_account_works_through_another_node(members, tmp_path):
     assert "lab" not in balances(a)
 
 
+def test_batches_work_through_another_node(members, tmp_path):
+    a, b, c = members
+    a.client.open_account("sweeps", funds="500 J")
+    argv = ["sh", "-c", "touch result-$MAXWELL_INDEX"]
+    batch = b.client.submit(argv, account="sweeps", carry=True, cwd=tmp_path, count=2)
+    assert batch.wait().outcome == "finished"
+    assert {path.name for path in tmp_path.glob("result-*")} == {"result-1", "result-2"}
+    for _ in range(2):
+        with holder(c, issue(a).token) as client:
+            batch = client.submit("samples:hello.wasm", name="sweep", count=2)
+            assert batch.wait().outcome == "finished"
+            assert list(client.process("sweep-2").logs()) == ["hello, world"]
+
+
 def test_ambiguous_account_requires_its_node(members):
     a, b, c = members
     for member in (a, b):

@@ -37,12 +37,7 @@ class NameGenerator:
             yield base[: PROCESS_NAME_LENGTH_MAX - len(suffix)] + suffix + namespace
 
     def unique(self, stem: str, *used: Container[str]) -> str:
-        """Returns the first candidate name that is in none of the `used` collections.
-
-        A grant's job also avoids the operator's names, which would hide it from the operator.
-        """
+        """Returns the first candidate name that is in none of the `used` collections."""
         return next(
-            name
-            for name in self.candidates(stem)
-            if not any(name in names or unqualified_name(name) in names for names in used)
+            name for name in self.candidates(stem) if all(name not in names for names in used)
         )

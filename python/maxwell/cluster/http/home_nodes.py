@@ -47,7 +47,7 @@ def _incomplete_search_error(subject: str, nodes: Iterable[str]) -> NodeError:
         f"{subject} not found, but may be on a node that is not responding: "
         f"{', '.join(sorted(nodes))}",
         code="MX2031",
-        hint=_RETRY_HINT,
+        hint="run `maxwell node ls` to check whether the node is down or needs an upgrade",
     )
 
 

@@ -212,10 +212,14 @@ class SubmissionManager:
                 raise _name_in_use_error(process.name)
             return process.name
         candidates = batch_names if process.is_template else self._names.candidates
+        # A grant's job also avoids the operator's names, which would shadow its short name.
         return next(
             name
             for name in candidates(process.name)
-            if not (is_used(name) or name in self._exited_names or name in self._batches.finished)
+            if not any(
+                is_used(form) or form in self._exited_names or form in self._batches.finished
+                for form in {name, unqualified_name(name)}
+            )
         )
 
     def _check_batch(self, template: ProcessConfig, taken: set[str], pending_count: int) -> None:
