@@ -89,7 +89,7 @@ def test_audit_rejects_invalid_checkpoint_file(maxwell: Maxwell, here: Path) -> 
     (here / "x").write_text("nothing\n")
     refused = maxwell("audit", ".", "--since", "x")
     assert refused.code == 2
-    assert "not a checkpoint" in refused.err
+    assert "invalid checkpoint" in refused.err
 
 
 @pytest.mark.parametrize("text", ["garbage", TOKEN[:200]])
