@@ -64,6 +64,10 @@ OPTIONAL_PROCESS_KEYS: Final = (
     "parallel",
     "pause_reserve_uj",
     "allow_hosts",
+    "home_node",
+    "holder",
+    "job_id",
+    "result_streams",
 )
 """Newer process keys, omitted from the fleet hash when unset so old hashes stay valid."""
 LEGACY_PROCESS_VALUES: Final = {"retries": 3, "cores": 1, "on_broke": "kill", "umask": None}
