@@ -156,15 +156,21 @@ def test_delete_marker_expires_and_the_name_is_reusable(
 
 
 @pytest.mark.slow
-def test_stream_is_replicated_once_the_third_server_starts(tmp_path: Path) -> None:
+def test_too_few_servers_cause_a_warning(tmp_path: Path) -> None:
     async def check(url: str) -> None:
-        # A new NATS cluster elects its first leader only after all servers have started.
-        async with open_store(url) as (_, _, js):
-            await js.delete_stream(STREAM)
-        await asyncio.to_thread(third.close)
-        async with open_store(url) as (store, _, js):
+        async with open_store(url) as (store, _, _):
             assert "only one replica" in str(await store.upgrade_stream())
-            await asyncio.to_thread(third.start)
+
+    first, second = local_servers(tmp_path, 2)
+    with first, second:
+        asyncio.run(check(first.url))
+
+
+@pytest.mark.slow
+def test_single_replica_is_increased_to_three(tmp_path: Path) -> None:
+    async def check(url: str) -> None:
+        async with open_store(url) as (store, _, js):
+            await js.update_stream((await js.stream_info(STREAM)).config, num_replicas=1)
             replicas = 1
             while replicas != 3:
                 await asyncio.sleep(0.5)

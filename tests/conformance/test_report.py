@@ -22,20 +22,26 @@ def report(member: Member, *options: str) -> tuple[dict[str, dict[str, str]], st
     return {row["account"]: row for row in csv.DictReader(done.out.decode().splitlines())}, done.err
 
 
-def spent(member: Member) -> int:
-    return FUNDS - next(a.balance_credits for a in member.client.accounts() if a.name == "lab")
+def spent(member: Member, income: int) -> int:
+    return (
+        FUNDS
+        + income
+        - next(a.balance_credits for a in member.client.accounts() if a.name == "lab")
+    )
 
 
 def test_report_equals_the_account_change_when_a_node_is_killed(tmp_path: Path) -> None:
     with cluster(tmp_path, "a", "b") as (a, b):
         a.client.open_account("lab", funds="30 J")
-        local = a.client.submit(["true"], account="lab", funds="5 J").wait()
+        local = a.client.submit(["sleep", "1"], account="lab", funds="5 J").wait()
         a.client.ask(drain("a", on=True))
         remote = a.client.submit("samples:leech.wasm", account="lab", funds="0.1 J").wait()
         assert remote.node == "b"
         rows, warnings = report(b)
         assert (list(rows), rows["lab"]["node"], warnings) == (["lab"], "a", "")
-        assert int(rows["lab"]["paid_credits"]) == spent(a)
+        income = int(rows["lab"]["basic_income_credits"])
+        assert income > 0
+        assert int(rows["lab"]["paid_credits"]) == spent(a, income)
         energy_uj = int(rows["lab"]["energy_joules"].replace(".", ""))
         assert energy_uj == local.energy_uj + remote.energy_uj
 
@@ -45,15 +51,15 @@ def test_report_equals_the_account_change_when_a_node_is_killed(tmp_path: Path) 
         await_true("the report names node b", lambda: report(a)[1].endswith("respond: b\n"))
         row = report(a)[0]["lab"]
         assert int(row["reserved_credits"]) == 5_000_000
-        assert int(row["paid_credits"]) + 5_000_000 == spent(a)
+        assert int(row["paid_credits"]) + 5_000_000 == spent(a, income)
 
         b.start()
         await_true("the bill is paid", lambda: a.client.supply().granted_credits == 0)
         rows, warnings = report(a)
         assert (list(rows), rows["lab"]["ended_processes"], warnings) == (["lab"], "3", "")
-        assert int(rows["lab"]["paid_credits"]) == spent(a)
+        assert int(rows["lab"]["paid_credits"]) == spent(a, income)
         hosted = report(b, "--local")[0]["hosted:a"]
-        assert int(hosted["paid_credits"]) == spent(a) - local.paid_credits
+        assert int(hosted["paid_credits"]) == spent(a, income) - local.paid_credits
 
 
 def test_report_names_the_holder_of_a_revoked_grant(tmp_path: Path) -> None:

@@ -63,6 +63,8 @@ class UsageRow(Used, kw_only=True):
     """For a grant, the name of its holder."""
     payer: str = ""
     """For a grant, the account that funded it."""
+    basic_income_credits: int = 0
+    """Fees that the commons returned to the account; for a grant, to its `payer`."""
 
 
 class AccountDay(UsageRow, kw_only=True, omit_defaults=False):
@@ -131,4 +133,5 @@ def _row(key: str, used: UsageRow) -> AccountDay:
     day, account = split_usage_key(key)
     row = AccountDay(day=day, account=account, holder=used.holder, payer=used.payer)
     row.add(used.counters)
+    row.basic_income_credits = used.basic_income_credits
     return row

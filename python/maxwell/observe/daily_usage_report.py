@@ -28,6 +28,7 @@ CSV_HEADER: Final = (
     "holder",
     "payer",
     "reserved_credits",
+    "basic_income_credits",
 )
 _FORMULA: Final = ("=", "+", "-", "@", "\t", "\r", "\n", "＝", "＋", "－", "＠")
 """Leading characters that make a spreadsheet treat a cell as a formula."""
@@ -58,6 +59,7 @@ def csv_text(days: Sequence[AccountDay]) -> str:
                 day.model_cost_microusd,
                 *map(_escape_formula, (day.node, day.holder, day.payer)),
                 day.reserved_credits,
+                day.basic_income_credits,
             )
         )
     written = text.getvalue()

@@ -20,6 +20,7 @@ from maxwell.cluster.http.pinned_process_lookup import PEER_TIMEOUT_S
 from maxwell.cluster.http.samples import with_cluster_samples
 from maxwell.cluster.http.submit import SubmissionRouter
 from maxwell.cluster.node_api_models import NODES
+from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.http.handlers import Handlers
 from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse, encode, json_response
 from maxwell.daemon.http.validation import read_funding, read_json_body
@@ -66,6 +67,14 @@ class LocalHandlers(Handlers):
     async def usage(self, request: Request) -> Response:
         """Returns this node's daily usage and reserved credits."""
         return await self.cluster_usage.add_reservations(request, await super().usage(request))
+
+    async def kill(self, request: Request) -> Response:
+        """Kills a local process. Peers that cannot read a job's row also send its kill here."""
+        name: str = request.path_params["name"]
+        attempt = self._member.reconciler.attempts.get(name)
+        if attempt is not None and attempt.state == "running" and not REQUEST_GRANT.get():
+            self._member.local_jobs.killed.add(name)
+        return await super().kill(request)
 
     async def _process_response(
         self, operation: messages.GetProcess | messages.Kill | messages.Give | messages.Rebid

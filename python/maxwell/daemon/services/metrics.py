@@ -52,6 +52,7 @@ class MetricsCollector:
     def __init__(self, engine: AuctionEngine, usage: UsageTracker, store: Store) -> None:
         self._engine = engine
         self._usage = usage
+        engine.economy.on_basic_income = usage.record_basic_income
         self._store = store
         self._warnings = _WarningCounter(logging.WARNING)
         logging.getLogger("maxwell").addHandler(self._warnings)

@@ -149,6 +149,23 @@ class UsageTracker:
             self._roll_over_day()
             self._add(reporting_account(account), used.counters)
 
+    def record_basic_income(self, processes: Iterable[ProcessEntry], credits: int) -> None:
+        """Counts `credits` once for each account that pays for one of `processes`.
+
+        If an account pays only through grants or for hosted jobs, one of their rows is used.
+        """
+        rows: dict[str, str] = {}
+        for account, home in dict.fromkeys(
+            (p.config.account, p.config.home_node) for p in processes
+        ):
+            name = reporting_account(account)
+            payer = self.grants[name].payer if name in self.grants else name
+            if rows.get(payer) != payer:
+                rows[payer] = HOSTED_PREFIX + home if home else name
+        for name in rows.values():
+            self._add(name, _ZERO)
+            self._rows[name].basic_income_credits += credits
+
     def _add(self, account: str, counters: Iterable[int]) -> None:
         assert self._today is not None
         counters = tuple(counters)

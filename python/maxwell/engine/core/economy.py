@@ -55,6 +55,7 @@ class Economy:
             receive income as the funder's, so splitting a grant gains nothing.
         forward_rewards: subscribes a process to the rewards that the cluster verifies, and returns
             their names.
+        on_basic_income: called with the live processes and the credits paid to each account.
         remote_jobs: verifier keys of cluster jobs, whose state survives a restart.
 
     Raises:
@@ -74,6 +75,7 @@ class Economy:
         self.ledger: Final = Ledger() if ledger is None else ledger
         self.common_account = ""
         self.forward_rewards: Callable[[ProcessEntry], Collection[str]] = lambda _: ()
+        self.on_basic_income: Callable[[Sequence[ProcessEntry], int], None] | None = None
         self.remote_jobs: Collection[int] = ()
         self.payers: Final[dict[str, str]] = {}
         self._account_ids = {a.name: number for number, a in enumerate(fleet.accounts, start=1)}
@@ -281,6 +283,8 @@ class Economy:
         accounts = list(dict.fromkeys(self.payer_of(entry.config.account) for entry in alive))
         per_account = self.ledger.basic_income(accounts)
         if per_account:
+            if self.on_basic_income is not None:
+                self.on_basic_income(alive, per_account)
             for account in accounts:
                 by_account[account] = by_account.get(account, 0) + per_account
         return by_account
