@@ -6,7 +6,7 @@ import pytest
 
 from maxwell.engine.core.spending_limits import GRACE_NS
 from maxwell.engine.drivers.process.state_machine import CommandMonitor
-from maxwell.executor.handle import SupervisorHandle
+from maxwell.executor.handle import SupervisorChannel
 from support.fleets import run
 
 
@@ -66,13 +66,13 @@ def test_command_without_a_supervisor_is_lost(monitor):
 @pytest.mark.native
 def test_fleet_warns_about_processes_that_could_not_be_killed(monkeypatch):
     """Real survivors need a second user, so the report is added to a real supervisor's."""
-    read = SupervisorHandle.read
+    read = SupervisorChannel.read
 
     def read_with_survivors(self):
         reports = read(self)
         return [("survivors", 2), *reports] if any(r[0] == "gone" for r in reports) else reports
 
-    monkeypatch.setattr(SupervisorHandle, "read", read_with_survivors)
+    monkeypatch.setattr(SupervisorChannel, "read", read_with_survivors)
     command = {"name": "job", "command": ["true"], "funds": "10 J"}
     report = run([command], budget="10 J", deterministic=False).report
     assert "job: 2 processes of another user could not be ended" in report.warnings

@@ -120,6 +120,7 @@ class Supervisor:
         self._cpu_ns = 0
         self._memory_bytes = 0
         self._memory_due_ns = 0
+        self._created_ns = time.monotonic_ns()
         self._kernel_limit: int | None = None
         """The memory limit if the kernel enforces it; `_memory_max` is then None."""
         self._processes = 0
@@ -410,7 +411,9 @@ class Supervisor:
         if self._tree.memory is not None:  # PSS omits unmapped memfd and tmpfs pages.
             self._memory_bytes = max(self._memory_bytes, self._tree.memory.used_bytes())
         elapsed_ns = time.process_time_ns() - started_ns
-        self._memory_due_ns = now_ns + max(POLL_NS, MEMORY_SHARE * elapsed_ns)
+        # Cap the delay at the command's age, so that a slow first sample cannot hide its growth.
+        delay_ns = min(MEMORY_SHARE * elapsed_ns, now_ns - self._created_ns)
+        self._memory_due_ns = now_ns + max(POLL_NS, delay_ns)
         if limit is not None and self._memory_bytes > limit:
             self._report("limit", "memory", self._memory_bytes)
             self._kill()
