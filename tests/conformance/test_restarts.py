@@ -160,3 +160,11 @@ def test_retry_count_and_follower_survive_a_move(private_mode, cause):
             mode.worker.start()
             mode.home.await_members("worker")
         assert list(job.logs(previous=True)) == ["run 2"]
+
+
+@on_daemons
+def test_kill_succeeds_between_attempts(mode, client):
+    for _ in range(6):
+        job = submit(client, mode, "exit 1", restart="always")
+        job.kill()
+        assert job.wait().outcome is not None

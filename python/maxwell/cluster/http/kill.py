@@ -13,7 +13,7 @@ from maxwell.cluster.core.job_status import process_of
 from maxwell.cluster.http.job_registration import WRITE_RETRY_S, cluster_timeout_error
 from maxwell.daemon.http.responses import JSON_TYPE, encode, json_response
 from maxwell.daemon.rpc import messages
-from maxwell.errors import NodeError
+from maxwell.errors import MaxwellError, NodeError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -37,7 +37,31 @@ class JobKiller:
     async def kill_local(self, name: str, reason: str) -> Response:
         """Kills a job running on this node and prevents its restart."""
         self._member.local_jobs.killed.add(name)
-        return await self._kill_process(messages.Kill(name, reason))
+        row = self._member.jobs.get(name)
+        try:
+            return await self._kill_process(messages.Kill(name, reason))
+        except MaxwellError as error:
+            if error.code != "MX2002" or row is None or row.restart == "never":
+                raise
+        return await self._kill_between_attempts(row, reason)
+
+    async def _kill_between_attempts(self, row: JobRow, reason: str) -> Response:
+        """Kills a restartable job whose local process has just exited or has not started yet."""
+        member = self._member
+
+        def has_moved_on() -> bool:
+            current = member.jobs.get(row.name)
+            return current is None or current.state != "running" or current.fence != row.fence
+
+        if not await member.wait_until(has_moved_on, timeout_s=KILL_TIMEOUT_S):
+            raise cluster_timeout_error(f"{row.name!r} was not killed")
+        member.local_jobs.killed.discard(row.name)
+        current = member.jobs.get(row.name)
+        if current is None or current.id != row.id:
+            current = replace(row, state="ended")
+        if current.state == "ended":
+            return json_response(process_of(current))
+        return await self.kill(current, reason)
 
     async def kill(self, row: JobRow, reason: str) -> Response:
         """Kills a job and returns its resulting status.
