@@ -110,6 +110,7 @@ class CpuMeter:
         self._helpers_ns = 0
         self._running_helper_ns: Callable[[], int] | None = None
         self._trees_ns: Callable[[], int] = int
+        self._overhead_ns: Callable[[], int] = int
 
     def watch_helper(self, living_ns: Callable[[], int]) -> None:
         """Includes the CPU time of a long-running helper process.
@@ -120,12 +121,14 @@ class CpuMeter:
         """
         self._running_helper_ns = living_ns
 
-    def watch_trees(self, trees_ns: Callable[[], int]) -> None:
+    def watch_trees(self, trees_ns: Callable[[], int], overhead_ns: Callable[[], int]) -> None:
         """Adds the CPU time of command workloads and their descendants to the meter.
 
         `trees_ns` returns their total in nanoseconds, including processes that have exited.
+        `overhead_ns` returns the amount to add to `RUSAGE_CHILDREN` for their supervisors.
         """
         self._trees_ns = trees_ns
+        self._overhead_ns = overhead_ns
 
     def add_cell(self, pid: int, clock: ProcessCpuClock | None = None) -> None:
         """Starts counting a worker process's CPU time, including the time already used."""
@@ -151,6 +154,7 @@ class CpuMeter:
         """Returns CPU time since construction."""
         running_ns = 0 if self._running_helper_ns is None else self._running_helper_ns()
         children = self._children_ns() - self._children_start_ns - self._removed_ns + running_ns
+        children += self._overhead_ns()
         # An exited cell's clock may differ from rusage by a tick, so enforce monotonicity.
         self._helpers_ns = max(self._helpers_ns, children)
         return CpuTimes(

@@ -281,7 +281,7 @@ class AuctionEngine(Engine):
             reports=self._result_sockets,
         )
         stack.callback(commands.close)
-        self.energy.watch_trees(lambda: commands.cpu_ns)
+        self.energy.watch_trees(lambda: commands.cpu_ns, lambda: commands.overhead_ns)
         return commands
 
     def _start_cells(self, streams: GuestStreams | None) -> None:

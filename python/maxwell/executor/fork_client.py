@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import errno
 import os
+import resource
 import socket
 import subprocess
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Final
 
 from maxwell.executor.handle import SupervisorChannel, chosen_meter, interpreter_argv
+from maxwell.executor.watchdog import cpu_ns_of
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
@@ -52,9 +54,13 @@ class ForkClient:
 
     Args:
         variables: additional environment variables that the server inherits.
+
+    Attributes:
+        reaped_ns: the CPU time that exited servers and their jobs added to `RUSAGE_CHILDREN`.
     """
 
     def __init__(self, variables: Collection[str] = ()) -> None:
+        self.reaped_ns = 0
         self._variables = (*_VARIABLES, *variables)
         self._server: tuple[subprocess.Popen[bytes], socket.socket] | None = None
 
@@ -112,11 +118,13 @@ class ForkClient:
         (process, control), self._server = self._server, None
         with control, suppress(OSError):
             control.shutdown(socket.SHUT_RDWR)  # A forked child may hold a copy of the socket.
+        before_ns = cpu_ns_of(resource.getrusage(resource.RUSAGE_CHILDREN))
         try:
             process.wait(TIMEOUT_S)
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()
+        self.reaped_ns += cpu_ns_of(resource.getrusage(resource.RUSAGE_CHILDREN)) - before_ns
 
 
 def _pipe(reader_owner: ExitStack, writer_owner: ExitStack) -> tuple[int, int]:

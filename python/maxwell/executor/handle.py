@@ -39,6 +39,7 @@ class SupervisorChannel:
         self._requests = requests
         self._reports = MessageReader(reports)
         self.cpu_ns = 0
+        self.own_cpu_ns = 0
         self._group: Cgroup | None = None
         self._has_cleaned_up = False
         self._has_exited = False
@@ -105,6 +106,7 @@ class SupervisorChannel:
                 case ("used", int(cpu_ns), *_) | ("gone", int(), int(cpu_ns), *_):
                     # If the supervisor was killed, the watchdog may report a lower total.
                     self.cpu_ns = max(self.cpu_ns, cpu_ns)
+                    self.own_cpu_ns = max(self.own_cpu_ns, cast("int", report[-1]))
                     self._has_cleaned_up |= report[0] == "gone"
                     reports.append(report)
                 case _:

@@ -94,9 +94,9 @@ class NodeEnergy:
         self._cpu.watch_helper(cpu_ns)
         self._charged_uj = charged_uj
 
-    def watch_trees(self, trees_ns: Callable[[], int]) -> None:
-        """Registers a callback that returns the CPU time of commands' process trees."""
-        self._cpu.watch_trees(trees_ns)
+    def watch_trees(self, trees_ns: Callable[[], int], overhead_ns: Callable[[], int]) -> None:
+        """Registers callbacks for the CPU time of commands and of their supervisors."""
+        self._cpu.watch_trees(trees_ns, overhead_ns)
 
     def watch(self, cell: MeteredCell) -> None:
         """Starts metering the CPU time of a new worker process."""

@@ -97,6 +97,7 @@ class ProcessDriver(CommandDriver):
         self._base = base
         self._trees: dict[int, _Tree] = {}
         self._ended_ns = 0
+        self._ended_supervisors_ns = 0
         self._unreaped: list[_Tree] = []
         self._selector = selectors.EpollSelector()
         self._fork_client = ForkClient([MARK_VARIABLE])
@@ -168,6 +169,12 @@ class ProcessDriver(CommandDriver):
     def cpu_ns(self) -> int:
         """Total CPU time of running and exited commands, as reported by their supervisors."""
         return self._ended_ns + sum(tree.supervisor.cpu_ns for tree in self._trees.values())
+
+    @property
+    def overhead_ns(self) -> int:
+        """The supervisors' CPU time, minus the time that `RUSAGE_CHILDREN` counts again."""
+        running_ns = sum(tree.supervisor.own_cpu_ns for tree in self._trees.values())
+        return self._ended_supervisors_ns + running_ns - self._fork_client.reaped_ns
 
     # Supervisor messages and command output.
 
@@ -306,6 +313,7 @@ class ProcessDriver(CommandDriver):
         self._unwatch(tree.supervisor.fileno())
         if not self._reap(tree, SUPERVISOR_EXIT_TIMEOUT_S):
             self._unreaped.append(tree)
+        self._ended_supervisors_ns += tree.supervisor.own_cpu_ns
         self._ended_ns += tree.supervisor.cpu_ns
         for number, descriptor in tree.supervisor.outputs.items():
             with suppress(OSError):
