@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import signal
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from random import Random
@@ -36,11 +36,11 @@ async def until(condition: Callable[[], object]) -> None:
 
 
 @asynccontextmanager
-async def open_store(url: str) -> AsyncIterator[tuple[ClusterStore, Reconciler, Any]]:
+async def open_store(url: str) -> AsyncGenerator[tuple[ClusterStore, Reconciler, Any]]:
     client, cache = await connect(url, "a"), Reconciler("a", "id", rng=Random(1))
     store = ClusterStore(
         client,
-        lambda *_: None,
+        lambda _row, _revision: None,
         lambda name, row, revision: cache.on_job_update(name, row, revision, 0),
         on_expired=cache.forget_job,
     )

@@ -12,10 +12,11 @@ from maxwell.daemon.services.reward_funding import fund_configured_sponsors
 from maxwell.daemon.storage.audit_log import AuditLog
 from maxwell.daemon.storage.backups import RollbackFence
 from maxwell.daemon.storage.database import Store
-from maxwell.daemon.storage.recovery import CRASH_REASON, recover
+from maxwell.daemon.storage.recovery import recover
 from maxwell.daemon.storage.shared_memory_counters import MeterFiles
 from maxwell.daemon.storage.state import PersistentState
 from maxwell.daemon.storage.usage import UsageTracker, usage_account
+from maxwell.records.states import CRASH_REASON
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
