@@ -93,7 +93,7 @@ def test_cell_crash_honours_restart_policy(node: SyncNode) -> None:
     await_true("a process restarts", is_back)
     gone = node.process("let-go").wait()
     assert (gone.outcome, gone.balance_credits) == ("lost", 0)  # Refunded to the account.
-    assert "cell 0 ended" in Path(node.info().state, "up.log").read_text()
+    assert "(cell 0) failed" in Path(node.info().state, "up.log").read_text()
     node.process("kept").kill()
 
 
