@@ -93,3 +93,29 @@ def test_member_names_round_trip():
         name = "".join(rng.choices("a--019@²٣", k=rng.randrange(9)))
         batch, index = split_member_name(name)
         assert not index or member_name(batch, index) == name
+
+
+@pytest.mark.extended
+def test_sponsor_stays_open_until_the_last_job(node, tmp_path):
+    (tmp_path / "fleet.toml").write_text("""
+        account = [{name = "team"}]
+        sponsor = [{name = "s", escrow = "5 J"}]
+        [[reward]]
+        name = "r"
+        sponsor = "s"
+        resolver = "regex"
+        pattern = 'score ([0-9])'
+        direction = "up"
+        pays = "1 J"
+        [[process]]
+        name = "earner"
+        account = "team"
+        rewards = ["r"]
+        command = ["sh", "-c", "echo score $MAXWELL_INDEX"]
+        count = 3
+        parallel = 1
+    """)
+    (batch,) = node.submit_fleet(tmp_path / "fleet.toml")
+    assert batch.wait().batch.succeeded == 3
+    assert node.process("earner-3").info().earned_credits == 1_000_000
+    assert node.supply().escrowed_credits == 0
