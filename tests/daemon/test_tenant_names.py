@@ -1,6 +1,8 @@
 """Each grant has its own job names, and the operator can address every job."""
 
+import json
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 
@@ -8,6 +10,7 @@ import maxwell
 from maxwell.api.models import NewGrant, Submission
 from maxwell.client.sync import SyncNode
 from maxwell.errors import ConfigError, NodeError
+from support.program import await_true
 
 pytestmark = pytest.mark.native
 
@@ -86,3 +89,45 @@ def test_generated_names_and_idempotency_keys_are_per_tenant(tenants):
 def test_longest_name_is_usable(tenants):
     job = tenants[0].submit("samples:hello.wasm", name="n" * 64)
     assert list(job.logs()) == ["hello, world"]
+
+
+def test_operator_sees_the_submitted_name(operator, tenants):
+    with operator.opened("GET", "/v1/events?samples=1") as response:
+        job = sleeper(tenants[0], "nightly").info()
+        events = map(json.loads, response)
+        changes = (event["process"] for event in events if "change" in event)
+        assert next(p["name"] for p in changes if p["pid"] == job.pid) == "nightly"
+        sampled = (process for event in events for process in event.get("processes", ()))
+        assert next(p["name"] for p in sampled if p["pid"] == job.pid) == "nightly"
+    (listed,) = (process for process in operator.processes() if process.name == "nightly")
+    assert listed.qualified_name == f"nightly@{tenants[0].grants()[0].id}"
+    with operator.opened("GET", "/metrics") as response:
+        assert b'process="nightly"' in response.read()
+    handle = operator.process("nightly")
+    assert {handle.info().name, handle.kill().name, handle.wait().name} == {"nightly"}
+    records = Path(operator.info().state) / "records"
+
+    def stored(name):
+        return b"".join(path.read_bytes() for path in records.rglob(name))
+
+    for name in ("events.jsonl", "receipts.cbor"):
+        await_true(f"{name} has the job", lambda name=name: b"nightly" in stored(name))
+    assert b"nightly@" not in stored("receipts.cbor")
+    logged = (
+        json.loads(line) for line in stored("events.jsonl").splitlines() if b"nightly" in line
+    )
+    assert {event["process"] for event in logged} == {"nightly"}
+
+
+def test_reused_name_refers_to_the_latest_job(operator, tenants):
+    for client in (operator, *tenants, operator, tenants[0]):
+        pid = client.submit("samples:hello.wasm", name="again", funds="2 J").wait().pid
+        assert operator.process("again").wait().pid == pid
+
+
+def test_listed_names_identify_active_jobs(operator, tenants):
+    for job in reversed([sleeper(client, "twin") for client in (*tenants, operator)]):
+        for process in operator.processes():
+            assert operator.process(process.name).info().pid == process.pid
+        job.kill()
+        job.wait()

@@ -109,6 +109,8 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     attempts: AttemptHistory = NO_ATTEMPTS
     holder: str = ""
     """The holder of the grant that pays for the process; empty if an account pays."""
+    qualified_name: str | msgspec.UnsetType = msgspec.UNSET
+    """`NAME@GRANT_ID`, which is unambiguous; set only in the operator's view of a grant's job."""
     bits_q32: int = 0
     """Verified information that the process has produced, in units of 2^-32 bits."""
     node: str | msgspec.UnsetType = msgspec.UNSET

@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from maxwell.grants.job_names import unqualified_name
 from maxwell.util.prometheus import histogram_lines, metric_lines
 
 if TYPE_CHECKING:
@@ -240,7 +241,7 @@ def _process_metrics(snapshot: MetricsSnapshot) -> list[str]:
             snapshot.processes,
             {"info": ("gauge", "Command line and payer of a process", lambda _: "1")},
             lambda process: {
-                "process": process.name,
+                "process": unqualified_name(process.name),
                 "account": process.account,
                 "holder": process.holder,
                 "command": process.what[:COMMAND_LABEL_LENGTH_MAX],
@@ -250,7 +251,7 @@ def _process_metrics(snapshot: MetricsSnapshot) -> list[str]:
             "process",
             snapshot.processes,
             _PROCESS,
-            lambda process: {"process": process.name, "account": process.account},
+            lambda process: {"process": unqualified_name(process.name), "account": process.account},
         ),
     ]
 

@@ -82,7 +82,12 @@ class TopView:
     def update(self, sample: Sample) -> None:
         """Updates the table from a metrics sample."""
         self._node = sample.node
-        self._processes = [p for p in sample.processes if not p.batch]
+        # The selection and its actions require names that are unique and never change.
+        self._processes = [
+            msgspec.structs.replace(p, name=p.qualified_name or p.name)
+            for p in sample.processes
+            if not p.batch
+        ]
         self._totals = []
         if queued := sum(p.batch.queued for p in sample.processes if p.batch):
             self._totals.append(("queued", f"{queued:,}"))

@@ -21,6 +21,10 @@ if TYPE_CHECKING:
 class HolderHandlers(LocalHandlers):
     """Serves a grant on its home node, where all of its jobs run."""
 
+    def _may_supersede(self, name: str) -> bool:
+        # Peers look up a cluster job's process by name for as long as its row exists.
+        return super()._may_supersede(name) and name not in self._member.jobs
+
     async def processes(self, request: Request) -> Response:
         response = await super().processes(request)
         listed = msgspec.json.decode(response.body, type=list[api.Process])

@@ -130,6 +130,11 @@ def issuer_key() -> str:
     return node_grant_issuer().name
 
 
+def is_operator_with_grant() -> bool:
+    """Returns whether the node's owner sent the current request with a grant."""
+    return bool(REQUEST_GRANT.get()) and not _IS_GRANT_ONLY.get()
+
+
 def check_submission(body: Submission) -> None:
     """Rejects requests for host resources from a client whose only credential is a grant.
 

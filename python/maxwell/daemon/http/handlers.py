@@ -15,7 +15,12 @@ from maxwell.api.daily_usage import read_daily_usage
 from maxwell.api.metrics_snapshot import MetricsSnapshot
 from maxwell.api.state_dir import DATABASE_FILE
 from maxwell.daemon.http.engine_client import EventQueue
-from maxwell.daemon.http.grant_auth import REQUEST_GRANT, check_submission, read_grant_terms
+from maxwell.daemon.http.grant_auth import (
+    REQUEST_GRANT,
+    check_submission,
+    is_operator_with_grant,
+    read_grant_terms,
+)
 from maxwell.daemon.http.job_logs import LocalLogs, LogQuery, stream_logs
 from maxwell.daemon.http.query import Query
 from maxwell.daemon.http.responses import JSON_TYPE, ClosingStreamingResponse, encode, json_response
@@ -70,12 +75,19 @@ class Handlers:
             operation = await read_submission(submission, self._uploads)
             if "funds" not in (submission.process or {}):
                 operation = replace(operation, is_funded=False)
+            name = (submission.process or {}).get("name")
+            if isinstance(name, str) and self._may_supersede(name):
+                operation = replace(operation, supersedes=name)
             if warnings := self._submission_warnings():
                 operation = replace(operation, warnings=operation.warnings + warnings)
             return (await self._engine.request(operation, messages.SubmitResult)).names
         except MaxwellError as error:
             error.message = self._uploads.strip_store_paths(error.message)
             raise
+
+    def _may_supersede(self, name: str) -> bool:
+        """Returns whether a grant's job may take over the name of the operator's exited job."""
+        return is_operator_with_grant()
 
     def _submission_warnings(self) -> tuple[str, ...]:
         """Returns warnings about this node's state to attach to a new job."""

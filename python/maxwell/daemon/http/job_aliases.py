@@ -6,13 +6,16 @@ never mistake a tenant's job for one of the operator's.
 
 from __future__ import annotations
 
+import asyncio
 import re
+from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
 
 from maxwell.api import models as api
+from maxwell.daemon.http import short_names
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.http.responses import error_response
 from maxwell.daemon.http.validation import BODY_BYTES_MAX
@@ -30,14 +33,21 @@ T = TypeVar("T")
 
 
 class JobAliasMiddleware:
-    """ASGI middleware that retries a request for an unknown job with the job's full name."""
+    """ASGI middleware that resolves job aliases in requests and shortens names in responses."""
 
     def __init__(self, app: ASGIApp) -> None:
         self._app = app
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        match = _PROCESS_PATH.fullmatch(scope.get("path", ""))
-        if match is None or REQUEST_GRANT.get():
+        path = "" if REQUEST_GRANT.get() else scope.get("path", "")
+        match = _PROCESS_PATH.fullmatch(path)
+        if path == f"{api.API}/processes":
+            send = short_names.with_short_names(send, partial(self._shorten_list, {**scope}))
+        elif path == f"{api.API}/events":
+            send = short_names.with_short_names(send, short_names.shorten_event)
+        elif match and match[2] not in ("/logs", "/why"):
+            send = short_names.with_short_names(send, short_names.shorten_status)
+        if match is None:
             await self._app(scope, receive, send)
             return
         body = _ReplayableBody(receive)
@@ -65,29 +75,46 @@ class JobAliasMiddleware:
             for message in not_found:
                 await send(message)
 
+    async def _shorten_list(self, scope: Scope, data: bytes) -> list[api.Process]:
+        """Shortens an active job's name only if the short name resolves to that job."""
+        listed = msgspec.json.decode(data, type=list[api.Process])
+        names = {unqualified_name(p.name) for p in listed if SEPARATOR in p.name and not p.outcome}
+        if names:
+            retained = await self._list(scope, "processes", b"all=1", list[api.Process])
+            names &= {process.name for process in retained}
+        taken = {name for name in names if await self._get(scope, f"processes/{name}", b"")}
+        return short_names.shorten_all(listed, taken)
+
     async def _resolve(self, alias: str, scope: Scope) -> list[str]:
-        """Returns the full names that an alias matches, preferring active jobs."""
+        """Returns the full names of an alias's active jobs, or else of its latest job."""
         name, _, tenant = alias.partition(SEPARATOR)
         listed = await self._list(scope, "processes", b"all=1", list[api.Process])
         found = [process for process in listed if unqualified_name(process.name) == name]
-        if any(process.name == alias for process in found):
+        found = [process for process in found if process.name != name]
+        if not found or await self._get(scope, f"processes/{alias}", b""):
             return []
-        if found and name != alias:
+        if name != alias:
             grants = await self._list(scope, "grants", b"", list[api.Grant])
             held = {grant.id for grant in grants if grant.holder == tenant}
             ids = ((process, process.name.partition(SEPARATOR)[2]) for process in found)
             found = [p for p, id_ in ids if id_ in held or _is_abbreviation(tenant, id_)]
         active = [process for process in found if process.outcome is None]
-        return sorted({process.name for process in active or found})
+        found.sort(key=lambda process: (process.submitted_at, process.pid))
+        return sorted({process.name for process in active or found[-1:]})
 
     async def _list(
         self, scope: Scope, resource: str, query: bytes, kind: type[list[T]]
     ) -> list[T]:
-        """Lists a resource through the application, which includes peers in a cluster."""
+        return msgspec.json.decode(await self._get(scope, resource, query) or b"[]", type=kind)
+
+    async def _get(self, scope: Scope, resource: str, query: bytes) -> bytes:
+        """Gets a resource through the application, which includes peers. Empty on error."""
         response: list[Message] = []
+        incoming: asyncio.Queue[Message] = asyncio.Queue()
+        incoming.put_nowait({"type": "http.request"})
 
         async def receive() -> Message:
-            return {"type": "http.request"}
+            return await incoming.get()  # A streaming response keeps waiting for a disconnect.
 
         async def send(message: Message) -> None:
             response.append(message)
@@ -95,8 +122,8 @@ class JobAliasMiddleware:
         request = {"method": "GET", "path": f"{api.API}/{resource}", "query_string": query}
         await self._app({**scope, **request}, receive, send)
         if response[0]["status"] != HTTPStatus.OK:
-            return []
-        return msgspec.json.decode(b"".join(part["body"] for part in response[1:]), type=kind)
+            return b""
+        return b"".join(part.get("body", b"") for part in response[1:])
 
 
 def _is_abbreviation(prefix: str, grant_id: str) -> bool:

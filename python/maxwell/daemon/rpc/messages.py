@@ -83,6 +83,8 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
     """Warnings about the submission, which are reported in the status of its first process."""
     cluster_job: str = ""
     """For a batch that may run on any node, the JSON template of its jobs' cluster rows."""
+    supersedes: str = ""
+    """The name of an exited process of the operator that this grant's job takes over."""
 
 
 class BatchJobExit(msgspec.Struct, frozen=True):

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.api.log_files import STDERR, STDOUT, LogWriter
 from maxwell.daemon.rpc.messages import LogAppended
 from maxwell.engine.core.event_log_writer import Journal
+from maxwell.grants.job_names import unqualified_name
 from maxwell.observe.status_text import warning_text
 
 if TYPE_CHECKING:
@@ -58,6 +59,9 @@ class DaemonJournal(Journal):
 
     def event(self, name: str, t_ns: int, **fields: object) -> None:
         """Writes an event to the audit log with a wall-clock timestamp."""
+        process = fields.get("process")
+        if isinstance(process, str) and (short := unqualified_name(process)) != process:
+            fields |= {"process": short, "qualified_name": process}
         super().event(name, t_ns, **fields)
         if self._audit_log is not None:
             self._audit_log.event(name, fields)

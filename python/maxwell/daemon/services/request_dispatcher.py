@@ -111,8 +111,11 @@ class RequestDispatcher:
         self._metrics = metrics
         self._started_at = _now_text()
         self._exited: OrderedDict[int, ExitedProcess] = OrderedDict(persistent.ended.load())
+        latest = {exited.process.name: number for number, exited in self._exited.items()}
         self._exited_by_name = {
-            exited.process.name: number for number, exited in self._exited.items()
+            name: number
+            for name, number in latest.items()
+            if not self._exited[number].is_superseded
         }
         self._restarts = RestartTracker()
         engine.usage_store = self._checkpoints = Checkpoints(engine, persistent, channel.put)
@@ -141,6 +144,7 @@ class RequestDispatcher:
             catalog=catalog,
             attach=journal.logs.attach,
             exited_names=self._exited_by_name,
+            release_name=self._release_name,
             publish=self._publish_event,
             respond=self._respond,
         )
@@ -487,6 +491,11 @@ class RequestDispatcher:
             if self._exited_by_name.get(exited.process.name) == number:
                 del self._exited_by_name[exited.process.name]
             self._journal.logs.forget(number)
+
+    def _release_name(self, name: str) -> None:
+        if (number := self._exited_by_name.pop(name, None)) is not None:
+            exited = replace(self._exited[number], is_superseded=True)
+            self._exited[number] = self._persistent.ended[number] = exited
 
     def _publish_event(self, change: api.What, entry: ProcessEntry) -> None:
         self._channel.put(

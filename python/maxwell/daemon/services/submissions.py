@@ -84,6 +84,7 @@ class SubmissionManager:
         catalog: the resources that processes may refer to.
         attach: called for each process whose client needs its full output.
         exited_names: names of exited processes.
+        release_name: stops resolving a name to its exited process.
         publish: publishes a process event.
         respond: sends the response to a request.
     """
@@ -99,6 +100,7 @@ class SubmissionManager:
         catalog: ResourceCatalog,
         attach: Callable[[int], None],
         exited_names: Container[str],
+        release_name: Callable[[str], None],
         publish: Callable[[What, ProcessEntry], None],
         respond: Callable[[int, messages.Result], None],
     ) -> None:
@@ -110,6 +112,7 @@ class SubmissionManager:
         self._catalog = catalog
         self._attach = attach
         self._exited_names = exited_names
+        self._release_name = release_name
         self._publish = publish
         self._respond = respond
         self._pending: dict[int, _PendingSubmission] = {}
@@ -265,6 +268,7 @@ class SubmissionManager:
                 self._drop_recovered(pending.previous_number, error)
             self._reply(pending, messages.ErrorResult(error.code, error.message, error.hint))
             return
+        self._release_name(pending.request.supersedes)
         for entry in entries[:1]:
             entry.warnings += pending.request.warnings
         for entry in entries:

@@ -29,6 +29,8 @@ class ExitedProcess(msgspec.Struct, frozen=True):
     process: Process
     record: ProcessRecord
     history: ProcessHistory
+    is_superseded: bool = False
+    """Whether a grant's job has taken over its name."""
 
 
 def process_status(entry: ProcessEntry) -> Process:

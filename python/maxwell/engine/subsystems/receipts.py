@@ -17,6 +17,7 @@ from maxwell.config.batches import INDEX_VARIABLE
 from maxwell.engine.core.receipt_hooks import Accounting
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.temp_dirs import encode_sorted_json
+from maxwell.grants.job_names import unqualified_name
 from maxwell.receipts.fields import (
     CREDITS,
     ENERGY,
@@ -230,7 +231,7 @@ def identity_of(entry: ProcessEntry) -> Identity:
         engine=ENGINE_VERSION,
         price_table=PRICE_TABLE_VERSION,
         process=entry.pid,
-        name=entry.name,
+        name=unqualified_name(entry.name),
         account=entry.config.account,
         module_digest=bytes.fromhex(entry.admitted.digest.removeprefix("sha256:")),
     )
