@@ -6,9 +6,11 @@ import os
 import random
 import shutil
 import socket
+import socketserver
 import ssl
 import subprocess
 import sys
+import threading
 from contextlib import suppress
 from pathlib import Path
 
@@ -186,3 +188,38 @@ def test_provider_keys_are_withheld(tmp_path: Path) -> None:
     assert {b"REPLICATE_API_TOKEN=", b"OTHER=kept"} <= set(result.stdout.splitlines())
     assert b"maxwell:" not in result.stdout
     assert "REPLICATE_API_TOKEN" in " ".join(result.report.warnings)
+
+
+CANCELLED_DOWNLOADS = """
+import socket, sys
+for _ in range(3):
+    with socket.create_connection(('127.0.0.1', sys.argv[1])) as connection:
+        print(connection.recv(1).decode(), flush=True)
+"""
+
+
+def test_command_survives_cancelling_a_download(tmp_path: Path) -> None:
+    skip_without_sandbox()
+
+    class Download(socketserver.BaseRequestHandler):
+        def handle(self) -> None:
+            with suppress(OSError):
+                self.request.sendall(b"x")
+                self.request.recv(1)  # Returns when the client has disconnected.
+                while True:
+                    self.request.sendall(bytes(1 << 16))
+
+    with socketserver.TCPServer(("127.0.0.1", 0), Download) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        port = server.server_address[1]
+        try:
+            result = maxwell.run(
+                [sys.executable, "-c", CANCELLED_DOWNLOADS, str(port)],
+                confine=True,
+                allow_hosts=[f"127.0.0.1:{port}"],
+                cwd=tmp_path,
+                capture_output=True,
+            )
+        finally:
+            server.shutdown()
+    assert (result.returncode, result.stdout) == (0, b"x\n" * 3)

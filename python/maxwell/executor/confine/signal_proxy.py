@@ -89,6 +89,8 @@ def run_signal_proxy(argv: Sequence[str], environ: Mapping[str, str], error_fd: 
             if http_proxy:
                 for _ in range(3):  # Keep connections off the standard descriptors.
                     os.open(os.devnull, os.O_RDWR)
+                # Writing to a closed connection must not terminate the command.
+                signal.signal(signal.SIGPIPE, signal.SIG_IGN)
                 http_proxy.start(listeners)
             continue
         info = signal.sigwaitinfo(handled)
