@@ -191,3 +191,36 @@ def test_user_site_packages_stay_importable(
     packages = f"data/.local/lib/{python}/site-packages"
     host(f"mkdir -p {packages}; echo 'print(1)' > {packages}/installed.py")
     assert confined(f"{sys.base_exec_prefix}/bin/{python} -m installed") == ["1"]
+
+
+def test_symlink_loop_does_not_hang_the_launch() -> None:
+    host("ln -s .git work/.git; ln -s loop loop")
+    assert confined("echo started") == ["started"]
+    with pytest.raises(ConfigError, match="no such directory"):
+        confined("true", dirs=["loop"])
+
+
+def test_symlink_in_a_nested_environment_exposes_nothing(tmp_path: Path) -> None:
+    host(
+        "mkdir -p work/v/bin/inner/bin; cd work/v/bin; touch ../pyvenv.cfg inner/pyvenv.cfg; "
+        f"ln -s inner/bin/sh sh; ln -s /bin/sh inner/bin/sh; ln -s {tmp_path}/data inner/lib"
+    )
+    assert confined("ls ..", shell="v/bin/sh") == ["work"]
+
+
+def test_symlink_in_an_environment_cannot_select_a_host_program(tmp_path: Path) -> None:
+    shutil.copy("/bin/sh", "data/tool")
+    host(f"mkdir -p work/v/bin; cd work/v; touch pyvenv.cfg; ln -s {tmp_path}/data/tool bin")
+    with pytest.raises(ConfigError, match="program is outside the sandbox"):
+        confined("true", shell="tool", env={"PATH": f"{tmp_path}/work/v/bin:{os.defpath}"})
+
+
+@pytest.mark.parametrize("exists", [True, False])
+def test_module_cache_is_read_only(
+    exists: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cache = tmp_path / "out/maxwell"
+    if exists:
+        cache.mkdir()
+    monkeypatch.setenv("MAXWELL_CACHE_DIR", str(cache))
+    confined(f"touch ../out/file; test -d {cache}; test ! -w {cache}", dirs=["out"])

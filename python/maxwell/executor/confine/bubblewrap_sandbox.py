@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -23,6 +24,7 @@ from maxwell.executor.confine.seccomp import seccomp_filter
 from maxwell.executor.confine.signal_proxy import FILES_VARIABLE, NETWORK_VARIABLE, SECCOMP_FD
 from maxwell.executor.supervisor_protocol import CONFINED
 from maxwell.gateway.bypass_detection import gateway_variables, is_provider_key, retained_keys
+from maxwell.util.cache_dir import cache_dir
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -109,6 +111,7 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
                 defaults |= _expose_uv(mounts, environ)
             for path in (sys.prefix, *self.kept):
                 mounts.protect(directory / path)
+            _protect_cache(mounts)
             if not mounts.is_visible(mounts.follow(program.path)):
                 raise ConfigError(
                     f"program is outside the sandbox: {program.path}",
@@ -156,10 +159,19 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         return found | {"PATH": ":".join(directories)}
 
 
+def _protect_cache(mounts: MountPlan) -> None:
+    """Makes Maxwell's cache read-only, because it holds compiled code and energy calibrations."""
+    cache = Path(os.path.realpath(cache_dir(os.environ)))
+    if mounts.is_writable(cache):
+        with suppress(OSError):  # Create it first, so that the command cannot.
+            cache.mkdir(mode=0o700, parents=True, exist_ok=True)
+        mounts.protect(cache)
+
+
 def _expose_tool(mounts: MountPlan, path: Path) -> None:
     """Mounts an installed tool, unless sandboxed code could have redirected its path."""
     real, links = resolve_symlinks(path)
-    if not mounts.is_visible(real) and not any(map(mounts.is_writable, links)):
+    if not mounts.is_visible(real) and not any(map(mounts.is_untrusted, links)):
         mounts.expose(path)
 
 

@@ -60,13 +60,15 @@ def resolve_symlinks(path: Path) -> tuple[Path, dict[Path, str]]:
     links: dict[Path, str] = {}
     current = Path("/")
     remaining = list(reversed(path.parts[1:]))
+    followed = 0
     while remaining:
         part = remaining.pop()
         if part == "..":
             current = current.parent
             continue
         current /= part
-        if len(links) < _SYMLINKS_MAX and current.is_symlink():
+        if followed < _SYMLINKS_MAX and current.is_symlink():
+            followed += 1
             links[current] = str(current.readlink())
             target = Path(links[current])
             remaining += reversed(target.parts[1:] if target.is_absolute() else target.parts)

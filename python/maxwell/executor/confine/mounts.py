@@ -118,7 +118,7 @@ class MountPlan:
         prefix = Path(os.path.realpath(path.parent))
         is_conda = os.path.isdir(path / "conda-meta")
         # An earlier command could have replaced `.venv/lib` with a link to any directory.
-        is_untrusted = path.is_symlink() and self.is_writable(prefix)
+        is_untrusted = path.is_symlink() and self.is_untrusted(prefix)
         if is_conda or not (is_untrusted or prefix in self._requested):
             self.expose(path)
         else:
@@ -197,6 +197,11 @@ class MountPlan:
         """Returns whether the command can modify a resolved host path."""
         rule = self._rule(path)
         return rule is not None and rule[0] == "--bind"
+
+    def is_untrusted(self, path: Path) -> bool:
+        """Returns whether an earlier command could have written a path, even if now read-only."""
+        writable = (root for root, is_read_only in self._requested.items() if not is_read_only)
+        return any(map(path.is_relative_to, (self.cwd, *writable)))
 
     def _pin(self, path: Path) -> None:
         """Bind-mounts a path's writable parents to prevent renames."""
