@@ -120,6 +120,18 @@ def test_holders_manage_only_their_own_jobs_through_every_node(members):
     own.kill()
 
 
+def test_operator_sees_the_submitted_name_through_every_node(members):
+    with holder(members[0], issue(members[0]).token) as alice:
+        job = sleeper(alice, name="nightly")
+        for member in members:
+            assert "nightly" in {process.name for process in member.client.processes()}
+        job.kill()
+        for member in members:
+            assert member.client.process("nightly").wait().name == "nightly"
+            with pytest.raises(NodeError, match="has exited"):
+                member.client.process(f"nightly@{alice.grants()[0].id}").kill()
+
+
 def test_forwarding_adds_no_authority(members):
     a, _, c = members
     token = issue(a).token

@@ -131,3 +131,14 @@ def test_listed_names_identify_active_jobs(operator, tenants):
             assert operator.process(process.name).info().pid == process.pid
         job.kill()
         job.wait()
+
+
+def test_queued_job_does_not_resolve_to_a_tenant(operator, tenants):
+    job = sleeper(tenants[0], "sweep-2")
+    terms = {"args": ["600000"], "funds": "2 J", "count": 2, "parallel": 1}
+    batch = operator.submit("samples:sleeper.wasm", name="sweep", **terms)
+    with pytest.raises(NodeError, match="still queued"):
+        operator.process("sweep-2").kill()
+    (listed,) = (process for process in operator.processes() if process.pid == job.info().pid)
+    assert listed.name == listed.qualified_name
+    batch.kill()

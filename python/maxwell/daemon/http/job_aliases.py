@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import msgspec
 
 from maxwell.api import models as api
+from maxwell.config.batches import split_member_name
 from maxwell.daemon.http import short_names
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.http.responses import error_response
@@ -79,10 +80,11 @@ class JobAliasMiddleware:
         """Shortens an active job's name only if the short name resolves to that job."""
         listed = msgspec.json.decode(data, type=list[api.Process])
         names = {unqualified_name(p.name) for p in listed if SEPARATOR in p.name and not p.outcome}
+        taken = _batch_members(names, listed)
         if names:
             retained = await self._list(scope, "processes", b"all=1", list[api.Process])
             names &= {process.name for process in retained}
-        taken = {name for name in names if await self._get(scope, f"processes/{name}", b"")}
+        taken |= {name for name in names if await self._get(scope, f"processes/{name}", b"")}
         return short_names.shorten_all(listed, taken)
 
     async def _resolve(self, alias: str, scope: Scope) -> list[str]:
@@ -91,7 +93,11 @@ class JobAliasMiddleware:
         listed = await self._list(scope, "processes", b"all=1", list[api.Process])
         found = [process for process in listed if unqualified_name(process.name) == name]
         found = [process for process in found if process.name != name]
-        if not found or await self._get(scope, f"processes/{alias}", b""):
+        if (
+            not found
+            or _batch_members({alias}, listed)
+            or await self._get(scope, f"processes/{alias}", b"")
+        ):
             return []
         if name != alias:
             grants = await self._list(scope, "grants", b"", list[api.Grant])
@@ -124,6 +130,13 @@ class JobAliasMiddleware:
         if response[0]["status"] != HTTPStatus.OK:
             return b""
         return b"".join(part.get("body", b"") for part in response[1:])
+
+
+def _batch_members(names: set[str], listed: list[api.Process]) -> set[str]:
+    """Returns the names that an active batch reserves, including those of its queued jobs."""
+    counts = {p.name: p.batch.count for p in listed if p.batch and p.outcome is None}
+    members = ((name, *split_member_name(name)) for name in names)
+    return {name for name, batch, index in members if 0 < index <= counts.get(batch, 0)}
 
 
 def _is_abbreviation(prefix: str, grant_id: str) -> bool:
