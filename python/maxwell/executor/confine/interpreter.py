@@ -121,9 +121,18 @@ def _versions(directory: Path, version: str) -> list[Path]:
     )
 
 
+def _read_head(path: Path, size: int = 1 << 16) -> bytes:
+    """Reads the start of a file without blocking: sandboxed code may have left a FIFO there."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY)
+    try:
+        return os.pread(descriptor, size, 0)
+    finally:
+        os.close(descriptor)
+
+
 def _read_version_file(path: Path) -> list[str]:
     with suppress(OSError, UnicodeError):
-        lines = path.read_text(encoding="utf-8").splitlines()
+        lines = _read_head(path).decode().splitlines()
         return [word for line in lines for word in line.partition("#")[0].split()]
     return []
 
@@ -131,8 +140,7 @@ def _read_version_file(path: Path) -> list[str]:
 def _interpreter(path: Path, environ: Mapping[str, str], cwd: Path) -> Path | None:
     """Returns the interpreter named in a script's shebang line."""
     try:
-        with path.open("rb") as file:
-            line = file.read(_FIRST_LINE_BYTES).partition(b"\n")[0]
+        line = _read_head(path, _FIRST_LINE_BYTES).partition(b"\n")[0]
     except OSError:
         return None
     words = os.fsdecode(line[2:]).split(None, 1) if line.startswith(b"#!") else []
@@ -167,7 +175,7 @@ def _installation_paths(path: Path, seen: frozenset[Path] = frozenset()) -> Iter
 def _base_interpreter_dir(settings: Path) -> Path:
     """Returns the directory of a virtual environment's base interpreter."""
     with suppress(OSError, UnicodeError):
-        for line in settings.read_text(encoding="utf-8").splitlines():
+        for line in _read_head(settings).decode().splitlines():
             key, _, value = line.partition("=")
             if key.strip() == "home" and value.strip().startswith("/"):
                 return Path(value.strip())
