@@ -19,7 +19,7 @@ from harness import emit, emit_machine, note
 from maxwell.daemon.services.request_dispatcher import EXITED_HISTORY_MAX
 from node import POWER, cpu_s, daemon_pids, private_kib
 
-COUNT: Final = 4_000
+COUNT: Final = 10_000
 PARALLEL: Final = 2
 SAMPLE_INTERVAL_S: Final = 0.5
 

@@ -23,7 +23,7 @@ def overrun_text(overrun: Amount) -> str:
 
 
 def overrun_of(event: Event) -> Amount:
-    """Returns the overrun of a `model_call` event."""
+    """Returns the energy and cost by which a logged model call exceeded the job's limits."""
     if "overrun_uj" not in event.fields:
         return NOTHING
     return Amount(event.integer("overrun_uj"), event.integer("overrun_microusd"))

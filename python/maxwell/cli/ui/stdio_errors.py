@@ -70,7 +70,10 @@ def drop_output() -> None:
 
 
 def open_streams() -> None:
-    """Reopens closed standard streams on /dev/null and wraps stdout and stderr."""
+    """Reopens closed standard streams on /dev/null, and makes stdout and stderr safe to write to.
+
+    The new writers handle non-blocking descriptors, write errors and unencodable characters.
+    """
     for descriptor in range(3):
         try:
             os.fstat(descriptor)
