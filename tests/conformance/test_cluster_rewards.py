@@ -102,7 +102,9 @@ def test_pinned_jobs_share_the_paid_results(members: list[Member], tmp_path: Pat
         )
 
     assert run(members[0], "20").wait().results == 4
+    used = {p.name for p in members[1].client.processes(ended=True) if p.node == "c"}
     job = run(members[1], "30")
+    assert job.name not in used, "a finished job with the same name would hide its status"
     await_true("23 and 29 are paid", lambda: job.info().results == 2)
     assert search(members[0], 10, 32).wait().results == 1
 

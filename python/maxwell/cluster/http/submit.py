@@ -195,7 +195,9 @@ class SubmissionRouter:
         stem = config.name
         candidates = batch_names if config.is_template else self._names.candidates
         for name in (stem,) if "name" in process else candidates(stem):
-            if "name" not in process and await self._locator.local_process(name) is not None:
+            if "name" not in process and (
+                name in self._member.jobs or await self._locator.local_process(name) is not None
+            ):
                 continue  # Reusing an exited process's name would hide its status and logs.
             is_resubmission = "name" in process and pinned.is_live(name)
             if not is_resubmission and (await self._is_taken(name) or pinned.is_live(name)):
