@@ -253,6 +253,8 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Maximum number of restarts under the `on-failure` policy."""
     holder: str = ""
     """The holder of the grant that pays. Set by the daemon."""
+    has_default_funds: bool = False
+    """Whether a grant's job omitted `funds` and so may start with less. Set by the daemon."""
     cores: int = 1
     """Number of CPU cores that a command bids for, or `ALL_CORES`."""
     on_broke: OnBroke = "kill"

@@ -106,7 +106,12 @@ class Placement(Subsystem):
                 entry, ExitStatus(outcome="bankrupt", reason=reason), self._engine.clock.elapsed_ns
             )
             return
-        economy = self._engine.economy
+        economy, config = self._engine.economy, entry.config
+        if (balance := economy.ledger.balance(config.account)) < entry.funds_credits:
+            if config.batch and any(e.config.batch == config.batch for e in self._processes):
+                return  # The batch's running jobs refund their balances when they exit.
+            if config.has_default_funds:
+                entry.reduced_funds_uj = max(1, balance)
         try:
             credits = economy.open_lease(entry)
         except InsufficientEnergy as error:

@@ -170,7 +170,6 @@ class BatchManager:
             config,
             Path(request.folder),
             time.time(),
-            has_default_funds=not request.is_funded,
             cluster_job=request.cluster_job,
             warnings=(*self._engine.driver_of(config).start_warnings(config), *request.warnings),
         )
@@ -253,7 +252,9 @@ class BatchManager:
             return False
         config, grants, now_s = batch.config, self._engine.economy.ledger.grants, time.time()
         if config.account in grants and (why := grants.invalid_reason(config.account, now_s)):
-            self.cancel(config.name, f"its grant {why}")
+            # GrantManager kills the active jobs. A second kill would end their grace period.
+            batch.cursor.cancellation = ("killed", f"its grant {why}")
+            self._save(batch)
             return False
         delay_s = config.start_after_ns / NS_PER_S
         return not delay_s or now_s >= batch.template.submitted_s + delay_s
@@ -263,21 +264,26 @@ class BatchManager:
         batch.cursor.active.add(batch.cursor.last_index)
         self._save(batch)
 
+    def _can_fund_next(self, batch: _Batch) -> bool:
+        """Returns whether the account covers the next job and all jobs waiting to restart."""
+        config, active = batch.config, batch.cursor.active
+        spare = self._engine.economy.ledger.balance(config.account) - config.funds_uj
+        if not 0 <= spare < len(active) * config.funds_uj:
+            return spare >= 0  # The result does not depend on how many jobs are waiting.
+        funded = sum(entry.config.batch == config.name for entry in self._engine.processes)
+        return spare >= (len(active) - funded) * config.funds_uj
+
     def _start(self, batch: _Batch) -> bool:
         """Starts a batch's next job, or returns False if it has to wait."""
-        engine, account, funds_uj = self._engine, batch.config.account, batch.config.funds_uj
+        engine = self._engine
         if batch.admitted is None or len(engine.processes.current) >= engine.processes.capacity:
             return False
-        balance = engine.economy.ledger.balance(account)
-        if balance < funds_uj:
-            if batch.cursor.active:
-                return False  # Active jobs refund their balances when they exit.
-            if batch.template.has_default_funds and account in engine.economy.ledger.grants:
-                funds_uj = max(1, balance)
+        if batch.cursor.active and not self._can_fund_next(batch):
+            return False  # Active jobs refund their balances when they exit.
         self._take_index(batch)
         config = member_config(batch.config, batch.cursor.last_index)
         self.forget(config.name)
-        entry = engine.add(replace(config, start_after_ns=0, funds_uj=funds_uj), batch.admitted)
+        entry = engine.add(replace(config, start_after_ns=0), batch.admitted)
         entry.folder = batch.template.folder
         self._persistent.save_process(entry, now_ns=engine.clock.elapsed_ns)
         self._publish("submitted", process_status(entry))

@@ -353,6 +353,7 @@ class GrantManager:
         funds_uj = process.funds_uj
         if not work.is_funded:
             funds_uj = min(funds_uj, max(1, self._ledger.balance(account)))
+            process = replace(process, has_default_funds=True)
         env = dict(process.env)
         if process.command:
             env = self._environment(env, text)

@@ -522,11 +522,12 @@ class RequestDispatcher:
     def _persist_for_next_boot(self, entry: ProcessEntry) -> None:
         """Persists a process that exited during shutdown, if the next boot should run it."""
         assert entry.exit_status is not None
+        is_suppressed = self._restarts.is_suppressed(entry)
         # A process that exited for another reason follows its normal restart policy.
         should_resume = self._restarts.backoff_ns(entry) is not None
         if entry.exit_status.reason == messages.SHUTDOWN_REASON:
             should_resume = entry.config.restart in RESUMABLE_POLICIES or not entry.placed
-        if entry.is_attached or entry.limit_reached or not should_resume:
+        if entry.is_attached or is_suppressed or not should_resume:
             self._persistent.delete_process(entry)
             self.batches.on_job_exit(entry.config, process_status(entry))
             return

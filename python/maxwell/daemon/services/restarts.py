@@ -50,10 +50,14 @@ class RestartTracker:
         if entry.config.restart != "never":
             self._suppressed.add(entry.number)
 
+    def is_suppressed(self, entry: ProcessEntry) -> bool:
+        """Returns whether a process was killed deliberately or has reached a lifetime limit."""
+        return entry.limit_reached or entry.number in self._suppressed
+
     def backoff_ns(self, entry: ProcessEntry) -> int | None:
         """Returns the delay before restarting an exited process, or None for no restart."""
         last_ns = self._backoffs_ns.pop(entry.number, 0)
-        is_suppressed = entry.limit_reached or entry.number in self._suppressed
+        is_suppressed = self.is_suppressed(entry)
         self._suppressed.discard(entry.number)
         if is_suppressed or not _policy_restarts(entry):
             return None

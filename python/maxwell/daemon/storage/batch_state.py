@@ -24,7 +24,6 @@ class BatchTemplate(msgspec.Struct, frozen=True):
     config: ProcessConfig
     folder: Path
     submitted_s: float
-    has_default_funds: bool = False
     cluster_job: str = ""
     """See `Submit.cluster_job`."""
     warnings: tuple[str, ...] = ()

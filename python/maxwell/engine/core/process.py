@@ -133,6 +133,8 @@ class ProcessEntry:
         """The job's total usage before its latest restart."""
         self.replicates_usage = False
         """Whether the cluster must store this job's usage, as another node may restart the job."""
+        self.reduced_funds_uj: int | None = None
+        """This attempt's funds, if its grant has less left than the default funds."""
         self.parked_credits = 0
         """Credits assigned to the process but withheld, because they would exceed `energy_max`."""
         self.pause_reserve_credits = 0
@@ -217,7 +219,8 @@ class ProcessEntry:
     @property
     def funds_credits(self) -> int:
         """The initial balance: the configured funds, capped at what is left of `energy_max`."""
-        funds_uj, limit_uj = self.config.funds_uj, self.config.energy_max_uj
+        funds_uj = self.reduced_funds_uj or self.config.funds_uj
+        limit_uj = self.config.energy_max_uj
         return (
             funds_uj if limit_uj is None else max(0, min(funds_uj, limit_uj - self.prior.used_uj))
         )

@@ -62,5 +62,8 @@ class PauseReserves(Subsystem):
         room = headroom(self._engine.economy.ledger, entry)
         if room is not None and room <= 0:
             return 0  # `energy_max` allows no more funding, so a pause could never end.
+        # A grant can reduce the funds after the configured reserve was validated against them.
+        if (reserve := entry.config.pause_reserve_uj) and reserve < entry.funds_credits:
+            return reserve
         memory_bytes = 0 if entry.slot is None else entry.slot.memory_bytes_max
-        return entry.config.pause_reserve_uj or default_reserve(entry.funds_credits, memory_bytes)
+        return default_reserve(entry.funds_credits, memory_bytes)

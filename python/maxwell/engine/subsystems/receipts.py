@@ -67,6 +67,7 @@ OPTIONAL_PROCESS_KEYS: Final = (
     "allow_hosts",
     "home_node",
     "holder",
+    "has_default_funds",
     "job_id",
     "result_streams",
 )
