@@ -121,7 +121,9 @@ class CpuMeter:
         """
         self._running_helper_ns = living_ns
 
-    def watch_trees(self, trees_ns: Callable[[], int], overhead_ns: Callable[[], int]) -> None:
+    def watch_trees(
+        self, trees_ns: Callable[[], int], overhead_ns: Callable[[], int] = int
+    ) -> None:
         """Adds the CPU time of command workloads and their descendants to the meter.
 
         `trees_ns` returns their total in nanoseconds, including processes that have exited.
