@@ -181,8 +181,7 @@ def test_submit_forwards_options(node: ApiFixture, maxwell: Maxwell, tmp_path: P
     )
     result = maxwell("submit", "some/agent.wasm", *options, "--", "-v", "x")
     assert (result.code, result.out) == (0, "agent\n"), result.err
-    submit = node.engine.requests[-1]
-    assert isinstance(submit, messages.Submit)
+    (submit,) = (one for one in node.engine.requests if isinstance(one, messages.Submit))
     (config,) = submit.processes
     assert (config.module, config.args, config.env) == (
         "some/agent.wasm",
