@@ -135,11 +135,12 @@ def _default_shares(
     return shares
 
 
-def fund_default_budgets(fleet: FleetConfig) -> FleetConfig:
+def fund_default_budgets(fleet: FleetConfig, fixed_accounts: Collection[str]) -> FleetConfig:
     """Adds credits to accounts so that they can top up processes that have a default budget.
 
     A process has a default budget if it sets `energy_max` or `spend_max`, but neither `funds` nor
-    `top_up`.
+    `top_up`. A process with `top_up` and `energy_max` is funded in the same way, unless its account
+    is one of `fixed_accounts`, which set their own funds.
 
     If the fleet has a budget, these processes share its unallocated part and pay for their model
     calls from that share. Otherwise each process gets its whole default budget, and only
@@ -148,7 +149,13 @@ def fund_default_budgets(fleet: FleetConfig) -> FleetConfig:
     """
     node = fleet.node
     with_income = fleet.income_shares_ppm if node.power_mw is not None else {}
-    refilled = [p for p in fleet.processes if p.default_budget_uj and p.account not in with_income]
+
+    def total_uj(process: ProcessConfig) -> int:
+        if process.top_up and process.account not in fixed_accounts:
+            return process.energy_max_uj or 0
+        return process.default_budget_uj or 0
+
+    refilled = [p for p in fleet.processes if total_uj(p) and p.account not in with_income]
     if not refilled:
         return fleet
     spare_uj = None
@@ -158,7 +165,7 @@ def fund_default_budgets(fleet: FleetConfig) -> FleetConfig:
     # Allocate the smallest limits first, so that their unused shares go to the other processes.
     refilled.sort(key=lambda p: (p.energy_max_uj is None, p.energy_max_uj))
     for index, process in enumerate(refilled):
-        share_uj = (process.default_budget_uj or 0) - process.funds_uj
+        share_uj = max(0, total_uj(process) - process.funds_uj)
         if spare_uj is not None:
             # Reserve one share for the escrows of rewards that are not priced yet.
             equal_uj = spare_uj // (len(refilled) - index + (not fleet.is_priced))

@@ -197,7 +197,7 @@ def parse_fleet(
         base_dir=base_dir,
     )
     if use == "run":
-        fleet = fund_default_budgets(fleet)
+        fleet = fund_default_budgets(fleet, {a.name for a in accounts if a.funds_uj is not None})
     fleet = fit_budget(resolve_prices(fleet, {}), funded.by_default)
     if use == "node":
         # Drop the derived budget: a daemon without a budget mints credits over time.

@@ -160,7 +160,10 @@ def read_process(
     has_explicit_funds = table.has("funds")
     if not (has_explicit_funds or config.top_up):
         config = _with_default_budget(config)
-    if is_template or (config.count == 1 and config.parallel is None):
+    is_single = config.count == 1 and config.parallel is None
+    if is_single and config.command and table.has("count"):
+        config = msgspec.structs.replace(config, env=member_config(config, 1).env)
+    if is_template or is_single:
         return [ProcessDraft(config, table, has_explicit_funds)]
     copies = (member_config(config, index) for index in range(1, config.count + 1))
     return [

@@ -79,7 +79,8 @@ class Economy:
         self.remote_jobs: Collection[int] = ()
         self.payers: Final[dict[str, str]] = {}
         self._account_ids = {a.name: number for number, a in enumerate(fleet.accounts, start=1)}
-        self._income_ppm = fleet.income_shares_ppm if fleet.node.power_mw is not None else {}
+        self._mints_income = fleet.node.power_mw is not None
+        self._income_ppm = fleet.income_shares_ppm if self._mints_income else {}
         if ledger is None:
             self._mint = open_books(
                 fleet, self.ledger, idle_power_mw=idle_power_mw, idle_is_sure=idle_is_sure
@@ -153,6 +154,10 @@ class Economy:
         self._subscribe(entry)
         entry.rewards_open = self.accepts_reports(entry)
         return self.ledger.lease_balance(entry.pid)
+
+    def has_income(self, account: str) -> bool:
+        """Returns whether an account receives credits over time."""
+        return self._mints_income and account in self._income_ppm
 
     def may_wait(self, entry: ProcessEntry) -> bool:
         """Returns whether future income could fund a process that cannot start yet."""

@@ -137,6 +137,8 @@ class ProcessEntry:
         """This attempt's funds, if its grant has less left than the default funds."""
         self.parked_credits = 0
         """Credits assigned to the process but withheld, because they would exceed `energy_max`."""
+        self.account_reserved_credits = 0
+        """The account's credits that top-ups must leave for pending processes."""
         self.pause_reserve_credits = 0
         """The part of the balance that is reserved for rent while paused; 0 disables pausing."""
         self.thermal_quota_ppm = PPM

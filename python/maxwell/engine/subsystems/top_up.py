@@ -66,6 +66,7 @@ class TopUps:
             # While the account saves up for pending processes, purses get half of its income.
             available = max(balance - pending[account], min(balance, income.get(account, 0) // 2))
             for entry in group:
+                entry.account_reserved_credits = pending[account]
                 credits = self._refill_amount(
                     entry, available // len(group), is_shared=account in shared
                 )

@@ -156,6 +156,10 @@ class DirectDriver(CommandDriver):
                     entry.calls.prepare(self._engine.clock.elapsed_ns)
             case ("gone", int(), int(cpu_ns), int(), int(supervisor_ns)):
                 self._scheduler.charge(cpu_ns, 0, supervisor_ns)
+            case ("limit", "memory", int(memory_bytes)):
+                # The last periodic sample can be far below the peak.
+                slot = self._scheduler.slot
+                slot.memory_bytes_max = max(slot.memory_bytes_max, memory_bytes)
             case ("stopped",):
                 self.on_suspend()
                 self._engine.clock.read()

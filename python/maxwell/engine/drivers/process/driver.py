@@ -27,7 +27,7 @@ from maxwell.engine.drivers.process.launch_setup import (
 from maxwell.engine.drivers.process.state_machine import CommandMonitor, start_failure
 from maxwell.errors import MaxwellError
 from maxwell.executor.fork_client import ForkClient, ForkedSupervisor
-from maxwell.units import format_energy
+from maxwell.units import NS_PER_S, format_energy
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -188,9 +188,9 @@ class ProcessDriver(CommandDriver):
                 self._read_output(tree, key.fd, number)
             else:
                 for report in tree.supervisor.read():
-                    tree.monitor.on_report(report)
                     if not tree.monitor.is_done:
                         self._schedule(tree, report)
+                    tree.monitor.on_report(report)
                 if tree.supervisor.closed:
                     self._unwatch(key.fd)
                     tree.monitor.on_disconnect()
@@ -228,6 +228,9 @@ class ProcessDriver(CommandDriver):
                 tree.ready({**unused, "rewards_open": False, "tree": tree.settings})
             case ("used", int(), int(memory_bytes), int(), int()):
                 tree.supervisor.allow(NO_CEILING_NS, 0)
+                self._engine.send(entry, {"op": "weigh", "pid": entry.pid, "bytes": memory_bytes})
+            case ("limit", "memory", int(memory_bytes)) if entry.is_scheduled:
+                # The last periodic sample can be far below the peak.
                 self._engine.send(entry, {"op": "weigh", "pid": entry.pid, "bytes": memory_bytes})
             case _:
                 pass
@@ -288,14 +291,19 @@ class ProcessDriver(CommandDriver):
     def _low_purse(self, entry: ProcessEntry) -> str:
         """Returns a reason to stop a command with at most 10% of its funds left, or else `""`."""
         economy, config = self._engine.economy, entry.config
-        if config.top_up or config.on_broke == "pause":
+        if config.on_broke == "pause":
             return ""
         left = economy.ledger.statement(entry.pid).balance - entry.parked_credits
-        if config.default_budget_uj is not None:
-            left += economy.ledger.balance(config.account)
-            is_low = left <= entry.funds_credits // SHUTDOWN_DIVISOR and not economy.may_wait(entry)
-            return f"account {config.account!r} could not refill its purse" if is_low else ""
         funded = received_credits(economy.ledger, entry)
+        if config.top_up or config.default_budget_uj is not None:
+            left += max(0, economy.ledger.balance(config.account) - entry.account_reserved_credits)
+            # Small initial funds would leave no time to exit, so reserve up to one CPU-second.
+            reserve = max(
+                entry.funds_credits // SHUTDOWN_DIVISOR, self._model.cpu_energy_uj(NS_PER_S)
+            )
+            reserve = min(reserve, funded // SHUTDOWN_DIVISOR)
+            is_low = left <= reserve and not economy.has_income(config.account)
+            return f"account {config.account!r} could not refill its purse" if is_low else ""
         if left > funded // SHUTDOWN_DIVISOR:
             return ""
         return f"a tenth of the {format_energy(funded)} that it was given was left"
