@@ -7,13 +7,14 @@ import signal
 import stat
 import sys
 import threading
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from maxwell.api.log_files import STDERR, STDOUT
 from maxwell.cli.ui.console import print_maxwell_error, print_note, print_warning
+from maxwell.cli.ui.pause_notices import warn_when_paused
 from maxwell.cli.ui.process_notices import announce, print_bill
 from maxwell.client.requests import returncode
 from maxwell.errors import MaxwellError, NodeError
@@ -101,11 +102,14 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
                 "use --input FILE, or redirect from /dev/null"
             )
     interruption = InterruptHandler()
-    with interruption.installed():
+    with interruption.installed(), ExitStack() as stack:
         processes = node.send(msgspec.structs.replace(work, attach=forwards_stdin))
         interruption.watch(processes)
+        names = [process.name for process in processes]
         if not settings.quiet:
-            announce(node, work, [process.name for process in processes], settings)
+            announce(node, work, names, settings)
+        if is_fleet or (work.process or {}).get("on_broke") == "pause":
+            stack.enter_context(warn_when_paused(node, names))
         output_delivered = True
         if is_single:
             if forwards_stdin:

@@ -12,6 +12,7 @@ from maxwell.cli.daemon_connection import (
     print_process,
 )
 from maxwell.cli.options.output_flags import common_options
+from maxwell.cli.ui.console import print_warning
 
 
 @click.command()
@@ -29,4 +30,12 @@ def command(*, name: str, energy: str, json: bool, node: str | None) -> int:
     with connect(node) as client:
         process = client.process(name).fund(energy)
     print_process(process, json=json)
+    if process.paused and process.balance_credits <= process.pause_reserve_credits:
+        from maxwell.units import format_energy
+
+        shortfall = format_energy(process.pause_reserve_credits - process.balance_credits)
+        print_warning(
+            f"{name} remains paused: it needs more than {shortfall} to exceed its pause reserve "
+            f"of {format_energy(process.pause_reserve_credits)}"
+        )
     return 0

@@ -35,7 +35,8 @@ UPLOAD_NOTICE_BYTES: Final = 16 << 20
     "--wait",
     is_flag=True,
     help="Wait for the process and pass through its input, output and exit code. Ctrl-C stops "
-    "the process.",
+    "the process. A batch exits with 1 if a job fails. A fleet file exits with 0 even if a process "
+    "outside a batch fails; use `maxwell wait NAME` for its exit code.",
 )
 @click.option(
     "--funds",

@@ -40,8 +40,20 @@ class TargetCommand(click.Command):
                         f"{error.option_name} requires a node or a fleet file",
                         "use `maxwell submit`, or set count and parallel in a fleet file",
                     ) from error
+                if _is_submit_option(ctx, error.option_name):
+                    raise HintedUsage(
+                        f"{error.option_name} is an option of `maxwell submit`, not of "
+                        f"`maxwell {ctx.info_name}`",
+                        "start a node with `maxwell up`, then use `maxwell submit`",
+                    ) from error
                 raise
             raise _missing_dashes_error(ctx, args[first:]) from error
+
+
+def _is_submit_option(context: click.Context, option: str) -> bool:
+    program = context.find_root().command
+    submit = program.get_command(context, "submit") if isinstance(program, click.Group) else None
+    return submit is not None and any(option in parameter.opts for parameter in submit.params)
 
 
 class HintedUsage(click.UsageError):
