@@ -10,6 +10,7 @@ from conformance.job import toml_table
 from conformance.modes import DAEMON_MODES
 from conformance.test_options import PROBE_MODULE
 from maxwell import connect_sync
+from maxwell.cluster.node_api_models import drain
 from support import guests
 from support.program import await_true
 
@@ -127,3 +128,42 @@ def test_daemon_restart_repeats_no_job(kind, number, tmp_path_factory, work, jou
         # In the cluster, job 2 runs on the other node and is not interrupted.
         assert batch.wait().batch.failed_indexes == ((2,) if kind == "node" else ())
     assert journal.read_text().split() == ["1", "2", "3", "4"]
+
+
+@pytest.mark.slow
+def test_batches_finish_after_a_worker_is_killed(tmp_path_factory, work, tmp_path):
+    script = """echo $MAXWELL_INDEX >> "$0"
+    [ $MAXWELL_INDEX = 2 ] && [ $(grep -c 2 "$0") = 1 ] && exec sleep 100
+    touch $(basename "$0")-$MAXWELL_INDEX"""
+    runs = {"never": "1234", "lost": "12234", "on-failure": "12234"}
+
+    def started():
+        return {policy: "".join((tmp_path / policy).read_text().split()) for policy in runs}
+
+    with (
+        deploy("cluster", tmp_path_factory.mktemp("cluster")) as deployment,
+        connect_sync(deployment.home.state) as node,
+    ):
+        terms = {"count": 4, "parallel": 1, "carry": True, "cwd": work, "funds": "1kJ"}
+        for policy in runs:
+            (tmp_path / policy).touch()
+            command = ["sh", "-c", script, str(tmp_path / policy)]
+            node.submit(command, name=policy, restart=policy, **terms)
+        await_true("each job 2 runs", lambda: set(started().values()) == {"12"})
+        await_true(
+            "each start is recorded",
+            lambda: all(node.process(f"{policy}-2").info().pid for policy in runs),
+        )
+        deployment.worker.stop(signal.SIGKILL)
+        node.ask(drain("home", on=False))
+        for policy in runs:
+            failed = (2,) if policy == "never" else ()
+            status = node.process(policy).wait()
+            assert (status.exit_code, status.batch.failed_indexes) == (len(failed), failed)
+            assert len(list(work.glob(f"{policy}-*"))) == status.batch.succeeded == 4 - len(failed)
+        deployment.worker.start()
+        deployment.worker.await_ready()
+        deployment.home.await_members("worker")
+        await_true("no job is active", lambda: not node.processes())
+        assert node.process("never-2").info().outcome == "lost"
+    assert started() == runs
