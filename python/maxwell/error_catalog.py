@@ -46,7 +46,9 @@ EXPLANATIONS: Final[dict[str, str]] = {
     ),
     "MX1008": (
         "The configuration refers to an account, sponsor, reward or other resource that is not "
-        "defined in the file or on the node. Define the resource or correct the name."
+        "defined in the file or on the node. Define the resource or correct the name. In a "
+        "cluster, a `stream`, `predicate` or `proof` reward is available only on the node that "
+        "offered it first."
     ),
     "MX1009": (
         "Two settings conflict, or a setting is not supported for this kind of workload or run. "

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 from cluster.nodes import Member
@@ -41,7 +43,35 @@ resolver = "regex"
 pattern = 'loss ([0-9]+)'
 direction = "down"
 pays = "1 mJ"
+
+[[reward]]
+sponsor = "large"
+name = "text"
+resolver = "stream"
+file = "information/devil.txt"
+limit = 5000
+pays = "20 uJ"
+
+[[reward]]
+sponsor = "large"
+name = "sieve"
+resolver = "predicate"
+pays = "20 uJ"
+
+[[reward]]
+sponsor = "large"
+name = "digits"
+resolver = "proof"
+model = "digits"
+inputs = "x.npy"
+batch = 4
+pays = "20 J"
+
+[[model]]
+name = "digits"
+onnx = "models/digits_mlp.onnx"
 """
+EXAMPLES = Path(__file__).parents[2] / "examples"
 
 
 @pytest.fixture(scope="module")
@@ -49,6 +79,9 @@ def members(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Member]]:
     """Node a owns the rewards and b also offers them. Both are drained, so jobs run on c."""
     directory = tmp_path_factory.mktemp("rewards")
     (config := directory / "node.toml").write_text(CONFIG)
+    for name in ("information", "models"):
+        shutil.copytree(EXAMPLES / name, directory / name)
+    np.save(directory / "x.npy", np.load(EXAMPLES / "models/digits_test.npz")["images"][:4])
     with ExitStack() as stack:
         url = stack.enter_context(LocalServer(directory / "nats")).url
         members = [Member(directory / name, url, str(config)) for name in "ab"]
@@ -125,6 +158,29 @@ def test_running_command_receives_its_earnings(members: list[Member], tmp_path: 
 def test_reward_must_be_configured_on_the_submitting_node(members: list[Member]) -> None:
     with pytest.raises(ConfigError, match="reward 'primes' is not configured"):
         search(members[2], 1, 10)
+
+
+@pytest.mark.parametrize(
+    ("reward", "sample", "args"),
+    [
+        ("text", "learner", []),
+        ("sieve", "scientist", ["2000000000000", "2000000000300"]),
+        ("digits", "thinker", ["digits"]),
+    ],
+)
+def test_predictions_and_proofs_are_paid_only_by_the_owner(
+    members: list[Member], reward: str, sample: str, args: list[str]
+) -> None:
+    def run(member: Member, account: str = "default") -> tuple[object, bool]:
+        job = member.client.submit(
+            f"samples:{sample}.wasm", args=args, rewards=[reward], account=account, funds="4 J"
+        ).wait()
+        return member.client.process(job.name).info().node, job.earned_credits > 0
+
+    with pytest.raises(ConfigError, match=f"reward '{reward}' is available only on node a"):
+        run(members[1])
+    assert run(members[1], "default@a") == ("a", True)
+    assert run(members[0]) == ("a", False)
 
 
 def test_results_wait_for_a_crashed_owner(members: list[Member]) -> None:

@@ -4,6 +4,9 @@ The executing node sends a job's output to the job's home node. That node has it
 reward's owner, then pays from its own sponsor. The owner is the first node that registered the
 reward in the cluster store, and it keeps the set of paid results. Each step is idempotent and is
 committed before the next, so a crash can lose a payment but cannot repeat one.
+
+Prediction and proof rewards are settled through host calls instead of output, so only their owner
+accepts jobs for them.
 """
 
 from __future__ import annotations
@@ -43,6 +46,7 @@ NODE_BYTES_MAX: Final = 64 << 20
 RETRY_S: Final = 600.0
 """A process's pending output is dropped if a required node is unreachable for this long."""
 FLUSH_TIMEOUT_S: Final = 10.0
+REGISTER_TIMEOUT_S: Final = 3.0
 _LINE_OVERHEAD_BYTES: Final = 128
 _verdicts_decoder: Final = msgspec.json.Decoder(rpc.Verdicts)
 
@@ -71,6 +75,7 @@ class ClusterRewards:
     def __init__(self, member: MemberContext, engine: EngineClient) -> None:
         self._member, self._engine = member, engine
         self._owners: dict[str, str] = {}
+        self._is_registered = False
         self._backlogs: dict[int, _Backlog] = {}
         self._tasks: dict[int, asyncio.Task[None]] = {}
         engine.on_result_lines = self._enqueue
@@ -78,15 +83,24 @@ class ClusterRewards:
     async def register(self, store: ClusterStore) -> None:
         """Looks up the owner of each configured reward, and claims those without one."""
         local = self._member.name
-        await self._member.wait_until(lambda: self._member.is_connected)
         with suppress(MaxwellError):  # The node is stopping.
-            for name, info in (await self._configured()).items():
-                owner = local.encode()
-                if info.fingerprint:
-                    owner = await store.get_or_create(f"reward.{info.fingerprint}", owner)
-                self._owners[name] = owner.decode()
-                if self._owners[name] == local:
-                    await self._engine.request(rpc.OwnReward(name), rpc.Verdicts)
+            listing = await self._engine.request(rpc.ListRewards(), rpc.RewardList)
+            fingerprints = {name: info.fingerprint for name, info in listing.rewards.items()}
+            await self._member.wait_until(lambda: self._member.is_connected)
+            for name, fingerprint in (fingerprints | listing.pinned).items():
+                owner = local
+                if fingerprint:
+                    stored = await store.get_or_create(f"reward.{fingerprint}", local.encode())
+                    owner = stored.decode()
+                self._owners[name] = owner
+                request = rpc.SetRewardOwner(name, "" if owner == local else owner)
+                await self._engine.request(request, rpc.Verdicts)
+        self._is_registered = True
+        self._member.wake()
+
+    async def wait_registered(self) -> None:
+        """Waits briefly for `register`, so that a submission just after joining is not rejected."""
+        await self._member.wait_until(lambda: self._is_registered, timeout_s=REGISTER_TIMEOUT_S)
 
     async def streams_of(self, rewards: Sequence[str]) -> tuple[str, ...] | None:
         """Returns the streams that rewards read, or None if one of them pins its job."""

@@ -35,6 +35,9 @@ class RewardList(msgspec.Struct, frozen=True, tag="rewards"):
     """The response to `ListRewards`."""
 
     rewards: dict[str, RewardInfo]
+    """The rewards that can pay jobs on other nodes."""
+    pinned: dict[str, str]
+    """The fingerprint of each reward whose jobs must run on its owner."""
 
 
 class Verdicts(msgspec.Struct, frozen=True, tag="verdicts"):
@@ -50,13 +53,15 @@ class Verdicts(msgspec.Struct, frozen=True, tag="verdicts"):
 
 
 class ListRewards(msgspec.Struct, frozen=True, tag="list_rewards"):
-    """Lists the rewards that can pay jobs on other nodes."""
+    """Lists the rewards in the node's configuration file."""
 
 
-class OwnReward(msgspec.Struct, frozen=True, tag="own_reward"):
-    """Tells the engine that this node verifies a reward for the whole cluster."""
+class SetRewardOwner(msgspec.Struct, frozen=True, tag="set_reward_owner"):
+    """Tells the engine which node verifies a reward for the whole cluster."""
 
     reward: str
+    node: str
+    """The owner; empty for this node."""
 
 
 class VerifyResults(msgspec.Struct, frozen=True, tag="verify_results"):
@@ -95,5 +100,5 @@ class CloseRewards(msgspec.Struct, frozen=True, tag="close_rewards"):
 
 
 RewardOperation: TypeAlias = (
-    ListRewards | OwnReward | VerifyResults | PayResults | AdvanceEarnings | CloseRewards
+    ListRewards | SetRewardOwner | VerifyResults | PayResults | AdvanceEarnings | CloseRewards
 )

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import MutableMapping, Sequence
 
     from maxwell.config import RewardConfig
+    from maxwell.daemon.services.resource_reference_checks import ResourceCatalog
     from maxwell.daemon.storage.process_status_views import ExitedProcess
     from maxwell.daemon.storage.state import PersistentState
     from maxwell.daemon.storage.usage import UsageTracker
@@ -51,6 +52,7 @@ class ClusterRewardService:
         persistent: PersistentState,
         usage: UsageTracker,
         exited: MutableMapping[int, ExitedProcess],
+        catalog: ResourceCatalog,
     ) -> None:
         self._engine, self._persistent = engine, persistent
         self._usage, self._exited = usage, exited
@@ -58,6 +60,10 @@ class ClusterRewardService:
         self._rewards = {n: r for n, r in self._book.by_name.items() if n.startswith(NODE_PREFIX)}
         self._fingerprints = {name: _fingerprint(r.config) for name, r in self._rewards.items()}
         self._verified_elsewhere = {name for name, value in self._fingerprints.items() if value}
+        self._catalog = catalog
+        self._pinned = {
+            r.name: _fingerprint(r) for r in catalog.rewards if r.name not in self._rewards
+        }
         self._table = persistent.store.table("reward_jobs", _JobState, is_binding=True)
         rows: dict[int, _JobState] = self._table.load()
         self._jobs = dict(sorted(rows.items(), key=lambda item: item[1].used_s))
@@ -67,6 +73,7 @@ class ClusterRewardService:
     def enable_forwarding(self) -> None:
         """Forwards results that this node cannot verify alone. Call before starting processes."""
         self._engine.economy.forward_rewards = self._subscribe
+        self._catalog.reward_owners = dict.fromkeys(self._pinned)
 
     def take_lines(self) -> Sequence[rpc.ResultLines]:
         """Returns the output that must be sent to the API process."""
@@ -98,13 +105,18 @@ class ClusterRewardService:
         """
         match operation:
             case rpc.ListRewards():
-                return rpc.RewardList({name: self._info(name) for name in self._rewards})
+                return rpc.RewardList(
+                    {name: self._info(name) for name in self._rewards}, self._pinned
+                )
             case rpc.VerifyResults():
                 return self._verify(operation)
             case rpc.PayResults():
                 return self._pay(operation)
-            case rpc.OwnReward(reward):
-                self._verified_elsewhere.discard(reward)
+            case rpc.SetRewardOwner(reward, node):
+                if reward in self._pinned:
+                    self._catalog.reward_owners[reward] = node
+                elif not node:
+                    self._verified_elsewhere.discard(reward)
             case rpc.AdvanceEarnings(pid, verdicts):
                 self._advance(pid, verdicts)
             case rpc.CloseRewards(pid):

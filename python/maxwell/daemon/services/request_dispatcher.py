@@ -72,7 +72,7 @@ _READ_ONLY_REQUESTS: Final = (
         messages.GetSupply,
         messages.GetUsage,
         reward_messages.ListRewards,
-        reward_messages.OwnReward,
+        reward_messages.SetRewardOwner,
         messages.Lease,
         messages.Renew,
         messages.Replicated,
@@ -122,7 +122,9 @@ class RequestDispatcher:
         self._exit_count = 0
         self._accounts = AccountManager(engine, persistent)
         self._sponsors = SponsorManager(engine.economy, persistent)
-        self.rewards: Final = ClusterRewardService(engine, persistent, metrics.usage, self._exited)
+        self.rewards: Final = ClusterRewardService(
+            engine, persistent, metrics.usage, self._exited, catalog
+        )
         self._grants = GrantManager(
             engine,
             persistent,

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from maxwell.config.cores import check_cores
 from maxwell.daemon.services.reward_funding import NODE_PREFIX
-from maxwell.errors import ConfigError, choices_hint
+from maxwell.errors import ConfigError, NodeError, choices_hint
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -24,6 +24,36 @@ class ResourceCatalog:
         self._requests = {rule.name for rule in fleet.requests}
         self._models = {model.name for model in fleet.models}
         self._rewards = {reward.name.removeprefix(NODE_PREFIX) for reward in fleet.rewards}
+        self.rewards = fleet.rewards
+        self.reward_owners: dict[str, str | None] = {}
+        """In a cluster, the only node that may pay each prediction or proof reward.
+
+        The value is empty for this node, and None until this node has joined.
+        """
+
+    def check_reward_owners(self, process: ProcessConfig, rewards: Collection[str]) -> None:
+        """Rejects a process whose reward another node may pay. `rewards` is as for `check`.
+
+        Raises:
+            ConfigError: MX1008 if a peer owns the reward.
+            NodeError: MX2030 if the owner is not known yet.
+        """
+        for name in () if process.result_streams else process.rewards:
+            owner = "" if name in rewards else self.reward_owners.get(NODE_PREFIX + name, "")
+            subject = f"process {process.name!r}: reward {name!r}"
+            if owner is None:
+                raise NodeError(
+                    f"{subject} is unavailable until this node joins the cluster",
+                    code="MX2030",
+                    hint="check that the NATS server is running, then try again",
+                )
+            if owner:
+                raise ConfigError(
+                    f"{subject} is available only on node {owner}, which tracks its payments",
+                    code="MX1008",
+                    hint=f"submit to node {owner}, or use one of its accounts, such as "
+                    f"`--account default@{owner}`",
+                )
 
     def check_recovered(self, process: ProcessConfig) -> None:
         """Runs `check` on a recovered process, since the configuration may have changed."""

@@ -180,7 +180,9 @@ class SubmissionManager:
             if process.is_template:
                 templates.append(replace(process, name=name))
                 self._check_batch(templates[-1], taken, len(templates))
-            self._catalog.check(process, {offer.reward.name for offer in operation.offers})
+            own_rewards = {offer.reward.name for offer in operation.offers}
+            self._catalog.check(process, own_rewards)
+            self._catalog.check_reward_owners(process, own_rewards)
             self._payers.accounts.check_funds(process, operation.accounts)
             processes.append(replace(process, name=name))
         if len(active.current) + len(self._reserved) + len(processes) > active.capacity:
