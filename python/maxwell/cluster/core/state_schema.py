@@ -157,6 +157,8 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """
     checkpoint: tuple[int, int] = (0, 0)
     """The fencing token and version of the last checkpoint written to `usage`."""
+    superseded_on: str = ""
+    """The node on which a pinned process last reused this finished job's name."""
 
     @property
     def directory_node(self) -> str:

@@ -164,6 +164,8 @@ class ClusterHandlers(LocalHandlers):
     def _is_current(self, process: api.Process, node: str) -> bool:
         """Returns False for an exited process whose job has since restarted or moved."""
         row = self._member.jobs.get(process.name)
+        if row is not None and row.superseded_on:
+            return (node, process.pid) not in row.previous
         is_present = row is None or (row.node, row.pid) == (node, process.pid)
         return is_present or process.outcome is None
 

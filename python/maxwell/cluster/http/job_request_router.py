@@ -42,7 +42,11 @@ class JobLocator:
         """Returns the requested job's state, or None if the name is not a cluster job."""
         name: str = request.path_params["name"]
         row = self._member.jobs.get(name)
-        if row is not None and row.state == "ended" and await self.peers.has_live_process(name):
+        if (
+            row is not None
+            and row.state == "ended"
+            and (row.superseded_on or await self.peers.has_live_process(name))
+        ):
             return None  # A pinned process has reused the name.
         if row is None or row.node == self._member.name:
             return None if row is None else self._member.reconciler.with_local_state(row)
@@ -76,7 +80,10 @@ class JobLocator:
         if local is not None and local.outcome is None:
             return await local_handler(request)
         found = await self.peers.find(name)
-        if found is None or (local is not None and found.outcome is not None):
+        if found is None or (
+            local is not None
+            and self.peers.rank(replace(local, node=self._member.name)) >= self.peers.rank(found)
+        ):
             return await local_handler(request)
         node = str(found.node)
         if request.method != "GET":

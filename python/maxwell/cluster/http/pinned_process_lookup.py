@@ -38,10 +38,16 @@ class PeerProcesses:
         ]
 
     async def find(self, name: str) -> api.Process | None:
-        """Finds a process on a peer by name, preferring a live one to an exited one."""
+        """Finds the process with this name that has the highest `rank` among the peers."""
         responses = await asyncio.gather(*(self._query(node, name) for node in self.nodes))
         found = [process for process in responses if process is not None]
-        return min(found, key=lambda process: process.outcome is not None, default=None)
+        return max(found, key=self.rank, default=None)
+
+    def rank(self, process: api.Process) -> tuple[bool, bool, str]:
+        """Returns a sort key for processes with one name: live, then most recent, is highest."""
+        row = self._member.jobs.get(process.name)
+        supersedes_job = row is not None and row.superseded_on == process.node
+        return process.outcome is None, supersedes_job, process.submitted_at
 
     async def has_live_process(self, name: str) -> bool:
         """Returns whether an active node-local process on a peer has this name.

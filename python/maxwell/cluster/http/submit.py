@@ -81,7 +81,7 @@ class SubmissionRouter:
         self._locator = locator
         self._peers = locator.peers
         self._names = NameGenerator()
-        self._submit_local = submit_local
+        self._submit_to_engine = submit_local
         self._registration = JobRegistration(member, self._is_live)
         self.batches: Final = BatchSubmitter(member, engine, self._registration, locator, killer)
 
@@ -212,10 +212,18 @@ class SubmissionRouter:
                         return await self._submit_local(named)
                     request = await to_submit_request(named, self._uploads)
                     request = replace(request, warnings=request.warnings + batch_template.warnings)
-                    return await self.batches.submit(request, batch_template)
+                    names = await self.batches.submit(request, batch_template)
+                    await pinned.wait_superseded(names)
+                    return names
             finally:
                 pinned.release(name)
         raise name_taken_error(stem)
+
+    async def _submit_local(self, submission: api.Submission) -> list[str]:
+        await self._member.rewards.wait_registered()
+        names = await self._submit_to_engine(submission)
+        await self._member.pinned.wait_superseded(names)
+        return names
 
     def _check_member_names(self, template: ProcessConfig) -> None:
         """Rejects a batch if an unfinished cluster job has the name of one of its jobs."""

@@ -101,7 +101,33 @@ class PinnedProcesses:
         self._claimed.discard(name)
         self._publish()
 
+    async def wait_superseded(self, names: list[str]) -> None:
+        """Waits briefly until the names of new pinned processes stop resolving to finished jobs."""
+        await self._member.wait_until(
+            lambda: not any(map(self._is_shadowed, names)), timeout_s=PUBLISH_TIMEOUT_S
+        )
+
+    def _is_shadowed(self, name: str) -> bool:
+        row = self._member.jobs.get(name)
+        return row is not None and row.state == "ended" and row.superseded_on != self._member.name
+
+    def _supersede_job(self, name: str) -> None:
+        """Records that a pinned process has reused a finished job's name.
+
+        The job's row is not deleted, because billing and result delivery may still require it.
+        """
+        member = self._member
+        attempt = member.reconciler.attempts.get(name)
+        is_pinned = attempt is None or attempt.state in ("ended", "refused")
+        if is_pinned and self._is_shadowed(name):
+            member.reconciler.amend(
+                name, member.jobs[name].id, lambda row: replace(row, superseded_on=member.name)
+            )
+            member.wake()
+
     def _on_change(self, change: Change) -> None:
+        if change.change == "submitted":
+            self._supersede_job(change.process.name)
         if change.change == "ended":
             self._live_names.discard(change.process.name)
         else:
