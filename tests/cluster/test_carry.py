@@ -115,3 +115,12 @@ def test_files_survive_downtime_and_a_start_without_the_cluster(tmp_path, has_pi
         a.await_joined()
         assert a.client.process(job.name).wait().outcome == "finished"
     assert set(os.listdir(work)) == {"saved", "resumed"}
+
+
+def test_batch_jobs_keep_each_others_results(pair, tmp_path):
+    a, _ = pair
+    argv = ["sh", "-c", "echo $MAXWELL_INDEX > out"]
+    a.client.submit(argv, name="sweep", cwd=tmp_path, carry=True, count=2)
+    waited = call("wait", "sweep", "--node", a.state)
+    assert sorted(path.read_text() for path in tmp_path.glob("out*")) == ["1\n", "2\n"]
+    assert "'out.sweep-" in waited.stderr

@@ -45,7 +45,7 @@ class Job:
         self.directories.remove("j.1")
         assert not os.path.lexists(self.work)
         if digest:
-            warnings += self.directories.write_back(digest, self.sent, self.home)
+            warnings += self.directories.write_back(digest, self.sent, self.home, "j")
         assert not list(self.outside.iterdir())
         return "\n".join(warnings)
 
@@ -288,3 +288,29 @@ def test_any_tree_can_replace_any_other(job, seed):
     results = snapshot(job.work)
     assert job.finish() == ""
     assert results.items() <= snapshot(job.home).items()
+
+
+def test_both_versions_of_a_conflicting_file_are_kept(job):
+    job.start("echo orig > f; echo taken > f.j; ln -s f link")
+    sh(job.home, "echo mine >> f; echo mine > new; ln -sf mine link")
+    before = snapshot(job.home)
+    warnings = job.finish("echo job >> f; echo ours > new; ln -sf job link")
+    copies = {"f.j-2": b"orig\njob\n", "new.j": b"ours\n", "link.j": "job"}
+    assert snapshot(job.home) == before | copies
+    assert all(repr(name) in warnings for name in copies)
+
+
+def test_identical_changes_and_bytecode_caches_do_not_conflict(job):
+    job.start("mkdir __pycache__")
+    sh(job.home, "echo same > f; ln -s f link; echo 1 > __pycache__/m.pyc")
+    paths = snapshot(job.home).keys()
+    assert job.finish("echo same > f; ln -s f link; echo 2 > __pycache__/m.pyc") == ""
+    assert snapshot(job.home).keys() == paths
+
+
+def test_conflicting_file_with_no_room_for_a_suffix_is_retained(job):
+    name = "x" * 255
+    job.start()
+    sh(job.home, f"echo mine > {name}")
+    assert "results are kept" in job.finish(f"echo job > {name}")
+    assert snapshot(job.home) == {name: b"mine\n"}

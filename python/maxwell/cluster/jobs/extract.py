@@ -7,6 +7,7 @@ environment, it blocks on a FIFO at the destination, and a failed write truncate
 from __future__ import annotations
 
 import errno
+import itertools
 import os
 import secrets
 import shutil
@@ -22,6 +23,7 @@ from maxwell.cluster.jobs.directory_tarball import (
     is_internal_link,
 )
 from maxwell.cluster.jobs.directory_walk import TreeEntry, open_directory, open_parent, walk
+from maxwell.util.user_file_io import CHUNK_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -31,6 +33,7 @@ Fingerprint: TypeAlias = tuple[int | float | str, ...]
 """A file type, followed by the attributes that reveal a change."""
 
 _CONFLICT: Final = "conflicts with a local file of another type"
+_BOTH_CHANGED: Final = "also changed locally or by another job"
 
 
 def extract_all(source: Path, root: Path) -> None:
@@ -49,8 +52,15 @@ def extract_all(source: Path, root: Path) -> None:
                 raise
 
 
-def extract_changes(source: Path, baseline: Path, root: Path) -> SkippedPaths:
+def extract_changes(
+    source: Path, baseline: Path, root: Path, suffix: str
+) -> tuple[SkippedPaths, SkippedPaths]:
     """Extracts the entries that differ from a baseline archive, skipping those that fail.
+
+    A file that also changed in `root` is kept, and the archive's version is saved as `NAME.suffix`.
+
+    Returns:
+        The entries that failed, and the paths of the conflict copies.
 
     Raises:
         OSError: the directory or an archive cannot be opened.
@@ -58,7 +68,7 @@ def extract_changes(source: Path, baseline: Path, root: Path) -> SkippedPaths:
     """
     with tarfile.open(baseline, "r:") as archive:
         before = {path: _fingerprint(member) for path, member in _members(archive)}
-    skipped = SkippedPaths()
+    skipped, copies = SkippedPaths(), SkippedPaths()
     with tarfile.open(source, "r:") as archive, open_directory(root) as fd:
         for path, member in _members(archive):
             if before.get(path) == _fingerprint(member):
@@ -66,10 +76,12 @@ def extract_changes(source: Path, baseline: Path, root: Path) -> SkippedPaths:
             try:
                 if member.issym() and not is_internal_link(path, member.linkname):
                     raise OSError(errno.EINVAL, OUTSIDE_LINK)
-                _extract(archive, member, fd, path, before)
+                written = _extract(archive, member, fd, path, before, suffix=suffix)
+                if written != path:
+                    copies.add(written, OSError(errno.EEXIST, _BOTH_CHANGED))
             except OSError as error:
                 skipped.add(path, error)
-    return skipped
+    return skipped, copies
 
 
 def _members(archive: tarfile.TarFile) -> Iterator[tuple[str, tarfile.TarInfo]]:
@@ -104,30 +116,78 @@ def _extract(
     root_fd: int,
     path: str,
     before: Mapping[str, Fingerprint],
-) -> None:
-    """Creates an entry under a temporary name, then renames it into place."""
+    *,
+    suffix: str = "",
+) -> str:
+    """Creates an entry under a temporary name, renames it into place and returns its path."""
     name = os.path.basename(path)
     with open_parent(root_fd, path) as fd:
-        try:
-            old = os.lstat(name, dir_fd=fd)
-        except FileNotFoundError:
-            old = None
-        is_same_type = old is not None and stat.S_IFMT(old.st_mode) == _fingerprint(member)[0]
-        if member.isdir() and is_same_type:
-            return
+        if member.isdir() and (old := _lstat(name, fd)) and stat.S_ISDIR(old.st_mode):
+            return path
         temporary = f".maxwell-{secrets.token_hex(8)}"
         try:
             _create(archive, member, fd, temporary)
-            if old is not None:
+            # Check after the copy, which can be slow, so that edits made during it are detected.
+            if (old := _lstat(name, fd)) is not None:
+                local = TreeEntry(path, fd, name, old)
                 with suppress(OSError):  # Only root can preserve another user's ownership.
                     os.chown(temporary, old.st_uid, old.st_gid, dir_fd=fd, follow_symlinks=False)
-                if not is_same_type:
-                    _remove_unchanged(TreeEntry(path, fd, name, old), root_fd, before)
+                if stat.S_IFMT(old.st_mode) != _fingerprint(member)[0]:
+                    _remove_unchanged(local, root_fd, before)
+                elif suffix and _is_modified(local, before):
+                    saved = _save_conflict(fd, temporary, name, suffix)
+                    return os.path.join(os.path.dirname(path), saved)
             os.rename(temporary, name, src_dir_fd=fd, dst_dir_fd=fd)
         except BaseException:
             with suppress(OSError):
                 (os.rmdir if member.isdir() else os.unlink)(temporary, dir_fd=fd)
             raise
+    return path
+
+
+def _lstat(name: str, parent_fd: int) -> os.stat_result | None:
+    try:
+        return os.lstat(name, dir_fd=parent_fd)
+    except FileNotFoundError:
+        return None
+
+
+def _is_modified(local: TreeEntry, before: Mapping[str, Fingerprint]) -> bool:
+    """Returns whether an entry has changes to preserve. Python regenerates its bytecode cache."""
+    is_cache = local.name.endswith(".pyc") and "__pycache__" in local.path.split("/")
+    return not is_cache and before.get(local.path) != _local_fingerprint(local)
+
+
+def _save_conflict(parent_fd: int, temporary: str, name: str, suffix: str) -> str:
+    """Renames a file to a free name, or deletes it if it is a duplicate. Returns the name."""
+    candidate = name
+    for number in itertools.count(1):
+        if _lstat(candidate, parent_fd) is None:
+            os.rename(temporary, candidate, src_dir_fd=parent_fd, dst_dir_fd=parent_fd)
+            break
+        if _is_identical(parent_fd, temporary, candidate):
+            os.unlink(temporary, dir_fd=parent_fd)
+            break
+        candidate = f"{name}.{suffix}" if number == 1 else f"{name}.{suffix}-{number}"
+    return candidate
+
+
+def _is_identical(parent_fd: int, first: str, second: str) -> bool:
+    """Returns whether two files or symlinks have the same content and executable bit."""
+
+    def opener(name: str, flags: int) -> int:
+        return os.open(name, flags | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent_fd)
+
+    statuses = [os.lstat(name, dir_fd=parent_fd) for name in (first, second)]
+    if len({(stat.S_IFMT(s.st_mode), s.st_mode & stat.S_IXUSR, s.st_size) for s in statuses}) > 1:
+        return False
+    if stat.S_ISLNK(statuses[0].st_mode):
+        return os.readlink(first, dir_fd=parent_fd) == os.readlink(second, dir_fd=parent_fd)
+    with open(first, "rb", opener=opener) as left, open(second, "rb", opener=opener) as right:
+        while chunk := left.read(CHUNK_BYTES):
+            if chunk != right.read(CHUNK_BYTES):
+                return False
+    return True
 
 
 def _create(archive: tarfile.TarFile, member: tarfile.TarInfo, parent_fd: int, name: str) -> None:

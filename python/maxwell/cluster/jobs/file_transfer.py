@@ -164,7 +164,8 @@ class JobFiles:
                 with suppress(MaxwellError):  # `write_back` reports it and retains the results.
                     await self.fetch([row.sent], verify=True)
                 write, directory = member.directories.write_back, Path(row.folder_at)
-                self.warn(row, await asyncio.to_thread(write, row.folder, row.sent, directory))
+                warnings = await asyncio.to_thread(write, row.folder, row.sent, directory, row.name)
+                self.warn(row, warnings)
         except Exception as cause:
             error = as_job_error(cause)
             if error.code == UNREACHABLE and await self._may_have(row.node, row.folder):

@@ -18,6 +18,7 @@ from maxwell.cluster.jobs.error_boundary import as_job_error
 from maxwell.cluster.jobs.extract import extract_all, extract_changes
 from maxwell.daemon.storage.uploads import FILE_BYTES_MAX
 from maxwell.errors import ConfigError, NodeError
+from maxwell.records.run_directory import file_name
 from maxwell.util.user_file_io import size_text
 
 if TYPE_CHECKING:
@@ -106,13 +107,14 @@ class JobDirectories:
         """Removes a working directory."""
         remove_tree(self._root / name)
 
-    def write_back(self, digest: str, baseline: str, directory: Path) -> list[str]:
+    def write_back(self, digest: str, baseline: str, directory: Path, job: str) -> list[str]:
         """Writes a job's changes to the directory it was submitted from, and returns warnings.
 
         Args:
             digest: the archive of the job's final directory.
             baseline: the archive that was submitted.
             directory: the destination.
+            job: the job's name, which is appended to the names of conflicting files.
 
         Raises:
             UploadError: MX2022 if the final archive is missing.
@@ -123,13 +125,14 @@ class JobDirectories:
             if not os.path.lexists(directory):
                 directory.mkdir(mode=0o700)
                 warnings.append(f"{directory} no longer existed and was recreated for the results")
-            skipped = extract_changes(
-                source, self._uploads.link_as(baseline, "submitted.tar"), directory
+            skipped, copies = extract_changes(
+                source, self._uploads.link_as(baseline, "submitted.tar"), directory, file_name(job)
             )
         except Exception as error:
             reason = as_job_error(error).message
             return [f"results not written back: {reason}", *self._retain(source)]
         retained = self._retain(source) if skipped.has_data else []
+        warnings += copies.warnings("conflicting results saved under new names")
         return [*warnings, *skipped.warnings("not written back"), *retained]
 
     def expire(self) -> None:

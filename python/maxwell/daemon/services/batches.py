@@ -329,6 +329,7 @@ class BatchManager:
             if batch and batch.number == job.number and job.index in batch.cursor.active:
                 if job.status is not None:
                     batch.cursor.add_attempt(job.status)
+                    batch.cursor.add_warnings(job.status, batch.template)
                 batch.cursor.finish(job.index, job.status)
                 batch.cursor.cancellation = batch.cursor.cancellation or job.cancellation
                 self._save(batch)

@@ -16,6 +16,8 @@ from maxwell.records.states import Outcome
 
 FAILED_INDEXES_MAX: Final = 1_000
 """Number of failed jobs whose indexes are recorded. The cursor is rewritten after every job."""
+WARNINGS_MAX: Final = 10
+"""Number of job warnings that a batch reports; the rest are counted."""
 
 
 class BatchTemplate(msgspec.Struct, frozen=True):
@@ -44,6 +46,18 @@ class BatchCursor(msgspec.Struct):
     earned_credits: int = 0
     cancellation: tuple[Outcome, str] | None = None
     """The outcome and reason with which the queued jobs were cancelled."""
+    warnings: list[str] = []
+    omitted_warnings: int = 0
+
+    def add_warnings(self, exited: Process, template: BatchTemplate) -> None:
+        """Records a job's warnings, except for those that the batch already reports."""
+        for warning in exited.warnings:
+            if warning in template.warnings or warning in self.warnings:
+                continue
+            if len(self.warnings) < WARNINGS_MAX:
+                self.warnings.append(warning)
+            else:
+                self.omitted_warnings += 1
 
     def add_attempt(self, exited: Process) -> None:
         """Adds the usage of one attempt to the batch's totals."""
@@ -73,6 +87,9 @@ def batch_status(number: int, template: BatchTemplate, cursor: BatchCursor) -> P
     if not (queued or cursor.active):
         outcome, reason = cursor.cancellation or ("finished", None)
     submitted_at = datetime.fromtimestamp(template.submitted_s, UTC)
+    warnings = (*template.warnings, *cursor.warnings)
+    if cursor.omitted_warnings:
+        warnings += (f"job warnings not shown: {cursor.omitted_warnings:,}",)
     return Process(
         name=config.name,
         pid=number,
@@ -94,7 +111,7 @@ def batch_status(number: int, template: BatchTemplate, cursor: BatchCursor) -> P
         outcome=outcome,
         reason=reason,
         exit_code=min(cursor.failed, 1) if outcome == "finished" else None,
-        warnings=template.warnings,
+        warnings=warnings,
         batch=BatchProgress(
             count=config.count,
             parallel=config.parallel or config.count,
