@@ -267,6 +267,10 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Hosts that a confined command may connect to."""
     home_node: str = ""
     """The cluster peer that is billed for this process; empty if a local account pays."""
+    home_account: str = ""
+    """The paying account on a cluster peer; empty if a local account pays."""
+    reserved_uj: int | None = None
+    """The credits that `home_account` has reserved for funds and top-ups; None if unlimited."""
     job_id: str = ""
     """The ID of the cluster job, if `result_streams` is set."""
     result_streams: tuple[str, ...] = ()

@@ -108,6 +108,14 @@ class AccountLedger:
         self._book.open(("account", name))
         self._book.post(("account", payer), ("account", name), credits, kind="grant")
 
+    def extend_grant(self, name: str, payer: str, credits: int) -> None:
+        """Moves credits from `payer` to a grant, and raises the grant's limit by that amount."""
+        allowance = self.grants[name]
+        self._book.post(("account", payer), ("account", name), credits, kind="grant")
+        allowance.energy_uj = (allowance.energy_uj or 0) + credits
+        allowance.extended_uj += credits
+        self.grants.changed.add(name)
+
     def close_grant(self, name: str, payer: str) -> int | None:
         """Refunds a grant's remaining credits to `payer` and removes the grant.
 

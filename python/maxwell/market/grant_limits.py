@@ -37,6 +37,8 @@ class Allowance(msgspec.Struct):
     expires_s: int | None = None
     """Expiry time, as a Unix timestamp."""
     is_revoked: bool = False
+    extended_uj: int = 0
+    """The part of `energy_uj` that was added after the grant was issued."""
 
 
 class Allowances:

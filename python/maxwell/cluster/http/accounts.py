@@ -51,11 +51,18 @@ class AccountHandlers:
         local = (await self._engine.request(messages.ListAccounts(), messages.AccountList)).accounts
         remote = await self._homes.query(f"{api.API}/accounts", list[api.Account])
         counts = Counter(account.name for found in (local, *remote.values()) for account in found)
-        listed = [replace(account, node=self._member.name) for account in local]
-        for node, found in remote.items():
+        remote_jobs = Counter(
+            (row.home, row.account)
+            for row in self._member.jobs.values()
+            if row.state in ("reserved", "running") and row.node != row.home
+        )
+        listed: list[api.Account] = []
+        for node, found in {self._member.name: local, **remote}.items():
             for account in found:
-                name = account.name if counts[account.name] == 1 else f"{account.name}@{node}"
-                listed.append(replace(account, name=name, node=node))
+                is_unambiguous = node == self._member.name or counts[account.name] == 1
+                name = account.name if is_unambiguous else f"{account.name}@{node}"
+                processes = account.processes + remote_jobs[node, account.name]
+                listed.append(replace(account, name=name, node=node, processes=processes))
         return json_response(listed)
 
     async def open_account(self, request: Request) -> Response:

@@ -12,10 +12,12 @@ from maxwell.api import models as api
 from maxwell.cluster.core.state_schema import TopUp
 from maxwell.cluster.jobs.file_transfer import FILES_PATH, ReplicationRequest, read_blocks
 from maxwell.cluster.jobs.remote_billing import Bill
+from maxwell.cluster.jobs.remote_top_up import EXTEND_PATH
 from maxwell.cluster.jobs.rewards import PAY_PATH, VERIFY_PATH
 from maxwell.cluster.node_api_models import NODES, Drain
 from maxwell.daemon.http.responses import ClosingStreamingResponse, json_response
 from maxwell.daemon.http.validation import read_json_body
+from maxwell.daemon.rpc.messages import ExtendGrant
 from maxwell.daemon.rpc.reward_messages import VerifyResults
 from maxwell.errors import NodeError
 
@@ -52,6 +54,7 @@ class PeerHandlers:
         """The peer-only routes, served in addition to the client API."""
         return [
             Route("/v1/cluster/bills", self.pay, methods=["POST"]),
+            Route(EXTEND_PATH, self.extend_reservation, methods=["POST"]),
             Route(PAY_PATH, self.pay_results, methods=["POST"]),
             Route(VERIFY_PATH, self.verify_results, methods=["POST"]),
             Route("/v1/cluster/jobs/{name}", self.job, methods=["GET"]),
@@ -69,6 +72,11 @@ class PeerHandlers:
         """Pays a peer for running a job that was submitted to this node."""
         await self._member.billing.pay(await read_json_body(request, Bill))
         return Response(status_code=204)
+
+    async def extend_reservation(self, request: Request) -> Response:
+        """Reserves top-ups for a job that was submitted to this node, and returns the total."""
+        total = await self._member.billing.extend(await read_json_body(request, ExtendGrant))
+        return Response(str(total))
 
     async def pay_results(self, request: Request) -> Response:
         """Pays for the results of a job that was submitted to this node."""

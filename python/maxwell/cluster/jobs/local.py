@@ -16,6 +16,7 @@ from maxwell.cluster.core.job_status import attempt_history, encode_error
 from maxwell.cluster.jobs.attempt_journal import AttemptJournal
 from maxwell.cluster.jobs.error_boundary import as_job_error, log, log_errors
 from maxwell.cluster.jobs.file_transfer import UNREACHABLE
+from maxwell.cluster.jobs.remote_top_up import RemoteTopUps
 from maxwell.cluster.jobs.spec import DEFAULT_UMASK, to_submit_request
 from maxwell.cluster.jobs.usage_checkpoints import store_checkpoint
 from maxwell.daemon.rpc import messages
@@ -68,6 +69,7 @@ class LocalJobs:
         self._reconciler = member.reconciler
         self._engine = engine
         self._uploads = uploads
+        self._top_ups = RemoteTopUps(member, engine)
         self._tasks: set[asyncio.Task[None]] = set()
         self._bids: dict[str, int | None] = {}
         """Each job's original bid."""
@@ -233,6 +235,11 @@ class LocalJobs:
         # A version 1 home node does not report the usage that it pays for.
         if row.node != row.home and (row.schema > 1 or home is None or home.schema_max > 1):
             process = replace(process, home_node=row.home)
+            if process.top_up or process.default_budget_uj:
+                reserved_uj = await self._top_ups.reserve_initial(row, process.energy_max_uj)
+                process = replace(process, reserved_uj=reserved_uj)
+        if row.node != row.home:
+            process = replace(process, home_account=row.account)
         if row.retry_delay_ns:
             process = replace(process, start_after_ns=row.retry_delay_ns)
         if row.result_streams and (row.node != row.home or row.restart != "never"):
@@ -249,12 +256,14 @@ class LocalJobs:
         self._member.wake()
         if (name, fence) in self._stopping:
             await self._kill(name, fence, "its job is another node's by now")
+        top_ups = asyncio.create_task(self._top_ups.maintain(name, fence))
         try:
             while not watch.has_ended:
                 await watch.wait_for_update()
         except MaxwellError:
             return  # The engine stopped; the outcome is reported after it restarts.
         finally:
+            top_ups.cancel()
             self._engine.unwatch(watch)
         process = watch.process
         # After a restart, the job's row is needed to save its results.

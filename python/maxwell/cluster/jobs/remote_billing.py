@@ -77,6 +77,11 @@ class RemoteBilling:
         requested = messages.MakeGrant(credits, HOLDER, account, RESERVATION_TTL_S)
         return (await self._engine.request(requested, messages.GrantMade)).made.grant.id
 
+    async def extend(self, request: messages.ExtendGrant) -> int:
+        """Extends a reservation, and returns its total credits, or 0 if it has ended."""
+        listing = await self._engine.request(request, messages.GrantList)
+        return sum(grant.energy_uj for grant in listing.grants)
+
     async def release(self, grant: str) -> None:
         """Refunds an unused reservation."""
         await self._engine.request(messages.Settle(grant, 0), messages.GrantList)
@@ -102,7 +107,7 @@ class RemoteBilling:
         credits = used.paid_credits
         relay, parts = self._member.relay, [(attempt.grant, row.funds)]
         parts += [(top_up.grant, top_up.credits) for top_up in attempt.gifts]
-        # Top-ups and model calls can exceed what was reserved; the first part carries the excess.
+        # The first part includes automatic top-ups and model calls.
         parts[0] = (
             attempt.grant,
             max(row.funds, credits - sum(top_up.credits for top_up in attempt.gifts)),

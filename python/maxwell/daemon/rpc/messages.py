@@ -198,6 +198,22 @@ class Revoke(msgspec.Struct, frozen=True, tag="revoke"):
     grant: str
 
 
+class ExtendGrant(msgspec.Struct, frozen=True, tag="extend_grant"):
+    """Raises the total reserved for a job on another node, as far as the payer's balance allows."""
+
+    grant: str
+    required_credits: int
+    preferred_credits: int
+    """A higher total, which may take only a tenth of the payer's spare credits."""
+
+
+class SetReserved(msgspec.Struct, frozen=True, tag="set_reserved"):
+    """Raises a process's `reserved_uj`. The response lists the process only if it has one."""
+
+    name: str
+    credits: int
+
+
 class Settle(msgspec.Struct, frozen=True, tag="settle"):
     """Closes a grant whose job ran on another node and charges the cost to its payer."""
 
@@ -250,6 +266,8 @@ Operation: TypeAlias = (
     | MakeGrant
     | ListGrants
     | Revoke
+    | ExtendGrant
+    | SetReserved
     | Settle
     | GetUsage
     | RewardOperation

@@ -81,7 +81,7 @@ class AccountManager:
             name=name,
             balance_credits=self._engine.economy.ledger.balance(name),
             share_ppm=self._shares[name],
-            processes=sum(entry.config.account == name for entry in active),
+            processes=sum(e.config.account == name and not e.config.home_account for e in active),
         )
 
     def fund(self, name: str, credits: int) -> None:

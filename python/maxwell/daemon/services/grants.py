@@ -190,6 +190,20 @@ class GrantManager:
         self._expire()
         return record
 
+    def extend(self, request: messages.ExtendGrant) -> list[api.Grant]:
+        """Extends a remote job's reservation. Returns its status, or nothing if it has ended."""
+        name = f"{PREFIX}{request.grant}"
+        row = self._active.get(name)
+        if row is None or request.grant in self._revoked_expiries:
+            return []
+        reserved, required = self._ledger.balance(name), request.required_credits
+        available = reserved + self._ledger.balance(row.payer)
+        spare = max(0, available - required)
+        total = min(available, request.preferred_credits, required + spare // 10)
+        if total > reserved:
+            self._ledger.extend_grant(name, row.payer, total - reserved)
+        return [self._record(name)]
+
     def settle(self, grant_id: str, credits: int, used: Used | None = None) -> list[api.Grant]:
         """Closes the grant with ID `grant_id` and charges its payer for a job run remotely.
 
@@ -455,7 +469,8 @@ class GrantManager:
             return
         del self._active[name], self._rows[name], self._engine.economy.payers[name]
         # The refund may include credits that processes earned elsewhere; do not log those.
-        self._log_event("grant_ended", name, row.payer, (root.energy_uj or 0) - root.drawn_uj)
+        issued_uj = (root.energy_uj or 0) - root.extended_uj
+        self._log_event("grant_ended", name, row.payer, issued_uj - root.drawn_uj)
 
     def _log_event(self, event: str, name: str, payer: str, credits: int) -> None:
         now_ns = self._engine.clock.elapsed_ns

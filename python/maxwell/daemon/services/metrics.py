@@ -11,6 +11,8 @@ from collections import Counter
 from heapq import nlargest
 from typing import TYPE_CHECKING, Final, get_args
 
+from msgspec.structs import replace
+
 from maxwell.api.daily_usage import Used
 from maxwell.api.metrics_snapshot import AccountMetrics, CommitMetrics, MetricsSnapshot
 from maxwell.daemon.storage.process_status_views import process_status
@@ -104,7 +106,10 @@ class MetricsCollector:
             commits=CommitMetrics(count=stats.commits, total_ns=stats.commit_ns, by_ms=stats.by_ms),
             accounts=self._accounts(),
             processes=[
-                process_status(entry) for entry in nlargest(PROCESSES_MAX, active, key=_energy_rank)
+                replace(
+                    process_status(entry), account=entry.config.home_account or entry.config.account
+                )
+                for entry in nlargest(PROCESSES_MAX, active, key=_energy_rank)
             ],
         )
 

@@ -75,6 +75,7 @@ _READ_ONLY_REQUESTS: Final = (
         reward_messages.SetRewardOwner,
         messages.Lease,
         messages.Renew,
+        messages.SetReserved,
         messages.Replicated,
     ),
 )
@@ -335,6 +336,10 @@ class RequestDispatcher:
                 return messages.GrantList(self._grants.records())
             case messages.Revoke(grant=grant):
                 return messages.GrantList([self._grants.revoke(grant)])
+            case messages.ExtendGrant():
+                return messages.GrantList(self._grants.extend(operation))
+            case messages.SetReserved(name=name, credits=credits):
+                return messages.ProcessList(self._set_reserved(name, credits))
             case messages.Settle(grant=grant, credits=credits, used=used):
                 return messages.GrantList(self._grants.settle(grant, credits, used))
             case messages.GetUsage(pid=pid):
@@ -428,6 +433,13 @@ class RequestDispatcher:
         if status.bankrupt_in_ms and status.balance_credits and not status.paused:
             left_ms = status.bankrupt_in_ms * balance // status.balance_credits
         return replace(status, balance_credits=balance, bankrupt_in_ms=left_ms)
+
+    def _set_reserved(self, name: str, credits: int) -> list[api.Process]:
+        entry = self._require_active(name)
+        if entry.config.reserved_uj is None:
+            return []
+        entry.config = replace(entry.config, reserved_uj=max(entry.config.reserved_uj, credits))
+        return [process_status(entry)]
 
     def _rebid(self, operation: messages.Rebid) -> messages.Result:
         entry = self._require_active(operation.name)

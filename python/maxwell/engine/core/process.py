@@ -135,6 +135,8 @@ class ProcessEntry:
         """Whether the cluster must store this job's usage, as another node may restart the job."""
         self.reduced_funds_uj: int | None = None
         """This attempt's funds, if its grant has less left than the default funds."""
+        self.refilled_credits = 0
+        """The total of the automatic top-ups that the process has received."""
         self.parked_credits = 0
         """Credits assigned to the process but withheld, because they would exceed `energy_max`."""
         self.account_reserved_credits = 0

@@ -60,6 +60,16 @@ def refill_max(ledger: Ledger, entry: ProcessEntry) -> int | None:
     return None if room is None else max(0, room)
 
 
+def within_reservation(entry: ProcessEntry, credits: int) -> int:
+    """Caps a top-up of a remote job at what is left of its home node's reservation."""
+    reserved_uj = entry.config.reserved_uj
+    if reserved_uj is None:
+        return credits
+    calls_uj = 0 if entry.calls is None else entry.calls.energy.account_paid
+    left = reserved_uj - entry.funds_credits - entry.refilled_credits - calls_uj
+    return min(credits, max(0, left))
+
+
 def admit_credits(ledger: Ledger, entry: ProcessEntry, credits: int) -> int:
     """Returns how many of the newly assigned `credits` may be added to a process's balance.
 

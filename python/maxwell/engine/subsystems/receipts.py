@@ -66,6 +66,8 @@ OPTIONAL_PROCESS_KEYS: Final = (
     "pause_reserve_uj",
     "allow_hosts",
     "home_node",
+    "home_account",
+    "reserved_uj",
     "holder",
     "has_default_funds",
     "job_id",

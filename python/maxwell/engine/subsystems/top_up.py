@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.engine.core.spending_limits import refill_max
+from maxwell.engine.core.spending_limits import refill_max, within_reservation
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
@@ -72,6 +72,7 @@ class TopUps:
                 )
                 if credits > 0:
                     self._ledger.lease(entry.pid, account, credits)
+                    entry.refilled_credits += credits
                     refills[entry.pid] = credits
         self._spent_uj = {
             entry.pid: entry.local_uj for group in recipients.values() for entry in group
@@ -87,6 +88,7 @@ class TopUps:
                 target = max(target, RUNWAY_EPOCHS * spent_uj)
             bond = 0 if entry.slot is None else entry.slot.bond
             share = min(share, target + bond - self._ledger.lease_balance(entry.pid))
+        share = within_reservation(entry, share)
         limit = refill_max(self._ledger, entry)
         return share if limit is None else min(share, limit)
 

@@ -15,7 +15,12 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.core.process import ExitStatus
-from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR, received_credits, stop_reason
+from maxwell.engine.core.spending_limits import (
+    SHUTDOWN_DIVISOR,
+    received_credits,
+    stop_reason,
+    within_reservation,
+)
 from maxwell.engine.core.temp_dirs import MARK_VARIABLE
 from maxwell.engine.core.worker_protocol import Output
 from maxwell.engine.drivers.process.launch_setup import (
@@ -296,14 +301,17 @@ class ProcessDriver(CommandDriver):
         left = economy.ledger.statement(entry.pid).balance - entry.parked_credits
         funded = received_credits(economy.ledger, entry)
         if config.top_up or config.default_budget_uj is not None:
-            left += max(0, economy.ledger.balance(config.account) - entry.account_reserved_credits)
+            available = economy.ledger.balance(config.account) - entry.account_reserved_credits
+            left += within_reservation(entry, max(0, available))
+            expects_income = economy.has_income(config.account) and within_reservation(entry, 1) > 0
+            account = config.home_account or config.account
             # Small initial funds would leave no time to exit, so reserve up to one CPU-second.
             reserve = max(
                 entry.funds_credits // SHUTDOWN_DIVISOR, self._model.cpu_energy_uj(NS_PER_S)
             )
             reserve = min(reserve, funded // SHUTDOWN_DIVISOR)
-            is_low = left <= reserve and not economy.has_income(config.account)
-            return f"account {config.account!r} could not refill its purse" if is_low else ""
+            is_low = left <= reserve and not expects_income
+            return f"account {account!r} could not refill its purse" if is_low else ""
         if left > funded // SHUTDOWN_DIVISOR:
             return ""
         return f"a tenth of the {format_energy(funded)} that it was given was left"

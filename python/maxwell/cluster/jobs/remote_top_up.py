@@ -1,0 +1,102 @@
+"""Limits the automatic top-ups of a remote job to what its paying account has reserved.
+
+The executing node asks the home node to extend the attempt's reservation ahead of spending, and
+refills the job only up to the confirmed total. Requests state totals, so retries are idempotent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.daemon.rpc import messages
+from maxwell.energy.model import CORE_POWER_MW_DEFAULT
+from maxwell.errors import MaxwellError
+from maxwell.units import PPM
+
+if TYPE_CHECKING:
+    from maxwell.cluster.core.state_schema import JobRow
+    from maxwell.cluster.jobs.member_interface import MemberContext
+    from maxwell.daemon.http.engine_client import EngineClient
+
+EXTEND_PATH: Final = "/v1/cluster/reservations"
+POLL_INTERVAL_S: Final = 0.5
+TIMEOUT_S: Final = 2.0
+REQUIRED_S: Final = 2
+"""Seconds of spending to reserve even if that empties the account, as a local top-up does."""
+PREFERRED_S: Final = 120
+"""Seconds of spending to reserve from a large balance, to outlast a restart of the home node."""
+
+
+class RemoteTopUps:
+    """Extends the reservations of the jobs that this node runs for its peers."""
+
+    def __init__(self, member: MemberContext, engine: EngineClient) -> None:
+        self._member = member
+        self._engine = engine
+
+    async def reserve_initial(self, row: JobRow, energy_max_uj: int | None) -> int:
+        """Reserves a job's first top-ups, and returns the total including its funds."""
+        with suppress(MaxwellError):  # `maintain` retries.
+            return await self._extend(row, row.fence, row.funds, energy_max_uj)
+        return row.funds
+
+    async def maintain(self, name: str, fence: int) -> None:
+        """Keeps an attempt's reservation ahead of its spending until cancelled.
+
+        Returns immediately if the attempt's top-ups are not limited by a reservation.
+        """
+        if (row := self._member.jobs.get(name)) is not None and row.home == self._member.name:
+            return
+        reserved = 0
+        while True:
+            with suppress(MaxwellError):  # The home node is unreachable, or the job has exited.
+                request = messages.SetReserved(name, reserved)
+                listing = await self._engine.request(request, messages.ProcessList)
+                if not listing.processes:
+                    return
+                process, previous = listing.processes[0], reserved
+                if (row := self._member.jobs.get(name)) is not None:
+                    reserved = await self._extend(
+                        row,
+                        fence,
+                        reserved,
+                        process.energy_max_uj,
+                        paid_credits=process.paid_credits,
+                        spending_mw=process.power_mw * max(PPM, process.price_ppm) // PPM,
+                    )
+                if reserved > previous:
+                    request = messages.SetReserved(name, reserved)
+                    await self._engine.request(request, messages.ProcessList)
+            await asyncio.sleep(POLL_INTERVAL_S)
+
+    async def _extend(
+        self,
+        row: JobRow,
+        fence: int,
+        reserved: int,
+        energy_max_uj: int | None,
+        *,
+        paid_credits: int = 0,
+        spending_mw: int = 0,
+    ) -> int:
+        """Extends a reservation of `reserved` credits if it is low, and returns its new total."""
+        attempt = next((one for one in row.lives if one.fence == fence), None)
+        if attempt is None:
+            return reserved
+        cores = row.cores or self._member.reconciler.metrics.cells
+        per_second = 1_000 * max(spending_mw, cores * CORE_POWER_MW_DEFAULT)
+        base = row.funds + paid_credits - sum(top_up.credits for top_up in attempt.gifts)
+        required, preferred = base + REQUIRED_S * per_second, base + PREFERRED_S * per_second
+        if energy_max_uj is not None:
+            required, preferred = min(required, energy_max_uj), min(preferred, energy_max_uj)
+        if reserved >= (required + preferred) // 2:
+            return reserved
+        body = msgspec.json.encode(messages.ExtendGrant(attempt.grant, required, preferred))
+        response = await self._member.relay.request(
+            row.home, "POST", EXTEND_PATH, body, timeout_s=TIMEOUT_S
+        )
+        return max(reserved, int(response.body))
