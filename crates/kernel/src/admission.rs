@@ -109,7 +109,7 @@ fn record_payload(info: &mut ModuleInfo, payload: &Payload<'_>) -> Result<()> {
             return Err(KernelError::InvalidModule(why));
         }
         Payload::TypeSection(section) => {
-            check("number of types", section.count().into(), TYPES_MAX)?
+            check("number of types", section.count().into(), TYPES_MAX)?;
         }
         Payload::FunctionSection(section) => {
             info.functions = u64::from(section.count());
@@ -134,7 +134,7 @@ fn record_payload(info: &mut ModuleInfo, payload: &Payload<'_>) -> Result<()> {
             }
         }
         Payload::GlobalSection(section) => {
-            check("number of globals", section.count().into(), GLOBALS_MAX)?
+            check("number of globals", section.count().into(), GLOBALS_MAX)?;
         }
         Payload::DataSection(section) => {
             check("number of data segments", section.count().into(), SEGMENTS_MAX)?;
