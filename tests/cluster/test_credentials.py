@@ -71,7 +71,7 @@ def test_nkey(tmp_path: Path) -> None:
 
 def test_credentials_file(tmp_path: Path) -> None:
     (path := tmp_path / "user.creds").write_text(
-        f"-----BEGIN NATS USER JWT-----\n{jwt(ACCOUNT, USER, type='user')}\n"
+        f"-----BEGIN NATS USER JWT-----\n{jwt(ACCOUNT, USER, type='user', subs=-1)}\n"
         "------END NATS USER JWT------\n\n"
         f"-----BEGIN USER NKEY SEED-----\n{SEED}\n------END USER NKEY SEED------\n"
     )

@@ -84,7 +84,7 @@ def test_result_bits_match_event_log(tmp_path: Path) -> None:
     assert 250 < found["scientist"].bits_q32 / ONE < 3.8 * 75
     event = next(event for event in events if event.name == "result" and event.fields.get("own"))
     forged = msgspec.structs.replace(event, fields={**event.fields, "bits_q32": "1"})
-    with pytest.raises(ConfigError, match="its probabilities give"):
+    with pytest.raises(ConfigError, match="the probabilities give"):
         recompute_bits([forged])
 
 

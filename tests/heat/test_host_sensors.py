@@ -145,6 +145,6 @@ def test_faulty_channel_reads_nan(tmp_path: Path) -> None:
 
 def test_doctor_reports_selected_sensor(tmp_path: Path) -> None:
     host = HostPaths(sysfs=tmp_path, procfs=tmp_path)
-    assert "none" in check_temperature(host).detail
+    assert "no sensor" in check_temperature(host).detail
     write(tmp_path / "class", TREES["Threadripper 1950X"][0])
     assert check_temperature(host).detail == "41 °C, k10temp Tdie"
