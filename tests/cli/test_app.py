@@ -184,7 +184,7 @@ def test_unexpected_exception_reports_bug_and_exits_125(
     def broken(code: str) -> str:
         raise ZeroDivisionError(code)
 
-    monkeypatch.setattr("maxwell.cli.commands.explain.explain", broken)
+    monkeypatch.setattr("maxwell.cli.commands.explain_error.explain", broken)
     result = maxwell("explain", "MX1000")
     assert result.code == 125
     assert result.err.startswith("error: BUG: ZeroDivisionError: MX1000 [MX1900]\n")
@@ -198,7 +198,7 @@ def test_interrupt_exits_130(maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch) 
     def interrupted(code: str) -> str:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("maxwell.cli.commands.explain.explain", interrupted)
+    monkeypatch.setattr("maxwell.cli.commands.explain_error.explain", interrupted)
     assert maxwell("explain", "MX1000").code == 130
 
 

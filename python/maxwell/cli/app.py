@@ -57,7 +57,7 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
         ),
         "logs": Subcommand("maxwell.cli.commands.logs", "Print the output of a process."),
         "why": Subcommand(
-            "maxwell.cli.commands.why", "Explain a process's state, or why it stopped."
+            "maxwell.cli.commands.explain_exit", "Explain a process's state, or why it stopped."
         ),
         "wait": Subcommand("maxwell.cli.commands.wait", "Wait for processes to exit."),
         "kill": Subcommand("maxwell.cli.commands.kill", "Stop processes."),
@@ -80,9 +80,10 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
         "grant": Subcommand(
             "maxwell.cli.commands.grant", "Manage tokens that delegate an energy budget."
         ),
-        "report": Subcommand("maxwell.cli.commands.report", "Show daily usage per account."),
+        "report": Subcommand("maxwell.cli.commands.usage_report", "Show daily usage per account."),
         "mint": Subcommand(
-            "maxwell.cli.commands.mint", "Compare the credits a node issued with its power cap."
+            "maxwell.cli.commands.credit_supply",
+            "Compare the credits a node issued with its power cap.",
         ),
     },
     "Auditing": {
@@ -90,7 +91,9 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
             "maxwell.cli.commands.audit", "Verify the signed records of a run or a node."
         ),
         "receipt": Subcommand("maxwell.cli.commands.receipt", "Verify, show and export receipts."),
-        "key": Subcommand("maxwell.cli.commands.key", "Print the node's public signing key."),
+        "key": Subcommand(
+            "maxwell.cli.commands.signing_key", "Print the node's public signing key."
+        ),
     },
     "Inference proofs": {
         "model": Subcommand(
@@ -100,7 +103,7 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
             "maxwell.cli.commands.prove", "Run a model on an input and write a proof of the result."
         ),
         "verify": Subcommand(
-            "maxwell.cli.commands.verify", "Verify a proof without running the model."
+            "maxwell.cli.commands.verify_proof", "Verify a proof without running the model."
         ),
     },
     "Writing workloads": {
@@ -111,7 +114,7 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
             "maxwell.cli.commands.sdk", "Print the directory of the C headers for Wasm guests."
         ),
         "guest": Subcommand(
-            "maxwell.cli.commands.guest", "Report results from inside a running command."
+            "maxwell.cli.commands.guest_results", "Report results from inside a running command."
         ),
     },
     "Diagnostics and experiments": {
@@ -130,7 +133,7 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
     },
     "Help": {
         "docs": Subcommand("maxwell.cli.commands.docs", "Read the manual."),
-        "explain": Subcommand("maxwell.cli.commands.explain", "Explain an error code."),
+        "explain": Subcommand("maxwell.cli.commands.explain_error", "Explain an error code."),
         "completion": Subcommand(
             "maxwell.cli.commands.completion", "Print a shell completion script."
         ),

@@ -9,7 +9,12 @@ from typing import TYPE_CHECKING, Final, TextIO
 import click
 
 from maxwell.api.log_files import STDERR, STDOUT
-from maxwell.cli.commands.why import chosen_run, complete_process, process_of_node, run_option
+from maxwell.cli.commands.explain_exit import (
+    chosen_run,
+    complete_process,
+    process_of_node,
+    run_option,
+)
 from maxwell.cli.daemon_connection import node_option
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import printable
