@@ -111,15 +111,8 @@ class Cgroup:
         self.memory: Final = None if memory is None else MemoryController(memory)
         self.label: Final = f"control group v{version}"
         self.limits_processes: Final = limits is not None
-
-    @property
-    def _directories(self) -> list[str]:
-        """The command's distinct cgroup directories, in the order in which it joins them.
-
-        The CPU accounting cgroup is last, so that as little setup time as possible is billed.
-        """
-        directories = [self._limits, self._memory, self._freezer, self._accounting]
-        return list(dict.fromkeys(directory for directory in directories if directory is not None))
+        # A command joins the accounting cgroup last, which minimises the billed setup time.
+        self._directories = [*dict.fromkeys(filter(None, (limits, memory, freezer, accounting)))]
 
     def limit_processes(self, count: int) -> None:
         """Limits the number of processes and threads, if the pids controller is available."""
@@ -191,6 +184,8 @@ class Cgroup:
         """Removes the empty cgroups, including nested ones."""
         deadline = time.monotonic() + REMOVE_TIMEOUT_S
         for top in self._directories:
+            if _try_remove(top):
+                continue
             for directory in reversed(list(_walk(top))):
                 while not _try_remove(directory) and time.monotonic() < deadline:
                     time.sleep(0.002)  # A later run removes any that remain.
@@ -263,7 +258,7 @@ class CgroupFactory:
             freezer = _create_child(parents.get("freezer"), name)
         limits, memory = (
             accounting
-            if version == 2 and os.path.exists(f"{accounting}/{controller}.max")
+            if version == 2 and os.access(f"{accounting}/{controller}.max", os.F_OK)
             else _create_child(parents.get(controller), name)
             for controller in ("pids", "memory")
         )

@@ -105,7 +105,7 @@ def execute(argv: list[str], environ: Mapping[str, str]) -> NoReturn:
     directories = [""] if "/" in name else environ.get("PATH", os.defpath).split(":")
     last_error: OSError = FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name)
     for directory in directories:
-        path = os.path.join(directory, name)
+        path = f"{directory.removesuffix('/')}/{name}" if directory else name
         try:
             os.execve(path, argv, environ)  # noqa: S606 - runs the user's command
         except (FileNotFoundError, NotADirectoryError):

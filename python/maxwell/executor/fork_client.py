@@ -93,6 +93,7 @@ class ForkClient:
             raise OSError(errno.ETIMEDOUT, "the fork server is not responding") from None
 
     def _start(self) -> tuple[subprocess.Popen[bytes], socket.socket]:
+        environ = {name: os.environ[name] for name in self._variables if name in os.environ}
         control, remote = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with remote, ExitStack() as on_error:
             on_error.enter_context(control)
@@ -103,7 +104,8 @@ class ForkClient:
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
-                env={name: os.environ[name] for name in self._variables if name in os.environ},
+                # Otherwise every forked child repeats the dynamic linker's symbol lookups.
+                env=environ | {"LD_BIND_NOW": "1"},
                 cwd="/",
                 pass_fds=[remote.fileno()],
                 process_group=0,

@@ -143,6 +143,7 @@ def _report_failure(reports: int, group: Cgroup | None, error: OSError) -> None:
 
 def main() -> NoReturn:
     """Runs the server. The last two arguments are the control socket and the metering backend."""
+    os.environ.pop("LD_BIND_NOW", None)
     # Jobs must not inherit signals that Maxwell's parent blocked or ignored.
     for number in signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP, signal.SIGPIPE}:
         signal.signal(number, signal.SIG_DFL)

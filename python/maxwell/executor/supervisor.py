@@ -107,12 +107,10 @@ class Supervisor:
         self._processes_max = cast("int", settings["processes_max"])
         self._is_scheduled = bool(settings["is_held"])
         self._tree: Cgroup | ProcessTree = group or ProcessTree()
-        if group is not None:
-            group.limit_processes(self._processes_max)
-            self._report("group", *group.address)
         self._command_pid = 0
         self._sandbox_pids: frozenset[int] = frozenset()
         self._status: int | None = None
+        self._has_children = True
         self._is_orphaned = False
         self._ceiling_ns = 0
         self._notice_ns = 0
@@ -153,7 +151,7 @@ class Supervisor:
             poller.register(descriptor, select.POLLIN)
         while not self._is_finished():
             wait_ns = max(0, self._next_sample_ns - time.monotonic_ns())
-            ready = {descriptor for descriptor, _ in poller.poll(-(-wait_ns // 1_000_000))}
+            ready = dict(poller.poll(-(-wait_ns // 1_000_000))).keys()
             if self._requests.fileno() in ready:
                 for request in self._requests.read():
                     self._handle_request(request)
@@ -190,9 +188,7 @@ class Supervisor:
             exec_command(self._settings, self._tree, self._mask, (entered[1], start[0], failed[1]))
         for descriptor in (entered[1], start[0], failed[1]):
             os.close(descriptor)
-        if os.read(entered[0], 1) != b"+":
-            self._tree.remove()
-            self._tree = ProcessTree()
+        # Setup after the fork overlaps with the child's, and causes fewer copy-on-write faults.
         keep_open = {
             self._requests.fileno(),
             self._reports,
@@ -202,9 +198,16 @@ class Supervisor:
         }
         if self._signal_probe is not None:
             keep_open |= self._signal_probe.descriptors
-        close_files_except({*keep_open, start[1], failed[0]})
+        close_files_except({*keep_open, entered[0], start[1], failed[0]})
         self._is_realtime = raise_priority()
         lower_oom_score()
+        if os.read(entered[0], 1) != b"+":
+            self._tree.remove()
+            self._tree = ProcessTree()
+        elif not isinstance(self._tree, ProcessTree):
+            self._tree.limit_processes(self._processes_max)
+            self._report("group", *self._tree.address)
+        os.close(entered[0])
         self._command_pid = pid
         self._report("ready", pid, self._tree.label)
         request = self._requests.read_one()
@@ -282,6 +285,7 @@ class Supervisor:
             try:
                 pid, status, usage = os.wait4(-1, os.WNOHANG | os.WUNTRACED)
             except ChildProcessError:
+                self._has_children = False  # A subreaper without children has no descendants.
                 return
             if pid == 0:
                 return
@@ -322,7 +326,9 @@ class Supervisor:
     def _is_finished(self) -> bool:
         if self._survivors:
             return True
-        return self._status is not None and not self._tree.pids() and not any(descendants())
+        if self._status is None or self._tree.pids():
+            return False
+        return not self._has_children or not any(descendants())
 
     def _sample(self) -> None:
         """Samples the tree's usage, enforces limits and reports to Maxwell."""
@@ -453,9 +459,7 @@ class Supervisor:
 
 def open_wakeup_pipe() -> tuple[int, int]:
     """Returns a pipe that becomes readable when this process handles a signal."""
-    reader, writer = os.pipe()
-    os.set_blocking(reader, False)
-    os.set_blocking(writer, False)
+    reader, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
     signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
     return reader, writer
 

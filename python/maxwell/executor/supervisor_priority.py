@@ -17,6 +17,7 @@ SLICE_NS: Final = 100_000
 OOM_SCORE_ADJ: Final = -900
 """The supervisor's `oom_score_adj`; -1,000 would disable OOM kills entirely."""
 _SCHED_SETATTR: Final = {"x86_64": 314, "aarch64": 274, "riscv64": 274}
+_SYSCALL: Final = ctypes.CDLL(None).syscall
 
 
 class _Attributes(ctypes.Structure):
@@ -60,5 +61,5 @@ def raise_priority() -> bool:
         if number is not None:
             nice = os.getpriority(os.PRIO_PROCESS, 0)
             attributes = _Attributes(ctypes.sizeof(_Attributes), nice=nice, runtime=SLICE_NS)
-            ctypes.CDLL(None).syscall(number, 0, ctypes.byref(attributes), 0)
+            _SYSCALL(number, 0, ctypes.byref(attributes), 0)
         return False

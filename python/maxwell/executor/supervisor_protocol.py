@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import marshal
 import os
-from typing import Final, cast
+from typing import Final
 
 from maxwell.util.framing import FrameSplitter, frame
 
@@ -51,8 +51,7 @@ class MessageReader:
         """Blocks until data arrives and returns all complete messages."""
         data = os.read(self._descriptor, _READ_BYTES)
         self.closed = not data
-        bodies = self._frames.feed(data)
-        return [cast("Message", marshal.loads(body)) for body in bodies]  # noqa: S302
+        return [*map(marshal.loads, self._frames.feed(data))]
 
     def read_one(self) -> Message | None:
         """Reads one message, or None at EOF. Use only when no second message can be pending."""

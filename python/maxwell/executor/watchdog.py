@@ -161,6 +161,7 @@ def close_descriptors_except(keep_open: set[int]) -> None:
     """Closes all descriptors except the standard streams and `keep_open`."""
     first = 3
     for descriptor in sorted(keep_open):
-        os.closerange(first, descriptor)
+        if first < descriptor:
+            os.closerange(first, descriptor)
         first = max(first, descriptor + 1)
     os.closerange(first, os.sysconf("SC_OPEN_MAX"))
