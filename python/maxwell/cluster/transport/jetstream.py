@@ -148,6 +148,7 @@ class ClusterStore:
         self._client = client
         self._js = client.jetstream(timeout=REQUEST_TIMEOUT_S)
         self._on_node, self._on_job, self._on_rollback = on_node, on_job, on_rollback
+        self._immutable: dict[str, bytes] = {}
         self._on_synced = on_synced
         self._message_count = 0
         self.last_revision = 0
@@ -209,7 +210,7 @@ class ClusterStore:
         while True:
             try:
                 bucket = await self._js.key_value(BUCKET)
-                return bytes((await bucket.get(key)).value)
+                value = self._immutable[key] = bytes((await bucket.get(key)).value)
             except KeyNotFoundError:
                 headers = {"Nats-Expected-Last-Subject-Sequence": "0"}
                 try:
@@ -218,6 +219,8 @@ class ClusterStore:
                     await asyncio.sleep(0.2)
             except (TimeoutError, NatsError):
                 await asyncio.sleep(1)
+            else:
+                return value
 
     async def write(self, action: WriteNode | WriteJob) -> int | None:
         """Writes a row and returns its revision, or None on conflict or timeout.
@@ -332,6 +335,8 @@ class ClusterStore:
         if last < self.last_revision:
             self.last_revision = 0
             self._on_rollback()
+            for key, value in list(self._immutable.items()):
+                await self.get_or_create(key, value)
             raise NatsError  # Makes `listen` reload all rows.
         return last
 
