@@ -7,7 +7,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from conformance.job import Job
+from conformance.deployment import cli
+from conformance.job import Job, toml_table
 from conformance.steps import one_cent_call
 from executor.sandbox import skip_without_sandbox
 from support.package_index import package_index
@@ -73,3 +74,13 @@ def test_model_provider_cannot_be_allowed(mode, provider):
     host = urlsplit(provider.environ("openai")["OPENAI_BASE_URL"]).netloc
     with pytest.raises(AssertionError, match=r"error: .*allow_hosts: .* is a model provider"):
         mode.run(SandboxJob(allow_hosts=(host,), spend_max="1USD"))
+
+
+def test_confined_fleet_command_cannot_write_to_the_run_directory(tmp_path):
+    skip_without_sandbox()
+    command = ["sh", "-c", "touch allowed out/planted"]
+    process = toml_table("[[process]]", {"name": "p", "command": command, "confine": True})
+    (tmp_path / "fleet.toml").write_text(process)
+    assert cli("run", "fleet.toml", "--out", "out", cwd=tmp_path).code == 0
+    assert (tmp_path / "allowed").exists()
+    assert not (tmp_path / "out/planted").exists()

@@ -56,7 +56,7 @@ class Journal:
         on_measure: Callable[[], None] | None = None,
         on_start: Callable[[], None] | None = None,
     ) -> None:
-        self._out = out
+        self.run_directory = out
         self._log: EventLog | None = None
         self.receipts: Accounting | None = None
         self.warnings: list[str] = []
@@ -76,12 +76,14 @@ class Journal:
         """
         if self._on_start is not None:
             self._on_start()
-        if self._out is not None:
+        if self.run_directory is not None:
             from maxwell.records.generated_file_detection import check_files
             from maxwell.records.run_directory import EVENTS_FILE, RECEIPTS_FILE
 
-            check_files(self._out, (EVENTS_FILE, RECEIPTS_FILE), what="not a run directory")
-            self._log = EventLog(self._out / EVENTS_FILE)
+            check_files(
+                self.run_directory, (EVENTS_FILE, RECEIPTS_FILE), what="not a run directory"
+            )
+            self._log = EventLog(self.run_directory / EVENTS_FILE)
 
     def event(self, name: str, t_ns: int, **fields: object) -> None:
         """Writes one event."""

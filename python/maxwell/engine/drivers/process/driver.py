@@ -156,7 +156,9 @@ class ProcessDriver(CommandDriver):
             from maxwell.executor.confine.bubblewrap_sandbox import Confinement
 
             names = tuple(name for name, _ in config.env)
-            confinement = Confinement(env=names, kept=(), env_files=config.env_files)
+            out = self._engine.journal.run_directory
+            kept = () if out is None else (str(out.absolute()),)
+            confinement = Confinement(env=names, kept=kept, env_files=config.env_files)
         launch = prepare_launch(entry, self._calls, environ, cwd=cwd, confinement=confinement)
         if self._inputs is None or self._inputs.socket_path(entry) is None:
             with open(config.stdin or os.devnull, "rb", buffering=0) as stdin:
