@@ -140,7 +140,7 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "The sandbox is unavailable on this system. It requires bubblewrap (`bwrap`) and "
         "permission to create user namespaces. The message identifies the missing program or the "
         "setting that blocks it. Python scripts can run without either by using `--wasm`. "
-        "`maxwell docs commands` has the setup steps for Ubuntu 24.04."
+        "`maxwell docs guides/commands` has the setup steps for Ubuntu 24.04."
     ),
     "MX1100": (
         "A module or directory reference is malformed. Use a file system path, "

@@ -17,8 +17,10 @@ if TYPE_CHECKING:
 _Function = TypeVar("_Function", bound="Callable[..., object]")
 
 
-def _parse_cores(text: str) -> int | str:
-    if text == "all":
+def _parse_cores(
+    _context: click.Context, _option: click.Parameter, text: str | None
+) -> int | str | None:
+    if text is None or text == "all":
         return text
     if not text.isdecimal() or int(text) < 1:
         raise click.BadParameter(f"expected a positive number or 'all', got {text!r}")
@@ -82,7 +84,7 @@ _OPTIONS: Final = (
     ),
     click.option(
         "--cores",
-        callback=lambda _context, _option, text: None if text is None else _parse_cores(text),
+        callback=_parse_cores,
         metavar="N|all",
         help="Number of CPU cores that a command may use.  [default: all for `run`, 1 for "
         "`submit`]",
