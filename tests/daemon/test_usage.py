@@ -20,7 +20,7 @@ from maxwell.config.schema import ProcessConfig
 from maxwell.daemon.storage import usage
 from maxwell.daemon.storage.database import Store
 from maxwell.daemon.storage.usage import UsageTracker
-from maxwell.engine.core.process import ProcessEntry
+from maxwell.engine.core.process_state import ProcessEntry
 
 DAY_S = 86_400
 pytestmark = pytest.mark.native

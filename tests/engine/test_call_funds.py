@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from maxwell.config import ProcessConfig
-from maxwell.engine.core.process import ProcessEntry
+from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.core.spending_limits import admit_credits
 from maxwell.engine.direct.usage_counters import CommandSlot
 from maxwell.engine.drivers.process.model_call_funds import CallEnergy

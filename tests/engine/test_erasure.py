@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from maxwell.config import load_fleet
-from maxwell.observe.explain import explain_process
+from maxwell.observe.exit_explanation import explain_process
 from maxwell.records.report_json import erased_bits_by_tier
 from maxwell.records.run_metrics import ProcessRecord
 from maxwell.runner.fleet import run_fleet

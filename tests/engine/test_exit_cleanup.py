@@ -12,7 +12,7 @@ from maxwell.config.schema import AccountConfig, FleetConfig, NodeConfig, Proces
 from maxwell.engine.auction_engine import AuctionEngine
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.event_log_writer import Journal
-from maxwell.engine.core.process import ProcessEntry
+from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.engine.drivers.wasm.module_compiler import ModuleCompiler
 from maxwell.errors import LedgerError

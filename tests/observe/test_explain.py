@@ -10,7 +10,12 @@ import msgspec
 import pytest
 from rich.console import Console
 
-from maxwell.observe.explain import RULES, explain_process, explanation_json, opening_credits
+from maxwell.observe.exit_explanation import (
+    RULES,
+    explain_process,
+    explanation_json,
+    opening_credits,
+)
 from maxwell.observe.explain_text import explanation_view
 from maxwell.observe.report import Report
 from maxwell.records.status_snapshot import Outcome

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from maxwell.observe.explain import explain_process
+from maxwell.observe.exit_explanation import explain_process
 from maxwell.observe.report import Report
 from support.fleets import process, run
 from support.program import maxwell

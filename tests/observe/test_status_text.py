@@ -14,8 +14,8 @@ import pytest
 from msgspec.structs import replace
 
 from maxwell.daemon.http.web_ui import page_response
+from maxwell.observe.exit_explanation import explain_process, explanation_json
 from maxwell.observe.exit_summary import exit_summary_lines
-from maxwell.observe.explain import explain_process, explanation_json
 from maxwell.observe.notebook import report_html
 from maxwell.observe.report import Report
 from maxwell.observe.status_text import WORDING, exit_text, outcome_label, reason_text, state_label

@@ -18,7 +18,7 @@ from maxwell._native import Slot
 from maxwell.config.schema import ProcessConfig
 from maxwell.daemon.storage.audit_log import AuditLog
 from maxwell.energy import NodeReading
-from maxwell.engine.core.process import ExitStatus, ProcessEntry
+from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
 from maxwell.engine.direct.usage_counters import CommandSlot
 from maxwell.engine.drivers.process.single_command_fleet import admitted_program
 from maxwell.market.ledger import Ledger

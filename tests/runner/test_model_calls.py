@@ -27,7 +27,7 @@ from maxwell.audit.run import audit_folder
 from maxwell.config import NodeConfig
 from maxwell.engine.drivers.process.single_command_fleet import command_model
 from maxwell.errors import ConfigError
-from maxwell.observe.explain import explain_process, explain_unfinished
+from maxwell.observe.exit_explanation import explain_process, explain_unfinished
 from maxwell.observe.report import Report
 
 SCHEMA = Path(__file__).parents[2] / "docs/reference/report.schema.json"

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.cli.options.output_flags import Settings
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.observe.report import Report
     from maxwell.records.run_directory import RunDirectory
 

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     )
     from maxwell.energy.cpu_time import CpuMeter, CpuTimes, ProcessCpuClock
     from maxwell.energy.host_paths import HostPaths
-    from maxwell.energy.meter import NodeMeter, NodeReading
     from maxwell.energy.model import EnergyModel, Provenance
+    from maxwell.energy.node_meter import NodeMeter, NodeReading
 
 _LAZY_EXPORTS: Final = {
     "maxwell.energy.attribution": (
@@ -41,7 +41,7 @@ _LAZY_EXPORTS: Final = {
         "ProcessCpuClock",
     ),
     "maxwell.energy.host_paths": ("HostPaths",),
-    "maxwell.energy.meter": (
+    "maxwell.energy.node_meter": (
         "NodeMeter",
         "NodeReading",
     ),

@@ -14,7 +14,7 @@ from maxwell.engine.core.clock import EPOCH_NS
 from maxwell.engine.core.driver import driver_name
 from maxwell.engine.core.economy import Economy
 from maxwell.engine.core.energy_attribution import NodeEnergy
-from maxwell.engine.core.process import ExitStatus
+from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.process_table import ProcessTable
 from maxwell.engine.core.temp_dirs import WorkDir, child_environment
 from maxwell.engine.core.worker_protocol import Output, ProcessExited, UnknownProcess

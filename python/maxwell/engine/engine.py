@@ -12,7 +12,7 @@ from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.core.driver import driver_name
-from maxwell.engine.core.process import MOVED, ExitStatus, ProcessEntry
+from maxwell.engine.core.process_state import MOVED, ExitStatus, ProcessEntry
 from maxwell.engine.core.spending_limits import admit_credits, apply_limits
 from maxwell.engine.core.subsystem_interface import UsageStore
 from maxwell.errors import GuestError

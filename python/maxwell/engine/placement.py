@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.config.schema import ALL_CORES, HORIZON_DIVISOR
-from maxwell.engine.core.process import MOVED, ExitStatus
+from maxwell.engine.core.process_state import MOVED, ExitStatus
 from maxwell.engine.core.spending_limits import energy_exhausted
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import Revoked, Started
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.config import NodeConfig
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import CellEvent, Message

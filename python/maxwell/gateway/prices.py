@@ -43,7 +43,9 @@ class Prices:
     def cost_microusd(
         self, counts: Mapping[str, int], context: Mapping[str, str], at: datetime
     ) -> Decimal:
-        """Prices token counts, named as in `genai_prices.Usage`, or `cache_write_12h_tokens`.
+        """Returns the cost of the given token counts, in microdollars.
+
+        The keys of `counts` are `genai_prices.Usage` field names, plus `cache_write_12h_tokens`.
 
         Raises:
             ValueError: the counts contradict each other.

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.util.lazy import lazy_names
 
 if TYPE_CHECKING:
+    from maxwell.heat.controller import HeatNode
     from maxwell.heat.counters import HeatCounters, prometheus_lines
     from maxwell.heat.events import (
         Alarm,
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
     )
     from maxwell.heat.gossip_entry import Entry, State
     from maxwell.heat.membership import Membership, Swim
-    from maxwell.heat.node import HeatNode
     from maxwell.heat.price import PriceLaw, reserve_ppm
     from maxwell.heat.settings import HeatSettings
     from maxwell.heat.signing import (
@@ -57,7 +57,7 @@ _LAZY_EXPORTS: Final = {
         "Membership",
         "Swim",
     ),
-    "maxwell.heat.node": ("HeatNode",),
+    "maxwell.heat.controller": ("HeatNode",),
     "maxwell.heat.price": (
         "PriceLaw",
         "reserve_ppm",

@@ -19,11 +19,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.errors import HeatError
 from maxwell.heat import events
+from maxwell.heat.controller import HeatNode
 from maxwell.heat.encryption import SEAL_BYTES, PacketCipher
 from maxwell.heat.gossip_entry import State
 from maxwell.heat.host_sensors import sensor_reader
 from maxwell.heat.migration_handshake import HandoverProtocol
-from maxwell.heat.node import HeatNode
 from maxwell.heat.peer_directory import PeerDirectory
 from maxwell.heat.price import LN_PRICE_MAX
 from maxwell.heat.settings import READING_PERIOD_MS

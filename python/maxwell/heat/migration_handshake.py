@@ -14,8 +14,8 @@ from maxwell.heat.wire import DEAL, HEADER_BYTES, Kind, ReservationMessage
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from maxwell.heat.controller import HeatNode
     from maxwell.heat.events import Move
-    from maxwell.heat.node import HeatNode
 
 RETRIES_MAX: Final = 6
 ACCEPTED_MAX: Final = 4_096

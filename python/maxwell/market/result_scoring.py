@@ -70,10 +70,10 @@ class _AttemptHistory:
 
 
 class SuccessRates:
-    """Tracks each process's success rate for one reward and scores its results.
+    """Scores a reward's results in bits, by comparing a process's success rate with the base rate.
 
     >>> records = SuccessRates()
-    >>> [records.record_success(1, ONE // 16).bits_q32 / ONE for _ in range(3)]  # log2 16 is 4 bits
+    >>> [records.record_success(1, ONE // 16).bits_q32 / ONE for _ in range(3)]  # tends to 4 bits
     [3.0, 3.58..., 3.73...]
     """
 

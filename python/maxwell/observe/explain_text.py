@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from rich.text import Text
 
     from maxwell.observe.event_log_replay import Sample
-    from maxwell.observe.explain import Cost, Explanation
+    from maxwell.observe.exit_explanation import Cost, Explanation
 
 CURVE_HEIGHT: Final = 6
 CURVE_WIDTH_MAX: Final = 72

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from maxwell.engine.auction_engine import AuctionEngine
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.workers.handle import Cell
 
 

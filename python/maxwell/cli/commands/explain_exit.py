@@ -80,7 +80,7 @@ def command(
         else:
             click.echo("\n".join(map(str.rstrip, printable(text).rstrip().split("\n"))))
         return 0
-    from maxwell.observe.explain import (
+    from maxwell.observe.exit_explanation import (
         explain_process,
         explain_record,
         explain_unfinished,

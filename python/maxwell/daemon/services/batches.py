@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.state import PersistentState
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.prepared_workload import Admitted
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.records.states import Outcome
 
 BATCHES_MAX: Final = 1_000

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.state import PersistentState
     from maxwell.daemon.storage.usage import UsageTracker
     from maxwell.engine.auction_engine import AuctionEngine
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
 
 JOBS_MAX: Final = 10_000
 """The number of most recently active jobs whose verifier state is retained."""

@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.usage import UsageTracker
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.prepared_workload import Admitted
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
 
 GRANTS_MAX: Final = 10_000
 SUB_GRANTS_MAX: Final = 10_000

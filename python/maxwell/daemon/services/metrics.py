@@ -17,7 +17,7 @@ from maxwell.api.daily_usage import Used
 from maxwell.api.metrics_snapshot import AccountMetrics, CommitMetrics, MetricsSnapshot
 from maxwell.daemon.storage.process_status_views import process_status
 from maxwell.energy.model import Provenance
-from maxwell.engine.core.process import STATES as SLOT_STATES
+from maxwell.engine.core.process_state import STATES as SLOT_STATES
 from maxwell.records.states import Outcome, ProcessState
 from maxwell.units import format_power
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.usage import UsageTracker
     from maxwell.energy import NodeReading
     from maxwell.engine.auction_engine import AuctionEngine
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.errors import MaxwellError
     from maxwell.records.run_metrics import ProcessRecord
 

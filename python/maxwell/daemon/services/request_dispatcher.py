@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.process_status_views import ExitedProcess
     from maxwell.daemon.storage.state import PersistentState, ProcessRow
     from maxwell.engine.auction_engine import AuctionEngine
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
 
 EXITED_HISTORY_MAX: Final = 1_000
 """Number of exited processes to retain."""

@@ -12,7 +12,7 @@ from maxwell.daemon.rpc.messages import SHUTDOWN_REASON
 from maxwell.records.attempts import BACKOFF_NS_MAX, BACKOFF_NS_MIN, is_retryable_failure
 
 if TYPE_CHECKING:
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
 
 BACKOFF_RESET_NS: Final = 10_000_000_000
 """Run time after which the backoff resets."""

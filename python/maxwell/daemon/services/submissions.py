@@ -19,7 +19,7 @@ from maxwell.daemon.name_generator import NameGenerator
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.services.batches import BATCHES_MAX
 from maxwell.daemon.storage.state import IdempotencyRecord
-from maxwell.engine.core.process import ExitStatus
+from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.engine import check_memory
 from maxwell.errors import ConfigError, MaxwellError, NodeError
 from maxwell.grants.job_names import unqualified_name
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.reward_funding import SponsorManager
     from maxwell.daemon.storage.state import PersistentState, ProcessRow
     from maxwell.engine.auction_engine import AuctionEngine
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
 
 IDS_MAX: Final = 10_000
 """Number of idempotency keys to retain."""

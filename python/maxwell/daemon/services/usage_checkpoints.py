@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from maxwell.daemon.storage.state import PersistentState
     from maxwell.engine.auction_engine import AuctionEngine
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
 
 INTERVAL_NS: Final = 4_000_000_000
 """Interval for retries, and for checkpoints of CPU usage under `energy_max`."""

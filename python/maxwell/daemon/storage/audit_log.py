@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.daemon.storage.database import Store
     from maxwell.energy import NodeReading
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.market.ledger import Ledger
     from maxwell.receipts.cose import Signer
     from maxwell.records.ledger_types import ProcessStatement

@@ -16,7 +16,7 @@ from maxwell.units import PPM
 
 if TYPE_CHECKING:
     from maxwell.energy import NodeReading
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
 
 TEXT_WIDTH = 100
 RESERVE_PPM = 1_000_000
@@ -94,7 +94,7 @@ def explain_process(
     """
     from rich.console import Console
 
-    from maxwell.observe.explain import explain_record
+    from maxwell.observe.exit_explanation import explain_record
     from maxwell.observe.explain_text import explanation_view
 
     if not isinstance(process, ExitedProcess):

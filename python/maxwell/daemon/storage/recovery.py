@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from maxwell.daemon.storage.process_status_views import exited_process
 from maxwell.daemon.storage.shared_memory_counters import system_boot_id
 from maxwell.daemon.storage.state import SINGLETON_KEY, BootRecord, balance_key
-from maxwell.engine.core.process import ExitStatus, ProcessEntry
+from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
 from maxwell.engine.subsystems.receipts import credits_section, erasure_section, usage_section
 from maxwell.errors import InternalError, NodeError
 from maxwell.market.ledger import Ledger

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.backups import RollbackFence
     from maxwell.daemon.storage.database import Store
     from maxwell.engine.core.economy import PayoutHistorySource
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
     from maxwell.market.double_entry import BalanceClass, Key
     from maxwell.market.ledger import Ledger

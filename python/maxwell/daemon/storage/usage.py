@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
     from maxwell.daemon.storage.database import Store
     from maxwell.daemon.storage.state import GrantRow
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.records.model_bill import ModelBill
     from maxwell.records.run_metrics import ProcessRecord
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import ProcessConfig
     from maxwell.engine.core.prepared_workload import Admitted
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.worker_protocol import Message
 
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.config import FleetConfig, RewardConfig, SponsorConfig
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.market.result_verifier_interface import Resolver, ResolverState
     from maxwell.market.rewards import Payout, Refusal

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.config import FleetConfig
     from maxwell.energy import NodeReading
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.market.ledger import Ledger
     from maxwell.receipts.run_writer import Totals
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
-    from maxwell.engine.core.process import ExitStatus, ProcessEntry
+    from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
     from maxwell.market.ledger import Ledger
 
 SHUTDOWN_DIVISOR: Final = 10

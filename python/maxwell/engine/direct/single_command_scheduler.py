@@ -19,7 +19,7 @@ from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS
 
 if TYPE_CHECKING:
     from maxwell.energy import EnergyModel
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message
 

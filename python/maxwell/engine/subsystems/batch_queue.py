@@ -10,7 +10,7 @@ from maxwell.engine.core.subsystem_interface import Subsystem
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
 
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from maxwell.engine.core.process import ProcessEntry
+from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.core.worker_protocol import InferenceRequested
 from maxwell.inference.cpu_estimates import REJECTION_NS
 from maxwell.inference.model_loader import RunModel

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.engine.core.process import ProcessEntry
+from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import InferenceRequested
 from maxwell.engine.subsystems.inference_bill import InferenceBill, InferenceCall

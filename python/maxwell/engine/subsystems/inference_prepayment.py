@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from maxwell.energy import EnergyModel
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.inference.model_loader import RunModel
     from maxwell.inference.orders import OrderBook

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from maxwell._native import Slot
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import CellEvent

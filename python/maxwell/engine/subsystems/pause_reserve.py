@@ -14,7 +14,7 @@ from maxwell.rent import rent_per_second
 
 if TYPE_CHECKING:
     from maxwell._native import Slot
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message
 

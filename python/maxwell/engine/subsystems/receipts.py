@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.config import FleetConfig
     from maxwell.energy import NodeReading
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message

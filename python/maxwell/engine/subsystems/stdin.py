@@ -18,7 +18,7 @@ from maxwell.engine.core.subsystem_interface import Subsystem
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
 
 MESSAGE_BYTES_MAX: Final = 64 << 10
 """Maximum input chunk size; matches `RELAY_BYTES_MAX` in the kernel's `wasi/input.rs`."""

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.config import HeatConfig, NodeConfig
     from maxwell.energy import EnergyModel
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message
 

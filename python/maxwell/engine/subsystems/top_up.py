@@ -9,7 +9,7 @@ from maxwell.engine.core.spending_limits import refill_max, within_reservation
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.market.ledger import Ledger
 
 RUNWAY_EPOCHS: Final = 20

@@ -104,7 +104,7 @@ class MountPlan:
     def expose(self, path: Path) -> None:
         """Mounts a path read-only, along with the symlinks leading to it.
 
-        A requested directory keeps the access that the user chose.
+        If the user already mounted this path with `--dir`, its access mode is unchanged.
         """
         real = self.follow(path)
         if real in self._requested or not real.exists():

@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import inf
 from typing import TYPE_CHECKING
 
-from maxwell.heat.control.overheat_response import DistressResponseLayer
+from maxwell.heat.control.peer_overheat_response import DistressResponseLayer
 from maxwell.heat.evacuation_planner import (
     Offer,
     OfferBook,

@@ -24,7 +24,7 @@ from maxwell.heat.settings import HeatSettings
 from maxwell.heat.signing import StandInKeys, StandInSigner
 from maxwell.heat.sim.byzantine_node import ByzantineNode
 from maxwell.heat.sim.metrics import Metrics
-from maxwell.heat.sim.network import Network
+from maxwell.heat.sim.packet_network import Network
 from maxwell.heat.sim.policy import Policy
 from maxwell.heat.sim.policy_node import node_factory
 from maxwell.heat.sim.scenarios import Scenario
@@ -33,9 +33,9 @@ from maxwell.heat.thermal_model import Plant, PlantModel, band_matrix_row
 from maxwell.heat.wire import Kind
 
 if TYPE_CHECKING:
+    from maxwell.heat.controller import HeatNode
     from maxwell.heat.events import Decision
     from maxwell.heat.gossip_entry import Entry, State
-    from maxwell.heat.node import HeatNode
 
 TICK_MS: Final = 100
 READINGS_PER_S: Final = 2

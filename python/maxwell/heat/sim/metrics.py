@@ -15,7 +15,7 @@ from maxwell.heat.price import mean_share
 from maxwell.heat.settings import DISTRESS_TICK_MS, FRESH_MIN
 
 if TYPE_CHECKING:
-    from maxwell.heat.node import HeatNode
+    from maxwell.heat.controller import HeatNode
     from maxwell.heat.sim.engine import Simulation
 
 DRILL_ROUNDS_MAX: Final = 40

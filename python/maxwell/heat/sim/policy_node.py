@@ -9,7 +9,7 @@ from functools import partial
 from math import isfinite
 from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.node import HeatNode
+from maxwell.heat.controller import HeatNode
 from maxwell.heat.peer_quarantine import PushSum
 from maxwell.heat.price import relative_heat
 from maxwell.heat.wire import HEADER_BYTES, SHARE, Kind

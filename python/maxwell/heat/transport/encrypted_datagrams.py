@@ -20,8 +20,8 @@ from maxwell.heat.wire import HEADER_BYTES, Kind, parse_header
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from maxwell.heat.controller import HeatNode
     from maxwell.heat.encryption import PacketCipher
-    from maxwell.heat.node import HeatNode
     from maxwell.heat.peer_directory import Address
 
 HELLO_MS: Final = 1_000

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from maxwell.heat.controller import HeatNode
     from maxwell.heat.events import Decision, Timer
-    from maxwell.heat.node import HeatNode
 
 
 class MemoryNetwork:

@@ -16,9 +16,9 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Callable
 
+    from maxwell.heat.controller import HeatNode
     from maxwell.heat.encryption import PacketCipher
     from maxwell.heat.events import Decision, Timer
-    from maxwell.heat.node import HeatNode
     from maxwell.heat.peer_directory import Address, PeerDirectory
 
 

@@ -19,7 +19,7 @@ from maxwell.executor.program_check import check_program, exec_error
 from maxwell.runner.receipts import enable_receipts
 
 if TYPE_CHECKING:
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.standalone_engine import DirectEngine
     from maxwell.executor.confine.bubblewrap_sandbox import Confinement  # noqa: TC004 - this record is never decoded
     from maxwell.observe.report import Report

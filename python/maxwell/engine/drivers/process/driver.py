@@ -14,7 +14,7 @@ import selectors
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from maxwell.engine.core.process import ExitStatus
+from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.spending_limits import (
     SHUTDOWN_DIVISOR,
     received_credits,
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.energy import EnergyModel
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.engine.drivers.process.gateway_manager import CommandCalls

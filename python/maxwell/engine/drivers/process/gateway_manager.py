@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
     from maxwell.engine.core.model_call_interface import CallAccount
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext, UsageStore
     from maxwell.engine.core.worker_protocol import CellEvent
     from maxwell.engine.drivers.process.model_call_refusals import Mode

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import ProcessConfig
     from maxwell.engine.core.prepared_workload import Admitted
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.drivers.process.gateway_manager import CommandCalls
     from maxwell.executor.confine.bubblewrap_sandbox import Confinement
     from maxwell.executor.confine.network import NetworkPolicy

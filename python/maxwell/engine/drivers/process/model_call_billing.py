@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from maxwell.engine.core.event_log_writer import Journal
     from maxwell.engine.core.model_call_interface import CallAccount
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import UsageStore
     from maxwell.engine.drivers.process.model_call_refusals import Mode, RefusedCall
     from maxwell.executor.confine.bubblewrap_sandbox import GatewayAddress

@@ -12,7 +12,7 @@ from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR, headroom, rece
 from maxwell.records.model_bill import total
 
 if TYPE_CHECKING:
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.market.ledger import Ledger
 
 

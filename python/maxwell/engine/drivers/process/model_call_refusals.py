@@ -9,7 +9,7 @@ from maxwell.gateway.insufficient_funds_message import shortfall_text
 from maxwell.units import format_cost, format_energy
 
 if TYPE_CHECKING:
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.drivers.process.model_call_funds import Room
     from maxwell.records.model_bill import CallStep
 

@@ -17,7 +17,7 @@ from maxwell.engine.core.worker_protocol import ResultReported
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
 
 VARIABLE: Final = "MAXWELL_GUEST"

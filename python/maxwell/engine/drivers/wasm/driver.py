@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import FleetConfig, ProcessConfig
     from maxwell.engine.core.prepared_workload import Admitted
-    from maxwell.engine.core.process import ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.temp_dirs import WorkDir
     from maxwell.engine.core.worker_protocol import Message
