@@ -98,7 +98,7 @@ impl Fixture {
             report_stake: 0,
             quality_ppm: 1_000_000,
             questions: Vec::new(),
-            tree: Some(ProcessTreeConfig { hold, core_pj_per_ns: CORE_PJ_PER_NS }),
+            tree: Some(ProcessTreeConfig { hold, core_pj_per_ns: CORE_PJ_PER_NS, group: None }),
         };
         self.cell.spawn(Box::new(spawn)).unwrap();
     }
