@@ -204,7 +204,10 @@ def test_three_hundred_jobs_survive_node_crash(members: Members, tmp_path: Path)
 
     def have_moved() -> bool:
         found = {process.name: process for process in a.client.processes(ended=True)}
-        return all(found[name].node in ("a", "c") and found[name].pid for name in lost)
+        moved = {name for name in lost if found[name].node in ("a", "c") and found[name].pid}
+        # A short job can exit on b between the listing and the crash.
+        exited = {name for name in lost if found[name].outcome in ("finished", "bankrupt")}
+        return len(moved) > 30 and moved | exited == lost
 
     await_true("the jobs restart", have_moved)
     b.start()
