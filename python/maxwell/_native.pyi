@@ -251,9 +251,9 @@ def measure(
     repeat: int = 1,
     digest_memory: bool = False,
     counted: bool = False,
-    force: int = 1,
+    at_once: int = 1,
 ) -> list[Measurement]:
-    """Compiles a module once and measures `repeat` rounds of `force` concurrent runs."""
+    """Compiles a module once and measures `repeat` rounds of `at_once` concurrent runs."""
 
 def end_at_random(
     wasm: bytes,
