@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from maxwell.config import load_fleet
-from maxwell.config.toml_locations import find_key_lines
+from maxwell.config.toml_line_numbers import find_key_lines
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:

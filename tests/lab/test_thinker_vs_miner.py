@@ -9,10 +9,10 @@ from typing import Any
 import jsonschema
 import pytest
 
-from maxwell.cli.commands.lab_thinker import markdown
+from maxwell.cli.commands.lab_honest_inference import markdown
 from maxwell.errors import ConfigError
-from maxwell.lab.thinker_vs_miner import KINDS, ThinkerVsMiner, thinker_vs_miner
-from maxwell.lab.thinker_vs_miner_plot import figure_svg
+from maxwell.lab.honest_inference_experiment import KINDS, ThinkerVsMiner, thinker_vs_miner
+from maxwell.lab.honest_inference_plot import figure_svg
 from maxwell.util.machine_label import current_machine_label
 from support.guests import REPOSITORY
 

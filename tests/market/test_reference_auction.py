@@ -23,7 +23,7 @@ from maxwell.reference import PPM, Auction, Decision, grid_level, grid_ppm, seed
 
 ROOT = Path(__file__).parents[2]
 VECTORS = ROOT / "vectors" / "auction.json"
-GRID = ROOT / "crates" / "market" / "src" / "grid.rs"
+GRID = ROOT / "crates" / "market" / "src" / "bid_levels.rs"
 
 
 class Scenario(TypedDict):
@@ -67,7 +67,7 @@ def test_grid_rounds_down_exactly(ppm: int) -> None:
 
 
 def test_kernel_grid_is_exact() -> None:
-    """The table in ``grid.rs`` is ceil(2**(63 + i/64)), by integer arithmetic."""
+    """The table in ``bid_levels.rs`` is ceil(2**(63 + i/64)), by integer arithmetic."""
     table = GRID.read_text().split("static STEP")[1].split("];")[0]
     steps = [int(word.replace("_", ""), 16) for word in re.findall(r"0x([0-9A-F_]+)", table)]
     assert len(steps) == 64

@@ -84,7 +84,7 @@ def test_limit_applies_to_files_reporting_zero_size(tmp_path: Path) -> None:
 
 def test_module_size_limit_matches_rust_kernel() -> None:
     """Python and Rust enforce the same module size limit."""
-    source = Path(__file__).parents[2] / "crates/kernel/src/admission.rs"
+    source = Path(__file__).parents[2] / "crates/kernel/src/module_validation.rs"
     mib = MODULE_BYTES_MAX >> 20
     assert f"MODULE_BYTES_MAX: u64 = {mib} << 20;" in source.read_text()
     assert size_text(MODULE_BYTES_MAX) == f"{mib} MiB"

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use maxwell_kernel::pause::{Pause, PauseFuture, PauseSlot};
+use maxwell_kernel::guest_suspend::{Pause, PauseFuture, PauseSlot};
 use maxwell_kernel::wasi::{
     Exit, Input, OutputQueue, Preopen, RandomSource, Stream, WasiConfig, WasiContext, WasiView,
     add_to_linker,

@@ -17,27 +17,27 @@ use wasmtime::{
     InstancePre, Memory, ResourceLimiter, Store, StoreContextMut, Trap,
 };
 
+use crate::allocator_instrumentation::{FREED_EXPORT, IMAGE_END_EXPORT, IMAGE_START_EXPORT};
 use crate::clock::realtime_ns;
-use crate::engine::TABLE_ELEMENTS_MAX;
-use crate::erasure::{FREED_EXPORT, IMAGE_END_EXPORT, IMAGE_START_EXPORT};
 use crate::error::{KernelError, Result};
 use crate::fuel_costs::{HOST_BYTE_FUEL, HOST_CALL_FUEL};
+use crate::guest_suspend::{Pause, PauseFuture, PauseSlot};
 use crate::inference::InferencePolicy;
-use crate::pages;
-use crate::pause::{Pause, PauseFuture, PauseSlot};
+use crate::memory_pages;
+use crate::outbound_requests::RequestPolicy;
 use crate::preemption::rewrite::START_EXPORT;
 use crate::preemption::{CodeRanges, Trampoline, preemptor};
 use crate::purse::{BOND_PER_KIB, Purse};
 use crate::rent::{RentMeter, RentRates};
-use crate::requests::RequestPolicy;
 use crate::shared_state::{CellShared, GuestShared};
 use crate::wasi::{Exit, WasiConfig, WasiContext, WasiView};
+use crate::wasmtime_config::TABLE_ELEMENTS_MAX;
 
 /// Fuel a store starts with; at 100 units a nanosecond it lasts 1,400 years.
 pub const STORE_FUEL: u64 = 1 << 62;
 /// Bytes of a table element on the host.
 const TABLE_ELEMENT_BYTES: u64 = 8;
-const PAGE: u64 = pages::PAGE_BYTES as u64;
+const PAGE: u64 = memory_pages::PAGE_BYTES as u64;
 /// Start of the guests' wall clock in virtual time: 2026-01-01T00:00:00Z.
 const VIRTUAL_EPOCH_NS: u64 = 1_767_225_600_000_000_000;
 
@@ -342,11 +342,11 @@ impl ResourceLimiter for GuestState {
     }
 
     fn tables(&self) -> usize {
-        crate::engine::TABLES_PER_MODULE_MAX as usize
+        crate::wasmtime_config::TABLES_PER_MODULE_MAX as usize
     }
 
     fn memories(&self) -> usize {
-        crate::engine::MEMORIES_PER_MODULE_MAX as usize
+        crate::wasmtime_config::MEMORIES_PER_MODULE_MAX as usize
     }
 }
 
@@ -604,7 +604,7 @@ fn memory_digest(store: &Store<GuestState>) -> u64 {
 fn pages_erased(store: &Store<GuestState>) -> u64 {
     let Some(memory) = store.data().memory else {
         let bonded = store.data().shared.billing().purse.bond / BOND_PER_KIB;
-        return bonded.div_ceil(pages::PAGE_BYTES as u64 / 1024);
+        return bonded.div_ceil(memory_pages::PAGE_BYTES as u64 / 1024);
     };
     // Page residency is not deterministic, so deterministic runs do not use the pagemap.
     let use_pagemap = !store.data().cell.is_virtual();
@@ -612,5 +612,5 @@ fn pages_erased(store: &Store<GuestState>) -> u64 {
     // The exception heap cannot be read, so it counts in full, as it did for the bond.
     let heap_bytes = store.data().memory_bytes.saturating_sub(bytes.len() as u64);
     let image = use_pagemap.then_some(&store.data().image);
-    pages::count_nonzero(bytes, image) + heap_bytes.div_ceil(PAGE)
+    memory_pages::count_nonzero(bytes, image) + heap_bytes.div_ceil(PAGE)
 }

@@ -5,8 +5,8 @@
 
 mod abi;
 mod inference;
+mod outbound_requests;
 mod predictions;
-mod requests;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,7 +16,7 @@ use wasmtime::{Caller, Engine, Linker, Module, Store};
 use self::abi::{EAGAIN, EDQUOT, EFAULT, EINVAL, EMSGSIZE, memory};
 use crate::error::{KernelError, Result};
 use crate::guest::GuestState;
-use crate::pause::Pause;
+use crate::guest_suspend::Pause;
 use crate::shared_state::{REPORT_BYTES_MAX, REPORT_BYTES_QUEUED_MAX, REPORTS_MAX, TRANSFERS_MAX};
 use crate::wasi::{self, WasiView};
 
@@ -25,7 +25,7 @@ pub const MODULES: [&str; 2] = ["wasi_snapshot_preview1", MAXWELL];
 const MAXWELL: &str = "maxwell";
 
 /// Granularity of `discard`, in bytes.
-const DISCARD_PAGE: usize = crate::pages::PAGE_BYTES;
+const DISCARD_PAGE: usize = crate::memory_pages::PAGE_BYTES;
 
 /// Maximum bytes cleared per `discard` call, equal to the transfer limit of other host calls.
 const DISCARD_BYTES_MAX: usize = 1 << 20;
@@ -39,7 +39,7 @@ pub fn linker(engine: &Engine) -> Result<Linker<GuestState>> {
     wasi::add_to_linker(&mut linker).map_err(KernelError::engine)?;
     define_market(&mut linker).map_err(KernelError::engine)?;
     define_reporting(&mut linker).map_err(KernelError::engine)?;
-    requests::define(&mut linker, MAXWELL).map_err(KernelError::engine)?;
+    outbound_requests::define(&mut linker, MAXWELL).map_err(KernelError::engine)?;
     inference::define(&mut linker, MAXWELL).map_err(KernelError::engine)?;
     Ok(linker)
 }

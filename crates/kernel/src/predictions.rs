@@ -13,17 +13,17 @@
 //! Estimated cost per symbol with 256 outcomes: 100 ns to read and sum 1 KiB, 120 ns for two
 //! logarithms and 5 ns for the counts. That is 0.2 µs, against 10 µs for a model to predict.
 
-pub mod belief;
+pub mod baseline_predictor;
 pub mod logarithm;
-pub mod prior;
+pub mod predicted_distribution;
 pub mod stream;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use belief::{Belief, BeliefError, SYMBOL_BITS_MAX};
+use baseline_predictor::OrderZeroModel;
 use logarithm::{FRACTION_BITS, log2_q32};
-use prior::OrderZeroModel;
+use predicted_distribution::{Belief, BeliefError, SYMBOL_BITS_MAX};
 use stream::SymbolStream;
 
 use crate::purse::Purse;

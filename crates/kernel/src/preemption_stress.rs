@@ -7,18 +7,18 @@ use std::task::Poll;
 
 use wasmtime::Module;
 
-use crate::engine::{EngineOptions, Metering, engine, open_cache};
-use crate::erasure;
+use crate::allocator_instrumentation;
 use crate::error::{KernelError, Result};
 use crate::guest::{self, GuestConfig, GuestExit, GuestFuture, GuestResult, GuestState};
+use crate::guest_suspend::PauseSlot;
 use crate::host_calls;
-use crate::pause::PauseSlot;
 use crate::preemption::{CodeRanges, Preemptor, rewrite};
 use crate::process::PreparedModule;
 use crate::purse::Purse;
 use crate::rent::{RentMeter, RentRates};
 use crate::shared_state::{CellShared, GuestShared, OUTPUT_BYTES_MAX};
 use crate::wasi::{OutputQueue, WasiConfig, WasiContext};
+use crate::wasmtime_config::{EngineOptions, Metering, engine, open_cache};
 
 /// Options for the preemption stress test.
 #[derive(Clone, Debug)]
@@ -96,7 +96,7 @@ pub fn end_at_random(wasm: &[u8], options: StressOptions) -> Result<StressResult
 impl StressRunner {
     /// Compiles `wasm` as admission does for timed guests.
     pub(crate) fn new(wasm: &[u8], options: StressOptions) -> Result<Self> {
-        let counted = erasure::rewrite(wasm)?;
+        let counted = allocator_instrumentation::rewrite(wasm)?;
         let wasm = counted.as_ref().map_or(wasm, |rewritten| &rewritten.wasm);
         let metering = Metering::Timed;
         let cache = options.cache_dir.as_deref().map(open_cache).transpose()?;

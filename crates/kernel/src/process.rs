@@ -3,15 +3,15 @@
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
-use crate::control::Spawn;
+use crate::control_messages::Spawn;
 use crate::energy::EnergyAccumulator;
 use crate::guest::{GuestFuture, GuestState};
-use crate::pause::{Pause, PauseSlot};
+use crate::guest_suspend::{Pause, PauseSlot};
 use crate::preemption::CodeRanges;
 use crate::process_tree::ProcessTree;
+use crate::shared_counters::{Record, state};
 use crate::shared_state::GuestShared;
 use crate::slice_budget::SliceBudget;
-use crate::slots::{Record, state};
 use crate::wasi::OutputQueue;
 
 /// Initial estimate of slice duration, in ns.

@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use crate::clock::Clock;
-use crate::discard::DiscardedPages;
+use crate::discarded_pages::DiscardedPages;
+use crate::erasure_tax::TaxMeter;
+use crate::outbound_requests::Request;
 use crate::predictions::Questions;
 use crate::preemption::Trampoline;
 use crate::purse::{Purse, bond_credits};
 use crate::rent::RentMeter;
-use crate::requests::Request;
-use crate::tax::TaxMeter;
 
 /// Output buffered per process before its writes block, in bytes.
 pub const OUTPUT_BYTES_MAX: usize = 512 << 10;

@@ -54,7 +54,7 @@ use std::path::PathBuf;
 
 use wasmtime::{Caller, Memory};
 
-use crate::pause::{Pause, PauseFuture};
+use crate::guest_suspend::{Pause, PauseFuture};
 
 pub use context::{WasiContext, WasiError};
 pub use input::{Input, RELAY_BYTES_MAX, Relay};

@@ -8,14 +8,14 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::bidder::{BidRequest, Bidder, BidderId, Clock, Prices, QuantizedBid};
-use crate::clock::{ClockSampler, RESIDUAL_MAX, Residual};
 use crate::decision::Decision;
 use crate::error::AuctionError;
-use crate::far::FarSet;
 use crate::heap::{Node, RaceHeap};
-use crate::histogram::{RateHistogram, rate};
-use crate::scale::{HORIZON, RelativeRate, TickScale, bucket};
+use crate::heap_overflow_set::FarSet;
+use crate::random_draws::{ClockSampler, RESIDUAL_MAX, Residual};
+use crate::rate_histogram::{RateHistogram, rate};
 use crate::statistics::Statistics;
+use crate::tick_scale::{HORIZON, RelativeRate, TickScale, bucket};
 
 /// Largest `temperature_log2`: T = 1/16.
 pub const TEMPERATURE_LOG2_MAX: u8 = 4;
@@ -361,7 +361,7 @@ impl Auction {
 
     /// Virtual time in ticks; wraps around. The tick's length follows the top racing rate.
     pub fn virtual_time(&self) -> u64 {
-        crate::fixed::low64(self.now >> 64)
+        crate::fixed_point::low64(self.now >> 64)
     }
 
     /// Returns a snapshot of the auction's counters.
@@ -513,7 +513,7 @@ impl Auction {
         for index in 0..self.bidders.len() {
             if self.bidders[index].is_present() {
                 // Indices are below BIDDERS_MAX.
-                let index = crate::fixed::low32(index as u128);
+                let index = crate::fixed_point::low32(index as u128);
                 let request = self.requests[index as usize];
                 self.update_bidder(index, |bidder| bidder.apply(prices, request));
             }

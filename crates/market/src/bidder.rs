@@ -1,9 +1,9 @@
 //! Per-bidder state, packed so that a decision or bid change reads one cache line.
 
-use crate::clock::Residual;
-use crate::fixed::{low32, low64};
-use crate::grid::{floor_ppm, level_floor, level_ppm, quality_level};
-use crate::scale::RelativeRate;
+use crate::bid_levels::{floor_ppm, level_floor, level_ppm, quality_level};
+use crate::fixed_point::{low32, low64};
+use crate::random_draws::Residual;
+use crate::tick_scale::RelativeRate;
 
 /// A dense bidder ID within one auction. IDs are reused after removal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -153,7 +153,7 @@ impl Bidder {
         }
     }
 
-    /// The rate lambda = (b q)^(1/T) as a logarithm; see [`crate::scale`].
+    /// The rate lambda = (b q)^(1/T) as a logarithm; see [`crate::tick_scale`].
     #[inline(always)]
     pub(crate) fn log_rate(&self, temperature_log2: u32) -> u32 {
         u32::from(self.score) << (temperature_log2 & 7)

@@ -1,7 +1,7 @@
 //! The result of one decision.
 
 use crate::bidder::BidderId;
-use crate::fixed::low64;
+use crate::fixed_point::low64;
 use crate::heap::Node;
 
 /// The winner of a slice and the price it pays.

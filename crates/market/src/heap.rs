@@ -9,7 +9,7 @@
 use alloc::vec::Vec;
 use core::hint::select_unpredictable;
 
-use crate::fixed::{low32, low64};
+use crate::fixed_point::{low32, low64};
 
 const ARITY: usize = 4;
 /// The slot of the root.

@@ -17,25 +17,25 @@ extern crate alloc;
 extern crate std;
 
 mod auction;
+mod bid_levels;
 mod bidder;
-mod clock;
 mod decision;
 mod error;
-mod far;
-mod fixed;
-mod grid;
+mod fixed_point;
 mod heap;
-mod histogram;
+mod heap_overflow_set;
 mod price;
-mod scale;
+mod random_draws;
+mod rate_histogram;
 mod statistics;
+mod tick_scale;
 
 pub use auction::{
     Auction, AuctionConfig, BIDDERS_MAX, QUALITY_PPM_MAX, QUALITY_PPM_MIN, RESERVE_PPM_MAX,
     TEMPERATURE_LOG2_MAX,
 };
 pub use bidder::BidderId;
-pub use clock::{RESIDUAL_MAX, Residual};
 pub use decision::Decision;
 pub use error::AuctionError;
+pub use random_draws::{RESIDUAL_MAX, Residual};
 pub use statistics::Statistics;

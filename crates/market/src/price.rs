@@ -5,9 +5,9 @@
 //! `key_w - V` is the winner's residual over `(b_w q)^(1/T)`, its bid cancels: a winner cannot
 //! move its own price.
 
-use crate::fixed::{low64, mul_high, root};
-use crate::grid::{LEVELS_PER_OCTAVE, STEP};
-use crate::scale::POWER;
+use crate::bid_levels::{LEVELS_PER_OCTAVE, STEP};
+use crate::fixed_point::{low64, mul_high, root};
+use crate::tick_scale::POWER;
 
 /// Inputs for computing a critical price from heap keys.
 pub(crate) struct KeyPriceInputs {
@@ -107,8 +107,8 @@ fn price_from_level(level: i64, mantissa: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::grid::{QUALITY_OFFSET, level_floor, level_ppm};
-    use crate::scale::TickScale;
+    use crate::bid_levels::{QUALITY_OFFSET, level_floor, level_ppm};
+    use crate::tick_scale::TickScale;
     use std::vec::Vec;
 
     // Prices match b_w (delay_w / gap)^T within the error bound across temperatures, qualities and
@@ -126,7 +126,7 @@ mod tests {
 
     fn check(m: u32, level: u16, quality_level: u16) {
         let x = u32::from(level + quality_level) << m;
-        let rate = TickScale::from_bucket(crate::scale::bucket(x)).depth(x);
+        let rate = TickScale::from_bucket(crate::tick_scale::bucket(x)).depth(x);
         for e in [1u64 << 35, 1 << 50, 1 << 57, 1 << 61] {
             let won = rate.shallow_delay(e);
             for factor in [1u128, 2, 3, 17, 1000, 1 << 20] {
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn price_is_independent_of_winning_bid() {
         for m in 0..=4u32 {
-            let scale = TickScale::from_bucket(crate::scale::bucket(2_192 << m));
+            let scale = TickScale::from_bucket(crate::tick_scale::bucket(2_192 << m));
             let (e, lost) = (1u64 << 52, 1u64 << 53);
             let lost_level = 1_850u16;
             let gap = scale.depth(u32::from(lost_level + 192) << m).delay(lost).unwrap();

@@ -4,8 +4,8 @@ mod linear;
 
 use linear::accumulate;
 
+use crate::commitment_layout::{self, RANGE_BITS};
 use crate::error::{ProofError, Result};
-use crate::layout::{self, RANGE_BITS};
 use crate::model::{Architecture, Op, OpKind, Tensor, Weights};
 
 /// Weights of one operation in the committed layout, `n·2^(K bits) + k`, and biases.
@@ -25,7 +25,7 @@ pub struct PackedWeights {
 #[must_use]
 pub fn pack(architecture: &Architecture, weights: &Weights) -> Vec<PackedWeights> {
     let of = |(index, op_weights): (usize, &crate::model::OpWeights)| {
-        let Some((k_bits, _, n)) = layout::weight_shape(architecture, index) else {
+        let Some((k_bits, _, n)) = commitment_layout::weight_shape(architecture, index) else {
             return PackedWeights::default();
         };
         let op = &architecture.ops()[index];
@@ -34,7 +34,7 @@ pub fn pack(architecture: &Architecture, weights: &Weights) -> Vec<PackedWeights
         match &op.kind {
             OpKind::Dense { row_axes, .. } => {
                 let dimensions: Vec<usize> = input[*row_axes..].iter().rev().copied().collect();
-                layout::for_each_cell(&dimensions, |k, padded| {
+                commitment_layout::for_each_cell(&dimensions, |k, padded| {
                     for (channel, weight) in
                         op_weights.weights[k * n..(k + 1) * n].iter().enumerate()
                     {
@@ -46,7 +46,7 @@ pub fn pack(architecture: &Architecture, weights: &Weights) -> Vec<PackedWeights
                 let dimensions = [window.kernel[1], window.kernel[0], input[0]];
                 let per_filter: usize = dimensions.iter().product();
                 for (channel, filter) in op_weights.weights.chunks_exact(per_filter).enumerate() {
-                    layout::for_each_cell(&dimensions, |k, padded| {
+                    commitment_layout::for_each_cell(&dimensions, |k, padded| {
                         packed[(channel << k_bits) + padded] = filter[k];
                     });
                 }
@@ -85,7 +85,7 @@ pub struct Trace {
 impl Trace {
     /// Computes the range-check multiplicities of a hidden input.
     pub fn count_input(&mut self, input: &Tensor) {
-        let mut multiplicities = vec![0; 1 << layout::input_bits(input)];
+        let mut multiplicities = vec![0; 1 << commitment_layout::input_bits(input)];
         for value in &self.tensors[0] {
             let entry = usize::try_from(i32::from(*value) - i32::from(input.lo));
             if let Some(count) = entry.ok().and_then(|entry| multiplicities.get_mut(entry)) {
@@ -121,9 +121,9 @@ pub fn padded(tensor: &Tensor, batch: usize, values: &[i16]) -> Result<Vec<i16>>
             tensor.lo, tensor.hi
         )));
     }
-    let mut cells = vec![0; 1 << layout::tensor_log_size(tensor, batch)];
-    let dimensions = layout::axis_dimensions(tensor, batch);
-    layout::for_each_run(&dimensions, |dense, padded| {
+    let mut cells = vec![0; 1 << commitment_layout::tensor_log_size(tensor, batch)];
+    let dimensions = commitment_layout::axis_dimensions(tensor, batch);
+    commitment_layout::for_each_run(&dimensions, |dense, padded| {
         cells[padded..padded + dimensions[0]]
             .copy_from_slice(&values[dense..dense + dimensions[0]]);
     });
@@ -134,8 +134,8 @@ pub fn padded(tensor: &Tensor, batch: usize, values: &[i16]) -> Result<Vec<i16>>
 #[must_use]
 pub fn unpadded(tensor: &Tensor, batch: usize, cells: &[i16]) -> Vec<i16> {
     let mut values = vec![0; tensor.len() * batch];
-    let dimensions = layout::axis_dimensions(tensor, batch);
-    layout::for_each_run(&dimensions, |dense, padded| {
+    let dimensions = commitment_layout::axis_dimensions(tensor, batch);
+    commitment_layout::for_each_run(&dimensions, |dense, padded| {
         values[dense..dense + dimensions[0]]
             .copy_from_slice(&cells[padded..padded + dimensions[0]]);
     });
@@ -175,7 +175,7 @@ pub fn run(
 /// Returns the bit offset and bit width of the channel axis in an operation's output index.
 #[must_use]
 pub fn channel_axis(architecture: &Architecture, index: usize) -> (usize, usize) {
-    let bits = layout::axis_bits(&architecture.tensors()[index + 1], 1);
+    let bits = commitment_layout::axis_bits(&architecture.tensors()[index + 1], 1);
     match architecture.ops()[index].kind {
         OpKind::Dense { .. } => (0, bits[0]),
         OpKind::Conv2d { .. } => (bits[0] + bits[1], bits[2]),
@@ -192,7 +192,10 @@ fn requantise(
     trace: &mut Trace,
 ) {
     let size = accumulators.len();
-    debug_assert_eq!(size, 1 << layout::tensor_log_size(&architecture.tensors()[index + 1], batch));
+    debug_assert_eq!(
+        size,
+        1 << commitment_layout::tensor_log_size(&architecture.tensors()[index + 1], batch)
+    );
     let table = &architecture.tables[op.table];
     let (below, bits) = channel_axis(architecture, index);
     let real = op.multipliers.len();

@@ -1,8 +1,8 @@
 //! The verifier's public inputs: the model header and the statement being proved.
 
+use crate::commitment_layout;
 use crate::error::{ProofError, Result};
 use crate::hiding;
-use crate::layout;
 use crate::merkle::Digest;
 use crate::model::{Architecture, limits};
 use crate::params::{MatrixLayout, Security};
@@ -150,7 +150,7 @@ impl Header {
 
     /// Returns the matrix layout of the witness commitment.
     pub(crate) fn witness_matrix(&self, batch: usize) -> MatrixLayout {
-        let columns = layout::columns(&self.architecture, batch);
+        let columns = commitment_layout::columns(&self.architecture, batch);
         let blocks: Vec<_> = columns.iter().map(|(_, block)| *block).collect();
         MatrixLayout::new(self.profile.security(), &blocks)
     }
@@ -158,7 +158,7 @@ impl Header {
 
 /// The matrix of the weight commitment of an architecture.
 pub(crate) fn weight_matrix(architecture: &Architecture, security: Security) -> MatrixLayout {
-    let blocks = layout::weight_blocks(architecture);
+    let blocks = commitment_layout::weight_blocks(architecture);
     MatrixLayout::new(security, &blocks.iter().map(|(_, block)| *block).collect::<Vec<_>>())
 }
 
@@ -230,7 +230,7 @@ pub(crate) fn check_hidden_batch(architecture: &Architecture, batch: usize) -> R
     check_batch(architecture, batch)?;
     let input = architecture.input();
     if !(input.lo..=input.hi).contains(&0)
-        || layout::all_segments(architecture, batch, true).len > limits::LEAVES
+        || commitment_layout::all_segments(architecture, batch, true).len > limits::LEAVES
     {
         return Err(ProofError::InvalidData(format!(
             "unsupported batch size {batch} for hidden inputs"
@@ -241,10 +241,13 @@ pub(crate) fn check_hidden_batch(architecture: &Architecture, batch: usize) -> R
 
 /// Rejects a batch that is empty, too large, or makes a tensor too large.
 pub(crate) fn check_batch(architecture: &Architecture, batch: usize) -> Result<()> {
-    let largest = layout::log2_ceil(limits::CELLS);
+    let largest = commitment_layout::log2_ceil(limits::CELLS);
     let fits = (1..=limits::BATCH).contains(&batch)
-        && architecture.tensors().iter().all(|t| layout::tensor_log_size(t, batch) <= largest)
-        && layout::segments(architecture, batch).len <= limits::LEAVES;
+        && architecture
+            .tensors()
+            .iter()
+            .all(|t| commitment_layout::tensor_log_size(t, batch) <= largest)
+        && commitment_layout::segments(architecture, batch).len <= limits::LEAVES;
     if fits {
         Ok(())
     } else {

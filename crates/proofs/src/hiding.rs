@@ -10,9 +10,9 @@
 //!
 //! See docs/design/proofs.md for the construction and its soundness.
 
+use crate::commitment_layout::{self, Block, log2_ceil};
 use crate::error::{ProofError, Result};
 use crate::extension::Extension;
-use crate::layout::{self, Block, log2_ceil};
 use crate::model::{Architecture, OpKind};
 use crate::params::{LOG_COLUMNS, MatrixLayout, Security, queries};
 
@@ -88,7 +88,9 @@ impl PadLayout {
     fn count(architecture: &Architecture, batch: usize, hides_input: bool, claims: usize) -> Self {
         let mut pairs = Vec::new();
         let mut next = 0;
-        for level in 0..log2_ceil(layout::all_segments(architecture, batch, hides_input).len) {
+        for level in
+            0..log2_ceil(commitment_layout::all_segments(architecture, batch, hides_input).len)
+        {
             next += 2 * level;
             let [pl, pr, ql, qr] = [0, 1, 2, 3].map(|half| next + half);
             pairs.extend([[pl, qr], [pr, ql], [ql, qr]]);
@@ -98,24 +100,24 @@ impl PadLayout {
                 next += 2;
             }
         }
-        next += layout::all_columns(architecture, batch, hides_input).len();
+        next += commitment_layout::all_columns(architecture, batch, hides_input).len();
         for (index, op) in architecture.ops().iter().enumerate() {
             if op.multipliers.len() > 1 {
                 next += 2 * crate::forward::channel_axis(architecture, index).1 + 1;
             }
-            if let Some((k_bits, ..)) = layout::weight_shape(architecture, index) {
+            if let Some((k_bits, ..)) = commitment_layout::weight_shape(architecture, index) {
                 next += 1 + 2 * k_bits;
                 pairs.push([next, next + 1]);
                 next += 2;
             }
-            let bits = layout::axis_bits(&architecture.tensors()[op.input], batch);
+            let bits = commitment_layout::axis_bits(&architecture.tensors()[op.input], batch);
             next += match op.kind {
                 OpKind::Conv2d { .. } | OpKind::AvgPool { .. } => 2 * (bits[0] + bits[1]) + 1,
                 OpKind::Add { .. } => 2,
                 OpKind::Dense { .. } | OpKind::Table => 0,
             };
         }
-        next += 2 * layout::tensor_log_size(architecture.output(), batch) + 1;
+        next += 2 * commitment_layout::tensor_log_size(architecture.output(), batch) + 1;
         Self { messages: next + openings_messages(2 + usize::from(hides_input), claims), pairs }
     }
 }
@@ -130,10 +132,10 @@ fn openings_messages(openings: usize, claims: usize) -> usize {
 /// Returns an upper bound on the number of evaluation claims in a proof.
 pub(crate) fn claims(architecture: &Architecture, batch: usize, hides_input: bool) -> usize {
     let reads: usize = architecture.ops().iter().map(|op| op.reads().count()).sum();
-    layout::all_columns(architecture, batch, hides_input).len()
+    commitment_layout::all_columns(architecture, batch, hides_input).len()
         + reads
         + 1
-        + layout::weight_blocks(architecture).len()
+        + commitment_layout::weight_blocks(architecture).len()
         + usize::from(hides_input)
 }
 
@@ -166,13 +168,13 @@ impl HidingParams {
     ) -> Result<Self> {
         let mut external: Vec<MatrixLayout> =
             weight_matrix(security, architecture, openings).into_iter().collect();
-        if external.is_empty() && !layout::weight_blocks(architecture).is_empty() {
+        if external.is_empty() && !commitment_layout::weight_blocks(architecture).is_empty() {
             return Err(ProofError::InvalidData("BUG: no code for hidden weights".into()));
         }
         if hides_input {
             external.push(input_matrix(security, architecture, batch, openings)?);
         }
-        let columns = layout::all_columns(architecture, batch, hides_input);
+        let columns = commitment_layout::all_columns(architecture, batch, hides_input);
         let blocks: Vec<Block> = columns.iter().map(|(_, block)| *block).collect();
         let claims = claims(architecture, batch, hides_input);
         let pads = PadLayout::count(architecture, batch, hides_input, claims);
@@ -188,7 +190,7 @@ impl HidingParams {
         let Some(matrix) = weight_matrix(security, architecture, openings) else {
             return Ok(None);
         };
-        let blocks = layout::weight_blocks(architecture).len();
+        let blocks = commitment_layout::weight_blocks(architecture).len();
         let pads =
             PadLayout { messages: blocks + openings_messages(3, 2 * blocks), pairs: Vec::new() };
         Self::optimize(security, &[], &[matrix.clone(), matrix], &pads).map(Some)
@@ -301,7 +303,7 @@ pub(crate) fn weight_matrix(
     openings: u32,
 ) -> Option<MatrixLayout> {
     let blocks: Vec<Block> =
-        layout::weight_blocks(architecture).iter().map(|(_, block)| *block).collect();
+        commitment_layout::weight_blocks(architecture).iter().map(|(_, block)| *block).collect();
     if blocks.is_empty() {
         return None;
     }
@@ -338,7 +340,7 @@ pub(crate) fn input_matrix(
     batch: usize,
     openings: u32,
 ) -> Result<MatrixLayout> {
-    let log_size = layout::tensor_log_size(architecture.input(), batch);
+    let log_size = commitment_layout::tensor_log_size(architecture.input(), batch);
     let block = Block { log_size, active: 1 << log_size };
     let weights = weight_matrix(security, architecture, openings);
     let mut best: Option<(usize, MatrixLayout)> = None;

@@ -10,9 +10,11 @@
     reason = "u32 and u64 to usize on a 64-bit target; other narrowing casts are checked by hand"
 )]
 
-mod claims;
+pub mod commitment_layout;
+mod convolution_windows;
 mod dot;
 mod error;
+mod evaluation_claims;
 pub mod extension;
 pub mod field;
 pub mod forward;
@@ -20,11 +22,10 @@ pub mod freivalds;
 mod hash;
 mod header;
 pub mod hiding;
-pub mod layout;
+mod int16_dot;
 pub mod merkle;
 pub mod mle;
 pub mod model;
-mod narrow;
 pub mod ntt;
 pub mod params;
 pub mod prover;
@@ -32,7 +33,6 @@ mod random;
 mod simd;
 pub mod transcript;
 pub mod verifier;
-mod windows;
 
 pub use error::{ProofError, Result};
 pub use header::{Header, Profile, Statement};

@@ -3,15 +3,15 @@
 //! [`Architecture`] is the public part (operations, shapes, multipliers and tables) and is
 //! validated on construction. Only the prover needs the [`Weights`].
 
-mod bound;
-mod bytes;
+mod binary_encoding;
 mod json;
+mod range_analysis;
 mod shape;
 #[cfg(test)]
 mod tests;
 
-pub use bound::check_bounds;
 pub use json::{from_json, weight_bytes};
+pub use range_analysis::check_bounds;
 
 use crate::error::{ProofError, Result};
 
@@ -232,7 +232,7 @@ impl Architecture {
             architecture.ops.push(op);
             architecture.tensors.push(output);
         }
-        if crate::layout::weight_cells(&architecture) > limits::WEIGHTS {
+        if crate::commitment_layout::weight_cells(&architecture) > limits::WEIGHTS {
             return Err(ProofError::model(format!("more than {} padded weights", limits::WEIGHTS)));
         }
         Ok(architecture)

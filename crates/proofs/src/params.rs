@@ -7,8 +7,8 @@
 //! proximity gap within unique decoding (Ben-Sasson, Carmon, Ishai, Kopparty, Saraf 2020; the tensor form:
 //! Diamond, Posen 2023). Queries are drawn independently, with repetition.
 
+use crate::commitment_layout::Block;
 use crate::extension::{Cubic, Extension, Quadratic};
-use crate::layout::Block;
 
 /// The provable soundness level: a false statement is accepted with probability at most 2^−100 or
 /// 2^−128.

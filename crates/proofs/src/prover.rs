@@ -5,7 +5,7 @@ mod commit;
 mod gkr;
 mod hiding;
 mod layers;
-mod leaves;
+mod lookup_leaves;
 mod opening;
 mod secrets;
 mod sumcheck;
@@ -17,14 +17,14 @@ pub use hiding::{HiddenProof, commit_input};
 
 use std::sync::atomic::AtomicU32;
 
-use crate::claims::Claim;
+use crate::commitment_layout::{self, Column, WeightBlock};
 use crate::error::{ProofError, Result};
+use crate::evaluation_claims::Claim;
 use crate::extension::{Cubic, Extension, Quadratic};
 use crate::field::F;
 use crate::forward::{self, PackedWeights, Trace};
 use crate::header::{self, Header, Profile, Statement};
 use crate::hiding::{HidingParams, OPENINGS_MAX, weight_matrix};
-use crate::layout::{self, Column, WeightBlock};
 use crate::mle;
 use crate::model::{Architecture, Weights, check_bounds};
 use crate::params::Security;
@@ -121,7 +121,7 @@ impl Prepared {
         profile: Profile,
         seed: &Seed,
     ) -> Self {
-        let (blocks, data) = layout::weight_blocks(&architecture)
+        let (blocks, data) = commitment_layout::weight_blocks(&architecture)
             .iter()
             .map(|(name, _)| {
                 let data = match name {
@@ -270,8 +270,9 @@ impl Prepared {
         transcript: Transcript,
         tamper: &mut dyn Tamper<E>,
     ) -> Vec<u8> {
-        let columns = layout::columns(&self.header.architecture, batch);
-        let data = columns.iter().map(|(column, _)| leaves::column(trace, *column)).collect();
+        let columns = commitment_layout::columns(&self.header.architecture, batch);
+        let data =
+            columns.iter().map(|(column, _)| lookup_leaves::column(trace, *column)).collect();
         let matrix = self.header.witness_matrix(batch);
         let committed = LigeroCommitment::new(matrix, data, None, tamper);
         let mut channel = Channel::new(transcript, tamper);
@@ -297,15 +298,15 @@ impl Prepared {
         hides_input: bool,
     ) -> Claims<E> {
         let architecture = &self.header.architecture;
-        let columns = layout::all_columns(architecture, batch, hides_input);
+        let columns = commitment_layout::all_columns(architecture, batch, hides_input);
         let folding = channel.challenge();
         let alpha = channel.challenge();
-        let (level, depth) = leaves::level(architecture, trace, batch, folding, alpha);
+        let (level, depth) = lookup_leaves::level(architecture, trace, batch, folding, alpha);
         let point = gkr::prove(channel, level, depth);
         let mut column_claims: Vec<Claim<E, E>> = Vec::with_capacity(columns.len());
         for (block, (column, shape)) in columns.iter().enumerate() {
             let point = point[..shape.log_size].to_vec();
-            let value = leaves::evaluate(trace, *column, &point);
+            let value = lookup_leaves::evaluate(trace, *column, &point);
             column_claims.push(Claim { block, point, value });
         }
         channel.send("look-up columns", column_claims.iter().map(|claim| claim.value).collect());
@@ -313,7 +314,7 @@ impl Prepared {
         let context = layers::Context { prepared: self, trace, batch };
         let mut claims = layers::Claims { tensors: Vec::new(), weights: Vec::new() };
         for index in 0..architecture.ops().len() {
-            let log = layout::tensor_log_size(&architecture.tensors()[index + 1], batch);
+            let log = commitment_layout::tensor_log_size(&architecture.tensors()[index + 1], batch);
             layers::prove(channel, &context, index, &point[..log], &mut claims);
         }
         claims.tensors.push(self.bind_output(channel, trace, batch));
@@ -337,12 +338,15 @@ impl Prepared {
     ) -> (usize, Vec<E>, E) {
         let architecture = &self.header.architecture;
         let tensor = architecture.output();
-        let log = layout::tensor_log_size(tensor, batch);
+        let log = commitment_layout::tensor_log_size(tensor, batch);
         let eq = mle::eq_table(&channel.challenges(log));
         let mut real = vec![E::ZERO; eq.len()];
-        layout::for_each_cell(&layout::axis_dimensions(tensor, batch), |_, cell| {
-            real[cell] = eq[cell];
-        });
+        commitment_layout::for_each_cell(
+            &commitment_layout::axis_dimensions(tensor, batch),
+            |_, cell| {
+                real[cell] = eq[cell];
+            },
+        );
         let index = architecture.ops().len();
         let cells = trace.tensors[index].iter().map(|y| E::from_i64(i64::from(*y))).collect();
         let mut pairs = [(real, cells)];

@@ -454,7 +454,7 @@ impl WithSimd for Dot<'_> {
 }
 
 /// Computes Σ value·limb for each coordinate's two 32-bit limb vectors, with values offset to
-/// unsigned; see [`crate::narrow`].
+/// unsigned; see [`crate::int16_dot`].
 pub(crate) struct NarrowDot<'a, E: Extension> {
     /// At most 2^16 values.
     pub(crate) values: &'a [i16],
@@ -482,7 +482,7 @@ impl<E: Extension> WithSimd for NarrowDot<'_, E> {
     }
 }
 
-/// `sums[k][c] += limbs[k]·row[c]` for each row, values shifted to be unsigned; see [`crate::narrow`].
+/// `sums[k][c] += limbs[k]·row[c]` for each row, values shifted to be unsigned; see [`crate::int16_dot`].
 pub(crate) struct NarrowRows<'a, E: Extension, const TILE: usize> {
     /// Rows of `width` values, of which the tile from `first` on is read.
     pub(crate) rows: &'a [i16],

@@ -8,10 +8,10 @@ mod channel;
 mod gkr;
 mod hiding;
 mod layers;
-mod leaves;
+mod lookup_leaves;
+mod masked_arithmetic;
 mod opening;
-mod padded;
-mod public;
+mod public_tensors;
 mod queries;
 mod sumcheck;
 
@@ -25,12 +25,12 @@ pub(crate) use opening::encode_at;
 #[cfg(test)]
 pub(crate) use queries::LinearTest;
 
-use crate::claims::Claim;
+use crate::commitment_layout::{self, Column};
 use crate::error::{ProofError, Result};
+use crate::evaluation_claims::Claim;
 use crate::extension::{Cubic, Extension, Quadratic};
 use crate::forward;
 use crate::header::{self, Header, Statement};
-use crate::layout::{self, Column};
 use crate::merkle::Digest;
 use crate::params::Security;
 use crate::transcript::Transcript;
@@ -163,10 +163,10 @@ impl<E: Extension, V: Value<E>> ReducedClaims<E, V> {
                 let block = layers::output_block(&header.architecture, batch, op)?;
                 found.columns.push(Claim { block, point, value });
             } else if let Some(input) = input {
-                let claimed = V::public(public::evaluate(input, &point));
+                let claimed = V::public(public_tensors::evaluate(input, &point));
                 channel.require_zero(&(claimed - value), "input does not match the proof")?;
             } else {
-                let columns = layout::all_columns(&header.architecture, batch, true);
+                let columns = commitment_layout::all_columns(&header.architecture, batch, true);
                 let block = layers::block(&columns, Column::Input)?;
                 found.columns.push(Claim { block, point, value });
             }
@@ -186,22 +186,34 @@ fn reduce_to_claims<E: Extension, C: Channel<E>>(
     let architecture = &header.architecture;
     let folding = channel.challenge();
     let alpha = channel.challenge();
-    let segments = layout::all_segments(architecture, batch, hides_input);
-    let leaves = gkr::verify(channel, layout::log2_ceil(segments.len))?;
-    let blocks = layout::all_columns(architecture, batch, hides_input);
+    let segments = commitment_layout::all_segments(architecture, batch, hides_input);
+    let leaves = gkr::verify(channel, commitment_layout::log2_ceil(segments.len))?;
+    let blocks = commitment_layout::all_columns(architecture, batch, hides_input);
     let values = channel.receive("look-up columns", blocks.len())?;
-    leaves::check(channel, architecture, &segments, &leaves, &blocks, &values, folding, alpha)?;
+    lookup_leaves::check(
+        channel,
+        architecture,
+        &segments,
+        &leaves,
+        &blocks,
+        &values,
+        folding,
+        alpha,
+    )?;
 
     let mut claims = layers::Claims { tensors: Vec::new(), weights: Vec::new() };
     for index in 0..architecture.ops().len() {
-        let log = layout::tensor_log_size(&architecture.tensors()[index + 1], batch);
+        let log = commitment_layout::tensor_log_size(&architecture.tensors()[index + 1], batch);
         let sum = layers::scaled(architecture, &blocks, &values, index);
         layers::verify(channel, header, batch, index, sum, &leaves.point[..log], &mut claims)?;
     }
-    claims.tensors.push(public::bind_output(channel, architecture, batch, output)?);
-    let with_point = |(block, (shape, value)): (usize, (&(Column, layout::Block), C::Value))| {
-        Claim { block, point: leaves.point[..shape.1.log_size].to_vec(), value }
-    };
+    claims.tensors.push(public_tensors::bind_output(channel, architecture, batch, output)?);
+    let with_point =
+        |(block, (shape, value)): (usize, (&(Column, commitment_layout::Block), C::Value))| Claim {
+            block,
+            point: leaves.point[..shape.1.log_size].to_vec(),
+            value,
+        };
     let columns = blocks.iter().zip(values).enumerate().map(with_point).collect();
     Ok(ReducedClaims {
         found: OpeningClaims { columns, weights: claims.weights },

@@ -1,36 +1,36 @@
 //! `maxwell._native`: Python bindings for the kernel and proofs crates. Only converts types and
 //! errors.
 
-mod admission;
-mod cell;
 mod errors;
+mod freivalds;
+mod guest_benchmark;
 mod hidden_input;
-mod measure;
+mod module_validation;
 mod proofs;
-mod secret;
-mod slots;
+mod scheduler;
+mod shared_counters;
 
 use pyo3::prelude::*;
 
 #[pymodule]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("KernelError", module.py().get_type::<errors::KernelError>())?;
-    module.add("ENGINE_VERSION", maxwell_kernel::engine::ENGINE_VERSION)?;
+    module.add("ENGINE_VERSION", maxwell_kernel::wasmtime_config::ENGINE_VERSION)?;
     module.add("PRICE_TABLE_VERSION", maxwell_kernel::fuel_costs::PRICE_TABLE_VERSION)?;
     module.add("HOST_CALL_FUEL", maxwell_kernel::fuel_costs::HOST_CALL_FUEL)?;
     module.add("HOST_BYTE_FUEL", maxwell_kernel::fuel_costs::HOST_BYTE_FUEL)?;
-    module.add_class::<admission::ModuleInfo>()?;
-    module.add_class::<slots::Slot>()?;
-    module.add_class::<slots::Slots>()?;
-    module.add_class::<measure::Measurement>()?;
-    module.add_function(wrap_pyfunction!(admission::inspect, module)?)?;
-    module.add_function(wrap_pyfunction!(admission::admit, module)?)?;
-    module.add_function(wrap_pyfunction!(cell::run_cell, module)?)?;
-    module.add_function(wrap_pyfunction!(measure::measure, module)?)?;
-    module.add_function(wrap_pyfunction!(measure::end_at_random, module)?)?;
+    module.add_class::<module_validation::ModuleInfo>()?;
+    module.add_class::<shared_counters::Slot>()?;
+    module.add_class::<shared_counters::Slots>()?;
+    module.add_class::<guest_benchmark::Measurement>()?;
+    module.add_function(wrap_pyfunction!(module_validation::inspect, module)?)?;
+    module.add_function(wrap_pyfunction!(module_validation::admit, module)?)?;
+    module.add_function(wrap_pyfunction!(scheduler::run_cell, module)?)?;
+    module.add_function(wrap_pyfunction!(guest_benchmark::measure, module)?)?;
+    module.add_function(wrap_pyfunction!(guest_benchmark::end_at_random, module)?)?;
     module.add("ProofFailure", module.py().get_type::<proofs::ProofFailure>())?;
     module.add_class::<proofs::ProofModel>()?;
-    module.add_class::<secret::SecretVector>()?;
+    module.add_class::<freivalds::SecretVector>()?;
     module.add_function(wrap_pyfunction!(proofs::proof_verify, module)?)?;
     module.add_function(wrap_pyfunction!(proofs::proof_digest, module)?)?;
     module.add_function(wrap_pyfunction!(proofs::proof_verify_link, module)?)?;

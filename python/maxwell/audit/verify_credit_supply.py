@@ -1,8 +1,8 @@
 """Verifies that a node minted no more credits than its power cap and operator allowed.
 
-On each start, the daemon logs its cumulative opening funds and budgets, and its power cap. The
-credits minted between two ledger snapshots must not exceed the newly allowed funds plus the power
-cap multiplied by the elapsed time.
+On each start, the daemon logs its power cap and the total of all one-time funding so far (initial
+balances and `--budget`). The credits minted between two ledger snapshots must not exceed the
+increase in that total, plus the power cap multiplied by the elapsed time.
 """
 
 from __future__ import annotations

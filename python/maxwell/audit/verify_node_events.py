@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.audit.verify_credit_supply import MintLimits
-    from maxwell.receipts.headers_and_seals import BatchState
+    from maxwell.receipts.log_segment_signatures import BatchState
     from maxwell.receipts.verify import Chain
     from maxwell.records.events import Event
 

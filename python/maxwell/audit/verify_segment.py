@@ -15,7 +15,7 @@ from maxwell.errors import BadReceipt
 from maxwell.grants.token import grant_of
 from maxwell.receipts.cose import check_sign1, read_sign1
 from maxwell.receipts.fields import CREDITS
-from maxwell.receipts.headers_and_seals import (
+from maxwell.receipts.log_segment_signatures import (
     CreditTotals,
     Seal,
     SegmentHeader,

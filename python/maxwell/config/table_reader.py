@@ -13,7 +13,7 @@ from decimal import Decimal
 from functools import cached_property
 from typing import TYPE_CHECKING, NoReturn, cast
 
-from maxwell.config.toml_locations import find_key_lines
+from maxwell.config.toml_line_numbers import find_key_lines
 from maxwell.errors import ConfigError, choices_hint, near_miss
 from maxwell.units import (
     format_bytes,
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
     from maxwell.config.error_collector import ErrorCollector
-    from maxwell.config.toml_locations import KeyPath
+    from maxwell.config.toml_line_numbers import KeyPath
 
 NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 HOST_PATH_KEYS = frozenset({"module", "dirs", "stdin"})

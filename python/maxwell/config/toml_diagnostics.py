@@ -6,7 +6,7 @@ import re
 import unicodedata
 from typing import Final, NamedTuple
 
-from maxwell.config.toml_locations import unterminated_string_line
+from maxwell.config.toml_line_numbers import unterminated_string_line
 
 _POSITION: Final = re.compile(r" \(at (?:line (\d+), column (\d+)|end of document)\)$")
 _QUOTES: Final = "“”„‟‘’‚‛«»‹›″′´`"

@@ -6,7 +6,7 @@ from decimal import Decimal
 from typing import TYPE_CHECKING
 
 from maxwell.config.text_file import read_text
-from maxwell.config.toml_locations import KEY_PARTS_MAX, deep_key_line
+from maxwell.config.toml_line_numbers import KEY_PARTS_MAX, deep_key_line
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:

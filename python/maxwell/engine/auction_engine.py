@@ -24,7 +24,7 @@ from maxwell.engine.engine import Engine
 from maxwell.engine.placement import Placement
 from maxwell.engine.subsystems.batch_queue import BatchQueue
 from maxwell.engine.subsystems.credit_distribution import IncomeSubsystem
-from maxwell.engine.subsystems.outbound import OutboundSubsystem
+from maxwell.engine.subsystems.outbound_http import OutboundSubsystem
 from maxwell.engine.subsystems.output_and_payouts import ResultSubsystem
 from maxwell.engine.subsystems.pause_reserve import PauseReserves
 from maxwell.engine.subsystems.prediction_scoring import PredictionSubsystem

@@ -176,7 +176,10 @@ def _routed(environ: Mapping[str, str]) -> dict[str, ProviderSpec]:
 
 
 def _needs_real_key(spec: ProviderSpec, environ: Mapping[str, str]) -> bool:
-    """Returns whether the program needs the real key because its base URL may be hard-coded."""
+    """Returns whether the program must keep the provider's API key instead of a gateway key.
+
+    A program with a hard-coded base URL calls the provider directly, which rejects a gateway key.
+    """
     return spec.url_in_code and not _nonempty(spec.addresses, environ)
 
 

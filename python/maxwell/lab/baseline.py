@@ -1,8 +1,8 @@
 """Runs an experiment's guests as OS processes under a conventional scheduler.
 
-Accounting matches the market run: energy is guest CPU time times core power, counted once all
-guests are ready, and the same verifier checks results. The parent's time for reading, verifying and
-scheduling is reported as `control_uj`.
+Accounting matches the market run: energy is guest CPU time times core power, and the same verifier
+checks results. Metering starts when all guests are ready. The parent's time for reading, verifying
+and scheduling is reported as `control_uj`.
 """
 
 from __future__ import annotations

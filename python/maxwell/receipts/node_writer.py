@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 import msgspec
 
 from maxwell.receipts.chain import ReceiptChain
-from maxwell.receipts.headers_and_seals import (
+from maxwell.receipts.log_segment_signatures import (
     BatchState,
     Seal,
     SegmentHeader,

@@ -13,7 +13,7 @@ import msgspec
 from maxwell.errors import BadReceipt
 from maxwell.receipts.cbor import Encodable, Value, decode, encode
 from maxwell.receipts.cose import KEY_BYTES
-from maxwell.receipts.headers_and_seals import (
+from maxwell.receipts.log_segment_signatures import (
     LEDGER_TOTAL_KEYS,
     BatchState,
     SegmentHeader,

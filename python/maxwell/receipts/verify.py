@@ -24,7 +24,7 @@ from maxwell.units import NS_PER_S
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from maxwell.receipts.headers_and_seals import SegmentHeader
+    from maxwell.receipts.log_segment_signatures import SegmentHeader
 
 DEFAULT_FILE_NAME: Final = "receipts.cbor"
 

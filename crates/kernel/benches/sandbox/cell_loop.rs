@@ -4,9 +4,9 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use maxwell_kernel::admission;
-use maxwell_kernel::engine::Metering;
-use maxwell_kernel::slots::Slots;
+use maxwell_kernel::module_validation;
+use maxwell_kernel::shared_counters::Slots;
+use maxwell_kernel::wasmtime_config::Metering;
 use serde::{Deserialize, Serialize};
 
 use crate::guests;
@@ -100,7 +100,8 @@ pub fn bench(smoke: bool) {
         (temp_dir.path().join("slots"), temp_dir.path().join("spin.cwasm"));
     let _slots = Slots::create(&slots_path, processes as usize + 1).expect("shared memory");
     let wasm = wat::parse_str(guests::SPIN).expect("the module is well-formed");
-    admission::admit(&wasm, &artifact, Metering::Fuel, None).expect("the module is admitted");
+    module_validation::admit(&wasm, &artifact, Metering::Fuel, None)
+        .expect("the module is admitted");
     // `SPIN` runs about 48 fuel a nanosecond here: ten quanta take about 100 µs.
     let config = Config {
         cell: 0,
@@ -126,7 +127,7 @@ pub fn bench(smoke: bool) {
         rent_per_mib: 400,
     };
     let (mut parent, child) = UnixStream::pair().expect("a socket pair");
-    let cell = std::thread::spawn(move || maxwell_kernel::cell::run(child));
+    let cell = std::thread::spawn(move || maxwell_kernel::scheduler::run(child));
     send(&mut parent, &config);
     let spawns: Vec<Message<'_>> = (1..=processes).map(|pid| spawn(pid, &artifact)).collect();
     send(&mut parent, &spawns);

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};
 
-use maxwell_kernel::engine::{EngineOptions, Metering, engine};
 use maxwell_kernel::guest::{self, GuestConfig, GuestExit, GuestFuture, GuestResult, GuestState};
+use maxwell_kernel::guest_suspend::PauseSlot;
 use maxwell_kernel::host_calls;
-use maxwell_kernel::pause::PauseSlot;
 use maxwell_kernel::process::PreparedModule;
 use maxwell_kernel::purse::Purse;
 use maxwell_kernel::rent::{RentMeter, RentRates};
 use maxwell_kernel::shared_state::{CellShared, GuestShared, OUTPUT_BYTES_MAX};
 use maxwell_kernel::wasi::{RandomSource, WasiConfig, WasiContext};
+use maxwell_kernel::wasmtime_config::{EngineOptions, Metering, engine};
 
 /// Increments a counter in memory forever. One iteration is seven operators, or 40 fuel.
 pub const SPIN: &str = r#"(module (memory (export "memory") 1) (func (export "_start")

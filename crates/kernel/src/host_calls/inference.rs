@@ -7,11 +7,11 @@
 use wasmtime::{Caller, Linker};
 
 use super::abi::{EACCES, EFAULT, EINVAL, EMSGSIZE, ENOENT, memory, slice};
-use super::requests::{enqueue, wait};
+use super::outbound_requests::{enqueue, wait};
 use crate::guest::GuestState;
 use crate::inference::{Inference, InferencePolicy, ModelConfig};
+use crate::outbound_requests::RequestPayload;
 use crate::purse::charge_credits;
-use crate::requests::RequestPayload;
 use crate::wasi::WasiView;
 
 /// Maximum length of a model name, that of a hexadecimal digest.

@@ -9,9 +9,9 @@ use wasmtime::{Engine, Instance, Module, Store};
 
 use super::rewrite::rewrite;
 use super::trampoline::{CodeRanges, Trampoline};
-use crate::engine::{EngineOptions, Metering, engine};
 use crate::preemption_stress::{SliceOutcome, StressOptions, StressRunner, end_at_random};
 use crate::wasi::{RandomSource, WasiConfig};
+use crate::wasmtime_config::{EngineOptions, Metering, engine};
 
 /// Non-terminating guests, each exercising a different kind of code.
 const HOSTILE: [(&str, &str); 11] = [

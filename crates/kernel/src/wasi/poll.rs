@@ -13,7 +13,7 @@ use super::errno::Errno;
 use super::limits;
 use super::linker::{charged, uncharged};
 use super::memory::GuestMemory;
-use crate::pause::Pause;
+use crate::guest_suspend::Pause;
 
 const SUBSCRIPTION_BYTES: u32 = 48;
 const EVENT_BYTES: u32 = 32;

@@ -6,7 +6,7 @@ use super::context::WasiContext;
 use super::descriptors::Descriptor;
 use super::process::Exit;
 use super::{WasiView, limits};
-use crate::pause::Pause;
+use crate::guest_suspend::Pause;
 
 /// The exit code that shells report for a process killed by `SIGPIPE`.
 const SIGPIPE_EXIT: u32 = 128 + 13;

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use maxwell_kernel::pause::Pause;
+use maxwell_kernel::guest_suspend::Pause;
 use maxwell_kernel::wasi::WasiConfig;
 
 use super::harness::*;

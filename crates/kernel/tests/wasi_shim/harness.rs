@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
-use maxwell_kernel::pause::{Pause, PauseFuture, PauseSlot};
+use maxwell_kernel::guest_suspend::{Pause, PauseFuture, PauseSlot};
 use maxwell_kernel::wasi::{
     OutputChunk, OutputQueue, Preopen, RandomSource, Stream, WasiConfig, WasiContext, WasiView,
     add_to_linker,

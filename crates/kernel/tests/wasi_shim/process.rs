@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use maxwell_kernel::pause::Pause;
+use maxwell_kernel::guest_suspend::Pause;
 use maxwell_kernel::wasi::{Exit, Preopen, RandomSource, WasiConfig, WasiContext, WasiError};
 
 use super::harness::*;

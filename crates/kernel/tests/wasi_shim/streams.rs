@@ -1,6 +1,6 @@
 //! Standard input, output and error.
 
-use maxwell_kernel::pause::Pause;
+use maxwell_kernel::guest_suspend::Pause;
 use maxwell_kernel::wasi::{Exit, Input, OutputChunk, Stream, WasiConfig};
 
 use super::harness::*;

@@ -9,7 +9,7 @@ use crate::heap::Node;
 use crate::price::{
     KeyPriceInputs, ResidualPriceInputs, critical_price, critical_price_from_residuals,
 };
-use crate::scale::HORIZON;
+use crate::tick_scale::HORIZON;
 
 /// If far bidders exist, the anchor is lowered once it is this many buckets (4 to 8 octaves) above
 /// the highest rate.

@@ -2,10 +2,10 @@
 
 use super::{Auction, AuctionConfig};
 use crate::bidder::BidderId;
-use crate::clock::Residual;
 use crate::decision::Decision;
 use crate::error::AuctionError;
 use crate::heap::Node;
+use crate::random_draws::Residual;
 use proptest::prelude::*;
 use std::vec;
 use std::vec::Vec;

@@ -3,7 +3,7 @@
 use rayon::prelude::*;
 
 use super::{PackedWeights, Trace};
-use crate::layout;
+use crate::commitment_layout;
 use crate::model::{Architecture, Op, OpKind, Window};
 
 /// The accumulators of operation `index` over all padded cells.
@@ -17,7 +17,7 @@ pub(super) fn accumulate(
 ) -> Vec<i64> {
     let input = &trace.tensors[op.input];
     let output = &architecture.tensors()[index + 1];
-    let size = 1 << layout::tensor_log_size(output, batch);
+    let size = 1 << commitment_layout::tensor_log_size(output, batch);
     match &op.kind {
         OpKind::Dense { n, .. } => {
             let mut cells = vec![0; size];
@@ -102,11 +102,13 @@ fn convolve(
     input: &[i16],
     size: usize,
 ) -> Vec<i64> {
-    let [_, w_bits, h_bits] = [0, layout::log2_ceil(shape[2]), layout::log2_ceil(shape[1])];
-    let image_bits = layout::log2_ceil(shape[0]) + h_bits + w_bits;
-    let [oh_bits, ow_bits] = [layout::log2_ceil(output[1]), layout::log2_ceil(output[2])];
-    let out_bits = layout::log2_ceil(channels) + oh_bits + ow_bits;
-    let [kh_bits, kw_bits] = window.kernel.map(layout::log2_ceil);
+    let [_, w_bits, h_bits] =
+        [0, commitment_layout::log2_ceil(shape[2]), commitment_layout::log2_ceil(shape[1])];
+    let image_bits = commitment_layout::log2_ceil(shape[0]) + h_bits + w_bits;
+    let [oh_bits, ow_bits] =
+        [commitment_layout::log2_ceil(output[1]), commitment_layout::log2_ceil(output[2])];
+    let out_bits = commitment_layout::log2_ceil(channels) + oh_bits + ow_bits;
+    let [kh_bits, kw_bits] = window.kernel.map(commitment_layout::log2_ceil);
     let mut cells = vec![0; size];
     cells
         .par_chunks_exact_mut(1 << out_bits)
@@ -146,8 +148,10 @@ fn pool(
     input: &[i16],
     size: usize,
 ) -> Vec<i64> {
-    let [h_bits, w_bits] = [layout::log2_ceil(shape[1]), layout::log2_ceil(shape[2])];
-    let [oh_bits, ow_bits] = [layout::log2_ceil(output[1]), layout::log2_ceil(output[2])];
+    let [h_bits, w_bits] =
+        [commitment_layout::log2_ceil(shape[1]), commitment_layout::log2_ceil(shape[2])];
+    let [oh_bits, ow_bits] =
+        [commitment_layout::log2_ceil(output[1]), commitment_layout::log2_ceil(output[2])];
     let mut cells = vec![0; size];
     // One image per batch entry and (padded) channel.
     let images = input.chunks_exact(1 << (h_bits + w_bits));

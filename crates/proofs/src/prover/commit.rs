@@ -6,12 +6,12 @@
 use rayon::prelude::*;
 
 use super::channel::{Channel, Tamper};
-use crate::claims::Claim;
 use crate::dot;
+use crate::evaluation_claims::Claim;
 use crate::extension::Extension;
 use crate::field::F;
+use crate::int16_dot;
 use crate::merkle::{self, Digest, Tree};
-use crate::narrow;
 use crate::ntt::Domain;
 use crate::params::MatrixLayout;
 use crate::random::{FieldRng, Salts, Seed};
@@ -62,7 +62,7 @@ impl BlockSlice<'_> {
     fn combine<E: Extension>(&self, factors: &[E], out: &mut [E]) {
         let width = out.len();
         match self {
-            Self::Narrow(values) => narrow::combine_rows(values, width, factors, out),
+            Self::Narrow(values) => int16_dot::combine_rows(values, width, factors, out),
             Self::Wide(values) => {
                 for (row, factor) in values.chunks(width).zip(factors) {
                     for (sum, value) in out.iter_mut().zip(row) {

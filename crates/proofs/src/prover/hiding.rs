@@ -4,15 +4,15 @@
 use super::channel::{Channel, Honest, Tamper};
 use super::commit::{Blinding, BlockData, Commitment, LigeroCommitment};
 use super::secrets::BlindedWitness;
-use super::{Prepared, in_thread_pool, leaves};
-use crate::claims::Claim;
+use super::{Prepared, in_thread_pool, lookup_leaves};
+use crate::commitment_layout::{self, Column, WeightBlock};
 use crate::error::{ProofError, Result};
+use crate::evaluation_claims::Claim;
 use crate::extension::{self, Cubic, Extension, Quadratic};
 use crate::field::F;
 use crate::forward::{self, Trace};
 use crate::header::{self, Header, Statement};
 use crate::hiding::{HidingParams, PadLayout, input_matrix};
-use crate::layout::{self, Column, WeightBlock};
 use crate::merkle::Digest;
 use crate::mle;
 use crate::ntt::Domain;
@@ -38,8 +38,8 @@ pub(super) fn prove<E: Extension>(
     tamper: &mut dyn Tamper<E>,
 ) -> Result<Vec<u8>> {
     let (header, hides) = (&prepared.header, input.is_some());
-    let blocks = layout::all_columns(&header.architecture, statement.batch, hides);
-    let values = blocks.iter().map(|(column, _)| leaves::column(trace, *column)).collect();
+    let blocks = commitment_layout::all_columns(&header.architecture, statement.batch, hides);
+    let values = blocks.iter().map(|(column, _)| lookup_leaves::column(trace, *column)).collect();
     let has_weights = plan.external.len() > usize::from(hides);
     let external: Vec<&LigeroCommitment> =
         has_weights.then_some(&prepared.weights).into_iter().chain(input).collect();
@@ -84,7 +84,7 @@ pub(super) fn link<E: Extension>(
         transcript,
         tamper,
         |channel| {
-            let blocks = layout::weight_blocks(&old.header.architecture);
+            let blocks = commitment_layout::weight_blocks(&old.header.architecture);
             let mut claims = Vec::with_capacity(blocks.len());
             for (block, (name, shape)) in blocks.iter().enumerate() {
                 let point = channel.challenges(shape.log_size);
@@ -165,7 +165,7 @@ fn linear_test_polynomial<E: Extension>(
 ) -> Vec<E> {
     let reversed = plan.reversed_rows(functional);
 
-    let log_size = layout::log2_ceil(plan.test_length()) as u32;
+    let log_size = commitment_layout::log2_ceil(plan.test_length()) as u32;
     let domain = Domain::new(log_size);
     let length = 1 << plan.columns.log_length;
     let words = |row: usize| &secrets.columns.encoded[row * length..][..domain.size()];

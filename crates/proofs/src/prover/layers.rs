@@ -8,15 +8,15 @@ use rayon::prelude::*;
 use super::Prepared;
 use super::channel::Channel;
 use super::sumcheck;
-use crate::claims::Claim;
+use crate::commitment_layout::{self, WeightBlock};
+use crate::convolution_windows;
+use crate::evaluation_claims::Claim;
 use crate::extension::Extension;
 use crate::field::F;
 use crate::forward::{Trace, channel_axis};
-use crate::layout::{self, WeightBlock};
+use crate::int16_dot::{self, Limbs};
 use crate::mle;
 use crate::model::{OpKind, Window};
-use crate::narrow::{self, Limbs};
-use crate::windows;
 
 /// Claims made so far, on each tensor and on the weights.
 pub(crate) struct Claims<E> {
@@ -53,12 +53,13 @@ pub(crate) fn prove<E: Extension>(
             convolution(channel, context, index, window, &point, claims);
         }
         OpKind::AvgPool { window } => {
-            let [h, w] = windows::axes(
+            let [h, w] = convolution_windows::axes(
                 window,
                 &architecture.tensors()[op.input].shape,
                 &architecture.tensors()[index + 1].shape,
             );
-            let bits = layout::axis_bits(&architecture.tensors()[index + 1], context.batch);
+            let bits =
+                commitment_layout::axis_bits(&architecture.tensors()[index + 1], context.batch);
             let (horizontal, vertical) = (
                 mle::eq_table(&point[..bits[0]]),
                 mle::eq_table(&point[bits[0]..bits[0] + bits[1]]),
@@ -146,7 +147,7 @@ fn contract_weights<E: Extension>(context: &Context<'_>, index: usize, channels:
     let sums = packed.weights.par_chunks(chunk * width).zip(factors[..rows].par_chunks(chunk)).map(
         |(rows, factors)| {
             let mut sum = vec![E::ZERO; width];
-            narrow::combine_rows(rows, width, factors, &mut sum);
+            int16_dot::combine_rows(rows, width, factors, &mut sum);
             sum
         },
     );
@@ -166,7 +167,7 @@ fn contract_rows<E: Extension>(cells: &[i16], width: usize, rows: &[E]) -> Vec<E
     let sums =
         cells.par_chunks(chunk * width).zip(factors.par_chunks(chunk)).map(|(cells, factors)| {
             let mut sum = vec![E::ZERO; width];
-            narrow::combine_rows(cells, width, factors, &mut sum);
+            int16_dot::combine_rows(cells, width, factors, &mut sum);
             sum
         });
     sums.reduce(
@@ -226,16 +227,16 @@ fn convolution<E: Extension>(
 ) {
     let architecture = &context.prepared.header.architecture;
     let op = &architecture.ops()[index];
-    let bits = layout::axis_bits(&architecture.tensors()[index + 1], context.batch);
+    let bits = commitment_layout::axis_bits(&architecture.tensors()[index + 1], context.batch);
     let (horizontal, rest) = point.split_at(bits[0]);
     let (vertical, rest) = rest.split_at(bits[1]);
     let (channels, images) = rest.split_at(bits[2]);
     send_bias(channel, context, index, channels, claims);
 
     let shape = &architecture.tensors()[op.input].shape;
-    let [h, w] = windows::axes(window, shape, &architecture.tensors()[index + 1].shape);
-    let in_bits = layout::axis_bits(&architecture.tensors()[op.input], context.batch);
-    let [kh_bits, kw_bits] = window.kernel.map(layout::log2_ceil);
+    let [h, w] = convolution_windows::axes(window, shape, &architecture.tensors()[index + 1].shape);
+    let in_bits = commitment_layout::axis_bits(&architecture.tensors()[op.input], context.batch);
+    let [kh_bits, kw_bits] = window.kernel.map(commitment_layout::log2_ceil);
     let (horizontal, vertical) = (mle::eq_table(horizontal), mle::eq_table(vertical));
     // Images of the batch, contracted; then one patch value per (channel, kernel row, kernel column).
     let area = 1 << (in_bits[0] + in_bits[1]);
@@ -274,7 +275,7 @@ fn reduce_window<E: Extension>(
     claims: &mut Claims<E>,
 ) {
     let tensor = &context.prepared.header.architecture.tensors()[input];
-    let bits = layout::axis_bits(tensor, context.batch);
+    let bits = commitment_layout::axis_bits(tensor, context.batch);
     let (w_bits, h_bits) = (bits[0], bits[1]);
     let cells = contract_rows(&context.trace.tensors[input], 1 << (w_bits + h_bits), outer);
     let mut weights = vec![E::ZERO; 1 << (w_bits + h_bits)];

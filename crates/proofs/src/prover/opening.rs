@@ -3,10 +3,10 @@
 use super::channel::Channel;
 use super::commit::{Commitment, LigeroCommitment};
 use super::sumcheck;
-use crate::claims::{self, Claim, Group};
+use crate::commitment_layout::log2_ceil;
+use crate::evaluation_claims::{self, Claim, Group};
 use crate::extension::Extension;
 use crate::field::F;
-use crate::layout::log2_ceil;
 use crate::merkle::Digest;
 use crate::mle;
 use crate::params::MatrixLayout;
@@ -46,14 +46,17 @@ fn open<E: Extension>(
     let matrix = &committed.matrix;
     let extra = if masks.is_empty() { &committed.extra } else { masks };
     let claim_weights = channel.challenge().powers(all.len());
-    let groups = claims::groups(matrix, all);
+    let groups = evaluation_claims::groups(matrix, all);
     let mut pairs: Vec<(Vec<E>, Vec<E>)> = groups
         .iter()
         .map(|group| match group {
             Group::Large { columns, claims } => {
                 let job = |index: &usize| {
                     let claim = &all[*index];
-                    (claim.block, claims::row_factors(matrix, claim, claim_weights[*index]))
+                    (
+                        claim.block,
+                        evaluation_claims::row_factors(matrix, claim, claim_weights[*index]),
+                    )
                 };
                 let jobs: Vec<_> = claims.iter().map(job).collect();
                 (mle::eq_table(columns), committed.combine_blocks(&jobs))
@@ -84,7 +87,7 @@ fn open<E: Extension>(
         channel.send("mask value", vec![mle::evaluate(&mask, &point)]);
     }
 
-    let group_coefficients = claims::group_weights(
+    let group_coefficients = evaluation_claims::group_weights(
         channel.challenge(),
         channel.challenge(),
         groups.len(),
@@ -97,8 +100,14 @@ fn open<E: Extension>(
         }
     }
     if channel.hides() {
-        let factors =
-            claims::all_factors(matrix, all, &groups, &claim_weights, &group_coefficients, &random);
+        let factors = evaluation_claims::all_factors(
+            matrix,
+            all,
+            &groups,
+            &claim_weights,
+            &group_coefficients,
+            &random,
+        );
         combination.extend(committed.combine_blinding(&factors, extra));
     }
     channel.send_clear("combination", combination);

@@ -2,12 +2,12 @@
 
 use super::models::{self, Model};
 use super::security;
+use crate::commitment_layout::{self, log2_ceil};
 use crate::extension::{Cubic, Quadratic};
 use crate::field::MODULUS;
 use crate::forward::channel_axis;
 use crate::header::Profile;
 use crate::hiding::{self, HidingParams};
-use crate::layout::{self, log2_ceil};
 use crate::model::{Architecture, OpKind, limits};
 use crate::params::{LOG_COLUMNS, MatrixLayout, Security};
 use crate::prover::Prepared;
@@ -29,14 +29,15 @@ fn queries(message: usize, log_length: u32, count: usize) -> f64 {
 
 /// Rounds of the sum-checks between lookups and openings.
 fn rounds(architecture: &Architecture, batch: usize) -> usize {
-    let mut rounds = layout::tensor_log_size(architecture.output(), batch);
+    let mut rounds = commitment_layout::tensor_log_size(architecture.output(), batch);
     for (index, op) in architecture.ops().iter().enumerate() {
         if op.multipliers.len() > 1 {
             rounds += channel_axis(architecture, index).1;
         }
-        rounds += layout::weight_shape(architecture, index).map_or(0, |(k_bits, ..)| k_bits);
+        rounds +=
+            commitment_layout::weight_shape(architecture, index).map_or(0, |(k_bits, ..)| k_bits);
         if matches!(op.kind, OpKind::Conv2d { .. } | OpKind::AvgPool { .. }) {
-            let bits = layout::axis_bits(&architecture.tensors()[op.input], batch);
+            let bits = commitment_layout::axis_bits(&architecture.tensors()[op.input], batch);
             rounds += bits[0] + bits[1];
         }
     }
@@ -55,7 +56,7 @@ fn opening(matrix: &MatrixLayout, claims: usize, size: f64) -> f64 {
 fn terms(header: &Header, batch: usize, hides_input: bool) -> Terms {
     let (architecture, security) = (&header.architecture, header.profile.security());
     let size = size(security);
-    let leaves = layout::all_segments(architecture, batch, hides_input).len;
+    let leaves = commitment_layout::all_segments(architecture, batch, hides_input).len;
     let depth = log2_ceil(leaves);
     let tree: usize = (0..depth).map(|level| 2 * level + 2).sum();
     let claims = hiding::claims(architecture, batch, hides_input);

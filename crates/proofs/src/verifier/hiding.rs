@@ -22,18 +22,18 @@
 //!    nothing.
 
 use super::channel::Reader;
+use super::masked_arithmetic::{MaskedReader, PadExpr};
 use super::opening::{self, RowCombination};
-use super::padded::{MaskedReader, PadExpr};
 use super::queries::{self, LinearTest};
 use super::{OpeningClaims, channel::Channel, layers, reduce_to_claims};
-use crate::claims::Claim;
+use crate::commitment_layout::{self, Column};
 use crate::error::{ProofError, Result};
+use crate::evaluation_claims::Claim;
 use crate::extension::{Extension, batch_inverse};
 use crate::field::F;
 use crate::forward;
 use crate::header::{Header, Statement};
 use crate::hiding::{HidingParams, PadLayout};
-use crate::layout::{self, Column};
 use crate::merkle::Digest;
 use crate::ntt::Domain;
 use crate::transcript::Transcript;
@@ -115,7 +115,7 @@ pub(crate) fn inference_checks<'a, E: Extension>(
         if hides_input {
             // Open the input commitment at the lookup point too, proving that it equals the witness
             // input.
-            let blocks = layout::all_columns(architecture, batch, true);
+            let blocks = commitment_layout::all_columns(architecture, batch, true);
             let index = layers::block(&blocks, Column::Input)?;
             let claim = columns.get(index).ok_or_else(super::layout_error)?;
             external.push(vec![Claim { block: 0, ..claim.clone() }]);
@@ -133,7 +133,7 @@ fn link_checks<'a, E: Extension>(
     proof: &'a [u8],
 ) -> Result<DeferredChecks<'a, E>> {
     collect_checks(plan, transcript, proof, |channel| {
-        let blocks = layout::weight_blocks(&header.architecture);
+        let blocks = commitment_layout::weight_blocks(&header.architecture);
         let points: Vec<Vec<E>> =
             blocks.iter().map(|(_, shape)| channel.challenges(shape.log_size)).collect();
         let values = channel.receive("weights", blocks.len())?;

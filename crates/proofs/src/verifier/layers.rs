@@ -3,16 +3,16 @@
 
 use super::channel::{Channel, Value};
 use super::sumcheck;
-use crate::claims::Claim;
+use crate::commitment_layout::{self, Block, Column, WeightBlock};
+use crate::convolution_windows;
 use crate::error::{ProofError, Result};
+use crate::evaluation_claims::Claim;
 use crate::extension::Extension;
 use crate::field::F;
 use crate::forward::channel_axis;
 use crate::header::Header;
-use crate::layout::{self, Block, Column, WeightBlock};
 use crate::mle;
 use crate::model::{Architecture, Op, OpKind, Window};
-use crate::windows;
 
 /// Claims made so far.
 pub(crate) struct Claims<E, V> {
@@ -24,7 +24,7 @@ pub(crate) struct Claims<E, V> {
 
 /// Returns the witness block index of an operation's output.
 pub(crate) fn output_block(architecture: &Architecture, batch: usize, op: usize) -> Result<usize> {
-    block(&layout::columns(architecture, batch), Column::Output(op))
+    block(&commitment_layout::columns(architecture, batch), Column::Output(op))
 }
 
 /// Returns the block index of a witness column.
@@ -78,7 +78,7 @@ pub(crate) fn verify<E: Extension, C: Channel<E>>(
             convolution(channel, architecture, batch, index, window, claim, &point, claims)
         }
         OpKind::AvgPool { window } => {
-            let bits = layout::axis_bits(&architecture.tensors()[index + 1], batch);
+            let bits = commitment_layout::axis_bits(&architecture.tensors()[index + 1], batch);
             let (horizontal, rest) = point.split_at(bits[0]);
             let (vertical, outer) = rest.split_at(bits[1]);
             let [h, w] = axes(architecture, index, window);
@@ -104,9 +104,13 @@ pub(crate) fn verify<E: Extension, C: Channel<E>>(
     }
 }
 
-fn axes(architecture: &Architecture, index: usize, window: &Window) -> [windows::WindowAxis; 2] {
+fn axes(
+    architecture: &Architecture,
+    index: usize,
+    window: &Window,
+) -> [convolution_windows::WindowAxis; 2] {
     let input = architecture.ops()[index].input;
-    windows::axes(
+    convolution_windows::axes(
         window,
         &architecture.tensors()[input].shape,
         &architecture.tensors()[index + 1].shape,
@@ -150,7 +154,7 @@ fn without_bias<E: Extension, C: Channel<E>>(
 }
 
 fn weight_block(architecture: &Architecture, name: WeightBlock) -> Result<usize> {
-    let blocks = layout::weight_blocks(architecture);
+    let blocks = commitment_layout::weight_blocks(architecture);
     blocks.iter().position(|(found, _)| *found == name).ok_or_else(super::layout_error)
 }
 
@@ -163,7 +167,8 @@ fn reduce_inner_product<E: Extension, C: Channel<E>>(
     channels: &[E],
     claims: &mut Claims<E, C::Value>,
 ) -> Result<(Vec<E>, C::Value)> {
-    let (k_bits, ..) = layout::weight_shape(architecture, index).ok_or_else(super::layout_error)?;
+    let (k_bits, ..) =
+        commitment_layout::weight_shape(architecture, index).ok_or_else(super::layout_error)?;
     let (last, k) = sumcheck::products(channel, "inner round", claim, k_bits)?;
     let [left, weight]: [C::Value; 2] = channel.receive_array("factors")?;
     let product = channel.product(&left, &weight)?;
@@ -200,13 +205,13 @@ fn convolution<E: Extension, C: Channel<E>>(
     point: &[E],
     claims: &mut Claims<E, C::Value>,
 ) -> Result<()> {
-    let bits = layout::axis_bits(&architecture.tensors()[index + 1], batch);
+    let bits = commitment_layout::axis_bits(&architecture.tensors()[index + 1], batch);
     let (horizontal, rest) = point.split_at(bits[0]);
     let (vertical, rest) = rest.split_at(bits[1]);
     let (channels, images) = rest.split_at(bits[2]);
     let claim = without_bias(channel, architecture, index, claim, channels, claims)?;
     let (k, left) = reduce_inner_product(channel, architecture, index, claim, channels, claims)?;
-    let [kh_bits, kw_bits] = window.kernel.map(layout::log2_ceil);
+    let [kh_bits, kw_bits] = window.kernel.map(commitment_layout::log2_ceil);
     let (kw, rest) = k.split_at(kw_bits);
     let (kh, c) = rest.split_at(kh_bits);
     let (kw, kh) = (mle::eq_table(kw), mle::eq_table(kh));
@@ -231,7 +236,7 @@ fn reduce_window<E: Extension, C: Channel<E>>(
     outer: &[E],
     claims: &mut Claims<E, C::Value>,
 ) -> Result<()> {
-    let bits = layout::axis_bits(&architecture.tensors()[input], batch);
+    let bits = commitment_layout::axis_bits(&architecture.tensors()[input], batch);
     let (w_bits, h_bits) = (bits[0], bits[1]);
     let (last, pixel_point) = sumcheck::products(channel, "image round", claim, w_bits + h_bits)?;
     let pixel = channel.receive_one("pixel")?;

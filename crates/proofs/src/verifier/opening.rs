@@ -19,12 +19,12 @@
 
 use super::channel::{Channel, Reader, Value};
 use super::sumcheck;
-use crate::claims::{self, Claim, Group};
+use crate::commitment_layout::log2_ceil;
 use crate::dot::Factors;
 use crate::error::{ProofError, Result};
+use crate::evaluation_claims::{self, Claim, Group};
 use crate::extension::{self, Extension};
 use crate::field::F;
-use crate::layout::log2_ceil;
 use crate::merkle::{self, Digest};
 use crate::mle;
 use crate::ntt::Domain;
@@ -89,7 +89,7 @@ pub(crate) fn reduce_to_combination<E: Extension, C: Channel<E>>(
     all: &[Claim<E, C::Value>],
 ) -> Result<RowCombination<E>> {
     let claim_weights = channel.challenge().powers(all.len());
-    let groups = claims::groups(matrix, all);
+    let groups = evaluation_claims::groups(matrix, all);
     let zero = || C::Value::public(E::ZERO);
     let terms = all.iter().zip(&claim_weights).map(|(claim, weight)| claim.value.times(*weight));
     let total = terms.fold(zero(), |sum, term| sum + term);
@@ -99,7 +99,8 @@ pub(crate) fn reduce_to_combination<E: Extension, C: Channel<E>>(
         Group::Large { columns, .. } => mle::eq(columns, &point),
         Group::Row { claims, .. } => {
             let of = |index: &usize| {
-                claim_weights[*index] * mle::eq(&claims::row_point(matrix, &all[*index]), &point)
+                claim_weights[*index]
+                    * mle::eq(&evaluation_claims::row_point(matrix, &all[*index]), &point)
             };
             claims.iter().map(of).sum()
         }
@@ -112,7 +113,7 @@ pub(crate) fn reduce_to_combination<E: Extension, C: Channel<E>>(
     let proximity = channel.receive_one("proximity value")?;
     // The mask is fixed with its value, before the weights of the combination are known.
     let mask = if channel.hides() { channel.receive_one("mask value")? } else { zero() };
-    let group_coefficients = claims::group_weights(
+    let group_coefficients = evaluation_claims::group_weights(
         channel.challenge(),
         channel.challenge(),
         groups.len(),
@@ -124,8 +125,14 @@ pub(crate) fn reduce_to_combination<E: Extension, C: Channel<E>>(
     let found = inner_product(&combination, &mle::eq_table(&point));
     channel
         .require_zero(&(C::Value::public(found) - expected), "linear combination value mismatch")?;
-    let factors =
-        claims::all_factors(matrix, all, &groups, &claim_weights, &group_coefficients, &random);
+    let factors = evaluation_claims::all_factors(
+        matrix,
+        all,
+        &groups,
+        &claim_weights,
+        &group_coefficients,
+        &random,
+    );
     Ok(RowCombination { factors, combination })
 }
 

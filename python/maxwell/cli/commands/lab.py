@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final, NoReturn
 import click
 
 from maxwell.cli.commands.lab_heat import command as heat
+from maxwell.cli.commands.lab_honest_inference import command as thinker
 from maxwell.cli.commands.lab_market import economy, information, jevons
-from maxwell.cli.commands.lab_thinker import command as thinker
 from maxwell.cli.lab_result_files import prepare_directory, save_files
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.quantities import JOULES

@@ -17,9 +17,9 @@ from maxwell.daemon.storage.recovery import lost_receipt_values
 from maxwell.engine.core.receipt_hooks import Accounting
 from maxwell.engine.subsystems.receipts import identity_of, receipt_values
 from maxwell.receipts.cbor import encode
-from maxwell.receipts.headers_and_seals import BatchState
 from maxwell.receipts.key import run_signer
 from maxwell.receipts.last_hash_lookup import last_statement_hash
+from maxwell.receipts.log_segment_signatures import BatchState
 from maxwell.receipts.node_writer import ChainRow, LogPosition, NodeReceiptWriter
 from maxwell.receipts.receipt import decode_receipt
 from maxwell.records.events import event_line

@@ -1,7 +1,7 @@
 """The protocol between the engine and its workers (cells): length-prefixed MessagePack frames.
 
-The fields are documented on the Rust side, in `crates/kernel/src/control.rs`. Outgoing messages are
-plain maps with an `op` key; incoming ones are typed here.
+The fields are documented on the Rust side, in `crates/kernel/src/control_messages.rs`. Outgoing
+messages are plain maps with an `op` key; incoming ones are typed here.
 """
 
 from __future__ import annotations

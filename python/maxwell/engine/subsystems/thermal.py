@@ -4,7 +4,7 @@ Every 100 ms, `Guard` predicts the temperature three seconds ahead and limits th
 cap that is issued as credits. Twice a second, `PriceLaw` converts the predicted temperature to the
 auction's minimum bid (reserve price). With no peers to compare against, only this node's
 temperature affects the price. Only explicit bids pay that price; workers throttle automatic bidders
-instead (`crates/kernel/src/cell/throttle.rs`).
+instead (`crates/kernel/src/scheduler/throttle.rs`).
 
 A sensor has failed (`blind`) after two seconds without a valid reading, or a minute of constant
 readings while power changed by 50%. The cap then falls to 30%, pricing assumes a temperature at

@@ -1,6 +1,6 @@
-"""Registers a multi-core command with its workers (cells).
+"""Tells each per-core worker (cell) of a multi-core command to schedule that command.
 
-The workers coordinate through a shared state file; see `crates/kernel/src/cell/multicore.rs`.
+The workers coordinate through a shared state file; see `crates/kernel/src/scheduler/multicore.rs`.
 """
 
 from __future__ import annotations

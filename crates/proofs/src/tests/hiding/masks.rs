@@ -8,11 +8,11 @@ use super::{
     EQUATION_FAILURE, EXTERNAL_MISMATCH, MaliciousProver, OPENINGS, WITNESS_MISMATCH, hiding, plan,
     small, verify_tampered,
 };
-use crate::claims::{self, Claim};
+use crate::commitment_layout;
+use crate::evaluation_claims::{self, Claim};
 use crate::extension::Extension;
 use crate::field::F;
 use crate::hiding::{HidingParams, test_rows};
-use crate::layout;
 use crate::mle;
 use crate::params::MatrixLayout;
 use crate::prover::Tamper;
@@ -123,16 +123,16 @@ impl<E: Extension> MaskCancellation<'_, E> {
         let (before, point) = self.seen.split_at(self.seen.len() - self.matrix.log_columns);
         let claim_weights = before[before.len() - 1].powers(self.matrix.blocks.len());
         let mut points = &self.seen[..];
-        let mut claim = |(block, shape): (usize, &layout::Block)| {
+        let mut claim = |(block, shape): (usize, &commitment_layout::Block)| {
             let (point, rest) = points.split_at(shape.log_size);
             points = rest;
             Claim { block, point: point.to_vec(), value: () }
         };
         let all: Vec<Claim<E, ()>> =
             self.matrix.blocks.iter().enumerate().map(&mut claim).collect();
-        assert_eq!(claims::groups(self.matrix, &all).len(), 1);
+        assert_eq!(evaluation_claims::groups(self.matrix, &all).len(), 1);
         let weight = |(claim, claim_weights): (&Claim<E, ()>, &E)| {
-            *claim_weights * mle::eq(&claims::row_point(self.matrix, claim), point)
+            *claim_weights * mle::eq(&evaluation_claims::row_point(self.matrix, claim), point)
         };
         let weight: E = all.iter().zip(&claim_weights).map(weight).sum();
         // Each round multiplies the error of the claim by its challenge.

@@ -1,7 +1,7 @@
 """The process driver: runs Linux commands under supervisors, scheduled by the auction.
 
 A per-core worker (cell) runs a command's process tree during the time slices that the command wins,
-and charges the CPU time that Linux reports (`crates/kernel/src/cell/tree_scheduling.rs`).
+and charges the CPU time that Linux reports (`crates/kernel/src/scheduler/tree_scheduling.rs`).
 
 This driver starts the command, reads its output and reports its memory use. It sends SIGTERM while
 the command can still pay for a clean shutdown, and kills the process tree when the balance is zero.

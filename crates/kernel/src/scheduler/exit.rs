@@ -1,0 +1,273 @@
+//! Process exit: bills final usage, closes the purse and flushes pending events and output.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::Cell;
+use crate::control_messages::CellEvent;
+use crate::error::{KernelError, Result};
+use crate::guest::{self, GuestExit, GuestResult};
+use crate::inference::Inference;
+use crate::memory_pages::PAGE_BYTES;
+use crate::outbound_requests::{Request, RequestPayload, RequestState};
+use crate::process::ProcessState;
+use crate::purse::{PPM, bond_credits};
+
+impl Cell {
+    pub(super) fn terminate_bankrupt(&mut self, index: usize) -> Result<()> {
+        let process = &self.processes[index];
+        let billing = process.shared.billing();
+        let (unpaid, runway) = (billing.rent_unpaid, billing.rent.runway());
+        let kib = billing.rent.resident_bytes() >> 10;
+        let (tax_unpaid, tax) = (billing.tax_unpaid, billing.tax);
+        drop(billing);
+        if tax_unpaid > 0 && unpaid == 0 {
+            let reason = format!(
+                "the purse could not pay its erasure tax: {} credits short at 4 credits per KiB for \
+                 {} KiB freed and {} KiB discarded",
+                format_thousands(tax_unpaid),
+                format_thousands(tax.freed_bytes() >> 10),
+                format_thousands(tax.discarded_bytes() >> 10),
+            );
+            return self.terminate(index, "bankrupt", reason, None);
+        }
+        let credits = if unpaid == 1 { "credit" } else { "credits" };
+        let reason = format!(
+            "the purse could not pay its rent: {} {credits} short at {} credits per second for {} \
+             KiB",
+            format_thousands(unpaid),
+            format_thousands(runway),
+            format_thousands(kib),
+        );
+        self.terminate(index, "bankrupt", reason, None)
+    }
+
+    /// Terminates a process. The guest executes no further instructions.
+    pub(super) fn terminate(
+        &mut self,
+        index: usize,
+        outcome: &str,
+        reason: String,
+        exit_code: Option<u32>,
+    ) -> Result<()> {
+        if self.processes[index].has_exited() {
+            return Ok(());
+        }
+        self.dequeue_process(index);
+        let account = self.processes[index].account;
+        self.refresh_bid(account)?;
+        let process = &mut self.processes[index];
+        process.shared.kill.store(true, Relaxed);
+        let end = process.guest.take().and_then(guest::end);
+        let (pages, unsupported) = match end {
+            Some(end) => (Some(end.pages_erased), end.unsupported),
+            None => (None, Vec::new()),
+        };
+        self.settle_exit(index, pages, outcome, reason, exit_code, unsupported)
+    }
+
+    /// Handles a guest that exited or trapped on its own.
+    pub(super) fn finish(&mut self, index: usize, end: GuestResult) -> Result<()> {
+        let (outcome, reason, code) = match end.exit {
+            GuestExit::Exited(0) => ("finished", "it exited with code 0".to_owned(), Some(0)),
+            GuestExit::Exited(code) => {
+                ("finished", format!("it exited with code {code}"), Some(code))
+            }
+            GuestExit::Killed => ("killed", "ended by the cell".to_owned(), None),
+            GuestExit::Trapped(why) => ("trapped", why, None),
+            GuestExit::OutOfMemory(why) => (
+                "out_of_memory",
+                format!("it gave up after its memory limit refused it: {why}"),
+                None,
+            ),
+            GuestExit::CannotPayMemory(why) => {
+                let reason =
+                    format!("it gave up after its purse could not bond more memory: {why}");
+                ("bankrupt", reason, None)
+            }
+        };
+        self.processes[index].guest = None;
+        self.settle_exit(index, Some(end.pages_erased), outcome, reason, code, end.unsupported)
+    }
+
+    /// Charges the final rent and erasure tax, refunds the remaining bond and balance, and reports
+    /// the exit.
+    fn settle_exit(
+        &mut self,
+        index: usize,
+        pages: Option<u64>,
+        outcome: &str,
+        reason: String,
+        exit_code: Option<u32>,
+        unsupported: Vec<String>,
+    ) -> Result<()> {
+        let now = self.clock.now_ns();
+        if self.processes[index].core_rank().is_some() {
+            self.leave_core_group(index);
+            if self.processes[index].is_secondary() {
+                self.processes[index].state = ProcessState::Exited;
+                self.release_entry(index);
+                return Ok(());
+            }
+        } else if self.processes[index].tree.is_some() {
+            self.bill_final_cpu_time(index);
+        } else {
+            self.record_final_fuel(index);
+        }
+        let process = &mut self.processes[index];
+        let mut billing = process.shared.billing();
+        let inner = &mut *billing;
+        inner.questions.close(&mut inner.purse);
+        billing.pay_rent(now);
+        process.shared.pay_tax(&mut billing);
+        let pages = pages.unwrap_or_else(|| billing.purse.bond / bond_credits(PAGE_BYTES as u64));
+        billing.purse.settle_bond(pages.saturating_mul(bond_credits(PAGE_BYTES as u64)));
+        billing.purse.refund();
+        billing.rent.set_resident(0);
+        let conserved = billing.purse.is_conserved();
+        drop(billing);
+        process.meters.erased_bits = pages.saturating_mul(PAGE_BYTES as u64 * 8);
+        process.state = ProcessState::Exited;
+        process.died_ns = now;
+        process.pending_start = None;
+        let pid = process.pid;
+        if !conserved {
+            return Err(KernelError::Bug(format!("process {pid} lost money at its death")));
+        }
+        self.collect_events(index);
+        self.take_output(index);
+        self.release_entry(index);
+        self.totals.mix(u64::from(pid) << 32 | 0xdead);
+        let outcome = outcome.to_owned();
+        self.events.push(CellEvent::Died {
+            pid,
+            t_ns: now,
+            outcome,
+            reason,
+            exit_code,
+            unsupported,
+        });
+        Ok(())
+    }
+
+    /// Records usage since the last settlement, such as unwinding. No settlement follows, so it is
+    /// not charged.
+    fn record_final_fuel(&mut self, index: usize) {
+        let process = &mut self.processes[index];
+        process.meters.fuel = process.shared.fuel.load(Relaxed);
+        process.meters.calls = process.shared.calls.load(Relaxed);
+        process.meters.bytes = process.shared.bytes.load(Relaxed);
+    }
+
+    /// Charges a process tree for CPU time since its last settlement, up to its balance.
+    fn bill_final_cpu_time(&mut self, index: usize) {
+        let process = &mut self.processes[index];
+        let Some(tree) = process.tree.as_mut() else { return };
+        tree.sample();
+        let (ns, core_pj) = (tree.take_used_ns(), tree.core_pj_per_ns());
+        let uj = process.carry.take_uj(ns.saturating_mul(core_pj));
+        let bill = process.shared.billing().purse.close_escrow(uj, PPM);
+        process.meters.cpu_ns += ns;
+        process.meters.energy_uj += uj;
+        process.meters.uncollected_uj += bill.uncollected_uj;
+        self.totals.slice_ns += ns;
+        self.totals.tree_cpu_ns += ns;
+    }
+
+    /// Publishes an exited process's final record and frees its process table entry.
+    pub(super) fn release_entry(&mut self, index: usize) {
+        self.set_short_task_ns(index, 0);
+        self.publish(index);
+        self.alive.retain(|&other| other != index);
+        let process = &mut self.processes[index];
+        // Close its files and socket now instead of when the entry is reused.
+        (process.tree, process.relay, process.blocked_on) = (None, None, None);
+        self.by_pid.remove(&process.pid);
+        self.free.push(index);
+    }
+
+    /// Moves results, beliefs, transfers and requests of a process into the next report.
+    pub(super) fn collect_events(&mut self, index: usize) {
+        let process = &mut self.processes[index];
+        let pid = process.pid;
+        let mut billing = process.shared.billing();
+        billing.report_bytes = 0;
+        for (line, staked) in billing.reports.drain(..) {
+            process.meters.reports += 1;
+            self.events.push(CellEvent::Report { pid, line, staked });
+        }
+        let energy_uj = process.meters.energy_uj;
+        for block in billing.questions.take_blocks() {
+            self.events.push(CellEvent::Beliefs {
+                pid,
+                question: block.question,
+                start: block.start,
+                believed: block.believed,
+                bits_q32: block.bits_q32,
+                lost: block.lost,
+                energy_uj,
+                own: block.own,
+                public: block.public,
+            });
+        }
+        for (question, why, count) in billing.questions.take_rejections() {
+            let why = why.to_owned();
+            self.events.push(CellEvent::Disbelieved { pid, question, why, count });
+        }
+        for (to, credits) in billing.transfers.drain(..) {
+            self.events.push(CellEvent::Transfer { pid, to, credits });
+        }
+        if let Some(Request { id, credits, state, .. }) = &mut billing.request
+            && matches!(state, RequestState::Queued(_))
+            && let RequestState::Queued(payload) = std::mem::replace(state, RequestState::Sent)
+        {
+            let (id, credits) = (*id, *credits);
+            self.events.push(match payload {
+                RequestPayload::Outbound(data) => CellEvent::Request { pid, id, credits, data },
+                RequestPayload::Inference(Inference {
+                    call,
+                    number,
+                    tier,
+                    model,
+                    price_ppm,
+                    data,
+                }) => CellEvent::Inference {
+                    pid,
+                    id,
+                    credits,
+                    price_ppm,
+                    call,
+                    number,
+                    tier,
+                    model,
+                    data,
+                },
+            });
+        }
+    }
+}
+
+/// Formats a number with thousands separators.
+fn format_thousands(number: u64) -> String {
+    let digits = number.to_string();
+    let mut text = String::with_capacity(digits.len() + digits.len() / 3);
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::format_thousands;
+
+    #[test]
+    fn formats_thousands_separators() {
+        assert_eq!(format_thousands(7), "7");
+        assert_eq!(format_thousands(999), "999");
+        assert_eq!(format_thousands(1_000), "1,000");
+        assert_eq!(format_thousands(12_345_678), "12,345,678");
+    }
+}
