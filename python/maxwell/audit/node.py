@@ -1,8 +1,9 @@
-"""Implements `maxwell audit` for a daemon's segmented log, across restarts and gaps.
+"""Implements `maxwell audit` for a daemon's audit log, which is split into segments.
 
-Segments are verified independently, in parallel for large logs. This module checks that each one
-continues from its predecessor, using memory that does not grow with the segment count. The daemon
-may keep running: its active segment is checked up to the last complete batch.
+The log may span restarts and contain gaps. Segments are verified independently, in parallel for
+large logs. This module checks that each segment continues the previous segment. Memory use does not
+grow with the number of segments. The daemon may keep running during the audit: the segment that it
+is writing is checked up to the last complete batch of receipts.
 """
 
 from __future__ import annotations
@@ -256,7 +257,7 @@ def _add_receipt_checks(audit: Audit, state: AuditState) -> None:
 
 
 def _add_final_checks(audit: Audit, state: AuditState) -> None:
-    """Adds to `audit` the checks that are valid only once every segment has passed."""
+    """Records in `audit` the checks that cover the whole log. Call after all segments pass."""
     assert state.first is not None, "expected at least one segment"
     assert state.before is not None, "expected at least one segment"
     assert state.before.opening is not None, "a verified segment must have a header"

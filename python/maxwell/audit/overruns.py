@@ -1,4 +1,7 @@
-"""Collects limit overruns from signed records. They are warnings and do not fail the audit."""
+"""Collects overruns (model call costs that exceeded a limit) from signed records.
+
+Overruns are reported as warnings and do not fail the audit.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ LISTED_PROCESSES_MAX: Final = 100
 
 
 def add_overrun(overruns: dict[str, Amount], process: str, overrun: Amount) -> None:
-    """Adds an overrun to the sum of its process."""
+    """Adds `overrun` to the total for `process`, or to `OTHERS` if too many are listed."""
     if overrun != NOTHING:
         name = process if process in overruns or len(overruns) < LISTED_PROCESSES_MAX else OTHERS
         overruns[name] = overruns.get(name, NOTHING) + overrun

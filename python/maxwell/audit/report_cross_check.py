@@ -1,4 +1,4 @@
-"""Checks `report.json` against every corresponding value in the signed summary and receipts."""
+"""Checks that the values in `report.json` match the signed summary and receipts."""
 
 from __future__ import annotations
 
@@ -84,10 +84,10 @@ class ReceiptIndex:
         return name in self._chains
 
     def lookup(self, name: str) -> tuple[Receipt | None, dict[str, int]]:
-        """Returns a process's latest receipt and the values expected in its report entry.
+        """Returns the latest receipt of a process and the values that the report should show.
 
-        A process that moved between cells before starting has several chains. The earlier chains
-        contribute only its admission fee.
+        A process that moved between cells (per-core worker processes) before it started has several
+        receipt chains. Only the admission fee is taken from the earlier chains.
         """
         chains = self._chains.get(name, [])
         if chains and name not in self._found:
@@ -96,7 +96,7 @@ class ReceiptIndex:
 
 
 def expected_values(chains: Sequence[Chain]) -> tuple[Receipt | None, dict[str, int]]:
-    """Returns a process's latest receipt and the values expected in reports and events."""
+    """Returns the latest receipt of a process and the values its report and events should show."""
     if not chains:
         return None, dict.fromkeys((*REPORT_NAMES, *DERIVED), 0)
     last = chains[-1].last

@@ -106,5 +106,5 @@ class SupplyAuditor:
 
 
 def _with_tolerance(elapsed_ns: int) -> int:
-    """Returns an upper bound on the minting time, allowing for clock drift and epoch timing."""
+    """Adds a margin for clock drift and epoch timing to the time in which credits were minted."""
     return elapsed_ns + elapsed_ns // _SLACK_DIVISOR + _SLACK_NS

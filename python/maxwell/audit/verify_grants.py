@@ -1,9 +1,11 @@
-"""Verifies from a node's records that no grant was overspent and remainders were refunded.
+"""Verifies that no grant was overspent and that the unspent credits of grants were refunded.
 
-Events record when grants are created and closed; process receipts record their usage. Receipts
-include model calls, except in older records, whose `model_call` events lack `in_receipts`. Only the
-ledger knows the cost of a call that was in flight when its node was killed: the sums may then fall
-short of the ledger's, but never exceed them.
+Events record when grants are created and closed, and process receipts record how much of each grant
+was spent. Receipts include the cost of model calls, except in older records, where `model_call`
+events have no `in_receipts` field.
+
+If a node is killed during a model call, only the ledger records the cost of that call. The totals
+computed here may then be lower than the ledger totals, but never higher.
 """
 
 from __future__ import annotations
@@ -49,9 +51,10 @@ def drawn_by(last: Receipt) -> int:
 
 
 def spent_by(receipts: Iterable[Receipt]) -> dict[str, int]:
-    """Returns the credits spent per grant or account, given each process's latest receipt.
+    """Returns the credits spent from each grant or account.
 
-    A process without an explicit grant is counted under its account name.
+    `receipts` holds the latest receipt of each process. A process without an explicit grant is
+    counted under the name of its account.
     """
     spent: dict[str, int] = {}
     for last in receipts:

@@ -1,4 +1,4 @@
-"""Verifies a segment's event log against the batches that sign it."""
+"""Verifies the event log of a segment against the hashes in its signed receipt batches."""
 
 from __future__ import annotations
 
@@ -116,7 +116,10 @@ class SegmentEvents:
             raise BadReceipt(f"{self._what}: unsigned events after the last batch", code="MX1614")
 
     def _check_exit(self, event: Event, ended: list[Chain]) -> None:
-        """Checks that an exit event matches one of the final receipts with its process name."""
+        """Checks an exit event against the final receipts of the processes with the same name.
+
+        The event must match at least one of these receipts.
+        """
         name, difference = event.text("process"), ""
         for chain in ended:
             if chain.name == name and chain.last.ending != "moved":

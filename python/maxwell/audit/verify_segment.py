@@ -49,7 +49,7 @@ _INFLOW: Final = tuple(
 
 
 class LedgerSnapshot(msgspec.Struct, frozen=True):
-    """Ledger totals at a batch that contains a receipt for every live process."""
+    """The ledger totals signed with a batch that has a receipt for every live process."""
 
     what: str
     """Names the batch in error messages."""
@@ -79,7 +79,7 @@ class LedgerSnapshot(msgspec.Struct, frozen=True):
 
 
 class SegmentBoundary(msgspec.Struct):
-    """The receipt chain heads and totals at the start or end of a segment."""
+    """The latest receipt hashes and the credit totals at the start or end of a segment."""
 
     heads: dict[int, tuple[str, bytes]] = {}
     """The name and latest receipt hash of each live process, by process ID."""
@@ -201,7 +201,7 @@ def _check_seal(
 
 
 class SegmentVerifier(Verifier):
-    """A receipt verifier for daemon segments that discards the state of exited processes.
+    """Verifies the receipts in one audit log segment, keeping state only for live processes.
 
     Args:
         result: receives the results.

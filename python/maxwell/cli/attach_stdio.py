@@ -78,9 +78,10 @@ class InterruptHandler:
 
 
 def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
-    """Submits work and waits for it, forwarding stdio unless it is a fleet or a batch.
+    """Submits work to a node and waits for it to finish.
 
-    Returns the exit code that `maxwell run` would return for the same target.
+    Forwards stdio, unless the work is a fleet or a batch. Returns the exit code that `maxwell run`
+    would return for the same target.
     """
     is_fleet = work.fleet is not None
     is_single = work.process is not None and "count" not in work.process
@@ -126,9 +127,9 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
 
 
 def _has_input() -> bool:
-    """Returns False if stdin is a terminal and this process is not its foreground job.
+    """Returns whether this process can read stdin without being suspended.
 
-    Reading it would then stop this process with SIGTTIN.
+    A background job that reads from its terminal is suspended by SIGTTIN.
     """
     try:
         return not os.isatty(0) or os.tcgetpgrp(0) == os.getpgrp()

@@ -166,9 +166,10 @@ def power_text(config: FleetConfig, report: Report) -> str | None:
 
 
 def rewards_text(config: FleetConfig) -> str | None:
-    """Describes what each cost-priced reward pays and what a result costs on this machine.
+    """Describes what each reward pays for a result and what that result costs on this machine.
 
-    Returns None if no reward's price was derived from a measured cost.
+    Covers only rewards whose price was derived from a measured cost. Returns None if there are no
+    such rewards.
     """
     parts = [
         f"{reward.name} paid {joules(reward.pays_credits)} for work that costs "
@@ -239,8 +240,8 @@ def fleet_exit_code(report: Report) -> int:
 def single_exit_code(report: Report) -> int:
     """Returns the CLI's exit code for a run of a single process.
 
-    The code follows from the process's outcome and its own exit code, unless the run was
-    interrupted or its credit ledger did not balance.
+    A credit ledger that does not balance takes precedence, followed by an interrupted run.
+    Otherwise the code is derived from the outcome and exit code of the process.
     """
     if not report.conservation_ok:
         return EXIT_INTERNAL

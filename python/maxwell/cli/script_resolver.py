@@ -68,9 +68,10 @@ class Sandboxed(NamedTuple):
 
 
 def sandboxed(name: str, args: tuple[str, ...]) -> Sandboxed:
-    """Prepares a script for CPython on WebAssembly, downloading it on first use.
+    """Returns the arguments that run a script with the WebAssembly build of CPython.
 
-    The script's directory is mounted read-only at `/` so that relative paths work.
+    Downloads that build on first use. The script's directory is mounted read-only at `/` so that
+    relative paths work.
 
     Raises:
         ConfigError: MX1060 if the directory is unsafe to expose.

@@ -91,7 +91,10 @@ def _settings(settings: Settings | None) -> Iterator[str]:
 
 
 def _explicit_arguments(context: click.Context) -> Iterator[str]:
-    """Reconstructs the command-line arguments with absolute paths."""
+    """Yields the arguments that the user passed on the command line, with paths made absolute.
+
+    Omits `--join`, because its URL may contain credentials.
+    """
     for option in context.command.params:
         name = option.name
         if isinstance(option, click.Argument) and context.params[str(name)] is not None:

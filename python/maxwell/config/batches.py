@@ -22,7 +22,11 @@ BATCH_COUNT_MAX: Final = 100_000
 
 
 def batch_names(stem: str) -> Iterator[str]:
-    """Yields `stem-batch1`, `stem-batch2` and so on, leaving room for the index of a job."""
+    """Yields candidate batch names: `stem-batch1`, `stem-batch2` and so on.
+
+    A long `stem` is truncated so that the name still fits the length limit when a job index is
+    appended.
+    """
     base, at, namespace = stem.partition("@")
     for number in count(1):
         suffix = f"-batch{number}"
@@ -31,7 +35,7 @@ def batch_names(stem: str) -> Iterator[str]:
 
 
 def member_name(batch: str, index: int) -> str:
-    """Returns the name of a batch's job, in the batch's `@GRANT` namespace if it has one."""
+    """Returns the name of job `index` in a batch, keeping any `@GRANT` suffix at the end."""
     base, at, namespace = batch.partition("@")
     return f"{base}-{index}{at}{namespace}"
 
@@ -57,7 +61,7 @@ def is_member_name(name: str, template: ProcessConfig) -> bool:
 
 
 def member_config(template: ProcessConfig, index: int) -> ProcessConfig:
-    """Returns the configuration of one copy of a process that sets `count`."""
+    """Returns the configuration of copy number `index` of a process that sets `count`."""
     env = (pair for pair in template.env if pair[0] != INDEX_VARIABLE)
     return replace(
         template,

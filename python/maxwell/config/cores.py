@@ -12,7 +12,10 @@ if TYPE_CHECKING:
 
 
 def check_cores(process: ProcessConfig, available: int, where: str) -> None:
-    """Raises MX1006 if a process requests more than the `available` cores of `where`."""
+    """Raises MX1006 if a process requests more than `available` CPU cores.
+
+    `where` names the node or run in the error message.
+    """
     if process.cores > available:
         raise _too_many(f"process {process.name!r}", process.cores, available, where)
 

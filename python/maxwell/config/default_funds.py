@@ -111,10 +111,12 @@ def resolve_funds(
 def _default_shares(
     accounts: dict[str, AccountDraft], drafts: Sequence[ProcessDraft], share_uj_max: int | None
 ) -> dict[str, int]:
-    """Returns, by account, the funds for each process that does not set `funds`.
+    """Maps each account to the default initial balance of its processes.
 
-    Each gets an equal share of the unclaimed funds, rounded down; the remainder stays in the
-    account. An account with income allots the full `share_uj_max`, since it can pay later.
+    The default applies to processes that do not set `funds`. They equally share what remains in the
+    account after the processes that do set `funds`. Shares are rounded down, and the remainder
+    stays in the account. If the account has an income, each share is the full `share_uj_max`,
+    because the account can pay it later.
     """
     claimed: Counter[str] = Counter()
     unfunded_counts: Counter[str] = Counter()

@@ -245,7 +245,10 @@ def _check_command(table: Table) -> None:
 
 
 def _with_default_budget(config: ProcessConfig) -> ProcessConfig:
-    """Derives a budget from the limits of a process that sets neither `funds` nor `top_up`."""
+    """Gives a process a default budget if it sets `energy_max` or `spend_max`.
+
+    Call only for a process that sets neither `funds` nor `top_up`.
+    """
     budget_uj = config.energy_max_uj
     if budget_uj is None and config.spend_max_microusd is not None:
         budget_uj = CPU_BUDGET_UJ_DEFAULT

@@ -43,7 +43,9 @@ def read_allow_hosts(table: Table) -> tuple[str, ...]:
 def parse_sandbox_options(
     dirs: Sequence[str] | Mapping[str, str], allow_hosts: Sequence[str]
 ) -> tuple[tuple[DirConfig, ...], tuple[str, ...]]:
-    """Validates a standalone command's directories and hosts by the rules for a fleet file.
+    """Parses the mounted directories and allowed hosts of a standalone command.
+
+    Applies the same validation rules as for a fleet file.
 
     Raises:
         ConfigError: a value is invalid.

@@ -318,7 +318,10 @@ class FleetConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def horizon_default_uj(self) -> int:
-        """Default bidding horizon: a quarter of the mean initial funds, at least 1 µJ."""
+        """Default horizon: the amount of energy over which automatic bids spread a balance.
+
+        This is a quarter of the mean initial funds of the processes, and at least 1 µJ.
+        """
         if not self.processes:
             return 1
         total = sum(process.funds_uj for process in self.processes)

@@ -179,7 +179,10 @@ class Table:
             )
 
     def misspelt(self, key: str) -> bool:
-        """Returns whether an already reported unknown key is a likely misspelling of `key`."""
+        """Returns whether the table has an unknown key that looks like a misspelling of `key`.
+
+        Such a key has already been reported as an error.
+        """
         if self._open_keys:
             return False
         others = (other for other in self._data if other not in self._known)
@@ -442,7 +445,10 @@ class Table:
 
 
 def is_unicode(text: str) -> bool:
-    """Returns whether a string encodes as UTF-8; command-line arguments may not."""
+    """Returns whether `text` can be encoded as UTF-8.
+
+    Encoding fails for a command-line argument that contained invalid bytes.
+    """
     try:
         text.encode()
     except UnicodeEncodeError:

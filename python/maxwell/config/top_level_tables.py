@@ -93,7 +93,7 @@ class Tables:
         *,
         open_keys: bool = False,
     ) -> list[Record]:
-        """Parses each `[[key]]` table with `read`."""
+        """Parses each `[[key]]` table by calling the `read` argument, and returns the results."""
         if not self._top.has(key):
             return []
         records: list[Record] = []

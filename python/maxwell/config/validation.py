@@ -138,7 +138,7 @@ class FleetValidator:
         self._errors.raise_if_any()
 
     def _check_pausing(self) -> None:
-        """Rejects pausable processes that could never run or never be funded."""
+        """Rejects `on_broke = "pause"` if the process could never run or receive more funds."""
         for process in self._fleet.processes:
             if process.on_broke != "pause":
                 continue

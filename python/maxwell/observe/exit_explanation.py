@@ -225,7 +225,8 @@ def _last_samples(history: ProcessHistory) -> tuple[Sample, ...]:
 def opening_credits(process: ProcessRecord) -> int:
     """Returns a process's total funding: initial funds, top-ups and net transfers.
 
-    Derived from the identity funded + earned = paid + stakes lost + returned.
+    Derived from the identity funded + earned = paid + stakes lost + returned. A stake is the
+    collateral that a process puts up for a prediction.
     """
     out = process.paid_credits + process.stake_lost_credits + process.returned_credits
     return max(out - process.earned_credits, 0)
@@ -289,7 +290,7 @@ def _rates(process: ProcessRecord, history: ProcessHistory) -> tuple[int, int]:
 def _rent_per_s(process: ProcessRecord) -> int:
     """Returns a process's mean memory rent in credits per second, including unpaid rent.
 
-    This also equals the part of its balance that is reserved for rent.
+    A process must keep one second of rent in its balance, so this is also the size of that reserve.
     """
     lifetime_ns = process.died_ns - process.born_ns
     if lifetime_ns <= 0:
@@ -412,7 +413,7 @@ def _earnings_text(process: ProcessRecord) -> str:
 
 
 def _information_facts(process: ProcessRecord) -> list[str]:
-    """Describes how many bits of information a process's predictions and results scored."""
+    """Describes the information score, in bits, of the predictions and results of a process."""
     facts: list[str] = []
     rate = bits(process.bits_q32 * 1_000_000 // max(process.total_energy_uj, 1))
     per_joule = f", {rate} bits/J" if process.bits_q32 > 0 else ""
@@ -510,7 +511,7 @@ def _bankruptcy_advice(process: ProcessRecord, spending: int, income: int) -> li
 
 
 def _income_clause(income: int) -> str:
-    """Formats the income to subtract from spending; empty if there is none."""
+    """Returns the clause `, minus X/s of income`, or an empty string if `income` is zero."""
     return f", minus {joules(income)}/s of income" if income else ""
 
 

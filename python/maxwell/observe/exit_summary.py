@@ -87,10 +87,11 @@ def _charges_text(process: ProcessRecord) -> str:
 
 
 def _refund_text(process: ProcessRecord) -> str:
-    """Formats the refund to a process's account.
+    """Formats the credits that a process returned to its account when it exited.
 
-    A bankrupt Wasm module has a zero balance and gets back only its memory deposit (bond), which it
-    could not spend. A command pays no deposit and is stopped with a tenth of its budget left.
+    A bankrupt Wasm module has a zero balance, so only its memory deposit (bond), which it could not
+    spend, is returned. A Linux command pays no deposit and is stopped while a tenth of its budget
+    remains.
     """
     refund = format_energy(process.returned_credits)
     if process.outcome != "bankrupt" or process.metered_by:

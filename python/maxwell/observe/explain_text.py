@@ -79,10 +79,10 @@ def _item(text: str) -> Text:
 
 
 def _span(explanation: Explanation) -> str:
-    """Returns the balance chart's period label: `time`, or `the last` and a duration.
+    """Returns the label for the period that the balance chart covers.
 
-    The latter is used if the samples cover less than half of the process's lifetime, which can
-    happen because a daemon keeps only recent samples.
+    The label is normally `time`. It is `the last DURATION` if the samples cover less than half of
+    the process's lifetime, which can happen because a daemon keeps only recent samples.
     """
     points = explanation.balances
     known_ns = explanation.died_ns - points[0][0] if points else 0

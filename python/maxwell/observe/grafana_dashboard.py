@@ -19,8 +19,8 @@ _NODE: Final = 'instance=~"$node"'
 class Panel(NamedTuple):
     """A dashboard panel.
 
-    Queries are keyed by legend. In a query, `#` expands to the node selector and `@` to the rate
-    interval.
+    `queries` maps each legend label to a PromQL query. In a query, `#` expands to the node selector
+    and `@` to the rate interval.
     """
 
     title: str

@@ -54,10 +54,10 @@ def call_lines(process: ProcessRecord) -> list[str]:
 
 
 def _sum_text(amount: str, sources: list[str], noun: str) -> str:
-    """Qualifies a formatted total when some models have no known price or energy rate.
+    """Formats a total that may be incomplete because some models have no price or energy rate.
 
-    Returns `amount` if all rates are known, "at least" `amount` if only some are, and "an unknown
-    amount of" `noun` if none is.
+    Returns `amount` if all rates are known, `at least AMOUNT` if only some are known, and `an
+    unknown amount of NOUN` if no rate is known.
     """
     if all(sources):
         return amount
@@ -125,7 +125,7 @@ class ModelCallReplay:
                 self.paid_credits += paid
 
     def models(self) -> tuple[ModelBill, ...]:
-        """Returns charges per model, billing unfinished calls the amount reserved for them."""
+        """Returns the charges per model. An unfinished call is charged its reserved amount."""
         for call, amount, paid in self._open.values():
             self.paid_credits += paid
             self._bill.add_interrupted(call, amount)

@@ -92,7 +92,7 @@ class _Line(msgspec.Struct, frozen=True):
 
     @property
     def ended_ns(self) -> int:
-        """Exit time from the run's event log or, if not logged, from the worker's own clock."""
+        """Exit time from the event log, or from the process record if the exit was not logged."""
         died_ns = self.history.died_ns
         return self.record.died_ns if died_ns is None else died_ns
 
@@ -180,7 +180,10 @@ def _draw_price(axes: Axes, history: History, record: RunRecord) -> None:
 
 
 def _draw_balances(axes: Axes, lines: Sequence[_Line]) -> None:
-    """Plots each process's balance over time; those in the legend are in colour and on top."""
+    """Plots the balance of each process over time.
+
+    Processes listed in the legend are drawn in colour, on top of the others.
+    """
     labelled = _labelled_lines(lines)
     names = {line.record.name for line in labelled}
     others = [line for line in lines if line.record.name not in names]

@@ -235,7 +235,10 @@ def price_parts(ppm: int, history_ppm: Sequence[int], *, width: int) -> list[tup
 
 
 def head_line(parts: Sequence[tuple[str, str]], *, width: int) -> Text:
-    """Renders labelled values at stable positions on one line."""
+    """Renders (label, value) pairs as one header line.
+
+    If `width` allows, values keep their padding so that they do not shift between redraws.
+    """
     from rich.text import Text
 
     text = Text(no_wrap=True, overflow="ellipsis")
@@ -257,9 +260,9 @@ def live_columns(
 ) -> list[Column]:
     """Builds the columns of the live table.
 
-    Widths are fixed to keep the layout stable, except that the state column grows to fit
-    `failed (exit N)`. `joules` and `watts` produce at most 7 characters, as does `price` up to
-    9,999.9.
+    Widths are fixed to keep the layout stable, except that the state column grows to fit `failed
+    (exit N)`. The `joules` and `watts` formatters return at most 7 characters. So does the `price`
+    formatter, for prices up to 9,999.9.
     """
     names = max((len(short_name(p.name)) for p in all_processes), default=0)
     states = max((len(_state(p)) for p in shown), default=0)
@@ -368,7 +371,7 @@ def _information_columns(shown: Sequence[ProcessView] | Sequence[ProcessRecord])
 
 
 def _proof_columns(shown: Sequence[ProcessView] | Sequence[ProcessRecord]) -> list[Column]:
-    """Builds the columns for inference energy and relative proof overhead."""
+    """Builds the columns for inference energy and the ratio of proof to inference energy."""
     if not any(p.inference_uj or p.proof_uj for p in shown):
         return []
     return [
@@ -392,7 +395,10 @@ def proof_ratio(process: ProcessView | ProcessRecord) -> str:
 def _select_rows(
     processes: Sequence[ProcessView], rows_max: int
 ) -> tuple[Sequence[ProcessView], Sequence[ProcessView]]:
-    """Splits processes into shown and hidden, preferring active, high-power processes."""
+    """Returns the processes to show and the processes to hide, given a limit of `rows_max`.
+
+    Processes that have not exited are shown first, then those that use the most power.
+    """
     assert rows_max > 0
     if len(processes) <= rows_max:
         return processes, ()
@@ -421,7 +427,7 @@ def _hidden_summary(hidden: Sequence[ProcessView]) -> str:
 
 
 def _per_joule(results: float, energy_uj: int) -> str:
-    """Formats results or bits per joule; a dash for a process without any."""
+    """Formats a count of results or bits per joule; a dash if the count or the energy is zero."""
     if results == 0 or energy_uj == 0:
         return "–"
     return significant(results / (energy_uj / 1e6))

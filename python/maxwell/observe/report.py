@@ -64,9 +64,10 @@ class Report:
 
     @property
     def conservation_ok(self) -> bool:
-        """Whether the ledger balanced throughout the run.
+        """Whether the ledger accounted for every issued credit throughout the run.
 
-        The invariant is minted = held + leased + escrowed + burned + commons + expired.
+        The invariant is minted = held + leased + escrowed + burned + commons + expired. `Credits`
+        defines these terms.
         """
         return self._record.conservation_ok
 
@@ -129,8 +130,8 @@ class Report:
     def save(self, run_dir: Path) -> None:
         """Writes `report.json` atomically, plus `processes.csv` and `prices.svg`.
 
-        In the run's own directory, also signs the receipt summary over the report. Failure to write
-        the CSV or the plot is only a warning.
+        If `run_dir` is the directory that the run wrote to, also signs the run summary, which
+        includes the hash of the report. Failure to write the CSV or the plot is only a warning.
 
         Raises:
             ConfigError: `report.json` cannot be written; MX1020 if a file that Maxwell did not

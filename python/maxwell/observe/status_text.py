@@ -31,7 +31,10 @@ _SIGNALLED: Final = {r"it was ended by (SIG\w+|signal \d+)": "received {1}"}
 
 
 def _shutdown(stored: str, text: str) -> dict[str, str]:
-    """Returns the rules for a shutdown reason, for both running and pending processes."""
+    """Maps a stored shutdown reason to its display text.
+
+    Returns two entries: for a process that was running, and for a process that had not started.
+    """
     return {stored: text, f"it had not started: {stored}": f"never started because {text}"}
 
 

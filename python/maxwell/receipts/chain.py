@@ -31,7 +31,10 @@ class ReceiptChain(msgspec.Struct):
         figures: Mapping[int, Mapping[int, int | str]],
         ending: str | None,
     ) -> bytes:
-        """Returns the next receipt and makes it the head. The first receipt links to `run_id`."""
+        """Creates the next receipt, adds it to the chain and returns its encoding.
+
+        Each receipt contains the hash of the previous receipt. The first contains `run_id` instead.
+        """
         to_ns = max(t_ns, self.to_ns)
         receipt = encode_receipt(
             self.identity,

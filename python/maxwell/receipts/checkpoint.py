@@ -1,8 +1,8 @@
 """Audit checkpoints: signed statements saved to detect later changes to a node's records.
 
-Each statement includes the hash of its predecessor, so it commits to all earlier history. An
-auditor who saves one can detect rewritten or truncated records. Two conflicting statements prove
-this to a third party, because the node signed both.
+Each statement includes the hash of the previous statement, so it depends on all earlier history. An
+auditor who saves a statement can later detect that records were rewritten or truncated. Two
+conflicting statements prove the change to a third party, because the node signed both.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Signed structures used only by daemons: segment headers, batch state and seals.
 
-A run writes one receipt file, whereas a daemon writes a sequence of hash-linked segments. Each
-opening statement summarizes the earlier history, so a segment can be verified on its own. See
-docs/reference/run-files.md for the files and docs/reference/receipts.md for the structures.
+A run writes one receipt file, whereas a daemon writes a sequence of hash-linked segments. A segment
+starts with a signed header and ends with a seal (a signed closing record). The header summarizes
+the earlier history, so each segment can be verified on its own. See docs/reference/run-files.md for
+the files and docs/reference/receipts.md for the structures.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ CreditTotals = dict[int, int]
 
 
 class SegmentHeader(msgspec.Struct, frozen=True, kw_only=True):
-    """The header in a segment's opening statement, which summarizes all earlier segments."""
+    """A summary of all earlier segments, signed in the first statement of a new segment."""
 
     number: int
     """The segment number, starting at 1."""
@@ -90,7 +91,7 @@ class BatchState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Seal(msgspec.Struct, frozen=True, kw_only=True):
-    """The signed record that closes an audit log segment and fixes its counts and hashes."""
+    """The signed record that closes an audit log segment, with its final counts and hashes."""
 
     run_id: bytes
     """SHA-256 of the segment's opening statement."""

@@ -44,7 +44,7 @@ class WritableTable(Protocol[_K, _T]):
 
 
 class ChainRow(msgspec.Struct):
-    """The persisted receipt state of a process whose final receipt is not signed yet."""
+    """The database row for a process's receipt chain, kept until the final receipt is signed."""
 
     identity: bytes
     """The output of `Identity.encoded`."""
@@ -96,7 +96,10 @@ class _PendingReceipt(msgspec.Struct, frozen=True):
 
 
 class NodeReceiptWriter:
-    """Creates a daemon's receipts and signs its opening, batch and seal statements.
+    """Creates a daemon's receipts and signs the statements in its audit log.
+
+    Each log segment has an opening statement, one statement per batch of receipts, and a closing
+    statement (the seal).
 
     Args:
         signer: signs with the node's key.

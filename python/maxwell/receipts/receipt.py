@@ -87,7 +87,7 @@ class Receipt(msgspec.Struct, frozen=True, kw_only=True):
     figures: ReceiptValues
 
     def value(self, component: int, field: int) -> int:
-        """Returns an integer field by its keys, or 0 if it is absent."""
+        """Returns the integer stored under a component key and field key, or 0 if absent."""
         values = self.figures.get(component)
         value = 0 if values is None else values.get(field, 0)
         return value if isinstance(value, int) else 0

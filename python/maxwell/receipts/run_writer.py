@@ -1,8 +1,9 @@
-"""Writes a run's receipts: a hash chain per process, a batch per epoch and a final summary.
+"""Writes a run's receipts: a hash chain per process, signed batches and a final summary.
 
 `benches/receipts.py` measures about 20 µs per receipt and 100 µs per batch (one signature and one
-write). Larger fleets use longer settlement epochs, which limits the average rate to
-`RECEIPTS_PER_S` and the cost to under 0.1% of one core. See docs/reference/receipts.md.
+write). One batch is signed per interval, called the settlement epoch. The interval is longer for
+larger fleets, which limits the average rate to `RECEIPTS_PER_S` and the cost to under 0.1% of one
+core. See docs/reference/receipts.md.
 """
 
 from __future__ import annotations

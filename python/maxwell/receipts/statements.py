@@ -90,7 +90,10 @@ class Opening(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Batch(msgspec.Struct, frozen=True, kw_only=True):
-    """A statement that commits to one settlement epoch's receipts by their Merkle root."""
+    """A signed statement that authenticates a batch of receipts through their Merkle root.
+
+    A batch holds the receipts of one signing interval (settlement epoch).
+    """
 
     run_id: bytes
     number: int

@@ -1,8 +1,8 @@
 """Verifies a receipt file's signatures, batch order, Merkle roots, hash chains and totals.
 
 Verification stops at the first violation, and the error names the batch, process and receipt.
-Signatures are checked before values, which distinguishes later tampering from incorrect values that
-the node signed.
+Signatures are checked before values. The error therefore shows whether the file was modified after
+signing or the node signed incorrect values.
 """
 
 from __future__ import annotations
@@ -225,9 +225,10 @@ class Verifier:
         return f"one of these receipts was modified or moved: {', '.join(unknown[:5])}"
 
     def _expected_hashes(self, item: Item, data: bytes | memoryview) -> dict[int, bytes]:
-        """Returns the expected hash of each process's latest receipt as of the batch `item`.
+        """Maps each process to the hash that its last receipt up to batch `item` should have.
 
-        The hash comes from the process's next receipt, or else from the run's summary.
+        The hash is taken from the next receipt of that process, which links back to it. If there is
+        no later receipt, it is taken from the run summary.
         """
         following: dict[int, bytes] = {}
         try:

@@ -26,7 +26,7 @@ class AttemptHistory(msgspec.Struct, frozen=True, omit_defaults=True):
     """Process IDs of the latest earlier attempts on this node, oldest first."""
 
     def after(self, pid: int, *, failed: bool = False) -> AttemptHistory:
-        """Returns the history for the attempt that follows process `pid`."""
+        """Returns a copy of this history with the attempt that ran as process `pid` added."""
         pids = (*self.pids, pid)[-ATTEMPTS_MAX:]
         return AttemptHistory(self.failures + failed, self.first_pid or pid, pids)
 
@@ -35,13 +35,14 @@ NO_ATTEMPTS: Final = AttemptHistory()
 
 
 def is_retryable_failure(outcome: Outcome | None, exit_code: int | None) -> bool:
-    """Returns whether `on-failure` retries an exit that the user did not request.
+    """Returns whether the `on-failure` restart policy retries a job after this exit.
 
-    Bankruptcy is final, because each retry would spend the same budget again.
+    Assumes that the user did not request the exit. A bankrupt job is not retried, because each
+    retry would spend the same budget again.
     """
     return bool(exit_code) if outcome == "finished" else outcome != "bankrupt"
 
 
 def retry_delay_ns(failures: int) -> int:
-    """Returns the exponential backoff after a positive number of failures."""
+    """Returns the exponential backoff delay after `failures` failures, which must be at least 1."""
     return min(BACKOFF_NS_MIN << (failures - 1), BACKOFF_NS_MAX)

@@ -224,7 +224,10 @@ class EventLog:
         return f"events.jsonl is incomplete: {self._lost_events:,} events lost: {self._failure}"
 
     def _fail(self, error: OSError, done: int) -> None:
-        """Stops logging, keeping the complete lines among the first `done` buffered bytes."""
+        """Stops logging after a write error and truncates the file to its last complete line.
+
+        `done` is the number of buffered bytes that were written before the error.
+        """
         sink, self._sink = self._sink, None
         assert sink is not None
         complete = self._buffer.rfind(b"\n", 0, done) + 1

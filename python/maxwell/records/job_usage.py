@@ -1,4 +1,4 @@
-"""The usage of a job over all its attempts, which its lifetime limits apply to."""
+"""Tracks a job's total usage over all attempts, to enforce its lifetime limits."""
 
 from __future__ import annotations
 
@@ -13,14 +13,17 @@ if TYPE_CHECKING:
 
 
 class JobUsage(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Cumulative usage. Nodes store it in their database, clusters in the job's row."""
+    """The total usage of a job over all attempts.
+
+    A node stores it in the state database. A cluster stores it in the row for the job.
+    """
 
     used_uj: int = 0
     """The energy that counts against `energy_max`: all charges, model calls included."""
     models: tuple[ModelBill, ...] = ()
 
     def plus(self, local_uj: int, models: Sequence[ModelBill]) -> JobUsage:
-        """Returns the usage after adding model calls and `local_uj` of other charges."""
+        """Returns a copy with the model calls in `models` and other charges of `local_uj` added."""
         return JobUsage(
             self.used_uj + local_uj + sum(model.energy_uj for model in models),
             tuple(Bill((*self.models, *models)).models()) if models else self.models,

@@ -1,4 +1,4 @@
-"""Ledger data types: credit totals, per-process statements and leases."""
+"""Ledger data types: credit totals for a node and for each process."""
 
 from __future__ import annotations
 
@@ -72,9 +72,9 @@ class LedgerCounters(msgspec.Struct):
 
 
 class Lease(msgspec.Struct, array_like=True):
-    """The ledger's running totals for one process.
+    """The ledger's running totals for the credits that an account has given to one process.
 
-    Leases are serialized by field position, so new fields must be appended.
+    Instances are serialized by field position, so new fields must be added at the end.
     """
 
     account: str

@@ -136,7 +136,7 @@ class Bill:
             self._merge(model)
 
     def add(self, call: CallRecord, cost: Amount, overrun: Amount = NOTHING) -> None:
-        """Adds a call with its true cost, and the part of that cost which exceeded a limit."""
+        """Adds a call. `cost` is its full cost, and `overrun` is the part that exceeded a limit."""
         unconfirmed = NOTHING if call.counted else cost
         self._merge(
             ModelBill(
@@ -163,7 +163,7 @@ class Bill:
         )
 
     def add_interrupted(self, call: CallRecord, reserved: Amount) -> None:
-        """Adds a call that was never settled, at the cost of its reservation."""
+        """Adds a call whose final cost is unknown, charging the amount that was reserved for it."""
         self.add(msgspec.structs.replace(call, counted=False, failed=True), reserved)
 
     def _merge(self, model: ModelBill) -> None:

@@ -104,7 +104,10 @@ class Outbox:
         self.flush()
 
     def flush(self) -> None:
-        """Writes committed chunks, deletes synced ones from the database and schedules fsync."""
+        """Writes committed chunks to the segment files and schedules an fsync.
+
+        Also deletes from the database the chunks that an earlier fsync made durable.
+        """
         self._poll_sync()
         for key, chunk in list(self._chunks.items()):
             if key <= self._written:

@@ -21,8 +21,9 @@ OPEN_FILES_MAX: Final = 64
 class OutputFiles:
     """Appends guest output to `output/NAME.stdout` and `output/NAME.stderr`.
 
-    Each file keeps the newest output. Older output and failed writes are counted, without raising.
-    `close` appends the number of dropped bytes to each truncated file.
+    Each file keeps the newest output. Bytes that are dropped because of the size limit or a write
+    error are counted, and no exception is raised. `close` appends the number of dropped bytes to
+    each truncated file.
 
     Args:
         directory: The run directory, whose `output` subdirectory must exist.

@@ -23,7 +23,10 @@ RENAMED: Final = {"energy": "energy_uj", "setup": "setup_uj"}
 
 
 def erased_bits_by_tier(process: ProcessRecord) -> dict[str, int]:
-    """Splits a process's erased memory bits into freed, discarded and remaining at exit."""
+    """Breaks down the bits of memory that a process erased by how they were erased.
+
+    The keys are `t1` (freed), `discard` (discarded) and `death` (still in use at exit).
+    """
     by_tier = {"t1": process.freed_bits, "discard": process.discarded_bits}
     return {**by_tier, "death": max(process.erased_bits - sum(by_tier.values()), 0)}
 

@@ -96,7 +96,7 @@ class RunDirectory:
         return self.output / f"{file_name(process)}.{stream}"
 
     def earlier_run_ns(self) -> int | None:
-        """Returns the modification time of the run that `clear` would delete, if there is one."""
+        """Returns the modification time of the run in this directory, or None if it has no run."""
         return _written_ns(self.path)
 
     def __enter__(self) -> Self:

@@ -172,7 +172,7 @@ def list_segments(directory: Path) -> list[int]:
 
 
 def find_records(path: Path) -> Path | None:
-    """Returns whichever of `path/records` and `path` contains segments, or None."""
+    """Returns the directory that holds the segments (`path/records` or `path`), or None."""
     if (path / RECEIPTS_FILE).exists():
         return None
     candidates = (path / RECORDS_DIR, path)

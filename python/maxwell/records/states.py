@@ -27,7 +27,9 @@ OUTCOME_EXIT_CODES: Final[dict[Outcome, int]] = {
 
 
 def exit_code(outcome: Outcome, process_code: int | None) -> int:
-    """Returns the exit code that Maxwell reports for a process whose own code was `process_code`.
+    """Returns the exit code that Maxwell reports for a process with this outcome.
+
+    `process_code` is the code that the process itself exited with, if any.
 
     >>> exit_code("finished", 256 + 3), exit_code("bankrupt", None)
     (3, 120)

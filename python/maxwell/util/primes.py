@@ -1,9 +1,9 @@
-"""Deterministic primality for numbers below 3.3 · 10^24.
+"""Deterministic primality test for numbers below 3.3 · 10^24.
 
-Miller–Rabin to the first thirteen primes as bases decides every number below
-3,317,044,064,679,887,385,961,981 without error: J. Sorenson and J. Webster, "Strong pseudoprimes
-to twelve prime bases", Mathematics of Computation 86 (2017), which gives ψ_13. (The bound for
-fewer bases is smaller; all thirteen are always tried, at about 50 µs a number of 80 bits.)
+The Miller–Rabin test, with the first thirteen primes as bases, is exact for every number below
+3,317,044,064,679,887,385,961,981. This bound is ψ_13 in J. Sorenson and J. Webster, "Strong
+pseudoprimes to twelve prime bases", Mathematics of Computation 86 (2017). Fewer bases would give a
+smaller bound, so all thirteen are always used. Testing an 80-bit number takes about 50 µs.
 """
 
 from __future__ import annotations

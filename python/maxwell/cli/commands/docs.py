@@ -57,7 +57,9 @@ def title(file: Path) -> str:
 
 
 def find(query: str, root: Path) -> tuple[Path, str]:
-    """Finds a page by its current or former name; `docs/`, its directory and `.md` are optional.
+    """Finds a manual page by its current or former name.
+
+    The name may omit the `docs/` prefix, the subdirectory and the `.md` suffix.
 
     Returns:
         The page's file, and the heading of the section to show (empty for the whole page).

@@ -38,7 +38,11 @@ run_option = click.option(
 def complete_process(
     context: click.Context, parameter: click.Parameter, incomplete: str
 ) -> list[CompletionItem]:
-    """Completes process names from the selected run or node, or both by default."""
+    """Returns shell completions for a process name.
+
+    Names come from the run given with `--run` or the node given with `--node`. Without either
+    option, they come from both the latest run and the default node.
+    """
     from maxwell.observe.report import Report
 
     run = context.params.get("run")
@@ -118,10 +122,10 @@ def command(
 def process_of_node(
     name: str, run: Path | None, node: str | None, settings: Settings
 ) -> SyncProcess | None:
-    """Returns the daemon's process `name`, or None if the caller should read a saved run.
+    """Looks up process `name` on the daemon; returns None if a saved run should be used instead.
 
-    Without `--run` or `--node`, looks in both the daemon and the latest run, selects the newer
-    match and prints the choice.
+    Without `--run` or `--node`, searches both the daemon and the latest run. If both have the
+    process, selects the newer process and prints which source was used.
 
     Raises:
         NodeError: The selected node is unreachable or has no such process.

@@ -263,7 +263,7 @@ def leech_sweep_command(
 
 
 def experiment_table(result: Experiment) -> Table:
-    """Builds a table that compares the schedulers' results and energy use, one per row."""
+    """Builds a table of results and energy use, with one row per scheduler."""
     from rich.table import Table
 
     table = Table(box=None, pad_edge=False)

@@ -140,9 +140,10 @@ def command(
 
 
 def _check_default_opening_path(secret: Path) -> None:
-    """Checks that saving a hidden input's secret would not overwrite an unrelated file.
+    """Checks that writing an opening file to `secret` would not overwrite an unrelated file.
 
-    The secret, called an opening, links a proof to its input. `secret` is its default path.
+    An opening is the secret that links a proof to its hidden input. `secret` is the default path of
+    the opening file.
 
     Raises:
         ProofError: MX1700 if the path holds anything but an input opening.

@@ -199,7 +199,7 @@ def command(
 
 
 def _with_heat(config: FleetConfig, sensor: str | None) -> FleetConfig:
-    """Returns `config` with the `[heat]` sensor overridden, if one is given."""
+    """Returns `config` with its temperature sensor set to `sensor`, unless `sensor` is None."""
     if sensor is None:
         return config
     import msgspec

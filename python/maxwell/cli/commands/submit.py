@@ -318,7 +318,7 @@ def command(
 
 
 def _process_options(context: click.Context) -> list[str]:
-    """Returns the names of the options that the user set and that configure a single process."""
+    """Returns the names of the given options that apply to one process rather than a fleet."""
     return [
         "ARGS" if parameter.name == "args" else "/".join(parameter.opts)
         for parameter in context.command.params
@@ -335,7 +335,11 @@ def _report_upload(content: UploadFile) -> None:
 
 
 def _read_inputs(texts: tuple[str, ...]) -> tuple[str | None, dict[str, str]]:
-    """Parses `--input` into the stdin file and a map from the job's paths to local files."""
+    """Parses the `--input` options.
+
+    Returns the file to use as stdin, if any, and a map from each path inside the job to the local
+    file that provides it.
+    """
     files: dict[str, str] = {}
     streams: list[str] = []
     for text in texts:

@@ -27,7 +27,10 @@ class Settings:
 
     @classmethod
     def from_environment(cls) -> Settings:
-        """Enables settings from non-empty `MAXWELL_{DEBUG,QUIET,NO_PROGRESS}` variables."""
+        """Reads the settings from `MAXWELL_DEBUG`, `MAXWELL_QUIET` and `MAXWELL_NO_PROGRESS`.
+
+        Any non-empty value counts as true.
+        """
         return cls(
             quiet=bool(os.environ.get("MAXWELL_QUIET")),
             progress=not os.environ.get("MAXWELL_NO_PROGRESS"),

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def announce(node: SyncNode, work: Submission, names: Sequence[str], settings: Settings) -> None:
-    """Prints the default budgets and the warnings of processes that were just submitted."""
+    """Prints default budget notes and warnings for newly submitted processes."""
     try:
         if len(names) == 1:
             processes = [node.ask(requests.process(names[0]))]

@@ -88,7 +88,10 @@ def open_streams() -> None:
 
 
 def _text(descriptor: int, original: TextIO | None) -> io.TextIOWrapper:
-    """Returns a text stream with the encoding and buffering of `original`, if any."""
+    """Wraps `descriptor` in a text stream, copying the encoding and buffering of `original`.
+
+    Uses buffered UTF-8 if `original` is None.
+    """
     template = cast(
         "io.TextIOWrapper | None", original if hasattr(original, "write_through") else None
     )

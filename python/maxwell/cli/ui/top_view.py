@@ -193,7 +193,7 @@ def _search_text(process: Process) -> str:
 
 
 def _as_view(process: Process) -> ProcessView:
-    """Converts an API process to the live table's row type."""
+    """Converts a `Process` from the node API to the `ProcessView` that the live table displays."""
     fields = {
         name: getattr(process, name)
         for name in ProcessView.__struct_fields__
