@@ -66,7 +66,7 @@ class FrameDecoder:
 
 
 class LogPosition:
-    """The number of data bytes and frames before a point in a log, indexed by stream."""
+    """A position in a log, as the number of data bytes and frames that precede it per stream."""
 
     def __init__(self) -> None:
         self.bytes = [0, 0, 0]
@@ -74,7 +74,7 @@ class LogPosition:
 
     @property
     def size(self) -> int:
-        """The total size of the frames."""
+        """The total size in bytes of all frames before this position, including frame headers."""
         return sum(self.bytes) + HEADER_BYTES * sum(self.frames)
 
     def header(self) -> bytes:

@@ -40,7 +40,7 @@ class LogFormat(NamedTuple):
         return self.encode(NOTE, f"{text}\n".encode())
 
     def offset(self, position: LogPosition) -> int:
-        """Returns the encoded size of the output before `position`."""
+        """Converts a log position to a byte offset in the output that this format produces."""
         overhead = 0 if self.as_text else HEADER_BYTES
         return sum(
             position.bytes[stream] + overhead * position.frames[stream]

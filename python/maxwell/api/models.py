@@ -220,7 +220,10 @@ class Revocation(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
 
 
 class Fund(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """A request to fund a process from its account, or an account from `default`."""
+    """A request to add credits to a process or an account.
+
+    A process is funded from its paying account. An account is funded from the `default` account.
+    """
 
     energy: str
 

@@ -197,7 +197,10 @@ def logs_path(
 
 
 def communicate_path(status: Process) -> str:
-    """Returns the log path for `communicate`, which must end even if the job always restarts."""
+    """Returns the URL path from which `communicate` reads a job's log.
+
+    If the job always restarts, the path selects only the current attempt, so that the stream ends.
+    """
     pid = status.pid if status.restart == "always" else 0
     return logs_path(status.name, follow=True, all_attempts=status.restart == "on-failure", pid=pid)
 
@@ -240,7 +243,7 @@ def decode_event(line: bytes) -> Change | Sample:
 
 
 def returncode(ended: Process) -> int | None:
-    """Returns the exit status that represents a process, or None while it is active.
+    """Returns the exit status to report for a process, or None if it has not exited.
 
     Signals and failures to start follow shell conventions.
     """

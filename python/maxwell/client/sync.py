@@ -154,7 +154,7 @@ class SyncNode:
                 yield requests.decode_event(line)
 
     def ask(self, call: requests.ApiRequest[T]) -> T:
-        """Sends an API request, retrying an idempotent one once if the connection breaks."""
+        """Sends an API request. If the connection breaks, an idempotent request is retried once."""
         try:
             reply = self._exchange(call)
         except NodeError as error:

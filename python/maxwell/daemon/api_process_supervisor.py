@@ -135,7 +135,10 @@ class ApiProcess:
 
     @property
     def needs_restart(self) -> bool:
-        """Whether the API process has disconnected and started at least `RESTART_DELAY_S` ago."""
+        """Whether the API process has disconnected and is due for a restart.
+
+        A restart is due no sooner than `RESTART_DELAY_S` after the previous start.
+        """
         return not self.channel.is_open and time.monotonic() - self._started_s >= RESTART_DELAY_S
 
     def restart(self) -> None:

@@ -270,7 +270,7 @@ class Daemon:
                 cells.watch(api_process.channel.fileno())
 
     def _is_drained(self, engine: AuctionEngine, drain_deadline_ns: int) -> bool:
-        """Returns whether shutdown has drained all commands or timed out."""
+        """Returns whether all commands have exited during shutdown, or the wait timed out."""
         if not drain_deadline_ns or time.monotonic_ns() > drain_deadline_ns:
             return drain_deadline_ns > 0
         return not any(

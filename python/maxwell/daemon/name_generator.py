@@ -25,7 +25,7 @@ class NameGenerator:
         self._last_numbers: dict[str, int] = {}
 
     def candidates(self, stem: str) -> Iterator[str]:
-        """Yields `stem`, then numbered names indefinitely, all in the namespace of `stem`."""
+        """Yields `stem`, then numbered names indefinitely. All keep any `@GRANT_ID` suffix."""
         base = unqualified_name(stem)
         namespace = stem.removeprefix(base)
         yield base[:PROCESS_NAME_LENGTH_MAX] + namespace

@@ -1,8 +1,8 @@
 """Kills orphans of a crashed daemon: workers, the API process, supervisors and commands.
 
-They normally exit on their own. Every descendant of the daemon inherits a marker environment
-variable. The next daemon kills any marked survivors before it reads their meters or binds its
-ports.
+These processes normally exit on their own. Every descendant of the daemon inherits a marker
+environment variable. The next daemon kills any marked survivors before it reads their usage
+counters or binds its ports.
 """
 
 from __future__ import annotations

@@ -354,7 +354,7 @@ class AuctionEngine(Engine):
         self.dispatch(entry, event)
 
     def handle_cell_crash(self, cell: Cell) -> None:
-        """Restarts a crashed worker (cell) and ends the processes it had started as `lost`."""
+        """Restarts a crashed worker (cell). Processes that had started on it end as `lost`."""
         how = self.cell_pool.reap(cell)
         # Commands that are still starting will be sent to the replacement cell.
         lost = [

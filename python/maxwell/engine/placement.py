@@ -140,12 +140,12 @@ class Placement(Subsystem):
         self._engine.end(entry, status, self._engine.clock.elapsed_ns)
 
     def secondary_processes(self, cell: Cell) -> list[ProcessEntry]:
-        """Returns the running commands that use a worker but keep their balance on another."""
+        """Returns the commands that run on `cell` but keep their balance on another worker."""
         pids = [pid for pid in self._groups if cell in self._cells_of[pid][1:]]
         return [entry for pid in pids if (entry := self._processes.known[pid]).is_scheduled]
 
     def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
-        """Releases the workers that the process has left."""
+        """Releases the workers of a process that has exited or is moving to another worker."""
         del slot, ending, t_ns
         self._uncount(entry)
         if group := self._groups.pop(entry.pid, None):
@@ -160,7 +160,7 @@ class Placement(Subsystem):
         return (load, placed) if load else (0, placed)
 
     def send(self, entry: ProcessEntry, credits: int, *cells: Cell) -> None:
-        """Spawns a process on its per-core workers. The first holds its balance of `credits`."""
+        """Spawns a process on the workers `cells`. The first worker holds its `credits`."""
         config, node = entry.config, self._config
         self._uncount(entry)
         entry.cell, self._cells_of[entry.pid] = cells[0].number, cells

@@ -4,13 +4,14 @@ An auction score is bid times quality. Quality depends only on settled usage, ne
 
     q = clip(sqrt((I + I0) / (J + J0) / reference), 1/8, 8)
 
-I is the number of bits gained (at least zero) over the last J joules, up to `WINDOW_UJ`. The prior
-is J0 joules at a quarter of the reference rate. It gives a new account a quality of 1/2, so a fresh
-identity ranks below an average one. docs/design/information.md explains when to use quality.
+I is the number of bits gained (at least zero) over the last J joules, up to `WINDOW_UJ`. I0 and J0
+form the prior: J0 joules at a quarter of the reference rate. The prior gives a new account a
+quality of 1/2, so a new account ranks below an average account. docs/design/information.md explains
+when to use quality.
 
-An account that works for no sponsor has no verified bits. Its window restarts whenever it prints
-novel output (`maxwell.market.repeated_output`), so the account keeps the initial quality until
-its output becomes repetitive.
+An account whose processes subscribe to no rewards has no verified bits. The account's usage history
+is cleared whenever one of its processes prints novel output (`maxwell.market.repeated_output`), so
+the account keeps the initial quality until its output becomes repetitive.
 """
 
 from __future__ import annotations

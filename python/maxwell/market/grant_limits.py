@@ -5,8 +5,8 @@ balance and may oversubscribe it. Each withdrawal counts against the paying sub-
 ancestors, so no sub-grant exceeds its limit and the total never exceeds the grant. Refunds reduce
 the recorded usage.
 
-Dollar spend on model calls has no balance. It is counted at reservation time, so a crash cannot
-cause undercounting.
+The dollar cost of model calls is only counted and has no ledger balance. The cost is counted when
+it is reserved, so a crash cannot cause undercounting.
 """
 
 from __future__ import annotations
@@ -106,7 +106,9 @@ class Allowances:
         self.changed.add(name)
 
     def unused(self, grant: str, used: Iterable[str]) -> list[str]:
-        """Returns the allowances under `grant` whose subtree has no usage or revocation.
+        """Returns the sub-grants of `grant` that can be removed.
+
+        A sub-grant can be removed if neither it nor any of its descendants was used or revoked.
 
         Args:
             grant: name of the root grant.

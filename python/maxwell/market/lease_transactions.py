@@ -23,10 +23,10 @@ class LeaseLedger(AccountLedger):
         return lease if lease is not None and lease.is_open else None
 
     def _refund(self, source: Key, lease: Lease, credits: int, *, kind: str) -> None:
-        """Refunds a lease's credits to its account.
+        """Refunds credits from a process's lease to the account that funded the process.
 
-        Credits beyond the amount leased (rewards and transfers) go to the grant's balance, but do
-        not increase the amount that can be drawn from it.
+        Rewards and transfers can make the refund larger than the amount leased. If the account is a
+        grant, the excess goes to the grant's balance but does not raise its spending limit.
         """
         self._book.post(
             source, ("account", self.grants.root_account(lease.account)), credits, kind=kind
@@ -124,11 +124,13 @@ class LeaseLedger(AccountLedger):
         return paid
 
     def admission(self, process: ProcessId, credits: int) -> None:
-        """Charges the module admission fee. Call before funding the process's spendable balance.
+        """Charges the fee for validating and compiling a module (admission).
+
+        Call before funding the process's spendable balance.
 
         Raises:
             InsufficientEnergy: MX1301 if the lease has too few credits.
-            LedgerError: MX1300 if the lease is not open or the purse is already funded.
+            LedgerError: MX1300 if the lease is not open or the spendable balance is already funded.
         """
         lease = self._require_open_lease(process)
         if lease.funded_seen:
@@ -162,8 +164,8 @@ class LeaseLedger(AccountLedger):
     def take_stake(self, process: ProcessId, credits: int) -> None:
         """Records a process's collateral for a prediction. `slot.staked` must already include it.
 
-        The credits stay in the lease. The caller must refund to the process the portion that
-        `forfeit` does not take.
+        The credits stay in the lease. Whatever `forfeit` does not take, the caller must return to
+        the process's spendable balance.
 
         Raises:
             InsufficientEnergy: MX1301 if the lease has too few credits.

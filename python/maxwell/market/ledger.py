@@ -1,8 +1,9 @@
 """A node's ledger: tracks credits across accounts, leases, sponsors and the commons.
 
-One credit pays for one microjoule, and all amounts are integers. Every entry transfers credits
-between two balances (`maxwell.market.double_entry`), so only `mint` changes the total. Every entry
-asserts that credits are conserved and that no balance is negative.
+A lease holds the credits lent to a running process, and the commons is the shared pool that
+collects fees. One credit pays for one microjoule, and all amounts are integers. Every entry
+transfers credits between two balances (`maxwell.market.double_entry`), so only `mint` changes the
+total. Every entry asserts that credits are conserved and that no balance is negative.
 
 `Ledger` extends `AccountLedger`, `LeaseLedger` and `ReservationLedger`, in that order, with
 persistence, basic income and conservation checks.
@@ -139,8 +140,9 @@ class Ledger(ReservationLedger):
     def totals(self, slots: Slots) -> Credits:
         """Returns the node's credit totals, using the live per-process counters in `slots`.
 
-        Credits spent since the last `settle` still count as leased, as does the entire lease of a
-        process that is missing from `slots`. Slots of closed leases are ignored.
+        Credits spent since the last `settle` still count as leased, that is, as lent to the
+        process. If a process is missing from `slots`, all of its credits count as leased. Counters
+        of processes whose lease is closed are ignored.
 
         Raises:
             InternalError: MX1303 if a slot violates its invariant; MX1304 if it holds credits that
@@ -193,7 +195,8 @@ class Ledger(ReservationLedger):
     def check(self, slots: Slots) -> None:
         """Verifies credit conservation across the ledger and per-process counters. O(balances).
 
-        `totals` reads leases from the slots, so this compares two independent counts.
+        `totals` takes process balances from the workers' counters in `slots`, not from the ledger,
+        so this compares two independent counts.
 
         Raises:
             InternalError: MX1302 if the balances do not sum to the minted total or a sponsor cannot

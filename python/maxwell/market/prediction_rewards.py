@@ -3,12 +3,13 @@
 For a **stream**, the kernel reveals a text symbol by symbol and reports scores per block. For a
 **predicate**, this module checks a process's claim about a number. Both are scored against a public
 baseline in units of 2^-32 bit. Positive scores earn kappa credits per bit from the sponsor's
-escrow; negative scores forfeit at most the stake to that escrow.
+escrow; a negative score costs the process at most its collateral (stake), which goes to that
+escrow.
 
-A sponsor pays for each bit once. A stream block pays only its value beyond earlier payments for the
-same block, and a predicate pays only the first claim about a number. Total payments therefore stay
-below kappa · log2(1 / p0(outcome)) for any set of participants, and are deterministic. See
-docs/design/information.md.
+A sponsor pays for each bit once. For a stream, a process receives a block's value minus what was
+already paid for the same block. For a predicate, only the first claim about a number is paid. Total
+payments therefore stay below kappa · log2(1 / p0(outcome)) for any set of participants, and are
+deterministic. See docs/design/information.md.
 """
 
 from __future__ import annotations
@@ -139,7 +140,7 @@ class PaymentHistory(ResolverState):
 
 
 class QuestionBook:
-    """Assigns a fleet's prediction questions to processes and settles payments and stakes.
+    """Tracks subscriptions to prediction rewards (questions), and settles gains and losses.
 
     Args:
         rewards: the fleet's rewards; those that are not questions are ignored.
@@ -218,7 +219,10 @@ class QuestionBook:
         return frozenset(name for name, q in self._questions.items() if not self._can_pay(q))
 
     def close_empty(self, process: int) -> list[int]:
-        """Closes a process's unfunded text prediction rewards; returns the newly closed indices."""
+        """Closes each of a process's text prediction rewards whose sponsor is out of funds.
+
+        Returns the indexes of the rewards that this call closed.
+        """
         closing = [
             number
             for number, stream in self.asked(process)
@@ -240,7 +244,7 @@ class QuestionBook:
             number: the question's index in the process's rewards.
             start: offset of the block in the stream.
             bits: the signed score, in units of 2^-32 bit.
-            lost: credits of stake deducted from the purse.
+            lost: the collateral that the process lost, already deducted from its balance.
 
         Raises:
             KeyError: the process does not subscribe to this question.
@@ -270,11 +274,11 @@ class QuestionBook:
         Args:
             process: the reporting process.
             line: the reported line.
-            staked: credits deducted from the purse as the stake.
+            staked: the credits deducted from the process's balance as collateral.
             now_ns: the current time on the run's clock.
 
         Returns:
-            One outcome per predicate, and the credits of stake to refund to the purse.
+            One outcome per reward, and the collateral to refund to the process's balance.
         """
         if not self._ledger.is_leased(process):
             return [], 0

@@ -46,7 +46,7 @@ class SlotLike(Protocol):
 
     @property
     def bond(self) -> int:
-        """Credits held as a deposit for the memory erasure tax that is due on exit."""
+        """Credits set aside to pay for freeing memory (the erasure tax) on exit."""
         ...
 
     @property
@@ -56,7 +56,7 @@ class SlotLike(Protocol):
 
     @property
     def premium(self) -> int:
-        """Total credits spent above cost price."""
+        """Total credits paid above the base price of one credit per microjoule."""
         ...
 
     @property
@@ -66,7 +66,7 @@ class SlotLike(Protocol):
 
     @property
     def tax(self) -> int:
-        """Total credits spent on erasure tax."""
+        """Total credits charged for freeing memory (erasure tax)."""
         ...
 
     @property

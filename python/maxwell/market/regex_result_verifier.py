@@ -94,7 +94,10 @@ class RegexResolver(ResolverState):
     def _observe(
         self, process: int | str, value: Fraction, *, is_result: bool
     ) -> ResultScore | None:
-        """Records a value; returns its score if `is_result` and it beats every process's best."""
+        """Records a value, and scores it if it is the best so far across all processes.
+
+        Returns None for any other value, for the first value, and if `is_result` is false.
+        """
         self._seen += 1
         best, public = self._overall_best, ONE // self._seen
         if best is None:

@@ -38,8 +38,9 @@ class ReservationLedger(LeaseLedger):
             price: the actual cost; at most `held`.
 
         Returns:
-            True if the refund went to the lease, so the caller must pass it on. False if the
-                process has exited and the refund went to its account.
+            True if the refund went to the process's lease; the caller must then add it to the
+            process's spendable balance. False if the process has exited and the refund went to its
+            account.
 
         Raises:
             LedgerError: MX1300 if the process has no lease or `price` exceeds `held`.
@@ -75,7 +76,8 @@ class ReservationLedger(LeaseLedger):
     ) -> None:
         """Pays for a model call from a `hold_call` reservation and refunds the remainder.
 
-        With `process`, the price passes through its lease, so that its receipts include the call.
+        If `process` is given, the payment is recorded under that process, so that the process's
+        receipts include the call.
 
         Raises:
             LedgerError: MX1300 if `price` exceeds `held`, or the lease is not open.

@@ -158,7 +158,10 @@ class RewardBook:
                 yield name, reward.resolver
 
     def hand_over(self, process: ProcessId, successor: ProcessId, rewards: Iterable[str]) -> None:
-        """Transfers an exited process's state in `rewards` to its restarted successor."""
+        """Moves the verifier state of an exited process to the process that restarts its job.
+
+        Only the rewards named in `rewards` are affected.
+        """
         for name in rewards:
             reward = self._rewards.get(name)  # None for question and inference rewards
             if reward is not None and isinstance(reward.resolver, ResolverState):

@@ -1,7 +1,8 @@
-"""Derives the auction's reserve price from the node's thermal price.
+"""Derives the auction's minimum bid (reserve price) from the node's temperature-based price.
 
-`maxwell.heat` computes the log price every 500 ms, and cells receive the resulting reserve in a
-`reserve` message. Changes below 1% are suppressed, because each update re-evaluates all bids.
+`maxwell.heat` computes the logarithm of that price every 500 ms, and the workers (cells) receive
+the resulting minimum bid in a `reserve` message. Changes below 1% are suppressed, because each
+update re-evaluates all bids.
 """
 
 from __future__ import annotations

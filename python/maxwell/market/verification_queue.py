@@ -1,15 +1,15 @@
 """Schedules result verification under per-process and per-node CPU budgets.
 
-The parent process verifies output lines between handling cell messages. Each process has a time
-budget per epoch, as does the node, so expensive lines (regex backtracking, 25-digit numbers, a
-flood of output) delay only the process that wrote them. Lines over budget are queued in order for
-later epochs, or rejected if the queue is full. A budget can be overrun by at most one line, and the
-overrun is deducted from later epochs.
+The parent process verifies output lines in between handling messages from the workers (cells). Each
+process has a time budget per epoch, as does the node, so expensive lines (regex backtracking,
+25-digit numbers, a flood of output) delay only the process that wrote them. Lines over budget are
+queued in order for later epochs, or rejected if the queue is full. A budget can be overrun by at
+most one line, and the overrun is deducted from later epochs.
 
 In the worst case, verification uses 50 ms of CPU time per 100 ms and queues 512 KiB per process.
 
-Deterministic mode has no budget. Lines are verified immediately, at the barrier, because payouts
-must not depend on machine speed.
+Deterministic mode has no budget. Lines are verified immediately, while the workers wait at the end
+of each epoch, because payouts must not depend on machine speed.
 """
 
 from __future__ import annotations

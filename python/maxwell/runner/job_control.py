@@ -1,8 +1,9 @@
 """Job control: suspends and resumes child processes on Ctrl-Z and `fg`.
 
-The terminal signals only the foreground process group. Cells and the prover have their own groups
-to shield them from Ctrl-C, so they would otherwise keep running and spending. They share this
-process's session: if it is killed while they are suspended, the kernel wakes them and they exit.
+The terminal signals only the foreground process group. The workers (cells) and the inference prover
+run in separate groups to shield them from Ctrl-C, so without this module they would keep running
+and spending after Ctrl-Z. They share this process's session, so if this process is killed while
+they are suspended, Linux wakes them and they exit.
 """
 
 from __future__ import annotations

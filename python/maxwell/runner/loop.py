@@ -162,7 +162,7 @@ class FleetRunner:
         engine.cell_pool.flush()
 
     def _await_reports(self, engine: AuctionEngine) -> list[EpochReport]:
-        """Waits for each worker's reports for this accounting period; returns them by worker."""
+        """Waits for all worker reports of this 100 ms period and returns them in worker order."""
         cells = engine.cell_pool
         reports: dict[int, list[EpochReport]] = {cell.number: [] for cell in cells}
         complete: set[int] = set()

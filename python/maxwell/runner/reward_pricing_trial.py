@@ -1,9 +1,10 @@
 """Prices rewards by measuring the energy per result in a short trial run.
 
-A reward with `pays = "2x"` pays twice the measured energy. The worker runs alone, on copies of its
-writable directories, with effectively unlimited funds. Its raw usage (fuel, CPU time, bytes, calls)
-is cached per machine and converted by each run's energy model, so changing `core_power` needs no
-new trial. In deterministic mode only fuel counts.
+A reward with `pays = "2x"` pays twice the measured energy. In the trial, one process that
+subscribes to the reward (called `worker` here) runs alone, on copies of its writable directories,
+with effectively unlimited funds. Its raw usage (Wasm instructions or "fuel", CPU time, bytes,
+calls) is cached per machine and converted by each run's energy model, so changing `core_power`
+needs no new trial. In deterministic mode only fuel counts.
 """
 
 from __future__ import annotations
@@ -303,7 +304,7 @@ def _trial_fleet(
 
 
 def _copy_writable_dirs(worker: ProcessConfig, directory: Path) -> tuple[DirConfig, ...]:
-    """Copies a worker's writable directories so that the trial has no side effects."""
+    """Copies the trial process's writable directories so that the trial has no side effects."""
     dirs: list[DirConfig] = []
     remaining_bytes = COPY_BYTES_MAX
     copies = DirectoryCopies(directory, directory, _log.info)
@@ -331,7 +332,7 @@ def _copy_writable_dirs(worker: ProcessConfig, directory: Path) -> tuple[DirConf
 def _fresh_resolvers(
     reward: RewardConfig, worker: ProcessConfig, resolvers: Mapping[str, Resolver]
 ) -> dict[str, Resolver]:
-    """Copies the result verifiers, so that trial results are not duplicates in the real run."""
+    """Copies the result verifiers, so that the real run can still pay for the trial's results."""
     fresh: dict[str, Resolver] = {}
     for name in worker.rewards:
         original = resolvers.get(name)

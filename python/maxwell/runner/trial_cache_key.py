@@ -64,7 +64,9 @@ def trial_key(fleet: FleetConfig, reward: RewardConfig, worker: ProcessConfig) -
 
 
 class TrialInputs:
-    """Tracks the files named in a worker's arguments, including a script's siblings.
+    """Tracks the files named in the trial process's arguments.
+
+    For a script, the files of the same type in its directory are tracked too.
 
     Files that the trial writes are outputs and are excluded. Paths are stored as short hashes so
     that thousands fit in a cache record.
@@ -85,7 +87,10 @@ class TrialInputs:
         )
 
     def written(self, copies: Iterable[DirConfig]) -> tuple[str, ...]:
-        """Returns the path hashes of the tracked files that the trial modified in `copies`."""
+        """Returns the path hashes of the tracked files that the trial modified.
+
+        `copies` are the trial's private copies of the process's directories.
+        """
         copy_paths = dict(zip((d.host for d in self._dirs), (d.host for d in copies), strict=True))
         return tuple(
             path_hash

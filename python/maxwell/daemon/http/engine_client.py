@@ -156,7 +156,7 @@ class EngineClient:
         return await self._request(operation, kind, lambda _: None)
 
     async def submit(self, operation: Submit) -> ProcessWatch:
-        """Submits one named process and watches it from its first event.
+        """Submits one named process and returns a watch that receives all of the process's events.
 
         Raises:
             MaxwellError: the submission was rejected.
@@ -197,7 +197,7 @@ class EngineClient:
         return watches[0]
 
     async def follow_restart(self, watch: ProcessWatch) -> bool:
-        """Moves an exited process's watch to its job's latest attempt; False if there is none.
+        """Points `watch` at the latest attempt of its job; False if the job did not restart.
 
         The engine restarts a process before it handles the next request, so one lookup suffices.
         """

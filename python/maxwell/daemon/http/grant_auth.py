@@ -1,7 +1,8 @@
 """Grant authentication: restricts grant holders to their own processes.
 
-Unix socket clients own the node and may run anything on a grant. TCP clients may run only uploaded
-or sample modules, because a native command would run as the daemon's user.
+A grant is an energy budget that is reserved for the holder of a token. Unix socket clients own the
+node, so they may use a grant to pay for any workload. TCP clients may run only uploaded or sample
+modules, because a native command would run as the daemon's user.
 """
 
 from __future__ import annotations
@@ -57,10 +58,10 @@ def grant_of(headers: Headers) -> str:
 
 
 class GrantAuthMiddleware:
-    """ASGI middleware that restricts requests with a grant and passes on all others.
+    """ASGI middleware that limits what a request may do if it carries a grant token.
 
-    `owner_only` is true if the listener admits only the node's owner. In a cluster, `router`
-    forwards requests whose grant another node issued.
+    Other requests pass through unchanged. `owner_only` is true if the listener admits only the
+    node's owner. In a cluster, `router` forwards requests whose grant was issued by another node.
     """
 
     def __init__(
@@ -98,7 +99,10 @@ class GrantAuthMiddleware:
     async def _serve_unqualified(
         self, suffix: bytes, scope: Scope, receive: Receive, send: Send
     ) -> None:
-        """Serves a request, removing the grant's suffix from job names in records and messages."""
+        """Serves a request and strips the `@GRANT_ID` suffix from job names in the response.
+
+        Job output is not modified.
+        """
         is_job_output = False
 
         async def rewrite(message: Message) -> None:
@@ -136,7 +140,7 @@ def is_operator_with_grant() -> bool:
 
 
 def check_submission(body: Submission) -> None:
-    """Rejects requests for host resources from a client whose only credential is a grant.
+    """Rejects a submission that needs host resources if the client's only credential is a grant.
 
     Raises `ConfigError` (MX1009).
     """

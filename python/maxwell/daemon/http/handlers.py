@@ -86,7 +86,7 @@ class Handlers:
             raise
 
     def _may_supersede(self, name: str) -> bool:
-        """Returns whether a grant's job may take over the name of the operator's exited job."""
+        """Returns whether a job paid by a grant may reuse the name of an exited operator job."""
         return is_operator_with_grant()
 
     def _submission_warnings(self) -> tuple[str, ...]:
@@ -282,7 +282,7 @@ class Handlers:
         return page_response()
 
     async def _check_holder(self) -> None:
-        """Validates the client's grant, if any, for a request that is not sent to the engine."""
+        """Validates the client's grant, if any. For handlers that do not call the engine."""
         if REQUEST_GRANT.get():
             await self._engine.request(messages.ListGrants(), messages.GrantList)
 

@@ -77,7 +77,10 @@ class JobAliasMiddleware:
                 await send(message)
 
     async def _shorten_list(self, scope: Scope, data: bytes) -> list[api.Process]:
-        """Shortens an active job's name only if the short name resolves to that job."""
+        """Shortens the job names in a process list.
+
+        An active job keeps its full name unless the short name resolves to that job.
+        """
         listed = msgspec.json.decode(data, type=list[api.Process])
         names = {unqualified_name(p.name) for p in listed if SEPARATOR in p.name and not p.outcome}
         taken = _batch_members(names, listed)
@@ -88,7 +91,10 @@ class JobAliasMiddleware:
         return short_names.shorten_all(listed, taken)
 
     async def _resolve(self, alias: str, scope: Scope) -> list[str]:
-        """Returns the full names of an alias's active jobs, or else of its latest job."""
+        """Returns the full names of the active jobs that match `alias`.
+
+        If no matching job is active, returns the name of the most recently submitted match.
+        """
         name, _, tenant = alias.partition(SEPARATOR)
         listed = await self._list(scope, "processes", b"all=1", list[api.Process])
         found = [process for process in listed if unqualified_name(process.name) == name]
@@ -114,7 +120,10 @@ class JobAliasMiddleware:
         return msgspec.json.decode(await self._get(scope, resource, query) or b"[]", type=kind)
 
     async def _get(self, scope: Scope, resource: str, query: bytes) -> bytes:
-        """Gets a resource through the application, which includes peers. Empty on error."""
+        """Sends an internal GET request and returns the response body, which is empty on error.
+
+        The request goes through the wrapped application, so the result covers cluster peers too.
+        """
         response: list[Message] = []
         incoming: asyncio.Queue[Message] = asyncio.Queue()
         incoming.put_nowait({"type": "http.request"})

@@ -66,7 +66,10 @@ class LogQuery:
             raise ConfigError("previous, all and pid are mutually exclusive", code="MX1009")
 
     def select(self, name: str, source: LogSource) -> list[Attempt]:
-        """Returns the existing attempts to read; raises `ConfigError` for a missing one."""
+        """Returns the attempts that the query selects.
+
+        Raises `ConfigError` if the query asks for a specific attempt that does not exist.
+        """
         attempts = source.earlier() + source.current()
         if not (self.previous or self.pid):
             return attempts if self.all else source.current()

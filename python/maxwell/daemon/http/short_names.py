@@ -1,4 +1,4 @@
-"""Reports a grant's job to the operator as `NAME` instead of `NAME@GRANT_ID`."""
+"""Shortens `NAME@GRANT_ID` to `NAME` when showing the operator a job that a grant pays for."""
 
 from __future__ import annotations
 
@@ -31,7 +31,11 @@ def _shorten(process: api.Process, *, is_ambiguous: bool = False) -> api.Process
 
 
 def shorten_all(processes: list[api.Process], taken: Container[str] = ()) -> list[api.Process]:
-    """Shortens names, except those of active jobs that conflict with each other or `taken`."""
+    """Shortens job names where the result is unambiguous.
+
+    An active job keeps its full name if its short name is in `taken` or is shared with another
+    active job.
+    """
     active = Counter(unqualified_name(p.name) for p in processes if p.outcome is None)
     conflicts = {name for name, count in active.items() if count > 1 or name in taken}
     return [
@@ -53,7 +57,7 @@ async def shorten_event(data: bytes) -> api.Change | api.Sample:
 
 
 def with_short_names(send: Send, shorten: Callable[[bytes], Awaitable[object]]) -> Send:
-    """Wraps `send` to apply `shorten` to each JSON line that contains a grant's job."""
+    """Wraps `send` to apply `shorten` to each JSON line that has a `NAME@GRANT_ID` job name."""
     head: Message | None = None
     is_ok, pending = False, b""
 

@@ -21,7 +21,7 @@ DELAY_PER_FOLLOWER_S: Final = 0.001
 
 
 class LogFollowThrottle:
-    """Throttles log followers, so that more followers read in larger batches.
+    """Throttles clients that follow logs. The more clients, the less often each one reads.
 
     Otherwise line-buffered output would cost one event-loop iteration per line and follower.
     """

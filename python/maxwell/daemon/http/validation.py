@@ -250,7 +250,7 @@ def _replace_files(keys: dict[str, object], files: Mapping[str, Path]) -> None:
 
 
 def _program(keys: Mapping[str, object]) -> str:
-    """Returns the module, executable or sandboxed script to name a process after."""
+    """Returns the module, executable or sandboxed script from which a process gets its name."""
     command = keys.get("command")
     if not isinstance(command, list) or not command:
         return str(keys.get("module", ""))
@@ -273,7 +273,7 @@ def _reject_unsupported_sections(name: str, fleet: FleetConfig) -> None:
 
 
 def _priced(fleet: FleetConfig) -> FleetConfig:
-    """Returns the fleet with amounts set for rewards that pay a multiple of a result's cost.
+    """Returns the fleet with relative reward prices, such as `pays = "2x"`, converted to credits.
 
     The cost of producing one result is measured on this machine.
     """

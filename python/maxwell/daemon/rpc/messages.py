@@ -88,7 +88,7 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
 
 
 class BatchJobExit(msgspec.Struct, frozen=True):
-    """The result of a batch's cluster job."""
+    """The result of one batch job that was scheduled through the cluster."""
 
     batch: str
     number: int
@@ -101,7 +101,10 @@ class BatchJobExit(msgspec.Struct, frozen=True):
 
 
 class SyncBatches(msgspec.Struct, frozen=True, tag="sync_batches"):
-    """Reports the exits of batches' cluster jobs and gets the active ones. Idempotent."""
+    """Reports which cluster-scheduled batch jobs exited, and requests those that are active.
+
+    The request is idempotent.
+    """
 
     exits: list[BatchJobExit]
 
@@ -132,7 +135,8 @@ class Rebid(msgspec.Struct, frozen=True, tag="rebid"):
 class Lease(msgspec.Struct, frozen=True, tag="lease"):
     """Tells the engine how long this node may keep running its cluster jobs.
 
-    Jobs of lease generation `epoch` may run until `until_ms` milliseconds after system boot.
+    The node runs cluster jobs under a time-limited lease, and `epoch` is the lease's generation
+    number. Jobs of that generation may run until `until_ms` milliseconds after system boot.
     """
 
     epoch: int
@@ -199,7 +203,7 @@ class Revoke(msgspec.Struct, frozen=True, tag="revoke"):
 
 
 class ExtendGrant(msgspec.Struct, frozen=True, tag="extend_grant"):
-    """Raises the total reserved for a job on another node, as far as the payer's balance allows."""
+    """Reserves more credits for a job that runs on another node, up to the payer's balance."""
 
     grant: str
     required_credits: int
@@ -208,7 +212,10 @@ class ExtendGrant(msgspec.Struct, frozen=True, tag="extend_grant"):
 
 
 class SetReserved(msgspec.Struct, frozen=True, tag="set_reserved"):
-    """Raises a process's `reserved_uj`. The response lists the process only if it has one."""
+    """Raises a process's `reserved_uj`, the energy that its home node has reserved for it.
+
+    The response lists the process only if the process has such a reservation.
+    """
 
     name: str
     credits: int
@@ -312,7 +319,7 @@ class SubmitResult(msgspec.Struct, frozen=True, tag="names"):
 
 
 class ClusterBatch(msgspec.Struct, frozen=True):
-    """A batch that may run on any node, and the indexes of the jobs that hold its slots."""
+    """A batch whose jobs may run on any node, with the indexes of its active jobs."""
 
     name: str
     number: int
@@ -346,7 +353,10 @@ class GrantMade(msgspec.Struct, frozen=True, tag="granted"):
 
 
 class GrantList(msgspec.Struct, frozen=True, tag="grants"):
-    """The response to listing, revoking or settling grants; empty if already settled."""
+    """The response to requests that list, revoke or settle grants.
+
+    The list is empty if the grant to settle was already settled.
+    """
 
     grants: list[Grant]
 

@@ -65,7 +65,10 @@ class SetRewardOwner(msgspec.Struct, frozen=True, tag="set_reward_owner"):
 
 
 class VerifyResults(msgspec.Struct, frozen=True, tag="verify_results"):
-    """Verifies lines and marks up to `limit` results as paid. Idempotent for a job's last batch."""
+    """Verifies output lines and marks up to `limit` results as paid.
+
+    Repeating a job's most recent request, identified by `batch`, has no further effect.
+    """
 
     job: str
     batch: str
@@ -75,7 +78,10 @@ class VerifyResults(msgspec.Struct, frozen=True, tag="verify_results"):
 
 
 class PayResults(msgspec.Struct, frozen=True, tag="pay_results"):
-    """Pays for results from this node's sponsor. Idempotent for a job's last batch."""
+    """Pays for verified results from the funds of a sponsor on this node.
+
+    Repeating a job's most recent request, identified by `batch`, has no further effect.
+    """
 
     job: str
     batch: str
@@ -87,7 +93,7 @@ class PayResults(msgspec.Struct, frozen=True, tag="pay_results"):
 
 
 class AdvanceEarnings(msgspec.Struct, frozen=True, tag="advance_earnings"):
-    """Lets a process spend the rewards that its home node has paid to its account."""
+    """Lets a process spend rewards that were paid to its account on the account's home node."""
 
     pid: int
     verdicts: Verdicts

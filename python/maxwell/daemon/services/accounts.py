@@ -252,7 +252,7 @@ class AccountManager:
         return self._engine.economy.net_mw * INCOME_CAP_S * 1_000 * self._shares[name] // PPM
 
     def expire_income(self) -> None:
-        """Caps the balance of each account that receives income at one hour of that income."""
+        """Removes credits in excess of one hour's income from each account that receives income."""
         economy = self._engine.economy
         for name, share_ppm in self._shares.items():
             surplus = economy.ledger.balance(name) - self._income_cap(name)

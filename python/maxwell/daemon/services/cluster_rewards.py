@@ -36,7 +36,7 @@ _ADVANCE_SPONSOR: Final = "cluster:advance"
 
 
 class _JobState(msgspec.Struct):
-    """The ID and outcome of a job's last verified batch and last paid batch."""
+    """The ID and outcome of a job's latest `VerifyResults` and `PayResults` requests."""
 
     used_s: float = 0.0
     verified: tuple[str, rpc.Verdicts] = ("", rpc.Verdicts())
@@ -208,7 +208,10 @@ class ClusterRewardService:
         return entry if entry and entry.is_alive and self._ledger.is_leased(entry.pid) else None
 
     def _job_state(self, request: rpc.VerifyResults | rpc.PayResults) -> tuple[int, _JobState]:
-        """Returns a job's verifier key and state, and stages the state for the next commit."""
+        """Returns the key that identifies a job to result verifiers, and the job's state.
+
+        Also stages the state for the next commit.
+        """
         if request.reward not in self._rewards:
             raise ConfigError(f"reward {request.reward!r} is no longer configured", code="MX1008")
         # The key is negative, so it cannot collide with a local process ID.

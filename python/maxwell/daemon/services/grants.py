@@ -1,8 +1,9 @@
 """Manages grants: energy budgets reserved for the bearer of a token.
 
-A grant is a ledger account that clients cannot name directly. Processes lease from it as from any
-account, and each narrowed sub-grant is a limit on the same balance (`maxwell.market.grant_limits`).
-When a grant ends, its processes are terminated and the remainder is refunded to the payer.
+A grant is a ledger account that clients cannot name directly. It funds processes like any other
+account. A holder can derive a sub-grant with tighter limits, which draws on the same balance
+(`maxwell.market.grant_limits`). When a grant ends, its processes are terminated and the remainder
+is refunded to the payer.
 """
 
 from __future__ import annotations
@@ -162,7 +163,7 @@ class GrantManager:
         Args:
             id_or_token: the grant's ID or token.
             holder: the caller's grant, or None for the owner. A holder may revoke only grants
-                derived from its own.
+                derived from the grant that it holds.
 
         Raises:
             GrantError: MX1620 if this node did not issue the token.
@@ -191,7 +192,10 @@ class GrantManager:
         return record
 
     def extend(self, request: messages.ExtendGrant) -> list[api.Grant]:
-        """Extends a remote job's reservation. Returns its status, or nothing if it has ended."""
+        """Reserves more credits in the grant that pays for a job on another node.
+
+        Returns a list with the grant's status, or an empty list if the grant has ended.
+        """
         name = f"{PREFIX}{request.grant}"
         row = self._active.get(name)
         if row is None or request.grant in self._revoked_expiries:
@@ -435,7 +439,7 @@ class GrantManager:
         return [grant.accounts[index] for index in missing]
 
     def _nearest(self, grant: Grant) -> str:
-        """Returns the account of the token's most deeply nested grant that the ledger knows."""
+        """Returns the account of the token's innermost grant or sub-grant that is in the ledger."""
         return next(name for name in reversed(grant.accounts) if name in self._ledger.grants)
 
     # Expiry.

@@ -163,8 +163,8 @@ class RequestDispatcher:
         """Resubmits the processes recovered from the previous boot.
 
         Args:
-            waiting: the processes, by their previous number.
-            previous_pids: the previous ledger IDs of those that were running.
+            waiting: the processes to resume, keyed by their process number in the previous boot.
+            previous_pids: maps the number of each process that was running to its old ledger ID.
         """
         log_mint_limits(self._engine)
         rows = (*waiting.values(), *self.batches.templates)

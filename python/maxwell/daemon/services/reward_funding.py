@@ -51,7 +51,7 @@ class SponsorManager:
 
         Args:
             waiting: the processes and batches to resume. A batch stands in for its jobs.
-            previous_pids: the previous ledger IDs of the processes, by their previous number.
+            previous_pids: maps process numbers to ledger IDs, both from the previous boot.
         """
         paid: dict[str, dict[str, str]] = {}
         for name, value in self._results.load().items():
@@ -69,9 +69,9 @@ class SponsorManager:
         self._economy.restore_payout_history(paid, previous_pids.values())
 
     def open(self, work: Submit, processes: Iterable[ProcessConfig]) -> list[ProcessConfig]:
-        """Opens the submitted sponsors whose rewards any of `processes` can earn.
+        """Opens each submitted sponsor that offers a reward to at least one of `processes`.
 
-        The default account funds them.
+        The default account funds the sponsors.
 
         Returns:
             The processes, with reward names replaced by their node-wide unique names.

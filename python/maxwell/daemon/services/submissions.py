@@ -201,7 +201,10 @@ class SubmissionManager:
         taken: set[str],
         templates: list[ProcessConfig],
     ) -> str:
-        """Returns the requested or a generated name, avoiding `taken` and pending `templates`."""
+        """Returns the name that the client requested, or generates an unused name.
+
+        The name must not be in `taken` or belong to a job of the pending batches in `templates`.
+        """
 
         def is_used(name: str) -> bool:
             return (

@@ -68,7 +68,7 @@ class Checkpoints(UsageStore):
                 replica.required = replica.sent
 
     def is_committed(self, entry: ProcessEntry) -> bool:
-        """Returns whether the cost reserved for the latest model call is stored, if it must be.
+        """Returns whether the latest model call's reservation is stored or does not need storing.
 
         Commits the database if needed. Replicated usage must also be confirmed by the cluster.
         """
@@ -88,7 +88,7 @@ class Checkpoints(UsageStore):
             replica.confirmed = max(replica.confirmed, version)
 
     def epoch(self) -> None:
-        """Retries unconfirmed checkpoints, and refreshes those of jobs with `energy_max`."""
+        """Resends unconfirmed checkpoints and sends new checkpoints for jobs with `energy_max`."""
         for number, replica in self._replicas.items():
             entry = self._engine.processes.by_number[number]
             is_stale = replica.confirmed < replica.sent or entry.config.energy_max_uj is not None

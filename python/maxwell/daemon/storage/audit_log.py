@@ -161,7 +161,7 @@ class AuditLog(Accounting):
             self._sign()
 
     def placed(self, entry: ProcessEntry) -> None:
-        """Starts the chain of receipts for a newly funded process, unless it already has one."""
+        """Starts a receipt chain for a newly funded process, unless the chain already exists."""
         if not self._book.has_chain(entry.pid):
             self._book.start_chain(entry.pid, identity_of(entry).encoded(), self._dates.now_ns())
 
@@ -214,7 +214,7 @@ class AuditLog(Accounting):
         Args:
             process: the process's ID in the ledger.
             statement: the process's final ledger statement.
-            slot: the last meter reading; None if lost, as after a power failure.
+            slot: the process's last usage counters; None if they were lost, as in a power failure.
             name: the process name for the exit event.
             reason: the reason for the exit event.
         """
@@ -276,7 +276,7 @@ class AuditLog(Accounting):
             self._changed()
 
     def _skip_newer_segments(self) -> str:
-        """Advances the log position past audit files written after the restored backup was made.
+        """Advances the log position past audit files that are newer than the restored backup.
 
         Returns the reason to record for the gap, or an empty string if nothing was skipped.
         """

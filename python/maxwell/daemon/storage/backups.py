@@ -199,7 +199,10 @@ def _public_key(database: Path) -> bytes:
 
 
 def _move_foreign_records(state: StateDirectory, public_key: bytes) -> Path | None:
-    """Sets aside audit records signed with another key, since one audit trail has one key."""
+    """Moves the audit directory aside if its records were signed with a different key.
+
+    An audit trail must use a single key. Returns the new path, or None if nothing was moved.
+    """
     with suppress(NodeError):  # The database being replaced may be corrupt.
         has_history = state.database.is_file() and state.records.exists()
         if has_history and _public_key(state.database) not in (b"", public_key):

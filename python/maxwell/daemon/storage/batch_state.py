@@ -32,7 +32,7 @@ class BatchTemplate(msgspec.Struct, frozen=True):
 
 
 class BatchCursor(msgspec.Struct):
-    """The progress of a batch, committed in the same transaction as its jobs' starts and exits."""
+    """The progress of a batch. It is committed together with each job start and exit."""
 
     last_index: int = 0
     """The index of the last job that left the queue."""

@@ -3,10 +3,10 @@
 A lease is the ledger's record of a process's funds. A meter is the process's usage counters in
 shared memory.
 
-Each open lease is settled from its process's meter, which is accurate to one slice. After a power
-failure there are no meters, so the last settlement is used. External operations in flight, such as
-model calls, are charged in full. Recovery commits in one transaction with the new boot number, so
-it is safe to interrupt.
+Recovery computes the final charges of each open lease from the process's meter, which is accurate
+to one CPU time slice. After a power failure there are no meters, so the charges last recorded in
+the ledger are used. External operations in flight, such as model calls, are charged in full.
+Recovery commits in one transaction with the new boot number, so it is safe to interrupt.
 """
 
 from __future__ import annotations
@@ -242,8 +242,8 @@ def lost_receipt_values(
 
     Args:
         last: the process's previous receipt, if any.
-        statement: its ledger statement after the lease was closed.
-        slot: its meter, if that survived.
+        statement: the process's ledger statement after its final charges.
+        slot: the process's usage counters, if they survived the crash.
     """
     known: dict[int, dict[int, int | str]] = {CREDITS.key: credits_section(slot, statement)}
     if slot is not None:

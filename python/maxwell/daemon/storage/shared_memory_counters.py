@@ -1,7 +1,7 @@
 """Stores process usage counters (meters) in shared memory that survives a daemon crash.
 
-Recovery reads each process's spending from there, accurate to the last slice. After a reboot the
-meters are gone and only the state database is used.
+Recovery reads each process's spending from there, accurate to the last CPU time slice. After a
+reboot the meters are gone and only the state database is used.
 """
 
 from __future__ import annotations

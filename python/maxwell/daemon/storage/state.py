@@ -236,7 +236,7 @@ class PersistentState:
                     self.results[result_name(reward, key)] = value
 
     def _stage_allowances(self) -> None:
-        """Stages grant usage in the same transaction as the balances it was drawn from."""
+        """Stages changes to grant usage, so that they are committed together with the balances."""
         for name, allowance in self._ledger.grants.take_changes().items():
             if allowance is None:
                 del self.allowances[name]

@@ -1,9 +1,9 @@
 """A content-addressed store for uploaded files, in the state directory.
 
-Each file is stored as `uploads/DIGEST/data`, with a hard link for each name that submissions gave
-it. The API process writes files; the engine deletes those that no process needs and no client has
-requested for an hour. Both lock the directory, so a file cannot disappear between a client's
-existence check and its submission.
+Each file is stored as `uploads/DIGEST/data`, with a hard link for each file name used in a
+submission. The API process writes files; the engine deletes files that no process needs and no
+client has requested for an hour. Both processes lock the directory, so a file cannot disappear
+between a client's existence check and its submission.
 
 Cluster jobs outlive any downtime and are unknown to the engine, so their files are pinned by marker
 files in `uploads.pins`. Only a node with a current view of its cluster removes pins.

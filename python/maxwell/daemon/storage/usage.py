@@ -1,8 +1,8 @@
 """Records daily usage per account.
 
-Meters are cumulative, so each sample adds its delta to the current day. The usage already counted
-for active processes is also persisted per account, so that crash recovery counts the remainder
-exactly once.
+Usage counters are cumulative, so each sample adds the change since the previous sample to the
+current day. The usage already counted for active processes is also persisted per account, so that
+crash recovery counts the remainder exactly once.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ class UsageTracker:
         self._roll_over_day()
 
     def recover(self, lost: Iterable[ProcessRecord]) -> None:
-        """Counts the unsampled usage of processes lost in a daemon crash.
+        """Counts the usage that accrued after the last sample, for processes lost in a crash.
 
         Call in the transaction that settles their final charges.
         """
@@ -150,9 +150,10 @@ class UsageTracker:
             self._add(reporting_account(account), used.counters)
 
     def record_basic_income(self, processes: Iterable[ProcessEntry], credits: int) -> None:
-        """Counts `credits` once for each account that pays for one of `processes`.
+        """Records `credits` of basic income for each account that pays for any of `processes`.
 
-        If an account pays only through grants or for hosted jobs, one of their rows is used.
+        Each account is counted once. If an account pays only through grants or for jobs hosted for
+        other nodes, the income is recorded in the usage row of one such grant or node.
         """
         rows: dict[str, str] = {}
         for account, home in dict.fromkeys(

@@ -43,7 +43,7 @@ class Economy:
     Args:
         fleet: the validated configuration.
         idle_power_mw: the node's idle power according to its energy model.
-        idle_is_sure: whether the idle power is reliable enough to reject a power cap.
+        idle_is_sure: whether the idle power is reliable enough to reject a power cap below it.
         resolvers: resolvers by reward name that override the configured ones.
         ledger: a recovered ledger in which the fleet's accounts are already open.
         has_rewards: False skips loading `rewards` and `questions`, which is slow. Only the ledger,
@@ -51,8 +51,9 @@ class Economy:
 
     Attributes:
         common_account: a shared account whose processes bid individually; empty for none.
-        payers: maps each grant's account to the account that funded it. A grant's processes bid and
-            receive income as the funder's, so splitting a grant gains nothing.
+        payers: maps each grant's account to the account that funded it. Processes paid by a grant
+            bid and receive income under the funding account, so splitting a grant gives no
+            advantage.
         forward_rewards: subscribes a process to the rewards that the cluster verifies, and returns
             their names.
         on_basic_income: called with the live processes and the credits paid to each account.
@@ -139,7 +140,7 @@ class Economy:
         self.rewards.track()
 
     def open_lease(self, entry: ProcessEntry) -> int:
-        """Funds a process from its account, charges the admission fee and returns the balance.
+        """Funds a process from its account and returns its balance after the compilation fee.
 
         Raises:
             InsufficientEnergy: MX1301 if the account or the process's funds are insufficient.
@@ -295,7 +296,7 @@ class Economy:
         return by_account
 
     def close_questions(self, pid: int) -> list[Message]:
-        """Closes a process's prediction rewards (questions) whose sponsors have no funds left.
+        """Closes each of a process's prediction rewards (questions) whose sponsor is out of funds.
 
         Returns the messages that notify the process's worker.
         """

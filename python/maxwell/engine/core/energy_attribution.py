@@ -89,7 +89,7 @@ class NodeEnergy:
 
         Args:
             cpu_ns: returns the running prover's CPU time.
-            charged_uj: returns the energy billed for its jobs.
+            charged_uj: returns the energy billed for the prover's jobs.
         """
         self._cpu.watch_helper(cpu_ns)
         self._charged_uj = charged_uj

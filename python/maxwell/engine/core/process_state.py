@@ -205,7 +205,7 @@ class ProcessEntry:
 
     @property
     def local_uj(self) -> int:
-        """Charges since the job last started, including unpaid energy but not model calls."""
+        """Charges since the job last started, including unpaid energy and excluding model calls."""
         calls_credits = self.request_credits if self.capabilities.model_gateway else 0
         uncollected_uj = 0 if self.slot is None else self.slot.uncollected_uj
         return self.paid_credits - calls_credits + uncollected_uj

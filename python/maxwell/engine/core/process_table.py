@@ -97,9 +97,10 @@ class ProcessTable:
             (self._leased.add if epoch else self._leased.discard)(entry.slot_index)
 
     def lease(self, epoch: int, until_ms: int) -> None:
-        """Sets the deadline by which jobs under generation `epoch` of the cluster lease stop.
+        """Sets the time at which cluster jobs must stop unless the node renews its cluster lease.
 
-        `until_ms` is in milliseconds since system boot. Workers read it from shared memory.
+        The deadline applies to jobs that run under lease generation `epoch`. `until_ms` is in
+        milliseconds since system boot. Workers read the deadline from shared memory.
         """
         self._slots.set_lease(epoch, until_ms)
 

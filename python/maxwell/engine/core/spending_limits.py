@@ -41,8 +41,8 @@ def received_credits(ledger: Ledger, entry: ProcessEntry) -> int:
 def headroom(ledger: Ledger, entry: ProcessEntry) -> int | None:
     """Returns the part of `energy_max` that is not spent, reserved or in the process's balance.
 
-    Returns None without a limit. The result is negative while the process has been assigned excess
-    credits that `admit_credits` has yet to withhold.
+    Returns None without a limit. The result is negative if the process was assigned credits above
+    the limit and `admit_credits` has not withheld them yet.
     """
     limit_uj = entry.config.energy_max_uj
     if limit_uj is None:
@@ -61,7 +61,10 @@ def refill_max(ledger: Ledger, entry: ProcessEntry) -> int | None:
 
 
 def within_reservation(entry: ProcessEntry, credits: int) -> int:
-    """Caps a top-up of a remote job at what is left of its home node's reservation."""
+    """Limits a top-up of `credits` to the unused part of the job's reservation, if any.
+
+    A job that is paid from another node may use only what that node has reserved for it.
+    """
     reserved_uj = entry.config.reserved_uj
     if reserved_uj is None:
         return credits
@@ -122,7 +125,7 @@ def apply_limits(ledger: Ledger, entry: ProcessEntry, status: ExitStatus) -> Exi
     """Returns the exit status, changed to `bankrupt` if a spending limit caused the exit.
 
     Also sets `entry.limit_reached`. Call this after closing the process's model gateway and before
-    closing its ledger lease.
+    recording its final charges in the ledger.
     """
     calls, limit_uj = entry.calls, entry.config.energy_max_uj
     overrun = "" if calls is None else calls.overrun_reason

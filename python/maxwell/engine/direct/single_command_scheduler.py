@@ -113,9 +113,10 @@ class DirectScheduler:
         return self.slot.rent_unpaid - self._forgiven > self._rent_per_second()
 
     def ceilings_ns(self) -> tuple[int, int]:
-        """Returns the cumulative CPU times at which funds run out and a shutdown warning is due.
+        """Returns two limits on cumulative CPU time, in nanoseconds.
 
-        The second value is 0 under a power cap.
+        At the first limit, the command's funds run out. At the second, a shutdown warning is due.
+        The second limit is 0 under a power cap.
         """
         slot, model = self.slot, self._model
         if self.has_power_cap:
@@ -146,7 +147,7 @@ class DirectScheduler:
             self._engine.end_epoch()
 
     def cpu_times(self) -> CpuTimes:
-        """Returns the run's CPU times, excluding other children of an embedding program."""
+        """Returns the run's CPU times, excluding the calling program's other child processes."""
         gateway_ns = 0 if self.entry.calls is None else self.entry.calls.gateway.cpu_ns
         return CpuTimes(
             cells_ns=self.slot.cpu_ns,

@@ -1,7 +1,8 @@
 """A standalone command's balance and usage counters, with the fields that workers publish.
 
-Energy is cumulative CPU time multiplied by core power, so rounding errors do not add up. It is
-charged before rent, as in a cell. Shortfalls are recorded as uncollected or unpaid.
+Energy is cumulative CPU time multiplied by core power, so rounding errors do not add up. Energy is
+charged before rent, as in the per-core workers (cells). Amounts that the command cannot pay are
+recorded as uncollected energy or unpaid rent.
 """
 
 from __future__ import annotations
@@ -72,7 +73,7 @@ class CommandSlot(msgspec.Struct, kw_only=True):
 
         Args:
             model: the node's energy model.
-            cpu_ns: the tree's cumulative CPU time.
+            cpu_ns: the cumulative CPU time of the command's process tree.
             memory_bytes: current resident memory, applied to the whole interval.
             now_ns: the run's clock.
         """
@@ -98,7 +99,7 @@ class CommandSlot(msgspec.Struct, kw_only=True):
         self.purse -= paid
 
     def affordable_ns(self, model: EnergyModel, credits: int) -> int:
-        """Returns the cumulative CPU time at which `credits` more will have been spent."""
+        """Returns what the cumulative CPU time will be after spending another `credits`."""
         return self.cpu_ns + credits * 1_000_000 // max(1, model.core_power_mw)
 
 

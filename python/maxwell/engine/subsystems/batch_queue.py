@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class BatchQueue(Subsystem):
-    """Starts each queued job with `place` as soon as an earlier job of its batch exits."""
+    """Starts a batch's next queued job, by calling `place`, whenever one of its jobs exits."""
 
     def __init__(
         self,
@@ -34,7 +34,7 @@ class BatchQueue(Subsystem):
                 (self._queues[entry.config.batch] if entry.is_queued else self._slots).append(entry)
 
     def poll(self) -> None:
-        """Refills the slots whose jobs have exited."""
+        """Starts a queued job in place of each batch job that has exited."""
         now_ns = self._engine.clock.elapsed_ns
         for slot, entry in enumerate(self._slots):
             queue = self._queues[entry.config.batch]

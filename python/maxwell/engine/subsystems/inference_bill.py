@@ -104,7 +104,10 @@ class InferenceBill:
         return min(fee, event.credits)
 
     def reject_unknown_order(self, entry: ProcessEntry, event: InferenceRequested) -> int:
-        """Records a result submitted for an order not assigned to the process; returns the fee."""
+        """Records a result for an inference order that the process was not assigned.
+
+        Returns the fee to charge.
+        """
         fee = self.fee(event)
         entry.claims_refused += 1
         entry.inference_premium += fee

@@ -32,7 +32,10 @@ def default_reserve(funds_credits: int, memory_bytes: int) -> int:
 
 
 class PauseReserves(Subsystem):
-    """Sends each pausable job's reserve to its worker whenever the reserve changes."""
+    """Tells workers how many credits each pausable job must keep for rent while it is paused.
+
+    The amount is sent at startup and whenever it changes.
+    """
 
     def __init__(self, engine: EngineContext) -> None:
         self._engine = engine

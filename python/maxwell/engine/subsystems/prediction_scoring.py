@@ -36,8 +36,8 @@ class PredictionSubsystem(Subsystem):
     Args:
         engine: the engine.
         processes: the process table.
-        results: notifies processes when an escrow is exhausted.
-        directory: a private directory from which cells read the stream data.
+        results: notifies processes when a sponsor runs out of funds.
+        directory: a private directory from which the workers (cells) read the stream data.
         reference: the bits per joule that give a bid multiplier of 1; None disables weighting.
     """
 
@@ -154,7 +154,7 @@ class PredictionSubsystem(Subsystem):
                 self._engine.broadcast({"op": "quality", "account": number, "ppm": quality.ppm})
 
     def _reset_novel_accounts(self) -> None:
-        """Restarts the bid multiplier's scoring window for accounts that produced novel output.
+        """Clears the usage history behind the bid multiplier of accounts with non-repeating output.
 
         Applies only to accounts whose live processes subscribe to no rewards.
         """

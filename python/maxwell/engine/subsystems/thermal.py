@@ -3,13 +3,13 @@
 Every 100 ms, `Guard` predicts the temperature three seconds ahead and limits the share of the power
 cap that is issued as credits. Twice a second, `PriceLaw` converts the predicted temperature to the
 auction's minimum bid (reserve price). With no peers to compare against, only this node's
-temperature affects the price. Only explicit bids pay that price; workers throttle automatic bidders
-instead (`crates/kernel/src/scheduler/throttle.rs`).
+temperature affects the price. Only processes with an explicit bid pay that price. Processes that
+bid automatically are throttled by the workers instead (`crates/kernel/src/scheduler/throttle.rs`).
 
-A sensor has failed (`blind`) after two seconds without a valid reading, or a minute of constant
-readings while power changed by 50%. The cap then falls to 30%, pricing assumes a temperature at
-least 80% of the way from `reference_c` to `trip_c`, and an event is logged. Recovery requires five
-seconds of valid readings.
+A sensor counts as failed (`blind`) after two seconds without a valid reading, or if its reading
+stays constant for a minute while power changes by 50%. The cap then falls to 30%, pricing assumes a
+temperature at least 80% of the way from `reference_c` to `trip_c`, and an event is logged. Recovery
+requires five seconds of valid readings.
 
 With `sensor = "simulated"`, the metered power drives a two-node resistor-capacitor thermal model,
 and the output is labelled as simulated.
@@ -257,8 +257,8 @@ class ThermalSubsystem(Subsystem):
     def price_message(self) -> Message:
         """Returns the message that applies the thermal price to a worker.
 
-        Deterministic runs charge every bidder, because their results must not change between
-        releases.
+        Normally only processes with an explicit bid pay this price. In deterministic runs every
+        process pays it, because the results of those runs must not change between releases.
         """
         op = "reserve" if self._engine.clock.is_virtual else "thermal_price"
         return {"op": op, "ppm": self._heat.reserve_ppm}

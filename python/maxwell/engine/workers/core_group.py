@@ -21,7 +21,7 @@ _CORE_BYTES: Final = 19
 
 
 class CoreGroup:
-    """The workers that schedule one multi-core command. The first holds its balance.
+    """The workers that schedule one multi-core command. The first worker holds its balance.
 
     Raises:
         OSError: the state file cannot be allocated in `directory`.
@@ -49,7 +49,7 @@ class CoreGroup:
             cell.queue({**message, "tree": {**tree, "group": group}})
 
     def close(self) -> None:
-        """Removes an exited command from its secondary workers and deletes the state file."""
+        """Removes an exited command from all workers but the first, and deletes the state file."""
         for cell in self._cells[1:]:
             cell.queue({"op": "kill", "pid": self._pid, "outcome": "killed", "reason": ""})
         self._path.unlink(missing_ok=True)

@@ -179,7 +179,7 @@ class ProcessDriver(CommandDriver):
 
     @property
     def overhead_ns(self) -> int:
-        """The supervisors' CPU time, minus the time that `RUSAGE_CHILDREN` counts again."""
+        """The supervisors' CPU time, excluding the part that `RUSAGE_CHILDREN` already counts."""
         running_ns = sum(tree.supervisor.own_cpu_ns for tree in self._trees.values())
         return self._ended_supervisors_ns + running_ns - self._fork_client.reaped_ns
 

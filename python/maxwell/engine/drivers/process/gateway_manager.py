@@ -73,10 +73,10 @@ class CommandCalls(Subsystem):
         return changed
 
     def caller_of(self, environ: Mapping[str, str]) -> Mapping[str, str] | None:
-        """Returns a command's original environment, given the one rewritten for its gateway.
+        """Returns a command's environment as it was before being rewritten to use the gateway.
 
-        A job submitted by that command must call the provider, not the command's gateway, which
-        would bill each call a second time.
+        `environ` is the rewritten environment. A job that the command submits must call the model
+        provider directly, because the command's gateway would bill each call a second time.
         """
         return self._callers.get(environ.get(GATEWAY_VARIABLE, ""))
 

@@ -120,7 +120,7 @@ class ModelCalls(PurseOwner):
         return self._is_granted or self._entry.config.energy_max_uj is not None
 
     def held_elsewhere(self) -> Amount:
-        """Returns the extra funds available if other processes released their call reservations."""
+        """Returns how much more a call could reserve if other processes had no calls in flight."""
         busy = [peer for peer in self._context.peers(self._entry) if peer.gateway.in_flight]
         return Amount(
             self.energy.gain(sum(peer.energy.account_held for peer in busy)),
@@ -175,7 +175,10 @@ class ModelCalls(PurseOwner):
         return cost == purse.spent + purse.overrun and purse.reserved == NOTHING
 
     def annotate(self, process: ProcessRecord) -> ProcessRecord:
-        """Adds a grant's dollar limit and the hint for a refused call to a process's record."""
+        """Returns the process record with details about its model call limits added.
+
+        The details are the grant's dollar limit and the options that would allow a refused call.
+        """
         if process.spend_max_microusd is None and self._purse.overrun == NOTHING:
             process = msgspec.structs.replace(process, spend_max_microusd=self.dollars.ceiling)
         if self.refusal is None or self.overrun_reason:

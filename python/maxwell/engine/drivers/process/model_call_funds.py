@@ -128,7 +128,7 @@ class CallDollars(_CallFunds):
         self.spent += units
 
     def record_overrun(self, units: int) -> None:
-        """Adds a cost above the limit to the grant, so that the grant shows its true cost."""
+        """Charges a cost that exceeds the limit to the grant, so that its usage stays accurate."""
         self._ledger.grants.release_cost(self._account, -units)
 
 
@@ -136,20 +136,20 @@ class CallEnergy(_CallFunds):
     """Pays for the energy of model calls from the account first, then from the process's balance.
 
     Spending stays within `energy_max`. A reservation leaves a tenth of the process's balance
-    (purse) for CPU time, and a tenth of the account for the account's other processes. Calls that
-    are recorded but not charged still hold credits from the balance when `energy_max` requires it,
-    so that CPU time cannot use the same part of the limit.
+    (purse) for CPU time, and a tenth of the account for the account's other processes. If call
+    energy is only counted and not charged, a call still reserves credits from the balance when
+    `energy_max` requires it. Otherwise CPU time could use the same part of the limit.
 
     Args:
-        ledger: holds the process's open lease.
+        ledger: the ledger in which the process is funded.
         entry: the process.
-        purse: access to its purse.
+        purse: access to the process's balance.
         is_paid: whether the energy is paid for; otherwise it is only counted.
         uses_account: whether the account may pay.
 
     Attributes:
         account_paid: the credits that the account has paid.
-        pending: the credits requested from the purse that have not arrived yet.
+        pending: the credits requested from the process's balance that have not arrived yet.
     """
 
     def __init__(
@@ -181,7 +181,7 @@ class CallEnergy(_CallFunds):
 
     @property
     def outside_purse(self) -> int:
-        """The energy spent or reserved for calls that did not come from the process's balance."""
+        """The call energy, spent or reserved, that the process's own balance does not cover."""
         return self.spent - self._unrecorded - self._purse_paid + self._outside_held
 
     def rooms(self) -> Room:
@@ -247,7 +247,7 @@ class CallEnergy(_CallFunds):
             self._purse.withdraw(self._entry, units - outside)
 
     def withdrawn(self, requested: int, credits: int) -> None:
-        """Records that a withdrawal of `requested` took `credits` from the process's balance."""
+        """Records that the scheduler debited `credits` in response to a request for `requested`."""
         self._ledger.hold_request(self._entry.pid, credits)
         self.pending -= requested
         self._purse_held += credits

@@ -4,8 +4,9 @@ A calibration expires after a month, or after an hour if it was taken under back
 overrides (`core_power`, `idle_power`) apply to one run and are never cached. Deterministic runs do
 not use the cache.
 
-Background load can inflate idle power severalfold. It is measured again if it would consume a run's
-entire power cap, and the cached value is lowered whenever a run observes less.
+Background load can inflate idle power severalfold. Idle power is therefore measured again if the
+cached value would consume a run's entire power cap. The cached value is also lowered whenever a run
+observes a lower idle power.
 """
 
 from __future__ import annotations
@@ -153,8 +154,9 @@ def select_energy_model(config: NodeConfig, journal: Journal) -> tuple[EnergyMod
     """Selects the energy model at node startup.
 
     Returns:
-        The model, whether its idle power is reliable enough to reject a power cap, and whether the
-            idle power may be revised downward.
+        A tuple of the model and two flags. The first flag is true if the idle power is reliable
+        enough to reject a power cap below it. The second is true if the idle power may be revised
+        downward.
     """
     model = energy_model(config, cells=config.cells, on_measure=journal.measuring)
     learns_idle = model.provenance == "silicon" and config.idle_power_mw is None

@@ -2,8 +2,8 @@
 
 Each file holds a module's metadata and compiled code. The cache key covers the module, the
 processor and the native extension that compiled it. A checksum turns corrupt code into a cache
-miss. As with the compiler's own cache, write access to the directory allows running code as its
-owner.
+miss. As with the compiler's own cache, anyone who can write to the directory can run code as the
+user who owns it.
 """
 
 from __future__ import annotations

@@ -159,7 +159,7 @@ class ModuleCompiler:
         return self._directory / f"{digest}.cwasm"
 
     def _admit_missing(self, modules: Mapping[Path, tuple[str, str]]) -> list[Admitted]:
-        """Compiles uncached modules in parallel, given (process name, digest) by path."""
+        """Compiles uncached modules in parallel. `modules` maps paths to (process name, digest)."""
         from concurrent.futures import ThreadPoolExecutor
 
         with ThreadPoolExecutor(max_workers=max(1, os.cpu_count() or 1)) as pool:

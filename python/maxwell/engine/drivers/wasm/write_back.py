@@ -204,7 +204,7 @@ class WriteBack:
         self._warnings[text] += [f"{path} ({name})"]
 
     def _move_to_recovery(self, path: str, reason: str) -> None:
-        """Moves an entry that cannot be written back to the recovery directory."""
+        """Saves an entry in the recovery directory because writing it to the original failed."""
         process = self._copy.process
         try:
             if self._recovery_dir is None:
