@@ -1,7 +1,7 @@
 """Splits a node's metered energy into process, idle, system and unattributed energy.
 
-The node's total energy and the energy of the processes' time slices are measured independently.
-Their signed difference is reported as `unattributed` and is never spread over the processes.
+The node's total energy and the energy charged to processes are measured independently. Their signed
+difference is reported as `unattributed` and is never spread over the processes.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class EnergySplit(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def unattributed_ppm(self) -> int:
-        """Absolute unattributed energy in ppm of active energy; 0 if there is no active energy."""
+        """Absolute unattributed energy in ppm of the energy above idle; 0 if none is above idle."""
         if self.active_uj == 0:
             return 0
         return abs(self.unattributed) * 1_000_000 // self.active_uj
@@ -94,7 +94,7 @@ def attribute(reading: Metered, processes_uj: int, system_uj: int) -> EnergySpli
 
 
 def unattributed_warning(split: EnergySplit, *, provenance: str) -> str | None:
-    """Returns a warning with a reason when more than 5 % of active energy is unattributed."""
+    """Returns a warning, with a reason, if over 5 % of the energy above idle is unattributed."""
     if split.unattributed_ppm <= UNATTRIBUTED_PPM_MAX:
         return None
     percent = split.unattributed_ppm / 10_000
@@ -120,7 +120,8 @@ def apportion(total: int, weights: Sequence[int]) -> list[int]:
     """Splits `total` in proportion to `weights` so that the parts sum to it exactly.
 
     Uses the largest remainder (Hamilton) method, breaking ties by lowest index. Every part is
-    within one unit of its quota. All-zero weights are treated as equal. Deterministic, O(n log n).
+    within one unit of its exact share. All-zero weights are treated as equal. Deterministic, O(n
+    log n).
 
     Raises:
         EnergyError: MX1400 if an argument is negative, or `total` is nonzero and `weights` is

@@ -1,4 +1,4 @@
-"""Calibrates the energy cost of fuel, CPU time, bytes and host calls in about a second.
+"""Measures the energy cost of Wasm fuel, CPU time, bytes and host calls in about a second.
 
 `measure_machine` returns raw results, which `maxwell.engine.drivers.wasm.calibration` caches.
 `Calibration.model` combines them with user overrides into an energy model.
@@ -7,15 +7,17 @@ The `measure` callback runs a benchmark kernel and returns its resource usage. T
 `spin` (arithmetic), `sieve` (memory), `leech` (SHA-256), `hostcalls` and `switch` (entering and
 leaving a guest).
 
-- Two short runs estimate each kernel's speed. Their slope is used because guest startup dominates a
-  short run. The measured runs then take 15 and 30 ms with RAPL, or 5 ms without.
+- Two short runs estimate each kernel's speed. The difference between the runs is used, because
+  guest startup dominates a short run. The measured runs then take 15 and 30 ms with RAPL, or 5 ms
+  without.
 - With RAPL, counters are read before and after each run. Energy above idle is fitted over all
   kernels by non-negative least squares: E = α·fuel + β·ns + γ·bytes + δ·calls.
 - Without RAPL, energy is defined as core power times CPU time, so a fit would only return β = core
   power and α = γ = δ = 0. Only time per fuel and context switch time are measured.
 
 Short runs, 1 ms counter updates and background load leave an error of about 10 to 40 %. The
-reported uncertainty is the worst leave-one-kernel-out prediction error, and at least ±20 %.
+reported uncertainty is the worst error in predicting one kernel from a fit to the other kernels,
+and at least ±20 %.
 """
 
 from __future__ import annotations
@@ -99,12 +101,12 @@ class Calibration(msgspec.Struct, frozen=True, kw_only=True):
     def model(
         self, core_power_mw: int | None = None, idle_power_mw: int | None = None, *, cells: int = 1
     ) -> EnergyModel:
-        """Builds the energy model. Explicit powers override measured ones.
+        """Builds the energy model. Power values passed as arguments override the measurements.
 
         Args:
             core_power_mw: power of a busy core above idle; setting it discards the fit.
             idle_power_mw: idle power of the node.
-            cells: number of cells, for the default of `idle_power_mw`.
+            cells: number of worker processes (cells), used for the default `idle_power_mw`.
         """
         if core_power_mw is None and self.fitted is not None:
             if idle_power_mw is None:
@@ -149,7 +151,7 @@ def calibrate(
         core_power_mw: power of a busy core above idle. Setting it skips the fit.
         idle_power_mw: overrides the node's idle power.
         host: locations of sysfs and procfs.
-        cells: number of cells, used for the default idle power.
+        cells: number of worker processes (cells), used for the default idle power.
         clock_ns: a monotonic clock.
         pause_ns: sleep function for the idle measurement; defaults to `time.sleep`.
 
@@ -221,7 +223,8 @@ def _run_kernels(
 ) -> tuple[list[_BenchmarkRun], list[Fraction]]:
     """Runs all calibration benchmarks.
 
-    Returns the runs, and the picoseconds per unit of Wasm fuel of those in `SPEED_KERNELS`.
+    Returns the runs and a list of speeds, in picoseconds per unit of Wasm fuel. The list has one
+    speed for each benchmark in `SPEED_KERNELS`.
     """
     rows: list[_BenchmarkRun] = []
     speeds: list[Fraction] = []

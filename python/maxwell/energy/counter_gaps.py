@@ -1,7 +1,7 @@
 """Tracks the hours in which a node's energy counters gave no usable reading (a gap).
 
-One gap marks a whole standalone run as `modelled`. On a daemon, a gap marks only the hours that it
-overlaps.
+In a standalone run, one gap labels all the energy as `modelled` (estimated rather than measured).
+On a daemon, the label applies only to the hours that the gap overlaps.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ HOUR_NS: Final = 3_600_000_000_000
 
 
 class HourlyGapTracker:
-    """Counts the hours since the meter started, and those with counter gaps.
+    """Counts the hours since the energy meter started, and how many had unusable readings.
 
     Args:
         each: whether to track hours separately; otherwise the whole run is one period.
@@ -42,8 +42,9 @@ class HourlyGapTracker:
 
     @property
     def is_measured(self) -> bool:
-        """Whether the energy counters were usable throughout this hour and the previous one.
+        """Whether the energy counters were usable throughout the current and the previous hour.
 
-        Including the previous hour covers everything settled in the last 60 minutes.
+        The previous hour is included so that the result covers all energy billed in the last 60
+        minutes.
         """
         return self._last_gap is None or self._last_gap + 2 <= self.started - 1

@@ -113,7 +113,7 @@ class CpuMeter:
         self._overhead_ns: Callable[[], int] = int
 
     def watch_helper(self, living_ns: Callable[[], int]) -> None:
-        """Includes the CPU time of a long-running helper process.
+        """Adds the CPU time of a long-running helper process to the meter.
 
         Args:
             living_ns: returns the helper's CPU time, or 0 once it is reaped and therefore counted
@@ -127,7 +127,8 @@ class CpuMeter:
         """Adds the CPU time of command workloads and their descendants to the meter.
 
         `trees_ns` returns their total in nanoseconds, including processes that have exited.
-        `overhead_ns` returns the amount to add to `RUSAGE_CHILDREN` for their supervisors.
+        `overhead_ns` returns the correction to add to `RUSAGE_CHILDREN` for the processes that
+        supervise the commands.
         """
         self._trees_ns = trees_ns
         self._overhead_ns = overhead_ns

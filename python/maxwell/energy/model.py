@@ -4,19 +4,19 @@ A slice's energy is ``α·fuel + β·ns + γ·bytes + δ·calls`` plus one conte
 non-negative integers. The kernel carries sub-microjoule remainders in the process's balance, so
 rounding neither adds nor loses energy. Since 1 mW × 1 ns = 1 pJ, a 5 W core has β = 5,000 pJ/ns.
 
-**Without a sensor**, the model assumes 5 W per busy core above idle and 1 W of idle power per cell,
-and reports `provenance = "modelled"`. These values are based on the per-vCPU power published by
-Cloud Carbon Footprint (from SPECpower_ssj2008) and Teads (turbostress): about 0.5 to 4 W at minimum
-and 3 to 10 W at maximum. They are averages over many servers, so the uncertainty is ±40 %. Even a
-fitted model reports at least ±20 %.
+**Without a sensor**, the model assumes 5 W per busy core above idle and 1 W of idle power per
+worker process (cell), and reports `provenance = "modelled"`. These values are based on the per-vCPU
+power published by Cloud Carbon Footprint (from SPECpower_ssj2008) and Teads (turbostress): about
+0.5 to 4 W at minimum and 3 to 10 W at maximum. They are averages over many servers, so the
+uncertainty is ±40 %. Even a fitted model reports at least ±20 %.
 
 **CPU time does not distinguish instruction types.** If energy is modelled as power times CPU time,
 a least-squares fit always returns β = core power and α = γ = δ = 0. Separating α from β requires
 RAPL counters; see `maxwell.energy.calibrate`.
 
 **Deterministic mode** must not depend on the machine, so it folds β into α at a fixed 50 fuel/ns
-(20 ps per fuel). A plain operator costs 8 fuel and a folded one 2; the sample kernels were measured
-at 26 to 110 fuel/ns.
+(20 ps per fuel). A plain Wasm operator costs 8 fuel and a folded operator costs 2; the sample
+kernels were measured at 26 to 110 fuel/ns.
 """
 
 from __future__ import annotations
@@ -125,7 +125,7 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
 
         Args:
             core_power_mw: power of a busy core; defaults to 5,000.
-            idle_power_mw: idle power of the node; defaults to 1,000 per cell.
+            idle_power_mw: idle power of the node; defaults to 1,000 per worker process (cell).
 
         Raises:
             EnergyError: MX1400 if a power is out of range.
@@ -169,7 +169,7 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
 
         Args:
             core_power_mw: power of a busy core above idle; defaults to 5,000.
-            idle_power_mw: idle power of the node; defaults to 1,000 per cell.
+            idle_power_mw: idle power of the node; defaults to 1,000 per worker process (cell).
             switch_ns: measured context switch time.
             picoseconds_per_fuel: measured time per unit of fuel.
 
@@ -203,10 +203,10 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def tariff(self) -> str:
-        """The coefficients that determine charges, as a cache key for earlier measurements.
+        """The coefficients that determine charges, used as the cache key for past measurements.
 
-        Equal tariffs charge the same for the same work. Idle power, the uncertainty interval and
-        the source description are excluded.
+        Models with equal tariffs charge the same for the same work. Idle power, the uncertainty
+        interval and the source description are excluded.
         """
         return (
             f"alpha={self.alpha_pj_per_fuel} beta={self.beta_pj_per_ns} "
@@ -231,7 +231,7 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
         return self.core_power_mw * cpu_ns // 1_000_000
 
     def interval_uj(self, energy_uj: int) -> int:
-        """Returns the half-width of an energy's uncertainty interval in µJ, rounded up."""
+        """Returns the uncertainty (±) of an energy value in µJ, rounded up."""
         return -(-abs(energy_uj) * self.relative_interval_ppm // 1_000_000)
 
 

@@ -1,14 +1,14 @@
-"""Meters a node's total energy, independently of per-slice accounting.
+"""Meters a node's total energy, independently of what is charged for each time slice.
 
 Uses RAPL counters if they are readable. Otherwise energy is modelled as CPU time times core power,
 plus wall time times idle power. CPU time includes the workers, the parent and its helpers.
 
-The model also fills gaps in the counter readings (see `maxwell.energy.sources.counter_delta`). Each
-gap is counted, and labels the whole run, or a daemon's affected hour, as `modelled` (see
-`maxwell.energy.counter_gaps`).
+The model also fills gaps in the counter readings (see `maxwell.energy.sources.counter_delta`). Gaps
+are counted. A gap labels the whole run as `modelled`; on a daemon, it labels only the affected hour
+(see `maxwell.energy.counter_gaps`).
 
 Background load may have inflated the calibrated idle power. If the counters show a lower value over
-half a second, net of the node's own work, the estimate is lowered. It never rises.
+half a second, net of the node's own work, the estimate is lowered. The estimate never rises.
 
 Deterministic mode reads no sensor or real clock. `clock_ns` and `cpu_ns` are virtual, so results
 are identical on every machine.
@@ -70,8 +70,8 @@ class NodeMeter:
     Args:
         model: the node's energy model. A `simulated` model disables sensors.
         clock_ns: a monotonic clock, or a virtual clock in deterministic mode.
-        cpu_ns: returns cumulative CPU times. In deterministic mode these are the cells' virtual
-            busy time, and zero for the parent and helpers.
+        cpu_ns: returns cumulative CPU times. In deterministic mode these are the virtual busy time
+            for the worker processes (cells), and zero for the parent and helpers.
         host: locations of sysfs and procfs.
         learns_idle: whether counter readings may lower the calibrated idle power.
         by_hour: whether a counter gap marks only its hour as modelled, instead of the entire run.

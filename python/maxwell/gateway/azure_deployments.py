@@ -44,7 +44,9 @@ async def identify_deployment(
     budget_client: BudgetClient,
     purse: int,
 ) -> web.StreamResponse | None:
-    """Identifies an unpriced Azure deployment's model with one minimal, billed request.
+    """Identifies the model behind an Azure deployment with no known price.
+
+    Sends one minimal, billed request.
 
     Returns the provider's error response if it should be passed to the client, otherwise None.
     """

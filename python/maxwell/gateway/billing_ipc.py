@@ -18,7 +18,10 @@ LINE_BYTES_MAX: Final = 4 << 20
 
 
 class TariffEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A tariff file entry. Prices are per million tokens, energy per token or call."""
+    """One model's entry in the user's tariff (price) file.
+
+    Prices are per million tokens. Energy is per token or per call.
+    """
 
     input_microusd: int | None = None
     """Input price, or None if the entry has no prices."""
@@ -122,7 +125,7 @@ class Refused(msgspec.Struct, tag="refused"):
 
 
 class Split(msgspec.Struct, tag="split"):
-    """Requests a sub-budget."""
+    """Requests a sub-budget: a share of the run's budget with a separate API key."""
 
     id: int
     purse: int
@@ -131,7 +134,7 @@ class Split(msgspec.Struct, tag="split"):
 
 
 class Join(msgspec.Struct, tag="join"):
-    """Releases a sub-budget."""
+    """Closes a sub-budget and returns its unspent funds to the parent budget."""
 
     purse: int
 

@@ -1,7 +1,7 @@
 """A run's energy and dollar budget, with reservations for calls in flight.
 
-A single thread owns each purse. Callers reserve a call's maximum cost and then settle its actual
-cost, so concurrent calls cannot exceed the limit.
+A `Purse` holds one budget, and only one thread may use it. Callers reserve a call's maximum cost
+and then settle its actual cost, so concurrent calls cannot exceed the limit.
 
     purse = Purse(energy_uj=100_000_000_000, cost_microusd=500_000)
     held = purse.reserve(Amount(2_000_000_000, 40_000))  # None if insufficient
@@ -21,7 +21,7 @@ from maxwell.records.energy_cost_pair import NOTHING, Amount
 
 
 class Funds(Protocol):
-    """The parent funding source of a `Balance`."""
+    """A funding source that a `Balance` draws from, such as a parent budget."""
 
     @property
     def ceiling(self) -> int | None:
@@ -159,7 +159,7 @@ class Balance:
         self._check()
 
     def close(self) -> None:
-        """Returns free funds to the parent balance now, and reserved funds once released."""
+        """Gives free funds back to the parent balance. Reserved funds follow when released."""
         self._closed = True
         if self._parent is not None and self.granted is not None:
             self._parent.release(self._free)
@@ -236,7 +236,7 @@ class Purse:
         return Amount(self.energy.reserved, self.cost.reserved)
 
     def reserve(self, most: Amount, *, least: Amount | None = None) -> Reservation | None:
-        """Reserves `most`, or as much as is available down to `least` if given.
+        """Reserves `most`, or a smaller amount that is at least `least`, if that is given.
 
         Returns None and changes nothing if funds are insufficient.
         """
@@ -252,8 +252,8 @@ class Purse:
     def settle(self, held: Reservation, used: Amount, *, beyond: bool = False) -> Amount:
         """Spends `used`, releases the rest of a reservation and returns any unpaid cost.
 
-        A reservation can be settled once. With `beyond`, `used` may exceed it, and the excess is
-        paid from free funds.
+        A reservation can be settled once. If `beyond` is true, `used` may exceed the reservation,
+        and the excess is paid from free funds.
         """
         if not held.open:
             raise InternalError("a reservation was settled twice")
@@ -277,8 +277,8 @@ class Purse:
     def collect(self, unpaid: Amount = NOTHING) -> Amount:
         """Pays `unpaid` and earlier debt from free funds; returns the increase in `overrun`.
 
-        A sub-budget passes any shortfall to its parent. A cost becomes an overrun only if the open
-        reservations could not cover it either.
+        A sub-budget passes any shortfall to its parent. A shortfall that open reservations might
+        still cover is kept as debt. Only the rest becomes an overrun.
         """
         unpaid += self._debt
         if unpaid != NOTHING:
@@ -299,7 +299,8 @@ class Purse:
     def part(self, energy_uj: int | None = None, cost_microusd: int | None = None) -> Purse | None:
         """Creates a sub-budget, or returns None if funds are insufficient.
 
-        An omitted limit is shared with this purse. Call `close` to release the funds.
+        If a limit is omitted, the sub-budget shares this budget's limit. Call `close` to release
+        the funds.
         """
         for balance, wanted in ((self.energy, energy_uj), (self.cost, cost_microusd)):
             if wanted is not None and _fit(balance, wanted, wanted) is None:

@@ -62,7 +62,7 @@ class BudgetClient:
         return await self._request(Reserve(request_id, purse, most, least, call, mode), request_id)
 
     async def split(self, purse: int, energy_uj: int | None, cost_microusd: int | None) -> Granted:
-        """Requests a sub-budget."""
+        """Requests a sub-budget: a share of the run's budget with a separate API key."""
         request_id = next(self._request_ids)
         return await self._request(Split(request_id, purse, energy_uj, cost_microusd), request_id)
 
@@ -75,7 +75,7 @@ class BudgetClient:
         self._send(Refused(call))
 
     def join(self, purse: int) -> None:
-        """Releases a sub-budget."""
+        """Closes a sub-budget and returns its unspent funds to the parent budget."""
         self._send(Join(purse))
 
     async def close(self) -> None:

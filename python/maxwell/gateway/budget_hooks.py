@@ -1,4 +1,4 @@
-"""Hooks that let the code managing a run's budget control the gateway's reservations."""
+"""Hooks through which the owner of a run's budget controls the gateway's reservations."""
 
 from __future__ import annotations
 

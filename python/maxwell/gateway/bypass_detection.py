@@ -79,7 +79,7 @@ def is_provider_key(name: str) -> bool:
 
 
 def provider_variables(names: Iterable[str]) -> set[str]:
-    """Returns the variable names that denote provider keys or URLs that the gateway replaces."""
+    """Returns the names in `names` that are provider keys, or URLs that the gateway replaces."""
     upper = {name: name.upper() for name in names if len(name) <= _NAME_LENGTH_MAX}
     unrouted = without_keys(dict.fromkeys(upper.values(), "set"))
     return {name for name in upper if upper[name] not in unrouted or is_provider_key(name)}
@@ -96,7 +96,7 @@ def gateway_variables(environ: Mapping[str, str]) -> dict[str, str]:
 
 
 def retained_keys(environ: Mapping[str, str]) -> dict[str, str]:
-    """Returns the gateway key for each variable that still contains a real provider key.
+    """Maps each variable that still holds a real provider key to the matching gateway key.
 
     The real key is retained if clients commonly hard-code the provider's base URL. The gateway key
     is then embedded in the gateway URL instead.
@@ -135,13 +135,13 @@ def detect_encoding(data: bytes) -> str:
 
 
 def bypass_warnings(environ: Mapping[str, str], cwd: Path, argv: Sequence[str]) -> list[str]:
-    """Returns one-line warnings about ways for an unconfined command to make uncounted calls.
+    """Returns one-line warnings about how an unsandboxed command could bypass the gateway.
 
     Does a bounded amount of work, never raises, and never includes a variable's value.
 
     Args:
         environ: the command's environment after `without_keys`; may hold the gateway's variables.
-        cwd: its working directory.
+        cwd: the command's working directory.
         argv: the command; `.env` files are also looked for next to the scripts that it names.
     """
     warnings: list[str] = []
@@ -181,7 +181,9 @@ def bypass_warnings(environ: Mapping[str, str], cwd: Path, argv: Sequence[str]) 
 
 
 def withheld_key_warnings(environ: Mapping[str, str]) -> list[str]:
-    """Warns about keys that have no gateway substitute in a sandbox with network access.
+    """Warns that provider keys are withheld from a sandbox that has network access.
+
+    Covers only the keys that the gateway does not replace with its own key.
 
     Args:
         environ: the command's environment after `without_keys`.

@@ -32,7 +32,7 @@ class _Pass(NamedTuple):
 
 
 class CostBound:
-    """An upper bound on a request's cost, including fallback and compaction passes.
+    """An upper bound on a request's cost, including fallback models and input summarization.
 
     Args:
         terms_of: returns a model's rates; None means a model chosen by the provider.

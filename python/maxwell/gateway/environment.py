@@ -1,4 +1,4 @@
-"""Reads provider settings from the caller's environment and builds their replacements.
+"""Reads provider settings from the environment and builds variables that use the gateway.
 
 Every command imports this module at start-up, so it must not import the server.
 """
@@ -77,7 +77,8 @@ def without_keys(environ: Mapping[str, str]) -> dict[str, str]:
 def with_providers(environ: Mapping[str, str], source: Mapping[str, str]) -> dict[str, str]:
     """Replaces the provider settings in `environ` with those in `source`.
 
-    `without_keys` removes every API key that this adds, so none is exposed to the workload.
+    Every API key that this function adds is later removed by `without_keys`, so the workload never
+    sees those keys.
     """
     result = without_keys(environ)
     visible = without_keys(source)

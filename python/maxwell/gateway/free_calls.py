@@ -24,7 +24,7 @@ _ADDS_ITEMS: Final = re.compile(r"POST \S*/conversations(?:/(?P<id>[^/]+)/items)
 
 
 async def forward_free(request: web.BaseRequest, route: Route, upstream: Upstream) -> web.Response:
-    """Forwards an unbilled request and tracks the size of any conversation that it modifies.
+    """Forwards an unbilled request and, if it changes a stored conversation, tracks the size.
 
     Raises:
         Refusal: the provider is unreachable, or the request would store a provider-hosted tool.

@@ -66,19 +66,20 @@ class Gateway:
     """Supervises a run's gateway process and pays for its model calls from one budget.
 
     Args:
-        purse: Pays for calls. Charge other costs to it only from the thread that calls `poll`.
+        purse: The budget that pays for calls. Charge other costs to it only from the thread that
+            calls `poll`.
         tariff: Tariff file path; defaults to `tariff_file`.
         read_timeout_s: Provider read timeout.
         on_step: Called from `poll` for each reservation, settlement and refusal.
         has_socket: Whether the program is sandboxed, with a Unix socket and no real keys.
-        owner: Hooks for a shared or persisted purse.
+        owner: Hooks for a shared or persisted budget.
 
     Attributes:
         port: TCP port on 127.0.0.1.
         socket_path: Unix socket for programs without network access.
-        key: API key that is valid only for this purse.
+        key: API key that is valid only for this budget.
         providers: Names of the configured providers.
-        failure: The error from spawning the process, after which the listeners are closed.
+        failure: The error if the process could not be spawned. The listeners are then closed.
     """
 
     def __init__(
@@ -277,7 +278,7 @@ class Gateway:
         )
 
     def _reap_process(self) -> None:
-        """Kills and reaps the gateway process, charging calls in flight in full."""
+        """Kills and reaps the gateway process. Unfinished calls pay their full reservation."""
         assert self._control is not None
         assert self._process is not None
         with suppress(OSError):
@@ -363,7 +364,7 @@ class Gateway:
         self._send(Granted(request.id, NOTHING, _available(sub_budget), self._last_purse_id))
 
     def _serve_waiting(self) -> None:
-        """Grants pending reservations in FIFO order and rejects unaffordable ones."""
+        """Grants pending reservations in FIFO order and rejects those the budget cannot cover."""
         if not self._listeners or not self._release_committed():
             return
         blocked: set[int] = set()
@@ -398,7 +399,7 @@ class Gateway:
         self._release_committed()
 
     def _release_committed(self) -> bool:
-        """Sends reservation replies once they are persisted; returns whether none remain."""
+        """Sends the replies for persisted reservations; returns whether all have been sent."""
         if self._uncommitted and self._owner.is_committed():
             for granted in self._uncommitted.values():
                 self._send(granted)
@@ -447,8 +448,9 @@ class _InFlightCall(NamedTuple):
 def _worth_waiting_for(elsewhere: Amount, request: Reserve, purse: Purse) -> Amount:
     """Returns the funds reserved by other processes that a call should wait for.
 
-    Other processes may always have calls in flight. To avoid starvation, a call waits only if it
-    cannot run without their funds, or if it cannot be fully funded and they hold more than is free.
+    Other processes may always have calls in flight. To avoid starvation, a call waits in only two
+    cases: the free funds are below the call's minimum, or they are below both the call's maximum
+    and the amount that other processes have reserved.
     """
     columns = astuple(elsewhere), _available(purse), astuple(request.least), astuple(request.most)
     return Amount(

@@ -55,7 +55,7 @@ def find_proxy(address: str) -> str | None:
 def upstream_headers(
     headers: Mapping[str, str], provider_headers: Mapping[str, str], *, forwards_credentials: bool
 ) -> CIMultiDict[str]:
-    """Returns a client's headers with the provider's key in place of the gateway's.
+    """Returns a client's headers with the gateway key replaced by the provider's API key.
 
     With `forwards_credentials`, a credential that the client obtained itself is forwarded.
     """
@@ -74,7 +74,7 @@ def upstream_headers(
 
 
 def client_headers(response: ClientResponse) -> CIMultiDict[str]:
-    """Returns a provider's response headers without connection-specific ones."""
+    """Returns a provider's response headers, omitting connection-specific headers."""
     excluded = _HOP_BY_HOP | _STRIPPED_RESPONSE_HEADERS
     return CIMultiDict(
         (name, value) for name, value in response.headers.items() if name.lower() not in excluded
@@ -112,7 +112,7 @@ async def read_response(response: ClientResponse) -> bytes:
 
 
 def refusal_response(refusal: Refusal, protocol: str) -> web.Response:
-    """Builds an SDK-compatible error response, disabling retries if it is permanent."""
+    """Builds an SDK-compatible error response that disables retries for permanent errors."""
     return web.Response(
         status=refusal.status,
         body=refusal.body(protocol),

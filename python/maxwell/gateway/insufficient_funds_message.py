@@ -1,4 +1,4 @@
-"""Describes the shortfall of a refused model call."""
+"""Formats the message for a model call that was rejected for insufficient funds."""
 
 from __future__ import annotations
 

@@ -25,7 +25,7 @@ _ATTEMPTS_MAX: Final = 16
 
 
 class Attempt(NamedTuple):
-    """An additional billable pass over a request's input: a model fallback or a compaction.
+    """An extra billable pass over a request's input, by a fallback model or to summarize it.
 
     Attributes:
         model: the model name, or None if the provider chooses it.
@@ -56,7 +56,8 @@ class ModelRequest(msgspec.Struct, kw_only=True):
         choices: the number of completions requested.
         attempts: additional passes that may be billed.
         context: settings that affect the price, such as `service_tier`.
-        open_setting: a key of `context` that is unset, so the provider account's default applies.
+        open_setting: a pricing setting (a key of `context`) that the request leaves unset. The
+            default of the user's provider account then applies.
         input_kinds: `genai-prices` rates that may apply to the input.
         output_kinds: `genai-prices` rates that may apply to the output.
         hides_usage: whether to strip usage from the stream because only the gateway requested it.

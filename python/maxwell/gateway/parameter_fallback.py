@@ -1,4 +1,4 @@
-"""Adjusts the parameters that the gateway added to a request when a provider rejects them."""
+"""Adjusts request parameters that the gateway added, if the provider rejects them."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class OutgoingBody:
         return msgspec.json.encode(self._api.with_limit(self._request, self.limit, self._keys[0]))
 
     def accept(self) -> None:
-        """Remembers the adjustments with which the provider accepted the request."""
+        """Remembers the parameter adjustments that made the provider accept the request."""
         if self._changed_keys:
             self._facts.chat_keys = self._keys[0]
         self._facts.output_max = self._output_max or self._facts.output_max

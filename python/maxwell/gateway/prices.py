@@ -105,7 +105,7 @@ class Prices:
 
 
 def prices_from_tariff(name: str, entry: TariffEntry, tiers: Mapping[str, TariffEntry]) -> Prices:
-    """Builds a price list from a tariff file's entry and its entries for service tiers."""
+    """Builds a model's price list from the tariff file, including prices per service tier."""
     variants = [
         PriceVariant({setting: tier}, _model_price(prices))
         for tier, prices in tiers.items()

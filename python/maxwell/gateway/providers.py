@@ -21,8 +21,8 @@ class ProviderSpec(msgspec.Struct, frozen=True):
     Attributes:
         address: the default base URL; empty if the user has to set one.
         keys: variables that hold an API key, in order of precedence.
-        addresses: variables that hold a base URL, in order of precedence, each with the path that
-            its clients expect it to include beyond `address`.
+        addresses: variables that hold a base URL, in order of precedence, each mapped to the path
+            suffix that clients expect after `address`.
         protocols: the families of endpoints that the provider serves.
         key_header: the request header for an API key.
         tokens: variables that hold a bearer token, used when no API key is set.

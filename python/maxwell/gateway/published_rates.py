@@ -64,7 +64,7 @@ def load() -> None:
 
 
 def find_prices(model: str, address: str, provider: str) -> Prices | None:
-    """Finds a model's prices by the provider's address, then its name, then the model's name."""
+    """Looks up a model's prices by provider address, then provider name, then model name alone."""
     if len(model) > NAME_LENGTH_MAX:
         return None
     vendor, _, name = model.partition("/")
@@ -85,7 +85,7 @@ def _price_source() -> str:
 
 @cache
 def most_expensive_model(provider: str) -> str:
-    """Returns a provider's most expensive model, preferring those with an energy estimate."""
+    """Returns a provider's most expensive model, preferring models with an energy estimate."""
     kinds, now = (["input_mtok"], ["output_mtok"]), datetime.now(UTC)
     return max(
         (find_energy_rates(m.id) is not None, Prices(m, "").rates_microusd(kinds, 1, {}, now), m.id)

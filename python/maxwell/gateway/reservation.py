@@ -1,4 +1,4 @@
-"""Reserves funds for a call, tightening its cost bound step by step until it fits."""
+"""Reserves funds for a call, refining the worst-case cost until the budget covers it."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ class Reserver:
     """Reserves funds for one model call, retrying with tighter cost estimates if denied.
 
     Attributes:
-        at: the time whose prices apply to both the reservation and the bill.
+        at: the time used to look up prices, for both the reservation and the bill.
         digest: the key under which to remember the call's input size; may be empty.
     """
 
@@ -124,7 +124,10 @@ class Reserver:
         raise Refusal("purse", reason)
 
     async def _offers(self) -> AsyncIterator[_Offer]:
-        """Yields successively tighter cost bounds to try. Only a final denial is recorded."""
+        """Yields successively tighter cost bounds to try to reserve.
+
+        A denial is recorded only for the last bound.
+        """
         bound = self._bound(None)
         yield _Offer(bound, bound.longest, "immediate")
         if self._input_tokens > _COUNT_FROM_TOKENS:
@@ -152,7 +155,7 @@ class Reserver:
         return _Offer(bound, bound.shortest, mode, value if value and is_discounted else "")
 
     def _bound(self, value: str | None) -> CostBound:
-        """Returns the call's cost bound if its unspecified pricing setting equals `value`.
+        """Returns the call's cost bound, assuming `value` for a pricing setting that it omits.
 
         An example of such a setting is `service_tier`. None assumes the most expensive value.
         """
@@ -182,7 +185,7 @@ class Reserver:
         return tokens if self._api.counts_references else tokens + self._stored_tokens
 
     def _recall_input(self) -> int | None:
-        """Returns an upper bound on input tokens: an earlier turn's count plus new messages."""
+        """Bounds the input tokens by adding the new messages to an earlier turn's cached count."""
         for digest, added in self._digests:
             if known := self._upstream.history.get(digest):
                 with suppress(Refusal):

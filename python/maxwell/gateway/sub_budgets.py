@@ -36,7 +36,7 @@ class Account(NamedTuple):
 
 
 class SubBudgetRequest(msgspec.Struct, forbid_unknown_fields=True):
-    """Requested sub-budget limits. An omitted limit is shared with the parent."""
+    """Requested limits of a sub-budget. If a limit is omitted, the parent's limit is shared."""
 
     budget: str | None = None
     spend_max: str | None = None

@@ -89,11 +89,11 @@ class Upstream:
         return self._facts.setdefault(model, ModelFacts())
 
     def lock(self, name: str) -> asyncio.Lock:
-        """Returns the lock that serializes calls to a stored conversation or Azure probes."""
+        """Returns the lock for one stored conversation, or for probing one Azure deployment."""
         return self._locks.setdefault(name, asyncio.Lock())
 
     def listed(self, model: str) -> ModelRates:
-        """Looks up rates by the given name, ignoring the model detected behind a deployment."""
+        """Looks up rates by name, without resolving an Azure deployment to its detected model."""
         return self._tariff.terms(model, self.name, self.address)
 
     def terms(self, model: str | None) -> ModelRates:

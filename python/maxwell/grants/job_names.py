@@ -1,7 +1,7 @@
 """Per-grant job namespaces.
 
-A node stores a grant's job as `NAME@GRANT_ID`. Submitted names cannot contain `@`, so the jobs of
-different grants conflict neither with each other nor with the operator's.
+A node stores a grant's job as `NAME@GRANT_ID`. Submitted names cannot contain `@`, so a grant's job
+names cannot collide with those of another grant or of the operator.
 """
 
 from __future__ import annotations

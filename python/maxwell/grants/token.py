@@ -1,9 +1,9 @@
-"""Grant tokens: transferable energy budgets that holders can attenuate offline.
+"""Grant tokens: transferable energy budgets that holders can restrict (attenuate) offline.
 
 A grant is a Biscuit token (version 3, https://www.biscuitsec.org). The node signs the authority
 block, and each attenuation appends a block that can only add restrictions. The node tracks usage
-per block, keyed by the hash of its signature (`maxwell.market.grant_limits`). Copies of a token
-therefore share one counter, and a sub-grant's usage also counts against its parent.
+per block, keyed by the hash of the block's signature (`maxwell.market.grant_limits`). Copies of a
+token therefore share one counter, and a sub-grant's usage also counts against its parent.
 
     mint("…"); holder("alice"); energy_uj(50000000);
     check if time($time), $time <= 2027-01-01T00:00:00Z;
@@ -171,7 +171,7 @@ class GrantIssuer:
 
 
 def grant_of(account: str) -> str:
-    """Returns the root grant of an account, or an empty string for an ordinary account.
+    """Returns the root grant that an account belongs to; empty for an ordinary account.
 
     >>> grant_of("grant:00aa.11bb"), grant_of("default")
     ('grant:00aa', '')
@@ -204,7 +204,7 @@ def read_grant(text: str, mint: str | None = None) -> Grant:
 
 
 def narrow(text: str, terms: Terms) -> str:
-    """Attenuates a grant offline by appending a block with additional limits.
+    """Restricts a grant offline by appending a block with additional limits.
 
     Raises:
         GrantError: MX1620 if the token is invalid or already has `BLOCKS_MAX` blocks.

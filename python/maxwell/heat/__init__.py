@@ -1,6 +1,6 @@
 """Thermal control: temperature and price gossip, evacuation, and a simulator.
 
-The core is sans-I/O: `HeatNode.step(now_ms, input)` returns packets, timers and decisions. Public
+The core does no I/O: `HeatNode.step(now_ms, input)` returns packets, timers and decisions. Public
 names are imported lazily.
 """
 

@@ -1,4 +1,4 @@
-"""`maxwell heat node`: a simulated server and workload gossiping on a real socket.
+"""`maxwell heat node`: runs a simulated server that gossips with peers over a real socket.
 
 One `maxwell.heat.thermal_model` server is stepped in real time. A process is only an ID and a power
 draw; migrating it sends the ID in a signed packet, which the target acknowledges.
@@ -233,7 +233,7 @@ class LiveNode:
     # Status reporting.
 
     def status(self, now_ms: int) -> dict[str, object]:
-        """Returns the node's metrics and counters, and each peer's latest report and its age."""
+        """Returns this node's metrics and counters, plus each peer's latest report with its age."""
         node = self.node
         rows = [
             {

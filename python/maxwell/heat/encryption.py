@@ -4,8 +4,8 @@ Each sender derives its key with HKDF-SHA256 from the cluster key, node ID and b
 is a counter, so key and nonce pairs never repeat and no randomness is needed. The format adds 40
 bytes: `key id u32 · sender u64 · boot u32 · counter u64 · ciphertext · tag 16`.
 
-This layer only proves possession of the cluster key. Signatures inside the packet authenticate each
-entry's author.
+This layer only proves possession of the cluster key. Signatures inside the packet authenticate the
+author of each thermal report.
 """
 
 from __future__ import annotations

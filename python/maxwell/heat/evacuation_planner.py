@@ -1,7 +1,7 @@
 """Matches evacuating processes to capacity offers and decides how many to freeze.
 
-Processes go in descending order of value to the cheapest affordable offer that fits. An offer's
-capacity is never exceeded.
+Processes are placed in descending order of value. Each takes the cheapest offer that it can afford
+and that has enough capacity. An offer's capacity is never exceeded.
 """
 
 from __future__ import annotations
@@ -96,7 +96,8 @@ def refill_evacuation_budget(
 ) -> float:
     """Returns the number of processes allowed to migrate after `dt_s` more seconds.
 
-    By default, `budget` grows each second by 25 % of `processes`, the count when evacuation began.
+    `processes` is the number of processes on the node when evacuation began. By default, `budget`
+    grows by 25 % of that number each second.
     """
     return budget + settings.leave_per_s * dt_s * processes
 
@@ -107,10 +108,10 @@ def freeze_count(
 ) -> int:  # fmt: skip
     """Returns the number of processes to freeze in this step.
 
-    With default settings, freezing starts after four seconds in distress if the trip point is near
-    (6 s or 2.5 K away) and no offer is usable, or unconditionally within 1.5 K of it. The rate is
-    30 % per second and rises as the trip approaches. After 10.5 s all remaining processes are
-    frozen.
+    With default settings, freezing starts when the node has been overheating for four seconds, the
+    temperature limit is near (6 s or 2.5 K away) and no peer's offer is usable. Within 1.5 K of the
+    limit, freezing always starts. The rate is 30 % of the processes per second and rises as the
+    limit approaches. After 10.5 s all remaining processes are frozen.
     """
     if processes == 0:
         return 0

@@ -18,7 +18,8 @@ class Hosted:
         moving: whether a migration is in progress.
         pinned: whether the process must be frozen instead of migrated.
         asked_ms: earliest time of the next reservation request.
-        avoid: penalty expiry times of up to four nodes that under-delivered.
+        avoid: up to four nodes that delivered less work than was paid for, each with the time at
+            which its price penalty expires.
     """
 
     __slots__ = (
@@ -65,7 +66,7 @@ class TimerKind(IntEnum):
 
 
 class Timer(NamedTuple):
-    """A timer that the node requests and the caller feeds back when it is due."""
+    """A timer that the node requests. The caller passes it back to the node when it is due."""
 
     due_ms: int
     kind: TimerKind
@@ -112,7 +113,7 @@ class Wake(NamedTuple):
 
 
 class Distress(NamedTuple):
-    """Notification that this node is overheating or its power feed lost capacity."""
+    """Notification that this node is overheating or that its power feed has lost capacity."""
 
     reason: str
     wanted_w: float

@@ -2,15 +2,15 @@
 
 Each node stores the reports of only some of its peers. That set is the node's view.
 
-Each second a node sends three full messages and three heartbeats, which carry only its own entry. A
-full message has six entries: the sender's, then the newest and least often relayed ones. One
-message also includes the two hottest nodes of the zone. A view keeps the freshest entries of 48
-nodes, up to 16 of them thermal neighbours.
+Each second a node sends three full messages and three heartbeats. A heartbeat carries only the
+sender's entry. A full message has six entries: the sender's entry, then the entries that are newest
+and have been relayed least often. One message also includes the two hottest nodes of the zone. A
+view keeps the freshest entries of 48 nodes, up to 16 of them thermal neighbours.
 
-The number of views that contain a node is a branching process with immigration. Relaying causes its
-variance, so more direct copies and fewer relays even it out (see docs/design/heat.md). With 1,000
-nodes at 30 % loss, the minimum was six views with eight-entry messages and no heartbeats, and
-eighteen with heartbeats.
+The number of views that contain a given node varies at random (a branching process with
+immigration). Relaying causes the variation, so sending more copies directly and relaying fewer
+reduces it (see docs/design/heat.md). With 1,000 nodes at 30 % loss, the minimum was six views with
+eight-entry messages and no heartbeats, and eighteen with heartbeats.
 
 A message is 24 + 6 · 120 = 744 bytes and a heartbeat 144: 3.1 kB/s with encryption and UDP at
 any cluster size. Memory is bounded to 48 entries, 1,024 sequence numbers and 256 bans.
@@ -252,7 +252,7 @@ class GossipView:
         known.sent = 0
 
     def _shrink(self) -> None:
-        """Evicts the oldest thermal reports from a full table, except those of adjacent nodes."""
+        """Evicts the oldest thermal reports from a full table. Adjacent nodes are exempt."""
         table = self.table
         near = self._near_set
         others = sorted([k for k in table.values() if k.node not in near], key=_birth)
@@ -289,7 +289,7 @@ class GossipView:
             self.proofs.append(first + second)
 
     def receive_proof(self, data: bytes) -> None:
-        """Bans a node given proof that it signed two different reports with one sequence number.
+        """Bans a node if a proof shows that it signed two reports with the same sequence number.
 
         Ignores invalid proofs.
         """
@@ -360,7 +360,7 @@ class GossipView:
         return messages
 
     def _targets(self, wanted: int) -> list[int]:
-        """Selects distinct recipients: the next thermal neighbour, then random peers."""
+        """Selects distinct recipients: the next physically adjacent node, then random peers."""
         table = self.table
         targets: list[int] = []
         if self.near:
@@ -393,8 +393,7 @@ def _hottest(known: PeerEntry) -> tuple[int, int]:
 def trimmed_mean(values: Sequence[float], trim: float) -> float | None:
     """Returns the mean without the top and bottom `trim` fractions, or None if empty.
 
-    One false value shifts the result by at most the range of the honest values divided by their
-    count.
+    One false value shifts the result by at most (max − min) / count of the honest values.
 
     >>> trimmed_mean([1.0, 2.0, 3.0, 1000.0], 0.25)
     2.5

@@ -8,8 +8,8 @@ The version 1 layout is fixed (little-endian)::
 
 On the wire an entry is body (54) + signature (64) + age (2) = 120 bytes. Units are 0.01 °C for
 temperatures, watts for power, 0.001 for `ln p`, 0.1 mK/W for R̂ and 10 ms for age. The age is
-not signed: each relay adds its holding time, so no remote clock is trusted. A node's entries are
-ordered by (boot, seq) only.
+not signed: each relay adds the time for which it held the entry, so no remote clock is trusted. A
+node's entries are ordered by (boot, seq) only.
 """
 
 from __future__ import annotations
@@ -145,5 +145,5 @@ def plausible(entry: Entry) -> bool:
 
 
 def entry_hash(body: bytes) -> int:
-    """Returns the 64-bit BLAKE2b hash that chains a thermal report to its successor."""
+    """Returns a thermal report's 64-bit BLAKE2b hash, which the node's next report includes."""
     return int.from_bytes(hashlib.blake2b(body, digest_size=8).digest(), "little")

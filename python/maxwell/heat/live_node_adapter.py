@@ -1,9 +1,9 @@
 """Adapts `HeatNode` to a real node's jobs, sensor and UDP socket.
 
 The caller reports jobs and their power with `host` and `drop`, calls `turn` about ten times per
-second, and applies the returned decisions. The target of a `Move` has already accepted the job and
-counts its load. Call `host` on the target when the job starts and `drop` on the source when it
-leaves. A migration times out after one minute.
+second, and applies the returned decisions. When a `Move` is returned, the target node has already
+accepted the job and counts the job's power as load. Call `host` on the target when the job starts
+and `drop` on the source when it leaves. A migration times out after one minute.
 
 Until `serve` opens a socket, the node can only freeze jobs. Not thread-safe.
 """
@@ -90,8 +90,8 @@ class ThermalController:
         cluster_key: 32-byte secret shared by all nodes.
         heat: sensor selection and temperature limits.
         boot: boot counter; peers reject packets from earlier boots.
-        zone: cooling or power feed zone, or None if unknown. A zone with three nodes in distress
-            receives no jobs.
+        zone: cooling or power feed zone, or None if unknown. No jobs migrate to a zone in which
+            three nodes are being evacuated.
         nodes: minimum cluster size; raised as peers are discovered.
         power_mw: reads the node's power. Defaults to idle power plus the jobs' power.
 
@@ -159,7 +159,7 @@ class ThermalController:
         Args:
             job: cluster-wide 64-bit job ID.
             power_mw: the job's power while running; floored at 10 mW.
-            value_ppm: the job's maximum bid, in ppm of the cost price.
+            value_ppm: the job's maximum bid, in ppm of the cost of energy.
             pinned: whether migration is forbidden, e.g. because the job must not restart.
         """
         hosted = self.core.hosted.get(job)
@@ -304,7 +304,7 @@ class ThermalController:
             self.core.stay(self._now_ms, move.process)
 
     def _accept_handover(self, sender: int, deal: ReservationMessage) -> bool:
-        """Accepts an incoming job against its reservation and starts counting its load."""
+        """Accepts an incoming job if it has a valid reservation, and counts its power as load."""
         core, now_ms = self.core, self._now_ms
         if deal.process in core.hosted or len(self._incoming) >= INCOMING_MAX:
             return False
@@ -339,7 +339,7 @@ class ThermalController:
 
     @property
     def headroom_mw(self) -> int:
-        """Additional power that the node can accept; 0 while admission is closed."""
+        """Additional power that the node can accept; 0 while the node is rejecting new jobs."""
         return int(self.core.figures(self._now_ms)["headroom_w"] * UNIT_MW)
 
     # --- the socket -------------------------------------------------------------------------

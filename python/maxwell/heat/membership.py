@@ -2,15 +2,15 @@
 
 SWIM: Das, Gupta, Motivala, DSN 2002. Lifeguard: Dadgar, Phillips, Currey, 2018 (local health
 multiplier, suspicion timeout shortened by independent confirmations). Unlike in SWIM, a node probes
-only its view (at most 64 peers), so memory is independent of cluster size. The 2.5 s period keeps
-total gossip traffic below 3.4 kB/s.
+only the peers that it knows from gossip (at most 64), so memory is independent of cluster size. The
+2.5 s period keeps total gossip traffic below 3.4 kB/s.
 
-A witness is a node whose own probe of a suspect failed. An update's witness is the packet's sender,
-unless the next update is `(witness, 0, ALIVE)`. That marker is a no-op for nodes that do not
-support it.
+A witness is a node whose own probe of a suspect failed. By default, the sender of a packet is the
+witness for each update in the packet. To name another witness, the sender follows the update with
+the marker `(witness, 0, ALIVE)`. Nodes that do not support the marker ignore it.
 
 Messages are unsigned: any holder of the cluster key can declare a node dead, forcing it to refute
-the claim. Pricing and distress handling rely on entry expiry instead of this detector.
+the claim. Pricing and evacuation do not use this detector; they rely on thermal reports expiring.
 """
 
 from __future__ import annotations
@@ -221,7 +221,7 @@ class Swim:
                 del self._ill[node]
 
     def _queue_update(self, node: int) -> None:
-        """Queues a node's status for piggybacking on the next few packets."""
+        """Queues a node's status to be attached to the next few outgoing packets."""
         self._updates[node] = RETRANSMISSIONS
         while len(self._updates) > MEMBERS_MAX:
             del self._updates[next(iter(self._updates))]
@@ -246,7 +246,7 @@ class Swim:
         return b"".join(parts)
 
     def _encode_status(self, node: int, copies: int) -> list[bytes]:
-        """Encodes a node's status, naming the peer that reported its failure, if there is one."""
+        """Encodes a node's status, plus the ID of a peer that reported it as failed, if any."""
         if node == self._node:
             return [UPDATE.pack(node, self.incarnation, ALIVE)]
         member = self._members.get(node)
@@ -289,7 +289,7 @@ class Swim:
         return []
 
     def _alive(self, node: int, incarnation: int) -> None:
-        """Marks a packet's sender alive, unless this incarnation is already suspected."""
+        """Marks a packet's sender as alive, unless it is suspected or dead at this incarnation."""
         member = self._members.get(node)
         if member is None:
             return

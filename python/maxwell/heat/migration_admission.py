@@ -1,9 +1,10 @@
 """Admission control for processes that migrate to a node.
 
-A node admits load only if its learned thermal resistance predicts a steady state below trip − 8 K.
-Voluntary migrations are also rate-limited by a token bucket (5 % of the headroom per second, capped
-at 60 W, may go negative), so a stale low price cannot cause a thundering herd. Evacuation offers
-reserve capacity but need no tokens.
+A node admits load only if its learned thermal resistance predicts a steady-state temperature more
+than 8 K below the thermal trip point. Price-driven (voluntary) migrations are also rate-limited by
+a token bucket (5 % of the headroom per second, capped at 60 W, may go negative), so a stale low
+price cannot cause a thundering herd. Offers to overheating peers reserve capacity but need no
+tokens.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ class Reservation:
 
 
 class AdmissionControl:
-    """Tracks a node's headroom, reservations and migration rate limit."""
+    """Tracks a node's spare power (headroom), reservations and migration rate limit."""
 
     __slots__ = ("_at_ms", "_next_deal", "_settings", "_tokens_w", "closed", "deals", "ramp")
 
@@ -90,7 +91,7 @@ class AdmissionControl:
         return reservation_id
 
     def request(self, now_ms: int, other: int, watts: float, free_w: float) -> int | None:
-        """Reserves capacity for a voluntary migration for ten seconds.
+        """Reserves capacity for ten seconds for a price-driven migration.
 
         Args:
             other: ID of the requesting node.
@@ -107,7 +108,7 @@ class AdmissionControl:
         return reservation_id
 
     def redeem(self, other: int, number: int, watts: float) -> bool:
-        """Charges an arriving process to a reservation; returns False if none covers it."""
+        """Deducts an arriving process's power from a reservation; returns False if not covered."""
         deal = self.deals.get(number)
         if deal is None or deal.other != other or deal.left_w + 1.0 < watts:
             return False
@@ -117,7 +118,7 @@ class AdmissionControl:
         return True
 
     def release(self, other: int, number: int, watts: float) -> None:
-        """Releases the unused part of a reservation. In-flight migrations keep the rest."""
+        """Releases `watts` of a reservation, keeping the rest for migrations in progress."""
         deal = self.deals.get(number)
         if deal is not None and deal.other == other:
             deal.left_w -= watts
@@ -144,6 +145,6 @@ def power_headroom_w(
 
 
 def refilled_w(settings: HeatSettings, tokens_w: Number, headroom_w: Number, dt_s: float) -> Number:
-    """Returns the token bucket's level after refilling for `dt_s`."""
+    """Returns the migration rate limiter's allowance in watts after `dt_s` more seconds."""
     refill_w = settings.token_refill_per_s * headroom_w * dt_s
     return at_most(tokens_w + refill_w, settings.token_w_max)

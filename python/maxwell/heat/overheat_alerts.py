@@ -8,8 +8,8 @@ stops after four hops (about 120 nodes), so a mass failure cannot flood the clus
 received cancels one retransmission. A zone alarm reaches the whole cluster, and each recipient
 sends it at least eighteen times.
 
-The queue holds sixteen rumours, shortest time to trip first, and a packet holds eight. Each node
-may originate one distress message per minute.
+The queue holds sixteen rumours, ordered by how soon each node will reach its temperature limit, and
+a packet holds eight. Each node may originate one distress message per minute.
 """
 
 from __future__ import annotations
@@ -79,8 +79,9 @@ class Rumour:
 def alarm_copies(nodes: int) -> int:
     """Returns how many times each node sends a zone alarm: max(18, 4·log10(nodes + 1)).
 
-    With memberlist's formula alone, one run in five misses a node in a ten-node cluster at 30 %
-    loss. Twelve copies still occasionally miss one node in a hundred. Eighteen take six rounds.
+    The logarithmic term, from the memberlist library, is too low alone: in a ten-node cluster at
+    30 % packet loss, one alarm in five misses a node. Twelve copies still occasionally miss one
+    node in a hundred. Sending eighteen copies takes six gossip rounds.
     """
     return max(ALARM_COPIES_MIN, ceil(4 * log10(nodes + 1)))
 
@@ -138,7 +139,7 @@ class DistressGossip:
         return (node, boot, seq) in self._seen
 
     def start(self, now_ms: int, wire: bytes, time_to_trip_s: float) -> bool:
-        """Queues this node's own distress message or alarm; returns False if rate-limited."""
+        """Queues this node's own overheating alert or zone alarm; returns False if rate-limited."""
         entry = Entry._make(BODY.unpack_from(wire))
         if not self._admit(now_ms, entry):
             return False
@@ -244,7 +245,7 @@ class DistressGossip:
         )
 
     def _relay_copies(self) -> int:
-        """Returns how many copies of a distress message to forward.
+        """Returns how many copies of a peer's overheating alert to forward.
 
         The count is three, or nine in a cluster so small that four hops reach every node anyway.
         """
@@ -293,7 +294,7 @@ class DistressGossip:
 
 
 def _urgency(rumour: Rumour) -> tuple[bool, int, int]:
-    """Sort key: alarms first, then shortest time to trip, then node ID for determinism."""
+    """Sort key: zone alarms first, then least time until overheating, then node ID."""
     return (not rumour.alarm, rumour.time_to_trip_ds, rumour.entry.node)
 
 

@@ -1,7 +1,7 @@
 """State machine for overheating, suspension and recovery.
 
 OK/WARM → DISTRESS (full evacuation) → ASLEEP (suspended, 10 W) → OK, with a gradual ramp-up. A
-derated power feed leads to DRAINING instead, which evacuates only the excess load.
+power feed that loses capacity leads to DRAINING instead, which evacuates only the excess load.
 """
 
 from __future__ import annotations
@@ -76,8 +76,9 @@ class DistressStateMachine:
     def cooled(self, now_ms: int, estimate: ThermalEstimate) -> bool:
         """Returns whether the node has been cool for long enough to resume.
 
-        The learned resistance reflects a failed fan, so the node stays suspended while even idling
-        would overheat it. Each relapse doubles the wait, up to a factor of sixteen.
+        A failed fan raises the learned thermal resistance, so the node stays suspended for as long
+        as even idling would overheat it. The wait doubles each time the node overheats again, up to
+        a factor of sixteen.
         """
         settings = self._settings
         idle_c = estimate.inlet_c + estimate.resistance_k_per_w * settings.idle_w
@@ -91,7 +92,7 @@ class DistressStateMachine:
         return held_s >= settings.exit_hold_s * self.backoff
 
     def recover(self, now_ms: int) -> None:
-        """Transitions to OK and starts ramping up admission."""
+        """Transitions to OK, after which the node gradually accepts more load."""
         self.enter(now_ms, State.OK, "cooled")
         self.backoff = min(self.backoff * 2, WAKE_BACKOFF_MAX)
         self._ramp_from_ms = now_ms

@@ -5,8 +5,8 @@ weak a signal; see docs/design/heat.md.
 
 First-hand evidence *quarantines* a peer for ten minutes: it receives no work and its offers are
 rejected. Accusations cannot be verified, so they never cause quarantine. Three accusers within
-three minutes make a peer *doubted* for ten minutes, which floors its price at the view's average.
-Any number of false accusers can do no more harm than that.
+three minutes make a peer *doubted* for ten minutes, during which its price counts as at least the
+average of the known peers. Any number of false accusers can do no more harm than that.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ OUTLET_PAUSE: Final = 120
 
 
 class Quarantine:
-    """Tracks peers quarantined on local evidence or distrusted after accusations."""
+    """Tracks peers that this node caught misreporting power, and peers that others accused."""
 
     __slots__ = ("_accusations", "_doubted_ms", "_until_ms")
 
@@ -38,7 +38,7 @@ class Quarantine:
         self._doubted_ms: dict[int, int] = {}
 
     def add(self, now_ms: int, node: int) -> bool:
-        """Quarantines a node on local evidence; returns False if already quarantined."""
+        """Quarantines a peer that this node caught misreporting; False if already quarantined."""
         if self.is_quarantined(now_ms, node):
             return False
         _bounded(self._until_ms, node, now_ms + QUARANTINE_MS)
@@ -63,7 +63,7 @@ class Quarantine:
         return True
 
     def is_new_accusation(self, now_ms: int, accuser: int, accused: int) -> bool:
-        """Returns whether an accusation is new and its target is not yet distrusted."""
+        """Returns whether an accusation is new and the accused node is not yet distrusted."""
         if self.is_distrusted(now_ms, accused):
             return False
         at = self._accusations.get(accused, {}).get(accuser)
@@ -87,8 +87,8 @@ def _bounded(table: dict[int, int], node: int, until_ms: int) -> None:
 class PowerReportChecker:
     """Compares neighbours' reported power with their metered outlets.
 
-    Reports are filtered and up to 2.5 s old, so even honest ones lag a changing load. They are
-    therefore compared with the range of recent outlet readings.
+    Reports are filtered and up to 2.5 s old, so even an honest report lags behind a changing load.
+    Each report is therefore compared with the range of recent outlet readings.
     """
 
     __slots__ = ("_recent", "_strikes")
@@ -122,7 +122,7 @@ class PowerReportChecker:
 
 
 class PushSum:
-    """Push-sum averaging (Kempe, Dobra, Gehrke 2003), used only for comparison.
+    """Gossip averaging by push-sum (Kempe, Dobra, Gehrke 2003), used only for comparison.
 
     One dishonest node can shift the result arbitrarily, so pricing uses a trimmed mean of signed
     values instead.

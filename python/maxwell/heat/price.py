@@ -34,14 +34,14 @@ def relative_heat(settings: HeatSettings, t_c: Number) -> Number:
 def target_ln_price(settings: HeatSettings, h: Number, h_reference: float) -> Number:
     """Returns the energy price that a node should move towards, as ln(price / cost).
 
-    `h` is the node's normalised temperature (see `relative_heat`), and `h_reference` is the value
-    that it is compared with.
+    `h` is the node's normalised temperature (see `relative_heat`), and `h_reference` is the
+    baseline for `h`.
     """
     return _barrier(settings, h) + settings.kappa * (h - h_reference)
 
 
 def price_impact_ln(settings: HeatSettings, h: Number, rise: Number) -> Number:
-    """Returns the log price increase when the normalised temperature `h` grows by `rise`."""
+    """Returns how much ln(price) increases when the normalised temperature `h` grows by `rise`."""
     after = _barrier(settings, h + rise)
     return after - _barrier(settings, h) + settings.believed_kappa * rise
 
@@ -52,7 +52,7 @@ def _barrier(settings: HeatSettings, h: Number) -> Number:
 
 
 def next_ln_price(settings: HeatSettings, ln_price: Number, target: Number, dt_s: float) -> Number:
-    """Moves `ln_price` towards `target`, subject to the slew rate limits."""
+    """Moves `ln_price` towards `target`, limiting how fast it may rise or fall."""
     change = at_most(target, LN_PRICE_MAX) - ln_price
     change = at_most(change, settings.slew_up_per_s * dt_s)
     return ln_price + at_least(change, -settings.slew_down_per_s * dt_s)
@@ -62,7 +62,7 @@ def mean_share(settings: HeatSettings, nodes: int) -> float:
     """Returns the weight of the peers' mean temperature in the baseline used for pricing.
 
     The weight is full at forty nodes and falls to 60 % at ten, because a small cluster has too few
-    peers to average out a dishonest one.
+    peers to average out a dishonest peer.
     """
     part = SMALL_PART + (1 - SMALL_PART) * (nodes - SMALL_NODES) / (LARGE_NODES - SMALL_NODES)
     return settings.mean_share * min(max(part, SMALL_PART), 1.0)
@@ -78,7 +78,10 @@ class PriceLaw:
         self.ln_price = 0.0
 
     def step(self, dt_s: float, h: float, h_reference: float) -> float:
-        """Moves the price towards the target for normalised temperature `h`; returns its log."""
+        """Moves the price towards the target for normalised temperature `h`.
+
+        Returns the new price as ln(price / cost).
+        """
         target = target_ln_price(self._settings, h, h_reference)
         self.ln_price = next_ln_price(self._settings, self.ln_price, target, dt_s)
         return self.ln_price

@@ -56,6 +56,6 @@ def loop_gain_per_s(
 
     K = 2·L·κ·(R/ΔT)/(T_re·s), where L is the movable load, κ the price gain, R the thermal
     resistance, ΔT the span from reference to trip temperature, T_re the interval between migration
-    decisions and s the log price saving at which a process always tries to migrate.
+    decisions and s the saving in ln(price) at which a process always tries to migrate.
     """
     return 2 * movable_w * kappa * resistance_k_per_w / span_k / (redecide_s * softness_ln)

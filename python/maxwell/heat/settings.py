@@ -1,4 +1,4 @@
-"""Constants and settings for thermal gossip, pricing and distress handling.
+"""Constants and settings for thermal gossip, pricing and the response to overheating.
 
 The defaults come from simulation; docs/design/heat.md discusses their sensitivity. Names include
 the unit, and temperatures are in degrees Celsius.

@@ -4,10 +4,10 @@ T is the die temperature, T_in the inlet temperature, P the power, R the thermal
 the heat capacity.
 
 T_f is a 2 s exponential moving average, and the prediction is T̂ = T_f + lead · slope. The slope is
-a 3 s average for the heat sink (T − R_die·P): the die follows power within seconds, so its slope
-would make a load step look like a fan failure. R is learned as (T − T_in)/P while the slope is
-small. The instantaneous resistance (T − T_in)/(P − C·slope) distinguishes fan failure from added
-load within seconds.
+that of the heat sink temperature (T − R_die·P), averaged over 3 s. The die temperature follows
+power within seconds, so using its slope would make a sudden load increase look like a fan failure.
+R is learned as (T − T_in)/P while the slope is small. The instantaneous resistance (T − T_in)/(P −
+C·slope) distinguishes fan failure from added load within seconds.
 
 If a reading is NaN, out of range, or stuck despite a power change, the model T_in + R·P replaces it
 and `trusted` is False.
@@ -185,10 +185,13 @@ class ThermalEstimate:
         return t_c
 
     def _expected_change_k(self) -> float:
-        """Returns the temperature change expected from power since the reading last changed.
+        """Returns the temperature change that the change in power should have caused.
+
+        Both changes are measured from the last time that the sensor's value changed.
 
         Under constant load, a working sensor with 1 K resolution can stay unchanged for minutes
-        while the thermal resistance is relearned, so model error alone does not mean it is stuck.
+        while the thermal resistance is relearned, so model error alone does not mean that the
+        sensor is stuck.
         """
         return self.resistance_k_per_w * abs(self.power_w - self._power_then_w)
 
@@ -234,8 +237,8 @@ class ThermalEstimate:
     def time_to_trip_s(self) -> float:
         """Returns the predicted seconds until the temperature limit, or infinity if not heating.
 
-        Extrapolates linearly. If the instantaneous resistance implies an equilibrium above trip,
-        returns the larger of the linear and exponential estimates.
+        Extrapolates linearly. If the instantaneous resistance implies an equilibrium above the
+        limit, returns the larger of the linear and exponential estimates.
         """
         settings = self._settings
         left = settings.trip_c - self.t_c

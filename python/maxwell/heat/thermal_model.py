@@ -75,7 +75,7 @@ def cooling_cop(supply_c: float) -> float:
 def recirculation_matrix(
     interference: NDArray[np.float64], flow_m3_per_s: NDArray[np.float64]
 ) -> NDArray[np.float64]:
-    """Returns the matrix of each node's inlet temperature rise per watt of each node, in K/W.
+    """Returns a matrix of how much one watt on any node warms each node's inlet air, in K/W.
 
     Args:
         interference: (n, n) matrix; entry [i, j] is the fraction of i's exhaust that enters j.
@@ -86,7 +86,10 @@ def recirculation_matrix(
 
 
 def band_matrix_row(nodes: int) -> list[dict[int, float]]:
-    """Returns, per node, how much each neighbour's exhaust warms its inlet (K/W), nearest first."""
+    """Returns, for each node, a map from neighbour to its warming of the node's inlet (K/W).
+
+    The nearest neighbours come first.
+    """
     rows: list[dict[int, float]] = []
     for i in range(nodes):
         row: dict[int, float] = {}
@@ -135,7 +138,7 @@ class Plant:
         self._groups = int(self._group[-1]) + 1
 
     def step(self, dt_s: float) -> None:
-        """Advances all nodes by explicit Euler; stable for dt below two seconds."""
+        """Advances all nodes by one explicit Euler step, which is stable below two seconds."""
         m = self.model
         t = self.t_die_c
         hot = t > m.trip_c + m.throttle_above_trip_k

@@ -3,7 +3,7 @@
 A CPU can overheat faster than gossip can react. `Guard` extrapolates the filtered temperature
 three seconds ahead. Above the throttle threshold, the cap falls by up to 30 % per epoch; it
 recovers slowly. The guard needs no network and trades throughput for safety. The cap limits how
-many credits are minted and, where the host allows, the CPU quota.
+many energy credits the node issues and, where the host allows, the CPU quota.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class Guard:
     """Adjusts a node's power cap to keep it below the thermal trip point.
 
     Args:
-        dynamic_w_max: the unthrottled cap, which is the lowest that allows full speed.
+        dynamic_w_max: the cap when not throttled, which is the lowest cap that allows full speed.
     """
 
     __slots__ = ("_at_ms", "_dynamic_w_max", "_slope", "_t_c", "_trip_c", "cap_w")

@@ -1,8 +1,8 @@
-"""Signs meter statements with the node key and inference claims with per-process keys.
+"""Signs usage records (meter statements) with the node key, and claims with process keys.
 
-A guest cannot hold its own key, because the program's author controls its memory. The node holds
-one key per process and signs only inferences that it ran or audited for that process. A guest can
-therefore store, discard or submit a claim, but cannot forge one.
+A guest cannot hold its own key, because the guest's author controls the guest's memory. The node
+holds one key per process and signs only inferences that it ran or audited for that process. A guest
+can therefore store, discard or submit a claim, but cannot forge one.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ class ClaimSigner:
             model_digest: Digest of the model that ran.
             batch: Number of inputs.
             commitments: Input and output commitments.
-            slice_id: The process's slice count at the time of the request.
+            slice_id: Number of time slices that the process had run when it made the request.
             epoch: Current epoch.
             expires_epoch: Last epoch in which the claim can be paid.
             fuel: Multiplication count, converted to fuel.

@@ -1,9 +1,9 @@
 """Estimates the CPU cost of inference jobs from a model's tensor shapes.
 
-Before a job runs, `RESERVE_FACTOR` times its estimate is reserved from the caller's balance. The
-metered cost is then charged and the remainder refunded. Deterministic mode cannot read a clock, so
-it charges the estimate. The constants were measured with the digits models on one AMD EPYC (Zen 4)
-core and rounded up; `report.json` records the actual cost of a run.
+Before a job runs, `RESERVE_FACTOR` times the job's estimated cost is reserved from the caller's
+balance. The metered cost is then charged and the remainder refunded. Deterministic mode cannot read
+a clock, so it charges the estimate. The constants were measured with the digits models on one AMD
+EPYC (Zen 4) core and rounded up; `report.json` records the actual cost of a run.
 """
 
 from __future__ import annotations
@@ -81,8 +81,8 @@ class ModelDimensions(msgspec.Struct, frozen=True, kw_only=True):
     def check_ns(self, tier: Tier, batch: int, *, is_refused: bool = True) -> int:
         """Estimates the CPU time to verify a claim at the given tier.
 
-        Set `is_refused` if a T1 audit failed or may fail. It adds the cost of regenerating the
-        secret vectors.
+        Set `is_refused` if a T1 audit failed or may fail. The estimate then includes the cost of
+        regenerating the secret vectors.
         """
         fixed_ns = _CHECK_FIXED_NS + self._commit_ns(batch)
         if tier is Tier.SECRET_VECTOR:

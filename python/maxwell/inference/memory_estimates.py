@@ -53,9 +53,10 @@ def memory_bytes_max(host: HostPaths | None = None) -> int:
 def registered_bytes(model: ProofModel, *, openings: int, security: int = 100) -> int:
     """Estimates the memory held by a registered model.
 
-    `openings` is 0 for a non-hiding model. A hiding model counts twice, because a refresh holds two
-    commitments at once. A higher `security` level (in bits) needs more queries, each with its own
-    random values.
+    `openings` is the number of allowed uses of a commitment to secret weights, or 0 for public
+    weights. A model with secret weights counts twice, because replacing its commitment keeps the
+    old and new commitments in memory at once. A higher `security` level (in bits) needs more
+    queries, each with its own random values.
     """
     weights = _padded_weights(model)
     if not openings:
@@ -69,7 +70,8 @@ def registered_bytes(model: ProofModel, *, openings: int, security: int = 100) -
 def job_bytes(model: ProofModel, batch: int, *, openings: int, security: int = 100) -> int:
     """Estimates peak memory for proving a batch. All other job types use less.
 
-    `openings` is 0 for a non-hiding model. `security` (in bits) determines the challenge size.
+    `openings` is 0 if the model's weights are public. `security` (in bits) determines the challenge
+    size.
     """
     shapes = model.shapes()
     lookups = sum(_next_power_of_two(len(table.values)) for table in model.tables) + 256
@@ -89,7 +91,10 @@ def job_bytes(model: ProofModel, batch: int, *, openings: int, security: int = 1
 
 
 def _scale_for_security(count: int, security: int) -> int:
-    """Scales an estimate for 100-bit security; 128 bits uses cubic-extension challenges."""
+    """Scales a memory estimate from 100-bit security to the given security level.
+
+    128-bit security needs more memory because its challenges use a cubic extension field.
+    """
     return count * 3 // 2 if security > SECURITY_DEFAULT else count
 
 

@@ -1,4 +1,4 @@
-"""Loads and registers a fleet's models and stores them for the prover process."""
+"""Loads a fleet's models, commits to their weights and stores them for the prover process."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def load_models(
 def _load(
     config: ModelConfig, base_dir: Path, local: ModelStore, available_bytes: int
 ) -> tuple[Model, int]:
-    """Loads and registers a model if it fits in memory; also returns its estimated usage."""
+    """Loads and registers a model if it fits in memory; also returns its estimated memory use."""
     try:
         if not config.onnx:
             digest = local.find(config.digest)

@@ -5,10 +5,10 @@ time. The node adds its own nonce when it issues the order, before the inference
 derived from the model's shapes, never from the claim. Each combination of model, input and buyer
 nonce is paid once, whichever process delivers it; see `maxwell.proofs.signed_claims.Payments`.
 
-An order is requeued when it expires, is returned or its process exits. A process gets at most three
-attempts at an order, so repeated failures cannot starve other processes. An order delivered on time
-stays assigned until verification finishes, however long that takes. Its price is reserved in the
-escrow and is unavailable to the sponsor's other rewards.
+An order is requeued when it expires, or when the assigned process returns it or exits. A process
+gets at most three attempts at an order, so repeated failures cannot starve other processes. An
+order delivered on time stays assigned until verification finishes, however long that takes. The
+order's price is reserved in the escrow and is unavailable to the sponsor's other rewards.
 
 The same calls and entropy always produce the same orders and payments.
 """
@@ -182,7 +182,7 @@ class _RewardQueue(ResolverState):
         return None
 
     def is_exhausted(self, pid: int) -> bool:
-        """Returns whether this reward has no more inference requests for an idle process."""
+        """Returns whether this reward has no more inference requests to give to an idle process."""
         left = self.count - self.paid - self.exhausted[pid]
         return left == 0 or self.undelivered[pid] >= UNDELIVERED_MAX
 
@@ -343,7 +343,8 @@ class OrderBook:
         Args:
             pid: Process assigned to the request. It must still be funded in the ledger.
             signed: The submitted claim.
-            verified: Digest of the only claim whose proof counts as verified.
+            verified: Digest of the claim whose proof was verified. No other claim counts as
+                verified.
             epoch: Epoch in which the claim was submitted.
 
         Raises:

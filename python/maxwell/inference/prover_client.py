@@ -134,7 +134,10 @@ class Prover:
         return None
 
     def cpu_ns(self) -> int:
-        """Returns the current prover's CPU time; exited provers count as the node's child time."""
+        """Returns the running prover's CPU time.
+
+        The time of provers that have exited is included in the CPU time of the node's children.
+        """
         with self._changed:
             return 0 if self._process.returncode is not None else self._clock.read()
 
@@ -180,7 +183,7 @@ class Prover:
         self._clock = ProcessCpuClock(self._process.pid)
 
     def _reap(self) -> None:
-        """Kills and reaps the prover. Hold the lock to prevent concurrent CPU clock reads."""
+        """Kills and reaps the prover. The caller holds the lock to block reads of the CPU clock."""
         self._pipe.close()
         self._process.kill()
         self._process.wait()

@@ -1,8 +1,9 @@
 """Prover subprocess: `python -m maxwell.inference.prover_main FD BYTES DIRECTORY DIGEST...`.
 
-Each node has one prover, which runs models and creates and verifies proofs outside the cells' time
-slices. Using a separate process makes its CPU time a direct measure of cost and isolates the node
-from crashes. A memory limit protects the host. The process exits when its socket closes.
+Each node has one prover, which runs models and creates and verifies proofs outside the workloads'
+time slices. Because the prover is a separate process, its CPU time measures the cost directly, and
+a crash does not affect the node. A memory limit protects the host. The process exits when its
+socket closes.
 """
 
 from __future__ import annotations
@@ -62,7 +63,10 @@ class _LoadedModel:
         return semantics.check_input(self.network.proof_model, x)
 
     def sums(self, data: bytes, batch: int) -> list[NDArray[np.int64]]:
-        """Splits the accumulators submitted by a process into one tensor per weighted layer."""
+        """Splits the sums (accumulators) that a process submitted into one tensor per layer.
+
+        Only layers with weights are included.
+        """
         model = self.network.proof_model
         weighted = zip(model.shapes()[1:], model.weights, strict=True)
         shapes = [(batch, *shape) for shape, weights in weighted if weights is not None]

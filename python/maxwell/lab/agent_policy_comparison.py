@@ -1,7 +1,7 @@
 """Compares scheduling policies for the agents in `examples/research.toml`.
 
-Five agents write programs against hidden tests on one real cell in virtual time. Each policy gets
-the same energy:
+Five agents write programs against hidden tests on one real worker process (cell) in virtual time.
+Each policy gets the same energy:
 
 - *equal shares*: a fifth of the budget each, equivalent to fair or stride scheduling when all
   agents are runnable.

@@ -1,13 +1,14 @@
 """Simulates the auction's fairness and tests whether any strategy beats honest bidding.
 
-Uses the reference auction (`maxwell.reference`) and the node's bid rule: urgency times balance
-divided by the number of slices that the balance should last, raised to the floor price. A
-low-urgency bid that is raised keeps the weight of its original value. Every account wants every
-slice and values it at its current urgency, which varies over time. A slice costs one credit, total
-income pays for one slice per round, and 30 % of the premium is refunded equally.
+Uses the reference auction (`maxwell.reference`) and the node's bid rule: bid = urgency × balance /
+the number of time slices that the balance should last. A bid below the floor price is raised to the
+floor. If that bid has low urgency, it keeps the auction weight of the original amount. Every
+account wants every slice and values it at its current urgency, which varies over time. A slice
+costs one credit, total income pays for one slice per round, and 30 % of the premium is refunded
+equally.
 
-One account then deviates, and all accounts' value is compared with an honest run of the same seed.
-The control is stride scheduling with free, self-declared urgency as tickets.
+One account then deviates, and the value that each account obtains is compared with an honest run
+with the same seed. The control is stride scheduling with free, self-declared urgency as tickets.
 """
 
 from __future__ import annotations
@@ -215,8 +216,8 @@ def market(
 
     Account 0 reports the urgencies in `declares` and splits its income among `parts` bidders.
 
-    Bids below the floor are raised to it. With `is_weighted`, raised bids of calm accounts get a
-    lower weight, as on a real node.
+    Bids below the floor price are raised to that price. With `is_weighted`, a raised bid gets a
+    lower weight if the account's urgency is low, as on a real node.
     """
     clocks = Random(f"clocks/{seed}")  # noqa: S311
     urgencies = urgency_schedule(seed, turns)

@@ -1,8 +1,8 @@
 """Runs an experiment's guests as OS processes under a conventional scheduler.
 
 Accounting matches the market run: energy is guest CPU time times core power, and the same verifier
-checks results. Metering starts when all guests are ready. The parent's time for reading, verifying
-and scheduling is reported as `control_uj`.
+checks results. Metering starts when all guests are ready. The energy that the parent process uses
+to read results, verify them and schedule guests is reported as `control_uj`.
 """
 
 from __future__ import annotations
@@ -219,7 +219,7 @@ class BaselineRunner:
                 self._check_alive(self._workers)
 
     def _flush(self) -> None:
-        """Collects final results and stops all workloads, which are charged for that CPU time."""
+        """Stops all workloads and collects their final results, charging them for the CPU time."""
         for worker in self._workers:
             if worker.outcome == "survived":
                 worker.flush()
@@ -273,7 +273,7 @@ class BaselineRunner:
             self._zygote.stderr.close()
 
     def _failed(self, what: str) -> LabError:
-        """Kills all guests and returns an error that includes their last stderr line."""
+        """Kills all guests and returns an error that includes the last line written to stderr."""
         with suppress(ProcessLookupError):
             os.killpg(self._zygote.pid, signal.SIGKILL)
         assert self._zygote.stderr is not None

@@ -19,7 +19,7 @@ class Worker:
     """A handle to a baseline guest process, which is initially stopped.
 
     Args:
-        pid: a child of the zygote, which is not reaped during the experiment.
+        pid: a child of the fork server (zygote). The child is not reaped during the experiment.
         read_fd: non-blocking read end of the guest's result pipe.
     """
 
@@ -43,7 +43,7 @@ class Worker:
 
     @property
     def startup_ns(self) -> int:
-        """CPU time before `reset_clock`."""
+        """CPU time that the process used before `reset_clock` was called."""
         return self._start_ns
 
     def cpu_ns(self) -> int:

@@ -5,8 +5,8 @@
   otherwise by stopping the process for the rest of the period.
 - `Stride`: user-space stride scheduling with equal tickets (C. Waldspurger and W. Weihl, "Stride
   Scheduling: Deterministic Proportional-Share Resource Management", MIT/LCS/TM-528, 1995, section
-  2). The process with the lowest pass, measured by its CPU clock, runs next. There is one queue per
-  core, the quantum is `TICK_NS`, and SIGSTOP and SIGCONT act as context switches.
+  2). The process that has used the least CPU time (the lowest "pass") runs next. There is one queue
+  per core, the quantum is `TICK_NS`, and SIGSTOP and SIGCONT act as context switches.
 - `Allowance`: an equal total CPU budget per process, with no auction or rewards. A process that
   exhausts its budget is stopped permanently.
 """

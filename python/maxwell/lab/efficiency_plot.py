@@ -43,7 +43,7 @@ def figure_svg(sweep: Sweep) -> bytes:
 
 
 def _main_rows(sweep: Sweep) -> list[Row]:
-    """Returns the rows for the kind of wasteful workload tested at the most different counts."""
+    """Returns the rows for the kind of wasteful workload with the most data points to plot."""
     rows = list(sweep.rows)
     counts: dict[str, set[int]] = {}
     for row in rows:
@@ -57,7 +57,7 @@ def _main_rows(sweep: Sweep) -> list[Row]:
 def _draw_ratios(axes: Axes, rows: list[Row]) -> None:
     """Plots the market's results per joule relative to each baseline.
 
-    Also draws the theoretical maximum, N + 1 for N wasteful workloads per useful one.
+    Also draws the theoretical maximum, N + 1 for N wasteful workloads per useful workload.
     """
     numbers = sorted({row.leeches for row in rows}) or [0, 1]
     axes.plot(
@@ -95,7 +95,7 @@ def _draw_ratios(axes: Axes, rows: list[Row]) -> None:
 
 
 def _draw_shares(axes: Axes, rows: list[Row]) -> None:
-    """Plots the wasteful workloads' share of energy under the market and the metered baseline."""
+    """Plots the share of energy that wasteful workloads use, for `market` and `metered` runs."""
     own = sorted((row for row in rows if row.baseline == "metered"), key=lambda r: r.leeches)
     numbers = [row.leeches for row in own] or [0, 1]
     for label, colour, values in (

@@ -126,7 +126,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def target_uj(self) -> int:
-        """Total energy target of the market and metered baseline runs."""
+        """Total energy at which a run ends, for the `market` and `metered` schedulers."""
         return round(self.joules_per_core * 1_000_000) * self.cores
 
     @property
@@ -147,7 +147,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         return self.first + self.cores * SPAN - 1
 
     def guests(self) -> tuple[GuestSpec, ...]:
-        """Returns the useful workloads (one per core), then the wasteful ones, spread evenly."""
+        """Returns one useful workload per core, then the wasteful workloads, spread evenly."""
         guests = [
             GuestSpec(
                 name=f"scientist-{lane + 1}",

@@ -1,9 +1,9 @@
 """A WebAssembly ring buffer through which baseline guests report results.
 
-A Python host function costs 12 to 17 µs per call (1.5 % of the cost of a prime), against under 1 µs
-in Maxwell, which would be unfair to the baselines. Instead, `report` is implemented in WebAssembly
-and copies each line into a 4,096-slot ring, the size of Maxwell's queue. A thread drains it ten
-times per second, as a cell does each epoch.
+A Python host function costs 12 to 17 µs per call (1.5 % of the cost of finding a prime), compared
+with under 1 µs in Maxwell. That overhead would be unfair to the baselines. Instead, `report` is
+implemented in WebAssembly and copies each line into a 4,096-slot ring, the size of Maxwell's queue.
+A thread drains it ten times per second, as a Maxwell worker process does each epoch.
 
 Imports must exist before the guest's memory does, so the import calls through a table that is
 filled in after instantiation.

@@ -1,9 +1,9 @@
-"""The thinker-vs-miner experiment: tests that only verified inference earns rewards.
+"""Tests that only verified inference earns rewards (the thinker-vs-miner experiment).
 
 A sponsor pays for verified inferences of a convolutional network. Five equally funded guests
-compete: an honest one (the thinker), one that replays its first answer, one that substitutes a
-smaller network, a busy loop and a hash miner. The experiment uses real cells, proofs and
-verification.
+compete: an honest guest (the thinker), a guest that replays its first answer, a guest that
+substitutes a smaller network, a busy loop and a hash miner. The experiment uses real worker
+processes, proofs and verification.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _MODULES: Final = {"looper": "spin", "miner": "leech"}
 
 
 class InferenceGuestResult(msgspec.Struct, frozen=True, kw_only=True):
-    """One guest's results in a thinker-vs-miner run."""
+    """One guest's results in a run of the honest-inference experiment."""
 
     name: str
     kind: str
@@ -67,7 +67,7 @@ class InferenceGuestResult(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ThinkingRun(msgspec.Struct, frozen=True, kw_only=True):
-    """The thinker-vs-miner results for one seed."""
+    """The results of the honest-inference experiment for one seed."""
 
     seed: int
     wall_ns: int
@@ -77,7 +77,7 @@ class ThinkingRun(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ThinkerVsMiner(msgspec.Struct, frozen=True, kw_only=True):
-    """The parameters and results of a thinker-vs-miner experiment."""
+    """The parameters and results of the honest-inference (thinker-vs-miner) experiment."""
 
     version: str
     tier: str
@@ -96,7 +96,7 @@ class ThinkerVsMiner(msgspec.Struct, frozen=True, kw_only=True):
         return encoded
 
     def of(self, kind: str) -> list[InferenceGuestResult]:
-        """Returns the guests of a kind, over all seeds."""
+        """Returns the results of all guests of one kind, across all seeds."""
         return [guest for run in self.runs for guest in run.guests if guest.kind == kind]
 
 
@@ -109,7 +109,7 @@ def thinker_vs_miner(
     deterministic: bool = False,
     on_run: Callable[[int], None] | None = None,
 ) -> ThinkerVsMiner:
-    """Runs the thinker-vs-miner experiment once per auction seed.
+    """Runs an honest inference guest against cheating and wasteful guests, once per seed.
 
     Args:
         tier: the sponsor's verification tier, `T0` or `T3`.

@@ -1,4 +1,4 @@
-"""Plots guest balances and energy use for the thinker-vs-miner experiment.
+"""Plots guest balances and energy use for the honest-inference experiment.
 
 The output is byte-for-byte reproducible for a given matplotlib version.
 """

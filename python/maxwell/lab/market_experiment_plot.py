@@ -1,4 +1,4 @@
-"""Plots a `Finding` with one bar chart per selected column.
+"""Plots an experiment's result (`Finding`) with one bar chart per selected column.
 
 The output is reproducible for a given matplotlib version.
 """
@@ -21,7 +21,7 @@ ROW_IN: Final = 0.3
 
 
 def figure_svg(finding: Finding) -> bytes:
-    """Renders a finding as SVG."""
+    """Renders an experiment's result as SVG bar charts."""
     import matplotlib as mpl
     from matplotlib.backends.backend_svg import FigureCanvasSVG
     from matplotlib.figure import Figure

@@ -53,7 +53,8 @@ def run_market(
     """Runs the guests under Maxwell until the plan's energy target is reached.
 
     Args:
-        side: `market`, or `equal-bids`, where all guests bid cost and cannot go bankrupt.
+        side: `market`, or `equal-bids`, where all guests bid the cost of the energy and cannot go
+            bankrupt.
         sponsor: verifies results.
         directory: directory containing the list of paid results.
         pays_credits: reward per result.

@@ -7,8 +7,8 @@ Each task bids its value per joule. The run is then repeated at twice the effici
 - **With a cap**, the reference auction (`maxwell.reference`) sells a fixed amount of energy per
   epoch, and unserved tasks time out.
 
-The experiment also runs a real node in virtual time with a `power` cap. Four scientists with equal
-incomes search for primes, which take half as many divisions in the second run.
+The experiment also runs a real node in virtual time with a `power` cap. Four workloads with equal
+incomes search for primes. In the second run, finding a prime takes half as many divisions.
 """
 
 from __future__ import annotations

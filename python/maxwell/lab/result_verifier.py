@@ -3,8 +3,8 @@
 Like the `prime` resolver, it pays once per prime; it also publishes the paid results. Checking a
 prime takes microseconds, finding one takes a millisecond, and one odd number in fourteen is prime
 in this range, so guessing would be profitable. The sponsor therefore ignores a process once its
-wrong or duplicate answers exceed its correct ones by `WRONG_ANSWERS_MAX`. Scientists never answer
-incorrectly.
+wrong or duplicate answers outnumber its correct answers by `WRONG_ANSWERS_MAX`. The honest prime
+searchers (scientists) never answer incorrectly.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class Sponsor:
 
     Args:
         plan: defines the range of rewarded numbers.
-        directory: directory in which paid results are published for imitators to read.
+        directory: directory in which paid results are published for guests that copy answers.
         wrong_answers_max: allowed excess of wrong over correct answers; None for no limit.
     """
 
@@ -51,7 +51,7 @@ class Sponsor:
 
     @property
     def results(self) -> int:
-        """Distinct verified results."""
+        """The number of distinct verified results."""
         return sum(len(primes) for primes in self.paid.values())
 
     def judge(self, process: int | str, line: str) -> Verdict:

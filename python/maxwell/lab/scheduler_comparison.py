@@ -40,7 +40,9 @@ def scientist_vs_leech(
     on_side: Callable[[str], None] | None = None,
     on_joules: Callable[[str, int, int], None] | None = None,
 ) -> Experiment:
-    """Runs the plan under each scheduler until its energy target is reached.
+    """Compares schedulers by running the same useful and wasteful workloads under each.
+
+    Each run ends when the plan's energy target is reached.
 
     Args:
         sides: schedulers to run. The main ratio requires `market` and `metered`.
@@ -210,7 +212,7 @@ def solo_cost(plan: Plan, model: EnergyModel) -> int:
     Uses the `metered` baseline, in which Wasmtime counts fuel.
 
     Raises:
-        LabError: MX1951 if the scientist produces no results.
+        LabError: MX1951 if the workload produces no results.
     """
     alone = msgspec.structs.replace(plan, leeches=0, cores=1, joules_per_core=SOLO_JOULES)
     side = run_side(BASELINE, alone, model, pays_credits=0)

@@ -60,7 +60,7 @@ class Side(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def results_per_joule(self) -> float:
-        """Verified results per joule of all processes; 0 when nothing ran."""
+        """Verified results divided by the joules that all processes used; 0 if nothing ran."""
         return self.results * 1e6 / self.energy_uj if self.energy_uj else 0.0
 
     @property
@@ -105,7 +105,7 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True):
     def ceiling(self) -> float:
         """The theoretical maximum of the market's results per joule relative to a baseline.
 
-        With N wasteful workloads (leeches) per useful one, the maximum is N + 1.
+        With N wasteful workloads (leeches) per useful workload, the maximum is N + 1.
         """
         return self.leeches + 1.0
 

@@ -35,7 +35,7 @@ KINDS_AT: Final = 1
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):
-    """Results for one baseline and one number and kind of wasteful workloads, over all seeds."""
+    """Results over all seeds for one combination of baseline, wasteful workload kind and count."""
 
     leeches: int
     kind: Kind
@@ -100,7 +100,7 @@ def leech_sweep(
 
     Args:
         plan: the base plan; its `leeches` and `seed` are overridden.
-        leeches: numbers of leeches per scientist.
+        leeches: numbers of wasteful workloads per useful workload.
         each_kind: also run each leech kind separately against the metered baseline, with `KINDS_AT`
             leeches and the first seed.
         sides: schedulers to run.

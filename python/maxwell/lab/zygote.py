@@ -1,7 +1,8 @@
 """`python -m maxwell.lab.zygote FD PARENT`: loads Wasmtime once and forks each guest.
 
-PR_SET_PDEATHSIG kills the guests when this fork server exits, and the server when its parent exits.
-They share a process group, so one signal terminates them all.
+PR_SET_PDEATHSIG kills the guests when this fork server exits, and kills the server when the
+server's parent exits. The server and the guests share a process group, so one signal terminates
+them all.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ class LaunchResponse(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def set_parent_death_signal(parent: int) -> None:
-    """Requests SIGKILL when the parent exits, and exits now if the parent already has."""
+    """Asks Linux to kill this process when its parent exits; exits now if the parent is gone."""
     libc = ctypes.CDLL(None, use_errno=True)
     libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
     if os.getppid() != parent:

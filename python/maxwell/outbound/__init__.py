@@ -1,1 +1,1 @@
-"""HTTP broker that performs Wasm workloads' `maxwell.request` calls if an allowlist permits."""
+"""Sends HTTP requests for Wasm workloads (`maxwell.request`) if an allowlist permits them."""

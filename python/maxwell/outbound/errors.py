@@ -15,7 +15,7 @@ ETIMEDOUT: Final = 73
 
 
 class OutboundError(Exception):
-    """A rejected or failed outbound request, with a reason and the WASI errno for the workload."""
+    """An outbound request was rejected or failed. Holds the reason and a WASI errno."""
 
     def __init__(self, errno: int, reason: str) -> None:
         super().__init__(reason)

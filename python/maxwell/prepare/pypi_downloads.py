@@ -60,7 +60,7 @@ def package_dir(package: str, cache: Path) -> Path:
 def download(requirement: str, directory: Path, *options: str) -> Path:
     """Downloads one archive with pip, using the user's configured package index.
 
-    Installations by uv or pipx may lack pip; a temporary virtual environment then provides it.
+    Installations by uv or pipx may lack pip; a temporary virtual environment then provides pip.
 
     Raises:
         PrepareError: pip failed.

@@ -66,8 +66,9 @@ class SecretVectors:
 
         Args:
             x: Quantised input of shape `(batch, *input_shape)`.
-            sums: The process's accumulators for each `dense` and `conv2d` operation, in order. They
-                include the bias and have the operation's output shape.
+            sums: The integer sums (accumulators) that the process computed for each `dense` and
+                `conv2d` operation, in order. They include the bias and have the operation's output
+                shape.
 
         Returns:
             The output derived from the accumulators, of shape `(batch, *output_shape)`.
@@ -110,7 +111,7 @@ class SecretVectors:
         tensors: Sequence[NDArray[np.int16]],
         acc: NDArray[np.int64],
     ) -> None:
-        """Checks one operation's accumulators and invalidates the secret if they are wrong."""
+        """Checks one operation's sums, and invalidates the secret vectors if a sum is wrong."""
         x = tensors[op.input]
         shape = (len(x), *self._model.shapes()[index + 1])
         if acc.dtype != np.int64 or acc.shape != shape:
@@ -139,7 +140,7 @@ def _to_bytes(sums: NDArray[np.int64]) -> bytes:
 
 
 def sums_of(model: ProofModel, x: NDArray[np.integer]) -> list[NDArray[np.int64]]:
-    """Computes the `dense` and `conv2d` accumulators that an honest process would submit."""
+    """Computes the `dense` and `conv2d` sums (accumulators) that an honest process submits."""
     tensors = semantics.trace(model, x)
     return [
         semantics.accumulate(op, tensors[: index + 1], weights, double=False)

@@ -40,7 +40,7 @@ FROM_FILE: Final = "the file's own scales"
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Network:
-    """A proof model with its quantisation scales and names.
+    """An imported integer model that can be proved, with its quantisation scales and names.
 
     Attributes:
         name: File name without the extension.

@@ -1,4 +1,4 @@
-"""The secret that opens a hidden input's commitment, and its file format.
+"""The secret needed to show which input a proof's commitment hides, and its file format.
 
 A hidden-input proof contains a salted commitment instead of the input. With the input and this
 secret, a user can later show that the commitment is to exactly that input. Without the secret, even

@@ -144,7 +144,7 @@ class Flow:
     """Output shape in the ONNX graph, without the batch axis."""
 
     def shape_of(self, tensor: int) -> Shape:
-        """Returns a tensor's underlying shape, ignoring reshapes."""
+        """Returns the shape in which a tensor was computed, ignoring later reshapes."""
         return self.input_shape if tensor == 0 else self.steps[tensor - 1].shape
 
     def grid_of(self, tensor: int) -> Grid:

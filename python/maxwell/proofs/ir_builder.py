@@ -183,7 +183,7 @@ class Builder:
     # --- steps -------------------------------------------------------------------------------
 
     def append_elementwise(self, node: Node, ref: TensorRef, *fns: ElementwiseFn) -> None:
-        """Fuses elementwise functions into the step producing `ref`, or adds a new step."""
+        """Appends elementwise functions to the step that produces `ref`, or adds a new step."""
         ref = replace(ref, stored=isinstance(fns[-1], FakeQuantise))
         first = fns[0]
         if (

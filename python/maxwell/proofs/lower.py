@@ -1,4 +1,4 @@
-"""Lowers a calibrated `Flow` to a proof model with integer weights and lookup tables.
+"""Converts a calibrated `Flow` to a proof model with integer weights and lookup tables.
 
 Each scale ratio becomes a multiplier and a shift. Each chain of elementwise functions becomes a
 table covering every requantised value q within the static bound. Operations that only clamp to the
@@ -88,7 +88,7 @@ class Lowered:
 
 @dataclass(slots=True)
 class _TableBuilder:
-    """Builds lookup tables. Clamps to the same range share a table that grows as needed."""
+    """Builds lookup tables. Operations that clamp to the same range share one growing table."""
 
     q: list[Pair] = field(default_factory=list["Pair"])
     values: list[NDArray[np.int16] | None] = field(default_factory=list["NDArray[np.int16] | None"])
@@ -253,11 +253,14 @@ def _requantisation(
 
 
 def _exact_pool(step: Step, scale: float, ranges: Sequence[Pair]) -> tuple[AvgPool, float] | None:
-    """Lowers pooling to a plain sum, leaving division to the table, if the table is small.
+    """Converts average pooling to a plain sum, with the division done by a lookup table.
+
+    Applies only if the table is small.
 
     Returns the operation and the scale of its sum. Averages of a few integers are often exact ties,
     so the tie-breaking rule matters. The table divides in float32 and rounds half to even. This
-    matches onnxruntime except for its rounding of each term, which cannot be derived from the sum.
+    matches onnxruntime except that onnxruntime also rounds each term, which cannot be reproduced
+    from the sum.
     """
     part = step.part
     if not isinstance(part, PoolPart):
@@ -270,7 +273,7 @@ def _exact_pool(step: Step, scale: float, ranges: Sequence[Pair]) -> tuple[AvgPo
 
 
 def _exact_sum(flow: Flow, step: Step, ranges: Sequence[Pair]) -> tuple[Add, float] | None:
-    """Lowers an addition exactly, leaving rounding to the table, if the table is small.
+    """Converts an addition to an exact sum that a lookup table rounds, if the table is small.
 
     Returns the operation and the scale of its sum. This applies when one input scale is a small
     multiple of the other, which makes ties common.
@@ -299,7 +302,7 @@ def _widened(unit: float, reach_real: Sequence[float], *, free: bool) -> float:
 def _linear_op(
     step: Step, scale: float, options: Options
 ) -> tuple[Dense | Conv2d | AvgPool, NDArray[np.int16] | None, list[float]]:
-    """Returns the operation without requantisation, its weights, and the scales of its sums."""
+    """Returns the integer operation (before rescaling), its weights and the scales of its sums."""
     part, source = step.part, step.reads[0]
     if isinstance(part, PoolPart):
         ratio = float(np.float32(scale)) / prod(part.kernel)
@@ -352,7 +355,7 @@ def _weights(
 def _bias(
     step: Step, sums: Sequence[float], scale: float, scales: NDArray[np.float64]
 ) -> tuple[int, ...]:
-    """Returns the bias in accumulator units; exact if the file already uses that scale."""
+    """Returns the bias at the scale of the operation's sums; exact if stored at that scale."""
     bias = step.bias
     if bias is None:
         return (0,) * len(sums)
@@ -377,7 +380,7 @@ def _lower_add(
     *,
     free: bool,
 ) -> Add:
-    """Lowers an addition of two tensors, with a separate multiplier for each."""
+    """Converts an addition of two tensors to integer form, with one multiplier per tensor."""
     a, b = step.reads
     scales = flow.grid_of(a).scale, flow.grid_of(b).scale
     reach = [s * max(map(abs, ranges[t])) for s, t in zip(scales, step.reads, strict=True)]

@@ -1,9 +1,9 @@
-"""Local model store, with one directory per model named by its digest.
+"""Stores models on disk, each in a directory named after the model's digest.
 
 `model.json` and `weights.bin` hold the proof model, `header.bin` the public header and `about.json`
-the names and scales. A hiding model's directory is owner-only, with its secrets in `hiding`. Writes
-are atomic. Loading checks the model against its header, so corruption raises an error instead of
-yielding a different model.
+the names and scales. If a model hides its weights, only the owner can access its directory, and its
+secrets are in `hiding`. Writes are atomic. Loading checks the model against its header, so
+corruption raises an error instead of yielding a different model.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ class ModelStore:
             header: Header of the current commitment.
             digest: Model digest, used as the directory name.
             hiding: Whether the model's proofs hide its weights.
-            hidden: Secret seed and opening counter to persist, if any.
+            hidden: The weight commitment's secret seed and use counter to persist, if any.
 
         Raises:
             ProofError: MX1715 if the directory cannot be written.
@@ -225,7 +225,7 @@ class ModelStore:
         return self._read(digest, "header.bin")
 
     def openings(self, digest: str) -> FileOpenings | None:
-        """Returns the use counter of a model's weight commitment; None if no secret is stored."""
+        """Returns the counter that limits proofs for a model's secret weights, or None."""
         from maxwell.proofs.weight_commitment_state import COMMITMENTS_DIR, HidingCommitment
 
         if not (self.folder / digest / COMMITMENTS_DIR).is_dir():

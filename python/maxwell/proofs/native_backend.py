@@ -71,7 +71,7 @@ def register(
         model: Model to register.
         seed: 32 fresh secret bytes for a hiding commitment, or None.
         openings: How many proofs and refreshes a commitment to secret weights allows.
-        opened: Number of openings already used with this seed.
+        opened: Number of those uses already spent with this seed.
         security: Security level, 100 or 128 bits.
 
     Raises:
@@ -170,7 +170,7 @@ def verify(header: bytes, *, x: bytes, y: bytes, batch: int, context: bytes, pro
 
 
 def prove_hidden_input(model: Registered, x: NDArray[np.int16], context: bytes) -> HiddenProof:
-    """Like `prove`, but hides the input behind a commitment. Requires a hiding model.
+    """Like `prove`, but hides the input behind a commitment. The model must hide its weights.
 
     Raises:
         ProofError: Any error from `prove`, or MX1705 for a non-hiding model.
@@ -228,7 +228,10 @@ def digest(header: bytes) -> bytes:
 
 
 def secret_vector(matrix: NDArray[np.int16], bias: tuple[int, ...], seed: bytes) -> SecretVector:
-    """Precomputes a Freivalds check of `x · matrix + bias` from a secret 32-byte seed."""
+    """Precomputes a randomised (Freivalds) check of `x · matrix + bias` from a secret seed.
+
+    The seed is 32 bytes long.
+    """
     sums = np.asarray(bias, "<i8").tobytes()
     return native.SecretVector(to_bytes(matrix), sums, seed)
 

@@ -82,7 +82,7 @@ def strides_and_pads(node: Node, image: Shape, kernel: Pair) -> tuple[Pair, Quad
 def pad_kernel(
     node: Node, values: NDArray[np.generic], pads: Quad
 ) -> tuple[NDArray[np.generic], Quad]:
-    """Zero-pads a `[O, C, KH, KW]` kernel until it is larger than its padding.
+    """Enlarges a `[O, C, KH, KW]` kernel with zeros until it exceeds the convolution's padding.
 
     ONNX allows any padding, but the proof model requires pads smaller than the kernel. The returned
     kernel and adjusted pads compute the same convolution.

@@ -58,7 +58,7 @@ def _zero_point(b: Builder, node: Node, index: int) -> NDArray[np.generic]:
 
 
 def quantize(b: Builder, node: Node) -> None:
-    """Converts a QuantizeLinear node, folding it if its input is a constant."""
+    """Converts a QuantizeLinear node, evaluating it immediately if its input is a constant."""
     if int_attribute(node, "block_size", 0):
         raise node_error(
             node.label,
@@ -122,7 +122,7 @@ def dequantize(b: Builder, node: Node) -> None:
 
 
 def _check_grid(b: Builder, node: Node, ref: TensorRef, grid: Grid) -> None:
-    """Rejects an input that is read with different parameters than it was quantised with."""
+    """Rejects an input if its scale or zero point differs from the one used to quantise it."""
     if b.flow.known_grid(ref.tensor) != grid:
         raise node_error(
             node.label,
@@ -147,7 +147,7 @@ def _quantised_constant(b: Builder, node: Node, index: int, axis: int) -> Weight
 
 
 def _quantised_input(b: Builder, node: Node) -> TensorRef:
-    """Returns a node's first, quantised input after checking its scale and zero point."""
+    """Returns a node's first input, which must be quantised, checking its scale and zero point."""
     ref = b.ref(node, 0, stored=True)
     scale, zero = b.raw(node, 1), b.raw(node, 2)
     if scale is None or scale.dtype.kind != "f":

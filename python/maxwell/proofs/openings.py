@@ -1,8 +1,8 @@
 """Counters that limit how often a commitment to secret weights is used (opened).
 
-Each proof reveals some positions of the weights' codewords. Random masking protects the weights for
-only `total` openings. An opening is therefore recorded before it happens, so a crash wastes an
-opening instead of leaking information.
+Each proof reveals a few values of the encoded weights. Random masking protects the weights for only
+`total` openings. An opening is therefore recorded before it happens, so a crash wastes an opening
+instead of leaking information.
 
 All copies of a commitment must share one counter. Never restore these files from a backup or copy a
 seed to another machine. Proving on several machines requires a shared `Openings` implementation,
@@ -59,8 +59,9 @@ class Openings(Protocol):
 def refresh_reserve(total: int) -> int:
     """Returns how many of a weight commitment's uses (openings) are reserved for replacing it.
 
-    A refresh spends an opening before saving anything. A second one is reserved so that a full disk
-    or a crash does not leave the model unusable. With only three openings there is no spare.
+    Replacing the commitment (a refresh) spends an opening before anything is saved. A second
+    opening is reserved so that a full disk or a crash does not leave the model unusable. With only
+    three openings there is no spare.
     """
     return 1 if total == TOTAL_MIN else 2
 
@@ -82,7 +83,7 @@ def opened_before(openings: Openings) -> int:
 
 
 class MemoryOpenings:
-    """Counts in memory the uses (openings) of a weight commitment private to this process.
+    """An in-memory use counter for a weight commitment that only this process holds.
 
     Args:
         total: Total number of openings allowed.
@@ -101,10 +102,11 @@ class MemoryOpenings:
 
 
 class FileOpenings:
-    """Counts a weight commitment's uses (openings) in a file shared by all local processes.
+    """A use counter for a weight commitment, stored in a file that all local processes share.
 
-    Before each opening, one byte is appended under a lock and fsynced. A one-byte write cannot be
-    torn. A missing file counts as exhausted, because restarting the count could leak the weights.
+    Before each use (opening), one byte is appended under a lock and fsynced. A one-byte write
+    cannot be torn. A missing file counts as exhausted, because restarting the count could leak the
+    weights.
 
     Args:
         path: Path of the counter file.

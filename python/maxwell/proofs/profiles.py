@@ -1,4 +1,4 @@
-"""Security profiles, stored as one byte of the model header and covered by its digest.
+"""Security profiles. A profile is one byte of the model header, so the digest covers it.
 
 The soundness error is a proven bound for the whole proof, including all its commitments; see
 docs/design/proofs.md for the breakdown. The native prover rejects unknown profiles.
@@ -52,7 +52,7 @@ def profile_of(header: bytes) -> Profile:
 
 
 def hides(header: bytes) -> bool:
-    """Returns whether a header's profile hides the weights. Unknown profiles count as hiding."""
+    """Returns whether a header's profile hides the weights; True for an unknown profile."""
     profile = _PROFILES.get(next(iter(header[PROFILE_OFFSET : PROFILE_OFFSET + 1]), 0))
     return profile is None or profile.hiding
 

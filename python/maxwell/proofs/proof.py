@@ -76,7 +76,7 @@ class Proof:
 
     @cached_property
     def digest(self) -> str:
-        """The model digest: the hash of its original header, before any commitment refresh.
+        """The model digest: the hash of the model's first header, kept when commitments change.
 
         Only `verify` establishes that the current header commits to the same weights.
         """
@@ -227,10 +227,10 @@ class Proof:
     ) -> None:
         """Verifies this proof against a claim. Use it as the `Payments.accept` callback.
 
-        Binding a proof to the claim's digest does not show that both have the same input and
-        output, so this also compares the commitments. A claim salts its input with the buyer nonce,
-        whereas a hidden-input proof uses the prover's seed. Matching those two requires the input
-        and the opening.
+        Binding a proof to the claim's digest does not show that the proof and the claim have the
+        same input and output, so this also compares the commitments. A claim salts its input with
+        the buyer nonce, whereas a hidden-input proof uses the prover's seed. Comparing those two
+        commitments requires the input and `opening`.
 
         Args:
             claim: Claim to verify.

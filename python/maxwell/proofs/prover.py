@@ -187,8 +187,9 @@ class Model:
     def refresh(self, *, keep_last: bool = False) -> None:
         """Commits to the weights again with fresh randomness, keeping the same digest.
 
-        Proving that both commitments hold the same weights uses one opening of each. A failed
-        refresh still uses the old commitment's opening.
+        Proving that both commitments hold the same weights spends one of the limited uses
+        (openings) of each commitment. A failed refresh still spends an opening of the old
+        commitment.
 
         Args:
             keep_last: Fail instead of using the last opening. Set this for automatic refreshes, so
@@ -314,7 +315,8 @@ class Model:
         """Checks that this model supports hidden-input proofs.
 
         Raises:
-            ProofError: MX1717 if the model is non-hiding or its input range excludes zero.
+            ProofError: MX1717 if the model does not hide its weights or its input range excludes
+                zero.
         """
         if not self.hiding:
             raise ProofError(

@@ -1,9 +1,9 @@
 """Chooses quantisation parameters (`Grid`) for the floating-point tensors of an ONNX model.
 
 Grids are symmetric and per tensor. Their range is the maximum magnitude observed on sample inputs,
-or a percentile of the magnitudes, which clips outliers in exchange for finer resolution. Samples
-run in floating point, rounded only by quantisation already in the file. Weights need no samples;
-`lower` quantises them per channel.
+or a percentile of the magnitudes, which clips outliers in exchange for finer resolution. The
+samples are evaluated in floating point; only quantisation that the file already contains is
+applied. Weights need no samples; `lower` quantises them per channel.
 """
 
 from __future__ import annotations

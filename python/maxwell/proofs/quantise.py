@@ -189,7 +189,7 @@ def table_values(
     """Evaluates a function chain at `q · step`. The last function must be a `FakeQuantise`.
 
     If the chain starts with a `FakeQuantise` whose scale equals `step`, optionally after clamps,
-    its inputs already lie on the grid and that rounding has no effect.
+    the inputs are already multiples of that scale, so the first rounding has no effect.
     """
     last = fns[-1]
     assert isinstance(last, FakeQuantise), "BUG: function chain does not end with quantisation"
@@ -217,8 +217,9 @@ def multipliers(
 ) -> tuple[tuple[int, ...], int]:
     """Approximates real ratios with fixed-point multipliers and a shared shift.
 
-    Every 8 bits of shift cost one more lookup, so this picks the smallest shift that gives each
-    live channel's multiplier `bits` bits. Products always stay below 2^62.
+    Every 8 bits of shift cost one more lookup, so this picks the smallest shift that gives `bits`
+    bits of precision to the multiplier of every live (not always zero) channel. Products always
+    stay below 2^62.
 
     Args:
         ratios: Positive real multiplier of each channel.

@@ -87,7 +87,7 @@ def accumulator_bounds(
 
 
 def requant_bound(bounds: Sequence[int], requant: Requant) -> Bound:
-    """Propagates accumulator bounds through requantisation."""
+    """Returns an operation's worst-case values after its sums are rescaled (requantised)."""
     half = 1 << (requant.shift - 1)
     count = max(len(bounds), len(requant.multipliers))
     channels = _broadcast(bounds, count)

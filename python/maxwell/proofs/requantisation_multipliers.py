@@ -1,4 +1,4 @@
-"""Finds fixed-point multipliers that match ONNX rounding for all reachable accumulators.
+"""Finds fixed-point multipliers that round every possible sum (accumulator) as ONNX does.
 
 QLinearConv and QLinearMatMul round `float32(acc) · ratio` half to even in float32. A proof model
 rounds the exact value `acc · m / 2^s` half up. Both are step functions of acc, so they agree if
@@ -95,7 +95,7 @@ def _intervals(
 
 
 def _best(ratio: np.float32, span: tuple[int, int], bound: int, shift: int) -> tuple[int, int]:
-    """Returns a channel's best multiplier and its number of mismatched thresholds."""
+    """Returns a channel's best multiplier and how many rounding thresholds differ from ONNX."""
     lower, upper = _intervals(ratio, span, bound, shift)
     nearest = max(1, round(float(ratio) * 2.0**shift))
     low, high = int(lower.max(initial=1)), int(upper.min(initial=MULTIPLIER_MAX))

@@ -1,8 +1,9 @@
 """Bit-exact numpy reference implementation of proof models.
 
 It follows docs/reference/proof-model.md directly and shares no code with the native prover, which
-is tested against it. Products use float64, which is fast and exact, when accumulators stay below
-2^53, and int64 otherwise. `range_analysis.check` guarantees that neither overflows.
+is tested against it. Matrix products use float64 if all sums (accumulators) stay below 2^53, where
+it is both fast and exact. Otherwise they use int64. `range_analysis.check` guarantees that neither
+overflows.
 """
 
 from __future__ import annotations
@@ -120,7 +121,7 @@ def accumulate(
     *,
     double: bool,
 ) -> NDArray[np.int64]:
-    """Returns the exact accumulators of an operation, bias included."""
+    """Returns an operation's exact integer sums (accumulators), including the bias."""
     x = tensors[op.input]
     if isinstance(op, Dense):
         assert weights is not None

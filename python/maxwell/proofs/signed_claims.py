@@ -1,9 +1,9 @@
 """Signed claims that bind a model, input and output to a process and a nonce.
 
 A claim is a canonical CBOR record (RFC 8949, section 4.2.1) signed with the process's Ed25519 key.
-It embeds a statement signed by the node, containing the nonce issued before the run and the meter
-readings, because the process cannot be trusted to report either. The claim's digest is the proof's
-context, so each proof is valid for only one claim.
+The claim embeds a statement that the node signs. The statement contains the meter readings and the
+nonce issued before the run, because the process cannot be trusted to report either. The claim's
+digest is the proof's context, so each proof is valid for only one claim.
 
 The buyer validates a claim against its own copy of the `Order`. To prevent double payment, it
 stores the nullifier H(model ‖ input ‖ buyer nonce) of each paid claim. See
@@ -60,8 +60,8 @@ def process_id(process_key: bytes) -> bytes:
 def commit_tensor(name: bytes, ints: NDArray[np.int16], buyer_nonce: bytes) -> bytes:
     """Returns a commitment to an input or output tensor that the buyer can recompute.
 
-    The buyer nonce is the salt. Third parties cannot brute-force a small input without it, and the
-    claimant cannot choose a different salt to be paid twice for one input.
+    The buyer nonce is the salt. Third parties who lack the nonce cannot brute-force a small input,
+    and the claimant cannot choose a different salt to be paid twice for one input.
 
     Args:
         name: `b"in"` or `b"out"`.
@@ -83,7 +83,7 @@ def nullifier(model_digest: bytes, input_commitment: bytes, buyer_nonce: bytes) 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MeterStatement:
-    """A node's attestation of a process's identity, nonce and usage for one CPU time slice."""
+    """A node's signed record of a process's identity, nonce and usage in one CPU time slice."""
 
     process_id: bytes
     slice_id: int
@@ -134,7 +134,7 @@ class Claim:
         return nullifier(self.model_digest, self.input_commitment, self.buyer_nonce)
 
     def statement(self) -> MeterStatement:
-        """Parses the meter statement. Its signature is verified by `SignedClaim.check`."""
+        """Parses the node's usage record. `SignedClaim.check` verifies the record's signature."""
         return _decode(MeterStatement, self.meter)
 
     def encode(self) -> bytes:
@@ -142,7 +142,7 @@ class Claim:
         return encode(self)
 
     def digest(self) -> bytes:
-        """Returns the claim's hash, which is passed as a proof's `context` to bind the two."""
+        """Returns the claim's hash. A proof is bound to the claim by using it as `context`."""
         return _hash(_CLAIM_DOMAIN, self.encode())
 
 
@@ -208,7 +208,7 @@ class SignedClaim:
 
 
 def sign_meter(statement: MeterStatement, node_key: Ed25519PrivateKey) -> tuple[bytes, bytes]:
-    """Returns a statement's bytes and the node's signature over them."""
+    """Returns the encoded usage record and the node's signature over those bytes."""
     data = encode(statement)
     return data, node_key.sign(_METER_DOMAIN + data)
 

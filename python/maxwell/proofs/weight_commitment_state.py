@@ -3,8 +3,8 @@
 Each proof reveals part of the commitment (an opening). Only a limited number of openings is safe.
 
 A model's digest is the hash of its first header. When a commitment runs out of openings, the
-weights are committed again with fresh randomness. A link proof shows that the old and new roots
-commit to the same weights. The chain of headers and links is called the lineage. Every proof
+weights are committed again with fresh randomness. A link proof shows that the old and new
+commitments hold the same weights. The chain of headers and links is called the lineage. Every proof
 includes the lineage, so a verifier needs only the original digest. See docs/design/proofs.md.
 """
 
@@ -195,9 +195,10 @@ def decode_lineage(data: bytes) -> Lineage:
 def can_extend_lineage(lineage: Lineage, header: bytes) -> bool:
     """Returns whether the commitment history stays within verifier limits if `header` is added.
 
-    This runs before any opening is spent, so it estimates the size of the new link. Shapes and
-    opening counts are unchanged, so a link is about as large as the previous one, and at most twice
-    as large if its Merkle paths share no nodes.
+    This check runs before the new link proof exists, so that a failure wastes no use (opening) of
+    the commitment. The size of the link is therefore estimated. Shapes and opening counts are
+    unchanged, so a link is about as large as the previous link, and at most twice as large if its
+    Merkle paths share no nodes.
     """
     if len(lineage) >= LINEAGE_MAX - 1:
         return False

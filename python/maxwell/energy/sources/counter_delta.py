@@ -46,8 +46,8 @@ def delta(previous: Sample, current: Sample, *, power_max_mw: int, late_ns: int 
 
     Args:
         power_max_mw: maximum plausible power of the domain.
-        late_ns: maximum counter update lag. The delta may include energy used this long before
-            `previous`.
+        late_ns: maximum counter update lag. The result may include energy used up to this long
+            before the `previous` sample.
     """
     assert previous.domain == current.domain
     assert power_max_mw > 0

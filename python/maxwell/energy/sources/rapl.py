@@ -1,10 +1,10 @@
 """Sums RAPL counters into the machine's energy without double counting.
 
-Zones overlap in ways that only their readings reveal.
-
-Packages with matching values are treated as one counter exposed per die (Zen and Zen 2 EPYC and
-Threadripper). If they diverge, the omitted energy is added back, for at most an hour: distinct
-processors would not match for longer, and a driver may split a shared counter.
+RAPL zones overlap in ways that only their readings reveal. Some CPUs (Zen and Zen 2 EPYC and
+Threadripper) expose the same counter once per die, so CPU packages with matching values are counted
+once. If the values later diverge, the energy omitted during the current hour is added back. Older
+energy is not, because distinct processors would not match for longer, and a driver may split a
+shared counter.
 
 `psys` covers packages, DRAM and the board, but is stuck or partial on some boards. Each one-second
 window uses the larger of `psys` and the package sum. If all counters are stuck, as in some virtual
@@ -75,7 +75,8 @@ class _Counter:
     def mirrors(self, other: _Counter, late_ns: int) -> bool:
         """Whether this zone and `other` appear to expose the same hardware counter.
 
-        Their last values must differ by no more than the zone could consume in `late_ns`.
+        The two latest readings must differ by no more than the energy that this zone could use in
+        `late_ns`.
         """
         if self.last is None or other.last is None or self.zone.kind != other.zone.kind:
             return False
@@ -179,7 +180,7 @@ class RaplSource:
     def _split_duplicates(self, late_ns: int) -> int:
         """Resumes counting CPU packages that looked like duplicates but now report other values.
 
-        Returns their energy that was left out of earlier measurement windows, in µJ.
+        Returns the energy, in µJ, that earlier readings omitted for those packages.
         """
         backfill_uj = 0
         if any(counter.last is None for counter in self._counters):
@@ -191,7 +192,7 @@ class RaplSource:
         return backfill_uj
 
     def _samples(self) -> tuple[list[Sample | None], int]:
-        """Returns a sample per counter (None if unreadable) and their maximum skew in ns."""
+        """Returns one sample per counter (None if unreadable) and their maximum time skew in ns."""
         start_ns, boot_id = self._clock_ns(), self._host.boot_id()
         values = [counter.zone.read() for counter in self._counters]
         samples = [

@@ -1,7 +1,8 @@
 """Discovers RAPL zones under `/sys/class/powercap/intel-rapl:*`, on Intel and AMD.
 
-Skips core and uncore zones, which their package includes, and `intel-rapl-mmio` duplicates.
-`maxwell.energy.sources.rapl` resolves the remaining overlap.
+Skips core and uncore zones, because the CPU package zone already includes their energy. Also skips
+the duplicate zones under `intel-rapl-mmio`. `maxwell.energy.sources.rapl` resolves the remaining
+overlap.
 """
 
 from __future__ import annotations

@@ -87,7 +87,7 @@ class Messages(ApiAdapter):
         return body
 
     def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
-        """Builds a token-count request for the new turn; the endpoint does not accept threads."""
+        """Builds a token-count request for the new turn only; that endpoint rejects threads."""
         return "/messages/count_tokens", {
             k: request.body[k] for k in _COUNT_KEYS if k in request.body
         }

@@ -147,7 +147,7 @@ class Responses(ApiAdapter):
         return request.body | {"max_output_tokens": tokens}
 
     def count_request(self, request: ModelRequest) -> tuple[str, Json] | None:
-        """Builds a token-count request; returns None for stored prompts, which are unsupported."""
+        """Builds a token-count request, or returns None if the call uses a stored prompt."""
         if request.body.get("prompt"):
             return None
         return _COUNT_PATH, {key: request.body[key] for key in _COUNT_KEYS if key in request.body}
@@ -269,7 +269,7 @@ def _read_usage(
 
 
 def _response_part(part: object) -> Json | None:
-    """Converts a chat content part to a Responses one; returns None if there is no equivalent."""
+    """Converts a chat content part to the Responses API format; None if it has no equivalent."""
     block = {"type": "text", "text": part} if isinstance(part, str) else as_object(part)
     match block.get("type"):
         case "text" | "refusal" as kind:

@@ -1,4 +1,4 @@
-"""Bounds the work of authorizing a token before the Biscuit library starts on it.
+"""Computes an upper bound on a token's authorization work before Biscuit evaluates it.
 
 The library checks its limits only between iterations and between checks, so a single join, nested
 closure or regular expression can run for minutes. The bound computed here depends only on the
@@ -31,9 +31,10 @@ _UNICODE_CLASS_LENGTH: Final = 2_000
 
 
 def fact_limit(programs: Sequence[Program]) -> int:
-    """Returns a limit on facts under which authorization takes at most `STEPS_MAX` steps.
+    """Returns a fact count limit that keeps authorization within `STEPS_MAX` steps.
 
-    Recursive rules may derive facts up to the limit, so they can get a lower one than `FACTS_MAX`.
+    Recursive rules may derive facts up to the limit, so a token with such rules may get a limit
+    below `FACTS_MAX`.
 
     Raises:
         TooComplexError: no limit is low enough.
@@ -61,7 +62,7 @@ def term_size(term: Term) -> int:
 
 
 def _count_facts(initial: Counter[str], rules: Sequence[Rule]) -> tuple[Counter[str], int]:
-    """Returns upper bounds on the facts of each name, and on the iterations that derive them."""
+    """Returns upper bounds on the number of facts per name and on the rule iterations needed."""
     counts = initial
     for iteration in range(1, ITERATIONS_MAX + 1):
         before, counts = counts, initial.copy()

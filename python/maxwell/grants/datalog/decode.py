@@ -99,7 +99,7 @@ class Check(NamedTuple):
 
 
 class Program(NamedTuple):
-    """A token block's Datalog statements, and the date literals in this and earlier blocks."""
+    """A token block's Datalog statements, plus the dates that appear in it or earlier blocks."""
 
     facts: list[Predicate]
     rules: list[Rule]
@@ -273,5 +273,5 @@ def _integer(unsigned: int) -> Term:
 
 
 def _trust(scopes: list[_Message]) -> tuple[bool, bool]:
-    """Returns whether the scopes name previous blocks, and whether they name public keys."""
+    """Returns whether Datalog `trusting` scopes include previous blocks, and public keys."""
     return any(scope.single(1, int) for scope in scopes), any(2 in scope.fields for scope in scopes)

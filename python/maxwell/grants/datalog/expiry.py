@@ -1,8 +1,9 @@
-"""Derives when each block of a grant token expires from its arbitrary Datalog checks.
+"""Determines when each block of a grant token expires by analysing its Datalog checks.
 
-Most requests name no module, and running processes need a deadline in advance, so the library's
-verdict for one time and one module is not enough. Checks are evaluated here in three-valued logic
-with the module unknown. This can only deny: submissions still need the library's approval.
+Most requests name no Wasm module, and running processes need a deadline in advance, so the
+library's verdict for one time and one module is not enough. Checks are evaluated here in
+three-valued logic with the module unknown. This analysis can only reject a token; the Biscuit
+library must still authorize each submission.
 
 Biscuit has no date arithmetic, so a result can change only at a date that occurs in the token.
 """
@@ -125,7 +126,7 @@ class _Evaluator:
         return check.quantifier is not Quantifier.NONE
 
     def _join(self, rule: Rule) -> list[tuple[_Bindings, int]]:
-        """Returns the matches of a rule's body, each with the certainty that it exists."""
+        """Returns the matches of a rule's body, each marked as certain or only possible."""
         blocks = self._blocks
         visible = blocks if rule.trusts_previous else blocks[:1] + blocks[1:][-1:]
         rows: list[tuple[_Bindings, int]] = [({}, _YES)]

@@ -1,4 +1,4 @@
-"""Evacuates an overheating node: closes admission, migrates processes, then suspends."""
+"""Evacuates an overheating node: rejects new work, migrates processes, then suspends."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ class EvacuationLayer(DistressResponseLayer):
     # --- evacuation -------------------------------------------------------------------------
 
     def _evacuate(self, now_ms: int, dt_s: float) -> None:
-        """Migrates processes, highest value first, and freezes those that cannot be placed."""
+        """Migrates processes, highest value first, and freezes those that no peer can take."""
         running = by_value(p for p in self.hosted.values() if not p.frozen and not p.moving)
         if not running:
             return
@@ -111,7 +111,7 @@ class EvacuationLayer(DistressResponseLayer):
             self._freeze_some(now_ms, dt_s, left, placed=placed)
 
     def _place(self, now_ms: int, dt_s: float, running: list[Hosted]) -> int:
-        """Assigns processes to capacity offers and returns the number assigned."""
+        """Assigns processes to the capacity that peers offered; returns how many were assigned."""
         partial = self.machine.state == State.DRAINING
         excess_w = self._excess_w() if partial else inf
         since_s = (now_ms - self.machine.entered_ms) / 1_000
@@ -139,7 +139,7 @@ class EvacuationLayer(DistressResponseLayer):
         return None if process.pinned else self.book.take(process, priced=True, now_ms=now_ms)
 
     def _freeze_some(self, now_ms: int, dt_s: float, left: list[Hosted], *, placed: int) -> None:
-        """Freezes as many remaining processes as the heat requires, lowest value first."""
+        """Freezes enough of the remaining processes to limit overheating, lowest value first."""
         count = freeze_count(
             self.settings,
             in_distress_s=(now_ms - self.machine.entered_ms) / 1_000,
@@ -169,7 +169,7 @@ class EvacuationLayer(DistressResponseLayer):
         self.out.decisions.append(Freeze(process.process, why))
 
     def _maybe_suspend(self, now_ms: int, load_w: float) -> None:
-        """Suspends the host once it is empty, because idle power alone could overheat it."""
+        """Suspends the host once it has no load, because idle power alone could overheat it."""
         if load_w >= self.settings.suspend_load_w:
             return
         if any(p.moving for p in self.hosted.values()):
@@ -219,7 +219,7 @@ class EvacuationLayer(DistressResponseLayer):
         self.book.add(Offer(sender, deal.deal, deal.watts, ln_price, now_ms + ttl_ms))
 
     def _offered_ln_price(self, now_ms: int, sender: int, deal: ReservationMessage) -> float:
-        """Returns the log energy price of a peer's capacity offer.
+        """Returns the energy price in a peer's capacity offer, as ln(price / cost).
 
         If the peer is suspected of false reports, the result is at least the peers' average price.
         """

@@ -1,4 +1,4 @@
-"""Periodic gossip, the mean heat of known peers, and failure detector scheduling."""
+"""Runs gossip rounds and the failure detector, and averages the peers' temperatures."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ ACTUATION_DELAY_S: Final = 2.5
 
 
 class GossipLayer(AccusationLayer):
-    """Publishes this node's thermal state and tracks that of its peers."""
+    """Publishes this node's thermal state and tracks the thermal state of its peers."""
 
     def __init__(self, setup: HeatNodeParams) -> None:
         super().__init__(setup)

@@ -1,4 +1,4 @@
-"""A node's local thermal state: sensor estimates, processes, headroom and price."""
+"""A node's local thermal state: sensor estimates, processes, spare power and price."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ class HostStateLayer(MessagingLayer):
             hosted.asked_ms = now_ms + LOCKOUT_MS
 
     def arrive(self, source: int, deal: int, watts: float) -> bool:
-        """Redeems an incoming process's reservation; returns whether it is admitted."""
+        """Admits a migrating process if its reservation is valid; returns whether it did."""
         if self.asleep or self.machine.state in (State.DISTRESS, State.ASLEEP):
             return False
         if len(self.hosted) >= PROCESSES_MAX:
@@ -99,8 +99,8 @@ class HostStateLayer(MessagingLayer):
     def delivered(self, now_ms: int, process: int, ratio: float) -> None:
         """Records the fraction of paid-for work that a process received on this node.
 
-        Below 90 %, the process becomes more likely to migrate: its decisions add a penalty to this
-        node's log price (by default 2, for one minute).
+        Below 90 %, the process becomes more likely to migrate: its migration decisions treat this
+        node as more expensive. By default, the penalty adds 2 to ln(price / cost) for one minute.
         """
         hosted = self.hosted.get(process)
         if hosted is None or ratio >= 0.9:
@@ -112,7 +112,7 @@ class HostStateLayer(MessagingLayer):
     # --- sensors ----------------------------------------------------------------------------
 
     def measure(self, now_ms: int, reading: Reading) -> tuple[float, float]:
-        """Updates the thermal estimate, price and headroom from a sensor reading.
+        """Updates the thermal estimate, energy price and spare power from a sensor reading.
 
         Returns:
             The seconds since the previous reading, and the normalised temperature (`own_heat`).
@@ -144,13 +144,14 @@ class HostStateLayer(MessagingLayer):
         return relative_heat(self.settings, self.estimate.t_hat_c)
 
     def reference_heat(self, h: float) -> float:
-        """Returns the baseline that this node's normalised temperature `h` is priced against.
+        """Returns the reference against which the normalised temperature `h` is priced.
 
-        A node above the reference charges more, and one below it less. Without peers, returns `h`.
+        A node above the reference charges more, and a node below it charges less. Without peers,
+        returns `h`.
 
         The reference blends the peers' mean (weight 0.5, less in small clusters) with a constant.
-        It cancels between nodes that see the same mean, so it causes no migrations, and the
-        constant halves the effect of false reports.
+        Nodes that see the same mean have the same reference, so the reference itself causes no
+        migrations. The constant halves the effect of false reports.
         """
         if self.h_mean is None:
             return h

@@ -58,9 +58,9 @@ class MigrationLayer(GossipLayer):
             self._request_reservation(now_ms, found[1], found[2].entry.node)
 
     def _gain(self, now_ms: int, process: Hosted, target: PeerEntry) -> float:
-        """Returns how much cheaper `target` is than this node, as a difference of log prices.
+        """Returns how much cheaper `target` is than this node, as ln(local price / target price).
 
-        Includes the process's penalties for nodes that delivered less work than it paid for.
+        A node counts as more expensive if it recently gave the process less work than was paid for.
         """
         gain = self.law.ln_price - self._price_at(now_ms, process, target)
         if process.avoid.get(self.node, 0) > now_ms:
@@ -72,8 +72,9 @@ class MigrationLayer(GossipLayer):
     ) -> tuple[float, Hosted, PeerEntry] | None:
         """Returns (gain, process, target) for the best migration to one of two random peers.
 
-        The gain is net of hysteresis, migration energy and the process's effect on the target's
-        price. Candidates are ranked by gain times power.
+        The gain is the price saving (`_gain`) minus a hysteresis margin, the cost of migrating and
+        the price rise that the process would cause on the target. Candidates are ranked by gain
+        times power.
         """
         min_w = min([p.watts for p in ready])
         candidates = self._sample_candidates(self._candidates(now_ms, min_w))
@@ -102,10 +103,11 @@ class MigrationLayer(GossipLayer):
         return ln_price + (self.settings.penalty_ln if penalty else 0.0)
 
     def _price_impact(self, watts: float, entry: Entry) -> float:
-        """Returns the increase in the target's log price that the process would cause.
+        """Returns how much a process drawing `watts` would raise ln(price) on the target node.
 
-        Ignoring this makes large processes overshoot: the source becomes cheaper and load migrates
-        back. The target's reported resistance is floored at half of the local one.
+        Without this term, moving a large process would make the source cheaper than the target, and
+        load would migrate back. The target's thermal resistance is taken to be at least half of
+        this node's, whatever the target reports.
         """
         settings = self.settings
         span_k = settings.trip_c - settings.reference_c
@@ -114,15 +116,15 @@ class MigrationLayer(GossipLayer):
         return price_impact_ln(settings, h, resistance * watts / span_k)
 
     def _average_ln_price(self) -> float:
-        """Returns the log energy price of a node at the peers' mean temperature.
+        """Returns ln(price / cost) for a node that is at the peers' mean temperature.
 
-        Lower prices from peers suspected of false reports are raised to this value.
+        If a peer suspected of false reports advertises a lower price, this value is used instead.
         """
         h_mean = self.h_mean or 0.0
         return target_ln_price(self.settings, h_mean, self.reference_heat(h_mean))
 
     def _candidates(self, now_ms: int, watts: float) -> list[PeerEntry]:
-        """Returns peers that can accept `watts` and are not quarantined or in a zone alarm."""
+        """Returns peers with `watts` to spare, except those quarantined or in a failing zone."""
         alarms, quarantine = self._alarms, self.quarantine
         candidates = [
             k
@@ -136,7 +138,7 @@ class MigrationLayer(GossipLayer):
         return [k for k in candidates if not quarantine.is_quarantined(now_ms, k.node)]
 
     def _sample_candidates(self, candidates: list[PeerEntry]) -> list[PeerEntry]:
-        """Samples two candidates. Choosing the better of two avoids a thundering herd."""
+        """Picks two random candidates. Choosing the better of two avoids a thundering herd."""
         return candidates if len(candidates) <= 2 else self._rng.sample(candidates, 2)
 
     def _can_afford(self, process: Hosted, ln_price: float) -> bool:
@@ -144,7 +146,7 @@ class MigrationLayer(GossipLayer):
         return process.ln_value >= ln_price
 
     def _choose(self, now_ms: int, process: Hosted) -> PeerEntry | None:
-        """Returns the cheaper of two random peers with enough headroom."""
+        """Returns the cheaper of two random peers that have enough spare power for the process."""
         candidates = self._candidates(now_ms, process.watts)
         return (
             self._cheapest(now_ms, process, self._sample_candidates(candidates))
@@ -192,7 +194,7 @@ class MigrationLayer(GossipLayer):
             process.asked_ms = now_ms + LOCKOUT_MS
 
     def _rebid(self, now_ms: int) -> None:
-        """Tries to thaw or migrate frozen processes, highest value first."""
+        """Tries to resume or migrate frozen processes, highest value first."""
         frozen = [
             p for p in self.hosted.values() if p.frozen and not p.moving and p.asked_ms <= now_ms
         ]

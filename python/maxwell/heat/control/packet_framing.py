@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class HeatNodeParams(NamedTuple):
-    """Constructor arguments shared by the layers of `HeatNode`, which documents them."""
+    """Constructor arguments shared by the base classes of `HeatNode`, documented there."""
 
     signer: Signer
     verifier: Verifier

@@ -98,7 +98,7 @@ class DistressResponseLayer(MigrationLayer):
     # --- alarms -----------------------------------------------------------------------------
 
     def _maybe_alarm(self, now_ms: int) -> None:
-        """Raises a zone alarm if this node and two others in its zone are evacuating load."""
+        """Raises a zone alarm if this node and two others in its cooling or power zone evacuate."""
         if self.machine.state not in (State.DISTRESS, State.DRAINING):
             return
         for node in [n for n, at in self._distressed.items() if now_ms - at > ALARM_TTL_MS]:
@@ -145,7 +145,7 @@ class DistressResponseLayer(MigrationLayer):
         )
 
     def _ticket_ln_price(self, now_ms: int) -> float:
-        """Returns the discounted log price offered only to evacuating processes."""
+        """Returns the discounted ln(price / cost) for processes that leave an overheating peer."""
         del now_ms  # Used by simulator policies.
         return self.law.ln_price - self.settings.offer_discount_ln
 

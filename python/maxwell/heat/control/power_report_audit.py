@@ -1,4 +1,4 @@
-"""Quarantines peers whose reported power differs from that measured at their power outlet."""
+"""Quarantines peers whose reported power disagrees with the meter on their power outlet."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class AccusationLayer(HostStateLayer):
         self._accusation_tokens = ACCUSATION_BURST
 
     def _check_outlets(self, now_ms: int, outlets: Callable[[int], float | None]) -> None:
-        """Accuses neighbours whose reported power differs from their power outlet's meter."""
+        """Accuses neighbours whose reported power disagrees with the meter on their outlet."""
         for node in self.plane.near:
             known = self.plane.table.get(node)
             outlet_w = None if known is None else outlets(node)
@@ -55,7 +55,10 @@ class AccusationLayer(HostStateLayer):
                 self._queue_accusation(WITNESS.pack(node, excess))
 
     def _queue_accusation(self, payload: bytes) -> None:
-        """Signs and queues a report that a peer misstated its power. One is sent per second."""
+        """Signs and queues an accusation that a peer misreported its power.
+
+        Queued accusations are sent at a rate of one per second.
+        """
         data = self.packet(Kind.WITNESS, payload, 1)
         self._relay_accusation(data + self._signer.sign(data))
 
@@ -64,7 +67,7 @@ class AccusationLayer(HostStateLayer):
             self._accusations.append(data)
 
     def _spread_accusation(self) -> None:
-        """Sends the next accusation with its original signature, so relays cannot forge one."""
+        """Sends the next accusation with the accuser's signature, so relays cannot forge it."""
         self._accusation_tokens = min(self._accusation_tokens + 1, ACCUSATION_BURST)
         if not self._accusations or not self.plane.table:
             return

@@ -1,8 +1,8 @@
 """Ablation study of thermal pricing: identical failures under five policies.
 
-Reports means with 95 % confidence intervals (Student's t) and differences from forced evacuation
-alone, paired by seed to cancel seed variance. The results are in
-docs/design/heat.md.
+Reports means with 95 % confidence intervals (Student's t) and each policy's difference from a
+baseline that uses only forced evacuation. Differences compare runs with the same seed, which
+cancels the variation between seeds. The results are in docs/design/heat.md.
 """
 
 from __future__ import annotations

@@ -35,7 +35,7 @@ def spread_alarm(nodes: int, seed: int, *, loss: float = 0.0, dead: float = 0.0)
 
     Args:
         loss: fraction of packets dropped.
-        dead: fraction of nodes that are dead but still appear in views.
+        dead: fraction of nodes that are dead but are still listed as peers by other nodes.
     """
     rng = Random(f"spread/{nodes}/{seed}")  # noqa: S311
     keys = StandInKeys(b"spread")

@@ -1,7 +1,7 @@
 """Renders a simulation as an animated GIF with one tile per node.
 
-A tile shows the die temperature (colour), log price and load (bar). Arrows show migrations that
-started since the previous frame.
+A tile shows the die temperature (colour), ln(price / cost) and load (bar). Arrows show migrations
+that started since the previous frame.
 """
 
 from __future__ import annotations

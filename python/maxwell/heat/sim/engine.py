@@ -172,7 +172,7 @@ class Simulation:
         self._locations[process.process] = (state, node)
 
     def check_conservation(self) -> None:
-        """Asserts that each process is on one node and that node loads match their processes."""
+        """Asserts that each process is on one node, and node load sums its running processes."""
         loads = [0.0] * self.config.nodes
         for process in self.workload.processes:
             state, node = self._locations[process.process]

@@ -233,7 +233,7 @@ class Metrics:
         return scenario.duration_s * 1_000 if quiet else self._fault_ms
 
     def _sample(self, now_ms: int) -> None:
-        """Samples gossip entry ages, how many peers know each node, and the control loop delay.
+        """Samples the age of thermal reports, how many peers know each node, and the loop delay.
 
         Called every ten seconds.
         """
@@ -253,7 +253,10 @@ class Metrics:
         self._delays.append(float(np.mean([node.delay_s for node in sim.nodes])))
 
     def _watch_lies(self, now_ms: int) -> None:
-        """Tracks how far false reports shift each honest node's time-averaged mean heat."""
+        """Tracks the largest price distortion that false reports cause on any honest node.
+
+        The distortion comes from the time-averaged error in the node's mean of peer temperatures.
+        """
         sim = self._sim
         for i, node in enumerate(sim.nodes):
             if i in sim.liars or i in sim.network.dead:
@@ -328,8 +331,8 @@ class Metrics:
     def _spectral_peak(self) -> float | None:
         """Measures load oscillation, or returns None if there are too few samples.
 
-        The result is the highest ratio of the nodes' mean load spectrum to its median at nearby
-        frequencies.
+        The power spectra of the nodes' loads are averaged. The result is the height of the tallest
+        peak, relative to the median at nearby frequencies.
         """
         if len(self._loads) < SPECTRUM_S_MIN:
             return None

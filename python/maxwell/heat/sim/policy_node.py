@@ -72,7 +72,7 @@ class PolicyNode(HeatNode):
     # Distress overrides: broadcasts and offers.
 
     def set_feed_limit(self, now_ms: int, limit_w: float) -> None:
-        """Sets the power limit; evacuates only if the policy enables distress handling."""
+        """Sets the power limit, and evacuates excess load only if the policy enables evacuation."""
         if self.policy.distress:
             super().set_feed_limit(now_ms, limit_w)
         else:
@@ -161,7 +161,7 @@ class PolicyNode(HeatNode):
         return super()._ticket_ln_price(now_ms)
 
     def posted_ln_price(self, now_ms: int) -> float:
-        """Returns the advertised log price, including any active public discount."""
+        """Returns the advertised ln(price / cost), including any discount offered to all peers."""
         cut = self.settings.offer_discount_ln if now_ms < self._public_cut_until_ms else 0.0
         return super().posted_ln_price(now_ms) - cut
 
@@ -173,7 +173,7 @@ class PolicyNode(HeatNode):
             self._send(to, Kind.SHARE, SHARE.pack(*self.push_sum.halve()))
 
     def on_packet(self, now_ms: int, data: bytes) -> None:
-        """Handles push-sum packets in addition to the standard kinds."""
+        """Handles push-sum (gossip averaging) packets in addition to the standard kinds."""
         super().on_packet(now_ms, data)
         if len(data) == HEADER_BYTES + SHARE.size and data[1] == Kind.SHARE:
             total, weight = SHARE.unpack_from(data, HEADER_BYTES)

@@ -1,4 +1,4 @@
-"""Configures and runs a simulation, and optionally a baseline with local protection only."""
+"""Configures and runs a simulation, and optionally a baseline in which nodes act alone."""
 
 from __future__ import annotations
 
@@ -90,7 +90,10 @@ def sim_config(
 
 
 def run_config(config: SimConfig) -> tuple[HeatReport, Simulation]:
-    """Runs a simulation and, if the scenario asks, a baseline with local protection only."""
+    """Runs a simulation and, if the scenario requests it, a baseline in which nodes act alone.
+
+    The baseline uses only local protection: power capping, freezing and suspending.
+    """
     simulation = Simulation(config).run()
     report = simulation.metrics.report()
     if config.scenario.twin and config.policy.distress:

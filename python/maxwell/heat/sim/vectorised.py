@@ -278,7 +278,8 @@ class VectorModel:
     def _market(self) -> None:
         """Runs one round of price-driven migration.
 
-        Each node that is due to decide may move its best candidate to one of two random peers.
+        Each node that is due to decide may move the process that gains most to one of two random
+        peers.
         """
         s, n = self.config.settings, self.config.nodes
         ready = self.running & (self.since <= self.now_s - s.residence_s)
@@ -326,7 +327,10 @@ class VectorModel:
     def _price_impact(
         self, movers: NDArray[np.int64], to: NDArray[np.int64]
     ) -> NDArray[np.float64]:
-        """Returns each process's effect on its target's price; see `HeatNode._price_impact`."""
+        """Returns how much each process would raise ln(price) on its target node.
+
+        See `HeatNode._price_impact`.
+        """
         s = self.config.settings
         rise = self.resistance[to] * self.watts[movers] / (s.trip_c - s.reference_c)
         return price_impact_ln(s, self.h[to], rise)
@@ -370,9 +374,10 @@ class VectorModel:
                     self.reserved[int(j)] = max(0.0, self.reserved[int(j)] - room)
 
     def _request_capacity(self, left: NDArray[np.int64]) -> None:
-        """Requests capacity every two seconds for processes that fit no offer.
+        """Requests capacity every two seconds for processes that no peer's offer can hold.
 
-        Resamples pairs of peers until one has headroom, to approximate filtering a view.
+        Draws pairs of peers until one peer has spare power. This approximates a real node, which
+        filters its known peers by spare power.
         """
         requesting = left[self.next_request_s[left] <= self.now_s]
         for _ in range(DRAWS):
@@ -389,7 +394,7 @@ class VectorModel:
             requesting = requesting[~found]
 
     def _rebid(self) -> None:
-        """Retries placement of random frozen processes, each once per `rebid_s` on average."""
+        """Tries again to place frozen processes, each on average once every `rebid_s` seconds."""
         if self.config.scenario.gossip_off:
             return
         requesting = np.flatnonzero(self.cold & (self.target < 0))
@@ -508,7 +513,10 @@ def run_vector(config: SimConfig) -> HeatReport:
 
 
 def rounds_of_alarm(nodes: int, seed: int) -> int | None:
-    """Returns the rounds for an alarm to reach 99 % of nodes; approximate above 10,000."""
+    """Returns how many gossip rounds an alarm takes to reach 99 % of nodes.
+
+    The result is approximate above 10,000 nodes.
+    """
     if nodes <= SPREAD_CORES_MAX:
         return spread_alarm(nodes, seed).rounds99
     rng = np.random.Generator(np.random.PCG64(seed))

@@ -1,1 +1,1 @@
-"""UDP and in-memory transports for thermal gossip. The simulator has its own."""
+"""UDP and in-memory transports for thermal gossip. The simulator uses a separate network."""

@@ -129,7 +129,8 @@ class DatagramLink:
     def _handle_records(self, sender: int, data: bytes, wants_reply: int) -> None:
         """Stores received peer keys and addresses.
 
-        If the sender asks, replies with this node's record and those of randomly chosen peers.
+        If the sender asks, replies with the keys and addresses of this node and of randomly chosen
+        peers.
         """
         nodes = self.directory.add_records(data[HEADER_BYTES:])
         if nodes is None:
