@@ -2,5 +2,5 @@
 
 `core` makes decisions without I/O, `transport` stores the state, `jobs` runs jobs locally, `http`
 routes client requests, and `member` connects them to the local engine. A job's home node is the one
-that received the submission and pays for it. A standalone node does not import this package.
+that holds the paying account. A standalone node does not import this package.
 """

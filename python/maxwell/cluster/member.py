@@ -384,7 +384,7 @@ class Member:
             )
 
     async def _leave(self) -> None:
-        """Releases jobs and leaves the cluster, so that peers need not wait for lease expiry."""
+        """Releases jobs and marks this node as `left`, so that peers take over at once."""
         while True:
             for action in self.reconciler.reconcile(self.now_ms()):
                 if isinstance(action, actions.WriteNode | actions.WriteJob):

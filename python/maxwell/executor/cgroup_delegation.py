@@ -45,7 +45,10 @@ def enable_controllers(directory: str) -> bool:
 
 
 def is_unlimited_scope(directory: str) -> bool:
-    """Returns whether a cgroup is a systemd scope, such as a terminal's, without its own limits."""
+    """Returns whether a cgroup is a systemd scope that sets no resource limits.
+
+    Terminal sessions typically run in such a scope.
+    """
     limits = (_words(directory, name)[:1] for name in ("memory.max", "memory.high", "cpu.max"))
     return directory.endswith(".scope") and all(limit in ([], ["max"]) for limit in limits)
 
@@ -68,7 +71,7 @@ def _is_marked_delegated(directory: str) -> bool:
 
 
 def _is_own_process(pid: int) -> bool:
-    """Returns whether a process has exited, or is Maxwell (our parent) or its descendant."""
+    """Returns whether a process is Maxwell (our parent), descends from Maxwell or has exited."""
     while pid > 0:
         if pid == os.getppid() or not (fields := stat_fields(pid)):
             return True

@@ -32,7 +32,7 @@ class MemoryController:
         return True
 
     def used_bytes(self) -> int:
-        """Returns anonymous, memfd and tmpfs memory. The reclaimable page cache is excluded."""
+        """Returns the bytes of anonymous, memfd and tmpfs memory, excluding reclaimable cache."""
         counters = self._counters("stat")
         keys = (b"anon", b"shmem") if b"anon" in counters else (b"total_rss", b"total_shmem")
         return sum(int(counters.get(key, 0)) for key in keys)

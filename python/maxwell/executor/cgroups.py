@@ -41,7 +41,7 @@ class Hierarchy:
 
 
 def own_cgroups(mountinfo: str | None = None, cgroup: str | None = None) -> dict[str, Hierarchy]:
-    """Returns this process's cgroups by v1 controller, with v2 under the empty string.
+    """Returns this process's cgroups, keyed by v1 controller name or by "" for cgroup v2.
 
     Tests can pass the contents of `/proc/self/mountinfo` and `/proc/self/cgroup`.
     """
@@ -294,7 +294,7 @@ def _create_child(hierarchy: Hierarchy | None, name: str) -> str | None:
 
 
 def _remove_stale(parent: str) -> None:
-    """Removes empty cgroups leaked by runs that were killed along with their supervisor."""
+    """Removes empty cgroups left behind when Maxwell and a supervisor were both killed."""
     with suppress(OSError):
         for entry in os.scandir(parent):
             if entry.name.startswith(PREFIX) and entry.name[len(PREFIX) :][:1].isdigit():

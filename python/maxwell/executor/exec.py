@@ -44,7 +44,8 @@ def exec_command(
         settings: the launch settings sent by `SupervisorHandle.prepare`.
         tree: the cgroup or process tree that meters the command.
         mask: signals that were blocked when the supervisor started.
-        pipes: descriptors to report joining the cgroup, await the start and report an errno.
+        pipes: three descriptors. The first reports that this process has joined the cgroup, the
+            second delivers the start request, and the third reports the errno of a failed exec.
     """
     joined_fd, start_fd, error_fd = pipes
     code = errno.EIO

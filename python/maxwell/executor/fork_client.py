@@ -45,7 +45,7 @@ class ForkedSupervisor(SupervisorChannel):
 
     @property
     def closed(self) -> bool:
-        """Whether the supervisor has sent its last report. The fork server reaps it."""
+        """Whether the supervisor has sent its last report. The fork server reaps the process."""
         return self._has_cleaned_up or super().closed
 
 
@@ -114,7 +114,7 @@ class ForkClient:
         return process, control
 
     def close(self) -> None:
-        """Stops the fork server. Close its supervisors first."""
+        """Stops the fork server. The caller must close all supervisors first."""
         if self._server is None:
             return
         (process, control), self._server = self._server, None

@@ -1,11 +1,12 @@
 """The fork server, which starts the supervisors of a fleet or node.
 
 Forking from one small interpreter avoids a Python startup per job and lets the supervisors share
-memory. The server receives only descriptors. A job's arguments and environment go directly to its
-supervisor, so later jobs cannot inherit them.
+memory. The server receives only descriptors. A job's arguments and environment go directly to the
+job's supervisor, so later jobs cannot inherit them.
 
-The server is also the supervisors' watchdog. As a subreaper it adopts the processes of a supervisor
-that crashes, and kills them. It exits once Maxwell has disconnected and no supervisor remains.
+The server also cleans up after a supervisor that crashes: as a child subreaper, the server adopts
+the orphaned processes and kills them. The server exits once Maxwell has disconnected and no
+supervisor remains.
 """
 
 from __future__ import annotations

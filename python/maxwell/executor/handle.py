@@ -66,7 +66,7 @@ class SupervisorChannel:
             memory_max: the tree's memory limit in bytes.
             processes_max: the tree's process limit.
             meter: one of `cgroups.METERS`, or empty for the first available. A forked
-                supervisor uses the fork server's.
+                supervisor uses the fork server's meter instead.
             cpus: the CPUs of the worker processes that host the command; overrides `cores`.
             is_held: whether a worker process schedules the command instead of the supervisor.
             umask: the file mode creation mask; inherited by default.

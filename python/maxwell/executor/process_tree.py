@@ -62,7 +62,8 @@ class ProcessTree:
     def cpu_ns(self) -> int:
         """Returns the tree's total CPU time, including exited processes.
 
-        Parents are read first, so a child that exits mid-scan is missed once, never counted twice.
+        Parents are read before their children. A child that exits during the scan can therefore be
+        missing from this sample, but is never counted twice.
         """
         live_ns = 0
         auto_reaped: dict[int, int] = {}

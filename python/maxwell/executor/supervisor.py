@@ -1,12 +1,13 @@
-"""The supervisor process, which starts, monitors and terminates a command's tree.
+"""The supervisor process, which starts, monitors and terminates a command's process tree.
 
-`maxwell.executor.handle` starts it for a standalone command, and `maxwell.executor.fork_server` for
-a job. It needs no third-party packages. It has its own process group to avoid terminal signals,
-while a foreground command joins Maxwell's group, as under a shell.
+`maxwell.executor.handle` starts the supervisor of a standalone command, and
+`maxwell.executor.fork_server` starts the supervisor of a job. The supervisor needs no third-party
+packages. It has its own process group to avoid terminal signals. A foreground command joins
+Maxwell's process group, as it would under a shell.
 
-The tree never outlives Maxwell: the supervisor kills it when the request pipe closes, or when
-Maxwell or the watchdog (`run_watchdog`) exits. The watchdog or fork server kills it if the
-supervisor crashes. The tree is frozen at its CPU time ceiling even if Maxwell is unresponsive.
+The tree never outlives Maxwell. The supervisor kills the tree when the request pipe closes, or when
+Maxwell or the watchdog (`run_watchdog`) exits. If the supervisor crashes, the watchdog or fork
+server kills the tree. The tree is frozen at its CPU time limit even if Maxwell is unresponsive.
 """
 
 from __future__ import annotations
@@ -308,7 +309,7 @@ class Supervisor:
             self._kill_at_ns = time.monotonic_ns()
 
     def _report_oom_kill(self) -> bool:
-        """Reports the first kill at the kernel's memory limit; returns whether it did."""
+        """Reports the first OOM kill in the command's cgroup; returns whether a report was sent."""
         memory = self._tree.memory
         if self._kernel_limit is None or memory is None or not memory.was_oom_killed():
             return False
@@ -474,7 +475,7 @@ def catch_signals() -> None:
 
 
 def main() -> NoReturn:
-    """Reads the launch settings, forks the supervisor and becomes its watchdog.
+    """Reads the launch settings and forks the supervisor. The parent becomes the watchdog.
 
     The last two arguments are the request and report descriptors.
     """

@@ -1,6 +1,6 @@
 """Raises the supervisor's priority so that it stays responsive under load.
 
-Otherwise a fork bomb could starve it for minutes, leaving usage unchecked.
+Otherwise a fork bomb could starve the supervisor for minutes, leaving usage unchecked.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 """A watchdog that kills the command's process tree if the supervisor dies.
 
-Maxwell starts the watchdog, which forks the supervisor and waits with none of the command's files
-open. As a subreaper it inherits the supervisor's orphans, so it finds them even without cgroups.
+Maxwell starts the watchdog, which forks the supervisor, closes the command's files and waits. As a
+child subreaper, the watchdog inherits the supervisor's orphans and can find them without cgroups.
 
-The watchdog joins the command's process group. This lets it detect whether a signal that Maxwell
-received was sent to the whole group, in which case the command already has it.
+The watchdog also joins the command's process group. A signal that reaches both Maxwell and the
+watchdog was sent to the whole group, so Maxwell need not forward that signal to the command.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class GroupSignalProbe:
         return self._reply_reader
 
     def query(self, number: int) -> None:
-        """Asks whether the watchdog received signal `number` since the last query for it.
+        """Asks whether the watchdog has received signal `number` since the previous such query.
 
         Call `read` to get the reply.
         """

@@ -40,7 +40,7 @@ class Stop(NamedTuple):
 
 
 class Renew(NamedTuple):
-    """An action that resumes a paused job after this node regains its cluster lease."""
+    """An action that resumes a job that was paused because this node's lease had expired."""
 
     name: str
     epoch: int

@@ -80,7 +80,7 @@ class JobAssignment(LeaseManager):
         return WriteJob(row, seen.revision)
 
     def _place(self, row: JobRow, now_ms: int, actions: list[Action]) -> None:
-        """Reserves a waiting job for this node or offers it to a peer."""
+        """Claims a waiting job for this node, or offers the job to a peer."""
         seen = self._job_revisions[row.name]
         if row.node == self.name and self._is_eligible(row, self.nodes[self.name]):
             self._reserve(row, actions)
@@ -143,7 +143,7 @@ class JobAssignment(LeaseManager):
         return choose_node(eligible, self._assigned, self._rng, self.name, row.cores)
 
     def _with_current_load(self, local: NodeRow) -> NodeRow:
-        """Returns this node's status, with current jobs counted once per core that they use."""
+        """Returns this node's row with its current load, in which a job counts once per core."""
         active = sum(
             (self.jobs[name].cores or local.cells) if name in self.jobs else 1
             for name, attempt in self.attempts.items()
@@ -165,7 +165,7 @@ class JobAssignment(LeaseManager):
         self._write(self._reserved_row(row), actions)
 
     def _count_assignment(self, target: str) -> None:
-        """Adds a newly assigned job to the estimated load of `target` until its next heartbeat."""
+        """Adds a job to the load estimate for `target`. The next heartbeat resets the estimate."""
         self._assigned[target] = self._assigned.get(target, 0) + 1
 
     def _reserved_row(self, row: JobRow) -> JobRow:

@@ -64,7 +64,7 @@ def failure_of(row: JobRow) -> str | None:
 
 
 def attempt_history(row: JobRow) -> AttemptHistory:
-    """Returns a job's history, with the process IDs of the attempts on its assigned node."""
+    """Returns a job's failure count, and the PIDs of earlier attempts on the assigned node."""
     pids = tuple(pid for node, pid in row.previous if node == row.node)
     return AttemptHistory(failures=row.failures, pids=pids)
 

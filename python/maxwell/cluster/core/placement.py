@@ -56,9 +56,9 @@ def choose_node(
 
 
 def _cost(node: NodeRow, assigned: int) -> tuple[float, float]:
-    """Returns a node's sort key: its load-weighted energy price, then jobs per core.
+    """Returns a node's sort key: the energy price weighted by load, then jobs per core.
 
-    The weighting is needed because most nodes charge the minimum price.
+    Most nodes charge the minimum price, so the price alone would not distinguish them.
     """
     headroom_mw = max(1, node.headroom_mw - JOB_MW * assigned)
     price = node.price_ppm * (1 + JOB_MW / headroom_mw)

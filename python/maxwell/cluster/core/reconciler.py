@@ -182,7 +182,7 @@ class Reconciler(JobAssignment):
             self._amend(name, row, actions)
 
     def _restore_row(self, name: str, now_ms: int, actions: list[Action]) -> None:
-        """Rewrites job state that JetStream lost, after allowing time for a resync."""
+        """Writes back a job row that JetStream lost, after waiting for the store to be reloaded."""
         if now_ms > self._recovery_until_ms - LEASE_MS:
             self._write(self._rows_to_restore[name], actions)
 
@@ -272,7 +272,7 @@ class Reconciler(JobAssignment):
         return replace(row, state="ended", ending=attempt.exit_record, refused=(), reason="")
 
     def _has_name_conflict(self, row: JobRow) -> bool:
-        """Returns whether a peer reserved a new job's name first, for a node-local process."""
+        """Returns whether a peer claimed the job's name for a pinned process before submission."""
         claim = self.name_claims.get(row.name)
         return (
             claim is not None
@@ -284,9 +284,9 @@ class Reconciler(JobAssignment):
 
 
 def _with_grant_released(row: JobRow) -> JobRow:
-    """Returns the row without its current remote attempt, which failed to start.
+    """Removes a remote attempt that failed to start from a job's row, and returns the row.
 
-    The funds reserved for that attempt become available to the next one.
+    The next attempt reuses the credits that were reserved for the removed attempt.
     """
     if not row.lives or row.lives[-1].fence != row.fence:
         return row

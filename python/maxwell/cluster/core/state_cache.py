@@ -50,12 +50,12 @@ class LocalAttempt:
         """The destination node of a pending migration."""
 
     def is_for(self, row: JobRow) -> bool:
-        """Returns whether this is the latest run of the job that `row` describes."""
+        """Returns whether this attempt is the current attempt of the job in `row`."""
         return (self.id, self.fence) == (row.id, row.fence)
 
 
 class NameClaim(NamedTuple):
-    """Records which node holds a name for a live process that can run only on that node."""
+    """Records which node has reserved a name for a pinned process (one that cannot migrate)."""
 
     node: str
     revision: int
@@ -87,8 +87,8 @@ class ClusterState:
         nodes: node rows, by name.
         jobs: job rows, by name.
         attempts: local attempts, by job name.
-        withdrawn: IDs of rejected jobs whose writes may still be applied.
-        name_claims: published name claims of pinned processes.
+        withdrawn: IDs of jobs whose submission failed, but which a delayed write may still create.
+        name_claims: the names that nodes have reserved for processes that cannot migrate.
     """
 
     def __init__(self, name: str) -> None:
@@ -130,7 +130,10 @@ class ClusterState:
             self.jobs[name] = row
 
     def forget_job(self, name: str, revision: int) -> None:
-        """Drops a job whose delete marker has expired, unless it changed after `revision`."""
+        """Drops a deleted job from the cache once JetStream has expired the delete marker.
+
+        Does nothing if the job's key has changed since `revision`.
+        """
         seen = self._job_revisions.get(name)
         if seen is not None and seen.revision == revision:
             del self._job_revisions[name]
@@ -167,7 +170,10 @@ class ClusterState:
         self._dirty.add(name)
 
     def withdraw(self, id: str) -> None:  # noqa: A002
-        """Records a failed submission's job ID, to cancel the job if a late write creates it."""
+        """Records the job ID of a failed submission.
+
+        If a delayed write still creates the job, the reconciler cancels the job.
+        """
         self.withdrawn[id] = None
         if len(self.withdrawn) > WITHDRAWN_MAX:
             del self.withdrawn[next(iter(self.withdrawn))]
@@ -179,7 +185,7 @@ class ClusterState:
         return self._awake_ms
 
     def _update_name_claims(self, row: NodeRow, revision: int) -> None:
-        """Updates the process names that a node has reserved; a node that is down loses all."""
+        """Updates the process names that a node has reserved. A node that is down reserves none."""
         names = {*(row.bound or ())} if row.is_up else set[str]()
         for name in [name for name, claim in self.name_claims.items() if claim.node == row.name]:
             if name not in names:

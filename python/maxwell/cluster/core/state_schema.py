@@ -66,7 +66,7 @@ class NodeRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
 
 
 class TopUp(msgspec.Struct, frozen=True, gc=False):
-    """Extra credits for a job running on a node other than the one it was submitted to."""
+    """Credits added to a job that runs on a node other than its home node."""
 
     grant: str
     """The ID of the credit reservation on the node that the job was submitted to."""
@@ -74,9 +74,9 @@ class TopUp(msgspec.Struct, frozen=True, gc=False):
 
 
 class RemoteAttempt(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """One run of a job on a node other than its home node, which received the submission.
+    """One run of a job on a node other than its home node, which holds the paying account.
 
-    The attempt stays in the job's row until the home node has paid for it.
+    The attempt stays in the job's row until the home node has paid the bill.
     """
 
     node: str

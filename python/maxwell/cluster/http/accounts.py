@@ -1,4 +1,4 @@
-"""The operator's account and grant endpoints, which act on the home node."""
+"""Account and grant endpoints for operators. Changes are applied on the account's home node."""
 
 from __future__ import annotations
 
@@ -36,7 +36,10 @@ T = TypeVar("T")
 
 
 class AccountHandlers:
-    """Overrides the routes in `ROUTES` that have a method of the same name."""
+    """Replaces the single-node account and grant routes with cluster-wide versions.
+
+    Each public method overrides the entry in `ROUTES` that has the same name.
+    """
 
     def __init__(self, member: Member, engine: EngineClient, homes: HomeNodes) -> None:
         self._member, self._engine, self._homes = member, engine, homes
@@ -47,7 +50,7 @@ class AccountHandlers:
         ]
 
     async def accounts(self, _request: Request) -> Response:
-        """Lists all reachable accounts under names that resolve to them from this node."""
+        """Lists the accounts of all reachable nodes, as `NAME@NODE` where `NAME` is ambiguous."""
         local = (await self._engine.request(messages.ListAccounts(), messages.AccountList)).accounts
         remote = await self._homes.query(f"{api.API}/accounts", list[api.Account])
         counts = Counter(account.name for found in (local, *remote.values()) for account in found)

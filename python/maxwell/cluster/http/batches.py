@@ -1,7 +1,8 @@
-"""Submits the jobs of this node's portable batches to the cluster.
+"""Submits the jobs of portable batches, which can run on any node, to the cluster.
 
-The engine stores each batch and decides which indexes hold a slot. A job's ID is derived from its
-index, so submitting it again after a restart finds the existing row instead of running it twice.
+The engine stores each batch and decides which indexes may run, up to the `parallel` limit. A job's
+ID is derived from its index. After a daemon restart, the submitter therefore finds the existing row
+and does not run the job twice.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ _TRANSIENT_CODES: Final = ("MX2000", "MX2007", "MX2030", "MX2034")
 
 
 class BatchSubmitter:
-    """Keeps one cluster job in each slot of this node's portable batches."""
+    """Submits and monitors one cluster job for each active index of this node's batches."""
 
     def __init__(
         self,
@@ -72,7 +73,7 @@ class BatchSubmitter:
             self._wakeup.set()
 
     async def run(self) -> None:
-        """Exchanges exited jobs for new indexes until cancelled."""
+        """Reports exited jobs to the engine and submits the next jobs, until cancelled."""
         try:
             while True:
                 self._wakeup.clear()
@@ -162,7 +163,7 @@ class BatchSubmitter:
         )
 
     async def _wait(self, row: JobRow, number: int) -> api.Process | None:
-        """Waits for a job's final status, killing the job if its batch is killed."""
+        """Returns a job's final status. Kills the job first if the batch is killed."""
         member = self._member
         await member.wait_until(lambda: self._is_over(row) or self._kill_reason(number) is not None)
         while not self._is_over(row):
@@ -198,7 +199,7 @@ def _job_id(template: JobRow, index: int) -> str:
 
 
 def _job_row(batch: str, template: JobRow, index: int) -> JobRow:
-    """Returns the row of one job. Nodes without batch support can run it."""
+    """Returns the row for one index of a batch, as a plain job that older nodes can run."""
     name = member_name(batch, index)
     spec = msgspec.json.decode(template.work, type=api.Submission)
     process = {k: v for k, v in (spec.process or {}).items() if k not in _BATCH_KEYS}

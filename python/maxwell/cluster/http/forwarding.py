@@ -1,4 +1,4 @@
-"""Forwards submissions and grant holders' requests to the home node of their payer."""
+"""Forwards requests to the home node of the account or grant that pays for them."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class _ForwardedSubmission(msgspec.Struct, frozen=True):
 
 
 class HomeForwarder:
-    """Routes requests that an account or a grant on another node pays for.
+    """Forwards requests whose paying account or grant is on another node.
 
     Attributes:
         routes: override the operator's routes on the node that the client connects to.
@@ -64,7 +64,10 @@ class HomeForwarder:
         self.home_routes: Final = [Route(_SUBMIT_PATH, self._accept, methods=["POST"])]
 
     async def route_grant(self, token: str, is_owner: bool) -> ASGIApp | None:
-        """Implements `GrantRouter`. The home node treats the client as a remote holder."""
+        """Returns an application that proxies to the grant's home node, or None if that is here.
+
+        Implements `GrantRouter`. The home node gives the client the permissions of a remote client.
+        """
         node = await self._homes.of_token(token)
         if node == self._member.name:
             return None
@@ -146,7 +149,7 @@ class HomeForwarder:
         return json_response(api.Submitted(processes=names), _CREATED)
 
     async def _stdin(self, request: Request) -> ASGIApp:
-        """Writes to an attached process, which runs on its account's home node."""
+        """Forwards standard input to an attached process, which runs on the home node."""
         name: str = request.path_params["name"]
         is_local = self._member.pinned.is_live(name)
         found = None if is_local else await PeerProcesses(self._member).find(name)
@@ -158,5 +161,8 @@ class HomeForwarder:
 
 
 def _is_forwardable(submission: api.Submission) -> bool:
-    """Returns whether a job needs nothing from this node but uploads and a module's stdin."""
+    """Returns whether a job can be submitted on another node.
+
+    The job may depend on this node only for uploaded files and for a module's standard input.
+    """
     return is_portable(replace(submission, attach=submission.attach and submission.carry))

@@ -1,7 +1,7 @@
-"""Tops up a running job on any node from the account that submitted it.
+"""Adds credits from the paying account to a job that is running on any node.
 
-The home node reserves the extra energy and records it in the job's row. Only then does the
-executing node credit the job. Its bill covers both the initial funds and the top-up.
+The home node reserves the credits and records the reservation in the job's row. Only then does the
+executing node credit the job. The attempt's bill covers the initial funds and the top-up.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class JobFunding:
         return await self._post_to_peer(row.node, f"{row.name}/give", top_up)
 
     async def _wait_for_start(self, row: JobRow) -> JobRow:
-        """Returns a job's current state, first waiting for a start that is not yet published."""
+        """Returns a job's latest row, after waiting briefly for the job to leave `reserved`."""
         reconciler = self._member.reconciler
 
         def current() -> JobRow:
@@ -86,7 +86,7 @@ class JobFunding:
         return current()
 
     async def apply_top_up(self, name: str, top_up: TopUp) -> api.Process:
-        """Adds credits to a local job once the cluster store shows that they are reserved."""
+        """Credits a local job once the cluster store shows the home node's reservation."""
         row = self._member.reconciler.jobs.get(name)
         if row is None or not await self._member.wait_until(
             lambda: self._is_recorded(row, top_up), timeout_s=CONFIRM_TIMEOUT_S
@@ -116,7 +116,7 @@ class JobFunding:
 
 
 def _with_top_up(row: JobRow, fence: int, top_up: TopUp) -> JobRow:
-    """Returns the job's state with `top_up` added to the unpaid run identified by `fence`."""
+    """Returns the job's row with `top_up` added to the remote attempt identified by `fence`."""
     attempts = tuple(
         replace(attempt, gifts=(*attempt.gifts, top_up))
         if attempt.fence == fence and top_up not in attempt.gifts

@@ -69,7 +69,10 @@ class LocalHandlers(Handlers):
         return await self.cluster_usage.add_reservations(request, await super().usage(request))
 
     async def kill(self, request: Request) -> Response:
-        """Kills a local process. Peers that cannot read a job's row also send its kill here."""
+        """Kills a local process.
+
+        An older peer that cannot decode a job's row also uses this endpoint to kill the job.
+        """
         name: str = request.path_params["name"]
         attempt = self._member.reconciler.attempts.get(name)
         if attempt is not None and attempt.state == "running" and not REQUEST_GRANT.get():
@@ -145,7 +148,7 @@ class ClusterHandlers(LocalHandlers):
         return json_response(found)
 
     def _with_job_details(self, process: api.Process, node: str) -> api.Process:
-        """Adds the node name, and a job's paying account and warnings, to a process record."""
+        """Adds the node name to a process status. For a job, also adds account and warnings."""
         row = self._member.jobs.get(process.name)
         row = row and self._member.reconciler.with_local_state(row)
         if row is not None and (row.node, row.pid) == (node, process.pid):
@@ -216,7 +219,7 @@ class ClusterHandlers(LocalHandlers):
         return found.state == "ended" and not is_delivering
 
     def _is_stranded(self, row: JobRow) -> bool:
-        """Returns whether a job's node is down and its policy forbids a restart."""
+        """Returns whether a job is on a node that is down and has the restart policy `never`."""
         found = self._member.jobs.get(row.name, row)
         return found.restart == "never" and self._locator.is_lost(found)
 
@@ -249,7 +252,7 @@ class ClusterHandlers(LocalHandlers):
         return await self.killer.kill(row, reason)
 
     async def fund(self, request: Request) -> Response:
-        """Adds credits to a process from its account on the node it was submitted to."""
+        """Adds credits to a process from the paying account on the home node."""
         row = await self._locator.job(request)
         if row is not None:
             requested = read_funding(await read_json_body(request, api.Fund), row.name)

@@ -1,4 +1,7 @@
-"""Serves grant holders, who never reach the handlers that act with this node's peer authority."""
+"""Serves requests that authenticate with a grant.
+
+These requests never reach the operator's handlers, which can send privileged requests to peers.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class HolderHandlers(LocalHandlers):
-    """Serves a grant on its home node, where all of its jobs run."""
+    """Serves a grant holder on the grant's home node, which runs all jobs paid by the grant."""
 
     def _may_supersede(self, name: str) -> bool:
         # Peers look up a cluster job's process by name for as long as its row exists.

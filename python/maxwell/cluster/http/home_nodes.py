@@ -151,9 +151,10 @@ class HomeNodes:
         return await self.of_grant(grant.id, grant.mint)
 
     async def of_grant(self, grant_id: str, key: str | None = None) -> str:
-        """Returns the node that has a grant, or else a node that can reject it.
+        """Returns a grant's home node. For an unknown grant, returns a node to report the error.
 
-        The signing `key` only narrows the search, because one user's nodes may share it.
+        The signing `key` narrows the search but does not identify a node, because nodes that run as
+        the same user may share a key.
 
         Raises:
             NodeError: MX2031 if its node may be down.
@@ -190,7 +191,7 @@ class HomeNodes:
             self._issuers[node] = epochs[node], key
 
     async def _has_grant(self, grant_id: str) -> bool:
-        """Returns whether this node has a grant, or retains jobs of one that has ended."""
+        """Returns whether a grant is active on this node, or paid for a job in the history."""
         if self._grant_homes.get(grant_id) == self._member.name:
             return True
         active = await self._engine.request(messages.ListGrants(), messages.GrantList)

@@ -140,7 +140,7 @@ class _PendingRegistration:
                 raise cluster_timeout_error(f"{name!r} was not submitted")
 
     async def release_unused(self, stored: JobRow | None) -> None:
-        """Refunds credits reserved during registration that the stored job row does not use."""
+        """Refunds the credit reservations that were made for this job but are not in its row."""
         referenced: set[str] = set()
         if stored is not None and stored.id == self._row.id:
             referenced = {*stored.grants, *(attempt.grant for attempt in stored.lives)}

@@ -55,7 +55,7 @@ class JobLocator:
         return await self._refresh_reserved(row)
 
     async def _refresh_reserved(self, row: JobRow) -> JobRow:
-        """Asks the node that claimed a job whether it has started, and returns the latest row.
+        """Asks the assigned node whether a job has started, and returns the latest row.
 
         The cached row may be stale, because nodes publish starts with a delay.
         """
@@ -100,7 +100,7 @@ class JobLocator:
     async def stream_while_up(
         self, node: str, chunks: AsyncIterator[bytes], fallback: bytes = b""
     ) -> AsyncIterator[bytes]:
-        """Yields a peer's response while the peer is up, or `fallback` if it sent nothing."""
+        """Yields a peer's response until the peer goes down; yields `fallback` if none arrived."""
         node_down = asyncio.ensure_future(self._member.wait_until(lambda: not self.is_up(node)))
         next_chunk: asyncio.Future[bytes | None] | None = None
         try:

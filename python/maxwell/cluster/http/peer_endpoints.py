@@ -79,12 +79,12 @@ class PeerHandlers:
         return Response(str(total))
 
     async def pay_results(self, request: Request) -> Response:
-        """Pays for the results of a job that was submitted to this node."""
+        """Pays the reward for results that a peer reports for a job submitted to this node."""
         batch = await read_json_body(request, VerifyResults)
         return json_response(await self._member.rewards.pay_job(batch))
 
     async def verify_results(self, request: Request) -> Response:
-        """Verifies results for a reward that this node owns."""
+        """Verifies results for a reward whose set of paid results is stored on this node."""
         batch = await read_json_body(request, VerifyResults)
         return json_response(await self._member.rewards.verify(batch))
 
@@ -132,7 +132,7 @@ class PeerHandlers:
         return ClosingStreamingResponse(read_blocks(path), _FILE_TYPE, lambda: None)
 
     async def get(self, request: Request) -> Response:
-        """Replicates files to this node, so that they survive the loss of their source."""
+        """Downloads a job's files, so that a copy remains if the node that sent them fails."""
         await self._member.files.fetch((await read_json_body(request, ReplicationRequest)).digests)
         return Response(status_code=204)
 

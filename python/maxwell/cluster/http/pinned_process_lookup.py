@@ -1,4 +1,4 @@
-"""Looks up processes that can run only on one peer, and so are not stored as cluster jobs."""
+"""Looks up pinned processes on peers. These cannot migrate and have no row in the cluster store."""
 
 from __future__ import annotations
 
@@ -44,15 +44,16 @@ class PeerProcesses:
         return max(found, key=self.rank, default=None)
 
     def rank(self, process: api.Process) -> tuple[bool, bool, str]:
-        """Returns a sort key for processes with one name: live, then most recent, is highest."""
+        """Returns a sort key that ranks live processes highest, then the most recent ones."""
         row = self._member.jobs.get(process.name)
         supersedes_job = row is not None and row.superseded_on == process.node
         return process.outcome is None, supersedes_job, process.submitted_at
 
     async def has_live_process(self, name: str) -> bool:
-        """Returns whether an active node-local process on a peer has this name.
+        """Returns whether a live pinned process on a peer has this name.
 
-        Only peers with too many names to publish in their heartbeats are queried.
+        Peers publish these names in their heartbeats. A peer is queried only if it has too many
+        names to publish.
         """
         reconciler = self._member.reconciler
         claim = reconciler.name_claims.get(name)

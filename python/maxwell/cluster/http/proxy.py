@@ -218,7 +218,7 @@ async def _copy_request(receive: Receive, pipe: _BodyPipe, replacement: bytes | 
 
 
 class ProxyServer:
-    """Serves proxied requests: with `holder_app` if they have a grant, else `operator_app`."""
+    """Serves proxied requests. Those with a grant go to `holder_app`, others to `operator_app`."""
 
     def __init__(self, member: Member, *, holder_app: ASGIApp, operator_app: ASGIApp) -> None:
         self._member = member

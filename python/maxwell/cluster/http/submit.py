@@ -185,7 +185,7 @@ class SubmissionRouter:
     async def _submit_pinned(
         self, submission: api.Submission, batch_template: JobRow | None = None
     ) -> list[str]:
-        """Gives a node-local process or a batch to the engine, under a cluster-wide unique name."""
+        """Submits a pinned process or a batch to the engine, under a cluster-wide unique name."""
         process, pinned = submission.process, self._member.pinned
         if process is None:
             return await self._submit_local(submission)
@@ -226,7 +226,7 @@ class SubmissionRouter:
         return names
 
     def _check_member_names(self, template: ProcessConfig) -> None:
-        """Rejects a batch if an unfinished cluster job has the name of one of its jobs."""
+        """Rejects a batch if an unfinished cluster job has a name that the batch would use."""
         for row in self._member.jobs.values():
             if row.state != "ended" and is_member_name(row.name, template):
                 raise name_taken_error(row.name)

@@ -1,4 +1,4 @@
-"""Records which cluster jobs run on this node, so that a restarted API process can adopt them."""
+"""Records the jobs running on this node, so that a restarted API process can monitor them."""
 
 from __future__ import annotations
 

@@ -153,13 +153,16 @@ def _lstat(name: str, parent_fd: int) -> os.stat_result | None:
 
 
 def _is_modified(local: TreeEntry, before: Mapping[str, Fingerprint]) -> bool:
-    """Returns whether an entry has changes to preserve. Python regenerates its bytecode cache."""
+    """Returns whether a local entry changed after submission. Ignores Python bytecode caches."""
     is_cache = local.name.endswith(".pyc") and "__pycache__" in local.path.split("/")
     return not is_cache and before.get(local.path) != _local_fingerprint(local)
 
 
 def _save_conflict(parent_fd: int, temporary: str, name: str, suffix: str) -> str:
-    """Renames a file to a free name, or deletes it if it is a duplicate. Returns the name."""
+    """Saves a conflicting file under an unused name, and returns that name.
+
+    If an identical copy already exists, the new file is deleted instead.
+    """
     candidate = name
     for number in itertools.count(1):
         if _lstat(candidate, parent_fd) is None:

@@ -94,7 +94,7 @@ class JobFiles:
             await self._member.relay.request(node, "POST", FILES_PATH.rstrip("/"), body)
 
     async def replicate(self, row: JobRow) -> None:
-        """Replicates a local job's files to a peer, so that it can restart if this node fails."""
+        """Copies a job's files to a peer, so that the job can restart if this node fails."""
         is_local = self._member.reconciler.jobs.get(row.name, row).node == self._member.name
         peers = [
             node.name
@@ -119,7 +119,7 @@ class JobFiles:
             self._member.reconciler.amend(row.name, row.id, append)
 
     async def retain(self) -> None:
-        """Protects the files that jobs need from expiry, and periodically releases the rest."""
+        """Keeps the files that jobs need from expiring, and periodically lets the others expire."""
         member = self._member
         cleanup_at_s = time.monotonic() + CLEANUP_S
         while True:

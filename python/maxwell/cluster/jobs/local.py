@@ -113,13 +113,13 @@ class LocalJobs:
         self._spawn(self._kill(name, fence, reason))
 
     def update_lease(self, lease: Lease) -> None:
-        """Sends the lease deadline to the worker processes, which pause jobs once it passes."""
+        """Sends the lease deadline to the worker processes, which pause jobs at that deadline."""
         if lease.until_ms != self._last_lease.until_ms:
             self._last_lease = lease
             self._spawn(self._send(messages.Lease(lease.epoch, lease.until_ms)))
 
     def renew(self, name: str, epoch: int) -> None:
-        """Resumes a job that this node reclaimed after its lease expired."""
+        """Resumes a job that was paused because this node's lease had expired."""
         self._spawn(self._send(messages.Renew(name, epoch)))
 
     def freeze(self, name: str) -> None:
@@ -309,7 +309,7 @@ class LocalJobs:
             self._attempts.record_exit(name)
 
     async def _save_directory(self, row: JobRow) -> None:
-        """Archives a job's directory for a restart, and copies it to the submitting node."""
+        """Archives a job's working directory, and copies the archive to the home node."""
         self._unpacked.add(row.name)
         saved = await asyncio.to_thread(
             self._member.directories.save, _directory_name(row.name, row.fence)

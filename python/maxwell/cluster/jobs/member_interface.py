@@ -1,4 +1,4 @@
-"""The interface through which job services use their cluster member."""
+"""The part of `Member` that the services in this package may use."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class MemberContext(Protocol):
-    """Cluster state and sibling services. `maxwell.cluster.member.Member` implements it."""
+    """Gives access to cluster state and the other job services. Implemented by `Member`."""
 
     @property
     def name(self) -> str: ...

@@ -55,10 +55,8 @@ class PinnedProcesses:
     async def holds(self, name: str) -> bool:
         """Returns whether a live process or a pending submission on this node uses `name`.
 
-        If neither does, first withdraws any claim to the name that this node still publishes.
-
-        An exited process's claim stays published until the next heartbeat. Until then, a peer
-        would reject a new job with that name.
+        If the name is unused but still published, sends a heartbeat and waits for the claim to
+        disappear. Otherwise, peers would reject new jobs with that name until the next heartbeat.
         """
         reconciler = self._member.reconciler
 
@@ -102,7 +100,7 @@ class PinnedProcesses:
         self._publish()
 
     async def wait_superseded(self, names: list[str]) -> None:
-        """Waits briefly until the names of new pinned processes stop resolving to finished jobs."""
+        """Waits briefly until each name refers to the new pinned process, not to a finished job."""
         await self._member.wait_until(
             lambda: not any(map(self._is_shadowed, names)), timeout_s=PUBLISH_TIMEOUT_S
         )

@@ -1,4 +1,4 @@
-"""Billing for jobs that run on a node other than the one they were submitted to.
+"""Billing for jobs that run on a node other than their home node, which holds the paying account.
 
 Credits represent one node's energy and never leave that node. The executing node funds a job like
 any local process. The home node reserves the same amount in a grant beforehand, and deducts the
@@ -31,7 +31,7 @@ HOLDER: Final = "cluster"
 
 
 class Bill(msgspec.Struct, frozen=True):
-    """A charge sent by the node that ran a job to the node that it was submitted to."""
+    """A charge that the executing node sends to a job's home node."""
 
     grant: str
     credits: int
@@ -40,7 +40,7 @@ class Bill(msgspec.Struct, frozen=True):
 
 
 class RemoteBilling:
-    """Reserves energy for jobs that run on other nodes, and sends and pays their bills."""
+    """Reserves credits for jobs that run on peers, and exchanges bills with those peers."""
 
     def __init__(self, member: MemberContext, engine: EngineClient) -> None:
         self._member = member
@@ -96,7 +96,7 @@ class RemoteBilling:
         )
 
     async def bill(self, row: JobRow, pid: int) -> None:
-        """Bills the node that submitted a job for a finished run. `poll` retries failures."""
+        """Bills a job's home node for a finished attempt. `poll` retries failures."""
         for attempt in row.lives:
             if attempt.fence == row.fence:
                 await self._send(row, attempt, pid)
@@ -162,7 +162,7 @@ class RemoteBilling:
                 await self._send(row, attempt, attempt.pid)
 
     async def _maintain_reservation(self, row: JobRow) -> None:
-        """Reserves energy for a job's next run, or refunds unused reservations once it ends."""
+        """Reserves credits for a job's next attempt, or refunds them once the job has ended."""
         reconciler = self._member.reconciler
         next_grant = self._next_grants.get(row.id, "")
         if row.state == "ended":

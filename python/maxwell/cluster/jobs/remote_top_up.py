@@ -32,22 +32,22 @@ PREFERRED_S: Final = 120
 
 
 class RemoteTopUps:
-    """Extends the reservations of the jobs that this node runs for its peers."""
+    """Asks home nodes to reserve more credits for the jobs that this node runs for them."""
 
     def __init__(self, member: MemberContext, engine: EngineClient) -> None:
         self._member = member
         self._engine = engine
 
     async def reserve_initial(self, row: JobRow, energy_max_uj: int | None) -> int:
-        """Reserves a job's first top-ups, and returns the total including its funds."""
+        """Reserves credits for a job's first top-ups; returns them plus the initial funds."""
         with suppress(MaxwellError):  # `maintain` retries.
             return await self._extend(row, row.fence, row.funds, energy_max_uj)
         return row.funds
 
     async def maintain(self, name: str, fence: int) -> None:
-        """Keeps an attempt's reservation ahead of its spending until cancelled.
+        """Extends an attempt's credit reservation before the attempt exhausts it, until cancelled.
 
-        Returns immediately if the attempt's top-ups are not limited by a reservation.
+        Returns immediately if no reservation limits the attempt's top-ups.
         """
         if (row := self._member.jobs.get(name)) is not None and row.home == self._member.name:
             return

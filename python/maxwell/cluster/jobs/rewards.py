@@ -1,11 +1,11 @@
-"""Pays each result once across the cluster, wherever its job runs.
+"""Pays each result once across the cluster, whichever node runs the job.
 
-The executing node sends a job's output to the job's home node. That node has it verified by the
-reward's owner, then pays from its own sponsor. The owner is the first node that registered the
-reward in the cluster store, and it keeps the set of paid results. Each step is idempotent and is
-committed before the next, so a crash can lose a payment but cannot repeat one.
+A reward's owner is the first node that registered the reward in the cluster store. The owner keeps
+the set of paid results. The executing node sends a job's output to the home node. The home node
+asks the owner to verify the output, then pays from the local sponsor's funds. Each step is
+idempotent and is committed before the next, so a crash can lose a payment but cannot repeat one.
 
-Prediction and proof rewards are settled through host calls instead of output, so only their owner
+Prediction and proof rewards are settled through host calls instead of output, so only the owner
 accepts jobs for them.
 """
 
@@ -81,7 +81,7 @@ class ClusterRewards:
         engine.on_result_lines = self._enqueue
 
     async def register(self, store: ClusterStore) -> None:
-        """Looks up the owner of each configured reward, and claims those without one."""
+        """Looks up the owner of each configured reward, and becomes the owner if there is none."""
         local = self._member.name
         with suppress(MaxwellError):  # The node is stopping.
             listing = await self._engine.request(rpc.ListRewards(), rpc.RewardList)
@@ -103,7 +103,7 @@ class ClusterRewards:
         await self._member.wait_until(lambda: self._is_registered, timeout_s=REGISTER_TIMEOUT_S)
 
     async def streams_of(self, rewards: Sequence[str]) -> tuple[str, ...] | None:
-        """Returns the streams that rewards read, or None if one of them pins its job."""
+        """Returns the output streams that `rewards` read, or None if the job must run here."""
         configured = await self._configured() if rewards else {}
         names = {NODE_PREFIX + name for name in rewards}
         if names - configured.keys():
@@ -111,7 +111,7 @@ class ClusterRewards:
         return tuple(sorted({stream for name in names for stream in configured[name].streams}))
 
     async def final_status(self, process: api.Process) -> api.Process:
-        """Waits briefly for an exited process's last payments, and adds them to its status."""
+        """Returns an exited process's status, after waiting briefly for pending reward payments."""
         if (task := self._tasks.get(process.pid)) is not None:
             await asyncio.wait([task], timeout=FLUSH_TIMEOUT_S)
         with suppress(MaxwellError):  # The node is stopping.
@@ -176,7 +176,7 @@ class ClusterRewards:
     async def _claim(
         self, source: rpc.ResultLines, reward: str, lines: list[tuple[str, str]]
     ) -> bool:
-        """Claims a reward for lines of output, and returns whether it is still open."""
+        """Submits output lines for payment, and returns whether the reward accepts more results."""
         job = source.job or f"{self._member.name} {source.pid}"
         while lines:
             request = rpc.VerifyResults(job, secrets.token_hex(8), reward, lines)

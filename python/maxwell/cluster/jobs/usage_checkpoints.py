@@ -24,7 +24,7 @@ async def store_checkpoint(
 ) -> None:
     """Writes a job's usage to the cluster store, then confirms the write to the engine.
 
-    Does neither if a newer attempt of the job has replaced the local one.
+    Does nothing if a newer attempt has replaced the attempt on this node.
     """
     reconciler, name = member.reconciler, checkpoint.name
     attempt = reconciler.attempts.get(name)

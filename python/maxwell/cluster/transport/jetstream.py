@@ -79,7 +79,7 @@ class Subscription(Protocol):
 
 
 class Client(Protocol):
-    """The subset of the NATS client used here; its own type hints are incomplete."""
+    """The NATS client methods that Maxwell uses. The type hints of nats-py are incomplete."""
 
     @property
     def is_connected(self) -> bool:
@@ -262,7 +262,7 @@ class ClusterStore:
             return None  # The outcome is unknown until the watch delivers the row.
 
     async def delete_job(self, name: str, last: int, *, expires: bool) -> None:
-        """Deletes a job if its revision is still `last`. With `expires`, its marker has a TTL."""
+        """Deletes a job if its revision is still `last`. `expires` gives the tombstone a TTL."""
         headers = {"KV-Operation": "DEL", "Nats-Expected-Last-Subject-Sequence": str(last)}
         if expires and self._allows_ttl:
             headers["Nats-TTL"] = str(DELETE_MARKER_TTL_S)

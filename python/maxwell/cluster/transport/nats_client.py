@@ -1,4 +1,4 @@
-"""Adapts the nats-py client. The overridden methods are private, so its version is pinned."""
+"""Adapts the nats-py client. This overrides private methods, so the nats-py version is pinned."""
 
 from __future__ import annotations
 

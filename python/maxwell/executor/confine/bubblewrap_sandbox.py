@@ -169,16 +169,16 @@ def _protect_cache(mounts: MountPlan) -> None:
 
 
 def _expose_tool(mounts: MountPlan, path: Path) -> None:
-    """Mounts an installed tool, unless sandboxed code could have redirected its path."""
+    """Mounts an installed tool, unless its path has a symlink that sandboxed code could write."""
     real, links = resolve_symlinks(path)
     if not mounts.is_visible(real) and not any(map(mounts.is_untrusted, links)):
         mounts.expose(path)
 
 
 def _expose_uv(mounts: MountPlan, environ: Mapping[str, str]) -> dict[str, str]:
-    """Mounts uv and the interpreters that it manages; returns the variables that uv needs.
+    """Mounts uv and its managed interpreters, and returns the environment variables for uv.
 
-    uv recreates a project's environment if the interpreter is missing.
+    Without the interpreters, uv would recreate the project's virtual environment.
     """
     if uv := find_program("uv", environ, mounts.cwd):
         _expose_tool(mounts, uv.path)
@@ -195,7 +195,7 @@ def _expose_uv(mounts: MountPlan, environ: Mapping[str, str]) -> dict[str, str]:
 def _base_python() -> str:
     """Returns the base Python interpreter, outside any virtual environment.
 
-    The sandbox's init process needs no packages, so it should not expose any.
+    The sandbox's init process needs no packages, so Maxwell's own packages need not be mounted.
     """
     version = f"python{sys.version_info.major}.{sys.version_info.minor}"
     base = Path(sys.base_exec_prefix, "bin", version)

@@ -133,7 +133,7 @@ def mask(data: bytes, gateway: Mapping[str, str]) -> bytes:
 def _replacements(
     lines: Sequence[Assignment], gateway: Mapping[str, str]
 ) -> tuple[dict[str, str], dict[str, str]]:
-    """Returns replacement values, indexed by variable name and by the API key they replace."""
+    """Returns the masked values in two maps: by variable name, and by the original API key."""
     values: dict[str, list[str]] = {}
     for line in lines:
         values.setdefault(line.name, []).append(line.value)

@@ -1,8 +1,8 @@
 """Mounts the git metadata of a subdirectory, linked worktree or submodule read-only.
 
-An earlier sandboxed command may have written the `.git` file, so its target is mounted only if the
-target refers back to this working tree. Symlinks, `commondir` and alternates are never followed,
-and git is never executed.
+An earlier sandboxed command may have written the `.git` file. The directory named in that file is
+therefore mounted only if it refers back to this working tree. Symlinks, `commondir` and alternates
+are never followed, and git is never executed.
 """
 
 from __future__ import annotations

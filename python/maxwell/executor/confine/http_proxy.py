@@ -1,8 +1,9 @@
 """An HTTP and CONNECT proxy that connects a sandbox to its allowed hosts.
 
-The proxy runs in threads of the signal proxy: outside the sandbox, but billed, paused and killed
-with the command. That process has no site-packages, so this module needs only the standard library.
-The listening sockets belong to the sandbox's network namespace, so other users cannot reach them.
+The HTTP proxy runs as threads in the `signal_proxy` process. That process is outside the sandbox,
+but is billed, paused and killed with the command. It has no site-packages, so this module may use
+only the standard library. The listening sockets belong to the sandbox's network namespace, so other
+users cannot reach them.
 """
 
 from __future__ import annotations
@@ -134,7 +135,7 @@ class HttpProxy:
 
 
 def parse_request(head: bytes) -> tuple[Endpoint, bytes]:
-    """Returns a proxy request's target and the head to send there, which is empty for CONNECT.
+    """Returns a request's target and the HTTP header block to forward (empty for CONNECT).
 
     Raises:
         OutboundError: EINVAL if the request is malformed.
@@ -165,7 +166,7 @@ def _parse_target(authority: bytes, default_port: int) -> Endpoint:
 
 
 def _read_head(client: socket.socket) -> tuple[bytes, bytes]:
-    """Returns a request's head and any bytes received after it."""
+    """Reads an HTTP header block; returns the block and any bytes received after it."""
     data = b""
     while len(data) < HEAD_BYTES_MAX and (chunk := client.recv(HEAD_BYTES_MAX - len(data))):
         data += chunk

@@ -4,9 +4,10 @@
 
 Connections to 127.0.0.1:PORT are forwarded to the Unix SOCKET; port 0 disables this. Listeners on
 the comma-separated PROXY_PORTS are passed to `signal_proxy`, which serves the allowed hosts.
-Descriptor 3 connects to `signal_proxy`, which sends the initially ignored signals, then signals to
-deliver, and receives stop and exit events. Descriptors 4 to 6 are the command's standard streams,
-which no other process keeps open.
+
+Descriptor 3 is a socket to `signal_proxy`. The proxy first sends the set of signals that the
+command must ignore, then each signal to deliver. This process sends back stop and exit events.
+Descriptors 4 to 6 are the command's standard streams, which no other process keeps open.
 
 This process holds no secrets or privileges, since the command runs as the same user and can control
 it. To start quickly, it imports few modules and none from Maxwell.
@@ -225,7 +226,7 @@ def send_listeners(control: socket.socket, ports: str) -> None:
 
 
 def original_environment() -> dict[bytes, bytes]:
-    """Returns the original environment, with bubblewrap's PWD but not Python's additions."""
+    """Returns the environment that bubblewrap passed, without variables that Python added."""
     with open("/proc/self/environ", "rb") as file:
         pairs = (pair.partition(b"=") for pair in file.read().split(b"\0") if pair)
         return {name: value for name, _, value in pairs}

@@ -125,7 +125,10 @@ class MountPlan:
             self.follow(path.parent)
 
     def link_into_home(self, path: Path) -> None:
-        """Links a path under the user's home directory from the same place in the private one."""
+        """Symlinks a path in the real home directory into the sandbox's home directory.
+
+        The link has the same path relative to the home directory.
+        """
         link = HOME / path.relative_to(passwd_home())
         if not any(_overlap(link, other) for other in self._links):
             self._links[link] = path
@@ -199,12 +202,15 @@ class MountPlan:
         return rule is not None and rule[0] == "--bind"
 
     def is_untrusted(self, path: Path) -> bool:
-        """Returns whether an earlier command could have written a path, even if now read-only."""
+        """Returns whether an earlier sandboxed command could have written to a path.
+
+        This includes paths that are read-only in this sandbox.
+        """
         writable = (root for root, is_read_only in self._requested.items() if not is_read_only)
         return any(map(path.is_relative_to, (self.cwd, *writable)))
 
     def _pin(self, path: Path) -> None:
-        """Bind-mounts a path's writable parents to prevent renames."""
+        """Bind-mounts the writable parents of a path, so that the command cannot rename them."""
         for directory in path.parents:
             if directory in self._rules or not self.is_writable(directory):
                 return
@@ -310,7 +316,10 @@ def _overlap(first: Path, second: Path) -> bool:
 
 
 def _homes(environ: Mapping[str, str]) -> set[Path]:
-    """Returns the passwd and HOME directories; a service's may be under a system path."""
+    """Returns the home directories from the password database and from `HOME`.
+
+    The home directory of a service account may be under a system path.
+    """
     return {Path(os.path.realpath(home)) for home in (passwd_home(), environ.get("HOME") or "/")}
 
 

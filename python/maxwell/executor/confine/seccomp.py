@@ -1,4 +1,4 @@
-"""The seccomp filter for system calls that namespaces do not make safe.
+"""A seccomp filter that blocks the system calls that remain unsafe inside namespaces.
 
 Kernel keyrings, used for disk encryption and Kerberos, are shared by all of a user's processes,
 even across namespaces. The other blocked calls expose a large, often exploited attack surface.

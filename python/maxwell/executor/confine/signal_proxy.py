@@ -1,8 +1,8 @@
 """A host-side proxy that forwards signals to a sandboxed command and mirrors its exit.
 
 The command has its own session, so it cannot signal the user's other processes or inject terminal
-input. The proxy receives terminal signals for it and stops when it stops. The supervisor's child
-runs the proxy directly, which avoids starting another interpreter.
+input. The proxy receives terminal signals on behalf of the command, and stops when the command
+stops. The supervisor's child runs the proxy directly, which avoids starting another interpreter.
 """
 
 from __future__ import annotations
@@ -126,7 +126,7 @@ def _exec_bubblewrap(
 ) -> NoReturn:
     """Execs bubblewrap with the control socket and standard streams as descriptors 3 to 6.
 
-    Bubblewrap passes them on without keeping them open.
+    Bubblewrap passes these descriptors to the sandbox and closes its own copies.
     """
     try:
         for number in _FORWARDED_SIGNALS:
@@ -167,7 +167,7 @@ def _close_all_but(*kept: int) -> None:
 
 
 def _handle_events(control: socket.socket, error_fd: int) -> bool:
-    """Mirrors the command's stop and exit events; returns True as soon as it has started."""
+    """Stops or exits when the command does; returns True as soon as the command has started."""
     with suppress(OSError):
         while len(message := control.recv(2)) == 2:
             kind, number = message[:1], message[1]
