@@ -367,21 +367,20 @@ class Member:
             await self._prune_jobs()
 
     async def _prune_jobs(self) -> None:
-        """Deletes this node's oldest finished jobs if the cluster exceeds `FINISHED_JOBS_MAX`."""
+        """Deletes this node's finished jobs, except the cluster's newest `FINISHED_JOBS_MAX`."""
         assert self._store is not None
-        ended = [row for row in self.jobs.values() if row.state == "ended" and not row.lives]
+        if self.reconciler.has_name_conflict:
+            return
         prunable = [
-            row
-            for row in ended
+            (row, revision)
+            for row, revision in self.reconciler.excess_finished_jobs(FINISHED_JOBS_MAX)
             if row.home == self.name
             and not (row.grants or row.folder_at or row.id in self.retained_ids)
         ]
         # Version 1 nodes cannot reuse the name of a job whose delete marker has expired.
         expires = all(node.schema_max > 1 for node in self.reconciler.nodes.values() if node.is_up)
-        for row in prunable[: max(0, len(ended) - FINISHED_JOBS_MAX)][:PRUNE_BATCH_MAX]:
-            await self._store.delete_job(
-                row.name, self.reconciler.revision_of(row.name), expires=expires
-            )
+        for row, revision in prunable[:PRUNE_BATCH_MAX]:
+            await self._store.delete_job(row.name, revision, expires=expires)
 
     async def _leave(self) -> None:
         """Releases jobs and marks this node as `left`, so that peers take over at once."""

@@ -162,6 +162,20 @@ class ClusterState:
         """Returns the store revision at which a job was last seen to change."""
         return self._job_revisions[name].revision
 
+    def excess_finished_jobs(self, retained: int) -> list[tuple[JobRow, int]]:
+        """Returns all but the newest `retained` finished and billed jobs, with their revisions.
+
+        Jobs are ordered by revision, oldest first, so that all nodes select the same ones.
+        """
+        finished = [
+            (row, seen.revision)
+            for row in self.jobs.values()
+            if row.state == "ended" and not row.lives
+            if (seen := self._job_revisions.get(row.name))  # Missing after a rollback.
+        ]
+        finished.sort(key=lambda entry: entry[1])
+        return finished[: max(0, len(finished) - retained)]
+
     def amend(self, name: str, id: str, change: Amendment) -> None:  # noqa: A002
         """Queues an update to a job's stored state; it is reapplied after write conflicts."""
         self._amendments.setdefault(name, []).append(
