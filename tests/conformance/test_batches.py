@@ -105,8 +105,37 @@ def test_retry_keeps_its_slot_and_index(kind, shared_deployment, work, journal):
     script = 'echo $MAXWELL_INDEX >> "$0"; [ $(grep -c $MAXWELL_INDEX "$0") = 2 ]'
     with connect_sync(shared_deployment(kind).home.state) as node:
         terms = {"count": 2, "parallel": 1, "restart": "on-failure", "carry": True, "cwd": work}
-        assert node.submit(["sh", "-c", script, str(journal)], **terms).wait().exit_code == 0
+        opening = node.open_account("retries", funds="1 kJ").balance_credits
+        command = ["sh", "-c", script, str(journal)]
+        status = node.submit(command, account="retries", funds="100 J", **terms).wait()
+        assert status.exit_code == 0
+        await_true("all is billed", lambda: all(g.account != "retries" for g in node.grants()))
+        (balance,) = (a.balance_credits for a in node.accounts() if a.name == "retries")
+        assert status.paid_credits == opening - balance
     assert journal.read_text().split() == ["1", "1", "2", "2"]
+
+
+@daemons
+def test_unrelated_job_does_not_delay_bankruptcy(kind, shared_deployment, work):
+    with connect_sync(shared_deployment(kind).home.state) as node:
+        node.open_account("exhausted", funds="200 J")  # Job 1 leaves too little for job 2.
+        terms = {"account": "exhausted", "funds": "100 J", "carry": True, "cwd": work}
+        unrelated = node.submit(["sleep", "600"], **terms)
+        try:
+            await_true("it runs", lambda: unrelated.info().pid)
+            batch = node.submit(["true"], count=2, parallel=1, **terms)
+            await_true("the batch ends", lambda: batch.info().outcome)
+            assert (batch.info().outcome, batch.info().batch.succeeded) == ("bankrupt", 1)
+        finally:
+            unrelated.kill()
+
+
+@daemons
+def test_batch_waits_for_its_own_refunds(kind, shared_deployment, work):
+    with connect_sync(shared_deployment(kind).home.state) as node:
+        node.open_account("refunds", funds="150 J")
+        terms = {"account": "refunds", "funds": "100 J", "carry": True, "cwd": work}
+        assert node.submit(["true"], count=3, parallel=2, **terms).wait().batch.succeeded == 3
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ from maxwell.cluster.core.actions import Action, Renew, Start, Stop
 from maxwell.cluster.core.assignment import JobAssignment
 from maxwell.cluster.core.job_status import encode_error, name_taken_error
 from maxwell.cluster.core.state_cache import LocalAttempt, ObservedRevision
-from maxwell.cluster.core.state_schema import LEASE_MS, JobRow
+from maxwell.cluster.core.state_schema import LEASE_MS, NO_COST, AttemptCost, JobRow
 from maxwell.records.attempts import retry_delay_ns
 
 if TYPE_CHECKING:
@@ -73,6 +73,7 @@ class Reconciler(JobAssignment):
         has_failed: bool = False,
         is_final: bool = False,
         usage: JobUsage | None = None,
+        cost: AttemptCost = NO_COST,
     ) -> None:
         """Records that a job's process on this node has exited.
 
@@ -84,12 +85,13 @@ class Reconciler(JobAssignment):
             has_failed: whether the exit counts against the job's `retries`.
             is_final: whether the job was killed or exhausted a lifetime limit.
             usage: the total across all attempts, if known.
+            cost: the cost of this attempt alone.
         """
         attempt = self._attempt(name, fence)
         if attempt is not None:
             attempt.state, attempt.exit_record, attempt.is_lost = "ended", exit_record, is_lost
             attempt.is_final |= is_final
-            attempt.usage, attempt.has_failed = usage, has_failed
+            attempt.usage, attempt.cost, attempt.has_failed = usage, cost, has_failed
 
     def migrate(self, name: str, target: str) -> bool:
         """Requests a migration; returns False unless the job is running and restartable."""
@@ -261,6 +263,7 @@ class Reconciler(JobAssignment):
         }[row.restart]
         if should_restart and not attempt.is_final:
             row = replace(row, refused=(), reason="", usage=attempt.usage or row.usage)
+            row = replace(row, previous_cost=row.previous_cost + attempt.cost)
             failures = row.failures + has_failed
             delay_ns = retry_delay_ns(failures) if has_failed and row.retries else 0
             row = replace(row, failures=failures, retry_delay_ns=delay_ns)

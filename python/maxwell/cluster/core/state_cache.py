@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
+from maxwell.cluster.core.state_schema import NO_COST
+
 if TYPE_CHECKING:
     from maxwell.cluster.core.actions import Amendment
     from maxwell.cluster.core.state_schema import JobRow, NodeRow
@@ -35,6 +37,8 @@ class LocalAttempt:
         self.exit_record = ""
         self.usage: JobUsage | None = None
         """The job's usage when this attempt ended; None if unknown."""
+        self.cost = NO_COST
+        """The cost of this attempt alone, once it has ended."""
         self.is_lost = False
         """Whether the attempt ended because its node or cell stopped."""
         self.has_failed = False

@@ -89,6 +89,24 @@ class RemoteAttempt(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """Credits added to the job during this remote run."""
 
 
+class AttemptCost(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+    """The energy and credits of one or more finished attempts."""
+
+    energy_uj: int = 0
+    paid_credits: int = 0
+    earned_credits: int = 0
+
+    def __add__(self, other: AttemptCost) -> AttemptCost:
+        return AttemptCost(
+            self.energy_uj + other.energy_uj,
+            self.paid_credits + other.paid_credits,
+            self.earned_credits + other.earned_credits,
+        )
+
+
+NO_COST: Final = AttemptCost()
+
+
 class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     """The specification and scheduling state of a cluster job."""
 
@@ -129,6 +147,11 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     restarts: int = 0
     previous: tuple[tuple[str, int], ...] = ()
     """The node and process ID of the latest earlier attempts, oldest first."""
+    previous_cost: AttemptCost = NO_COST
+    """The total cost of earlier attempts, except those whose node failed.
+
+    Only batch totals use it, so it needs no schema version: an older node may drop it.
+    """
     made_at: str = ""
     """The submission time in UTC, ISO 8601."""
     state: JobState = "waiting"

@@ -20,7 +20,7 @@ from maxwell.api import models as api
 from maxwell.cluster.core.job_status import process_of
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.jobs.error_boundary import as_job_error, log
-from maxwell.config.batches import INDEX_VARIABLE, member_name
+from maxwell.config.batches import INDEX_VARIABLE, member_name, split_member_name
 from maxwell.daemon.rpc import messages
 from maxwell.errors import InsufficientEnergy, MaxwellError
 from maxwell.units import format_energy
@@ -118,7 +118,7 @@ class BatchSubmitter:
                     return replace(result, status=await self._wait(row, batch.number))
                 if self._kill_reason(batch.number) is not None:
                     return result
-                if await self._register(row):
+                if await self._register(row, template):
                     continue
             except Exception as cause:
                 error = as_job_error(cause)
@@ -131,10 +131,10 @@ class BatchSubmitter:
                     return replace(result, cancellation=(outcome, reason))
             await asyncio.sleep(POLL_INTERVAL_S)
 
-    async def _register(self, row: JobRow) -> bool:
+    async def _register(self, row: JobRow, template: JobRow) -> bool:
         """Adds a job to the cluster store, or returns False if it has to wait for funds."""
         async with self._funds_lock:
-            if not await self._is_affordable(row):
+            if not await self._is_affordable(row, template):
                 return False
             await self._registration.register(row, is_named=True)
             await self._member.wait_until(lambda: self._stored(row) is not None)
@@ -142,8 +142,13 @@ class BatchSubmitter:
             await self._member.files.replicate(row)
         return True
 
-    async def _is_affordable(self, row: JobRow) -> bool:
-        """Returns whether the account can fund a job now, or raises if it never will."""
+    async def _is_affordable(self, row: JobRow, template: JobRow) -> bool:
+        """Returns whether the account can fund a job of the batch `template` now.
+
+        Raises:
+            InsufficientEnergy: MX1301 if it cannot, and has no income, and no other job of the
+                batch can refund credits.
+        """
         unsettled = [
             self._member.reconciler.with_local_state(job)
             for job in self._member.jobs.values()
@@ -155,12 +160,19 @@ class BatchSubmitter:
         account = next((a for a in listing.accounts if a.name == row.account), None)
         if account is None or account.balance_credits - promised >= row.funds:
             return True
-        if unsettled or account.share_ppm:
+        own = (job for job in unsettled if _is_in_batch(job, template))
+        if account.share_ppm or any(map(self._may_refund, own)):
             return False
         raise InsufficientEnergy(
             f"account {account.name!r} has {format_energy(account.balance_credits)}, but the job "
             f"requires {format_energy(row.funds)}"
         )
+
+    def _may_refund(self, job: JobRow) -> bool:
+        """Returns whether an unsettled job can refund credits even if no failed node returns."""
+        if job.state != "ended":
+            return not self._is_over(job)
+        return bool(job.grants) or any(self._locator.is_up(attempt.node) for attempt in job.lives)
 
     async def _wait(self, row: JobRow, number: int) -> api.Process | None:
         """Returns a job's final status. Kills the job first if the batch is killed."""
@@ -173,7 +185,7 @@ class BatchSubmitter:
                     await self._killer.kill(current, self._kill_reason(number) or "")
             await member.wait_until(lambda: self._is_over(row), timeout_s=KILL_RETRY_S)
         stored = self._stored(row)
-        return None if stored is None else process_of(stored)
+        return None if stored is None else _status_with_total_cost(stored)
 
     def _is_over(self, row: JobRow) -> bool:
         """Returns whether a job has delivered its results, or is lost and will not restart."""
@@ -194,8 +206,23 @@ class BatchSubmitter:
         return cancellation[1] if cancellation and cancellation[0] == "killed" else None
 
 
+def _status_with_total_cost(row: JobRow) -> api.Process:
+    """Returns the status of a job's last attempt, with the energy and credits of all attempts."""
+    last, previous = process_of(row), row.previous_cost
+    return replace(
+        last,
+        energy_uj=last.energy_uj + previous.energy_uj,
+        paid_credits=last.paid_credits + previous.paid_credits,
+        earned_credits=last.earned_credits + previous.earned_credits,
+    )
+
+
 def _job_id(template: JobRow, index: int) -> str:
     return hashlib.sha256(f"{template.id}\n{index}".encode()).hexdigest()[:32]
+
+
+def _is_in_batch(job: JobRow, template: JobRow) -> bool:
+    return job.id == _job_id(template, split_member_name(job.name)[1])
 
 
 def _job_row(batch: str, template: JobRow, index: int) -> JobRow:

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from maxwell.api import models as api
 from maxwell.cluster.core.actions import Lease
 from maxwell.cluster.core.job_status import attempt_history, encode_error
+from maxwell.cluster.core.state_schema import AttemptCost
 from maxwell.cluster.jobs.attempt_journal import AttemptJournal
 from maxwell.cluster.jobs.error_boundary import as_job_error, log, log_errors
 from maxwell.cluster.jobs.file_transfer import UNREACHABLE
@@ -293,6 +294,7 @@ class LocalJobs:
             has_failed=has_failed,
             is_final=is_final,
             usage=usage,
+            cost=AttemptCost(process.energy_uj, process.paid_credits, process.earned_credits),
         )
 
     async def _clean_up(self, name: str, fence: int) -> None:
