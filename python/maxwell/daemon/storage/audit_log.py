@@ -57,8 +57,11 @@ This caps the rate at 4 receipts (3 KB) per second, plus one per exit.
 """
 BATCH_NS: Final = NS_PER_S
 """Maximum time that events and final receipts wait to be signed."""
-BATCH_BYTES: Final = 64 << 10
-"""Size of pending events at which a batch is signed immediately."""
+BATCH_BYTES: Final = 4 << 10
+"""Size of pending events at which a batch is signed immediately.
+
+Every database commit rewrites the unsigned batch, so a large one slows down short jobs.
+"""
 SEGMENT_BYTES: Final = 64 << 20
 SEGMENT_NS: Final = 86_400 * NS_PER_S
 BACKLOG_BYTES_MAX: Final = 64 << 20
