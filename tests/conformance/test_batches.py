@@ -103,15 +103,17 @@ def test_kill_cancels_the_queue(kind, shared_deployment, work, journal):
 @daemons
 def test_retry_keeps_its_slot_and_index(kind, shared_deployment, work, journal):
     script = 'echo $MAXWELL_INDEX >> "$0"; [ $(grep -c $MAXWELL_INDEX "$0") = 2 ]'
-    with connect_sync(shared_deployment(kind).home.state) as node:
+    home = shared_deployment(kind).home
+    with connect_sync(home.state) as node:
         terms = {"count": 2, "parallel": 1, "restart": "on-failure", "carry": True, "cwd": work}
-        opening = node.open_account("retries", funds="1 kJ").balance_credits
+        node.open_account("retries", funds="1 kJ")
         command = ["sh", "-c", script, str(journal)]
         status = node.submit(command, account="retries", funds="100 J", **terms).wait()
         assert status.exit_code == 0
         await_true("all is billed", lambda: all(g.account != "retries" for g in node.grants()))
-        (balance,) = (a.balance_credits for a in node.accounts() if a.name == "retries")
-        assert status.paid_credits == opening - balance
+    rows = [r for r in json.loads(home.request("report", "--json")) if r["account"] == "retries"]
+    assert status.paid_credits == sum(int(row["paid_credits"]) for row in rows)
+    assert status.energy_uj == sum(int(row["energy_uj"]) for row in rows)
     assert journal.read_text().split() == ["1", "1", "2", "2"]
 
 
@@ -123,7 +125,8 @@ def test_unrelated_job_does_not_delay_bankruptcy(kind, shared_deployment, work):
         unrelated = node.submit(["sleep", "600"], **terms)
         try:
             await_true("it runs", lambda: unrelated.info().pid)
-            batch = node.submit(["true"], count=2, parallel=1, **terms)
+            script = "i=0; while [ $i -lt 100000 ]; do i=$((i + 1)); done"  # Exceeds basic income.
+            batch = node.submit(["sh", "-c", script], count=2, parallel=1, **terms)
             await_true("the batch ends", lambda: batch.info().outcome)
             assert (batch.info().outcome, batch.info().batch.succeeded) == ("bankrupt", 1)
         finally:
