@@ -500,7 +500,7 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "The name is already used by an active process or an account, or the account that you are "
         "closing is still in use. For a process, choose another `--name` or omit the option to "
         "generate one. If the name is ambiguous, use `NAME@GRANT_ID` for a process or `NAME@NODE` "
-        "for an account."
+        "for an account. `maxwell node rm` reports this error for a node that is still up."
     ),
     "MX2006": (
         "`maxwell guest` could not reach the node that runs the calling program. The program was "

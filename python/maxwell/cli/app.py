@@ -66,7 +66,7 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
     },
     "Operating nodes": {
         "up": Subcommand("maxwell.cli.commands.up", "Start the node daemon."),
-        "node": Subcommand("maxwell.cli.commands.node", "List and drain the nodes of a cluster."),
+        "node": Subcommand("maxwell.cli.commands.node", "List, drain and remove cluster nodes."),
         "events": Subcommand("maxwell.cli.commands.events", "Show a node's events."),
         "backup": Subcommand("maxwell.cli.commands.backup", "Back up a node's state database."),
         "restore": Subcommand(

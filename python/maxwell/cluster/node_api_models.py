@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Final, Literal
+from urllib.parse import quote
 
 import msgspec
 
@@ -49,6 +50,11 @@ def drain(name: str, *, on: bool) -> ApiRequest[ClusterNode]:
     return ApiRequest(
         "POST", f"{NODES}/{name}/drain", ClusterNode, msgspec.json.encode(Drain(on=on))
     )
+
+
+def remove(name: str) -> ApiRequest[ClusterNode]:
+    """Builds a request to remove a node that is down from the cluster."""
+    return ApiRequest("DELETE", f"{NODES}/{quote(name, safe='')}", ClusterNode)
 
 
 def fail_fan(name: str) -> ApiRequest[str]:

@@ -1,4 +1,4 @@
-"""`maxwell node`: lists and drains cluster nodes."""
+"""`maxwell node`: lists, drains and removes cluster nodes."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-@click.group(subcommand_metavar="ls|drain ...")
+@click.group(subcommand_metavar="ls|drain|rm ...")
 @common_options
 def command() -> None:
-    """List and drain the nodes of a cluster.
+    """List, drain and remove cluster nodes.
 
     To add a node to a cluster, start it with `maxwell up --join URL`.
     """
@@ -63,6 +63,27 @@ def drain(*, name: str, off: bool, json: bool, node: str | None) -> int:
         print_json(member)
     else:
         sys.stdout.write(f"{member.name} is {member.state}\n")
+    return 0
+
+
+@command.command()
+@click.argument("name")
+@json_option
+@node_option
+@common_options
+def rm(*, name: str, json: bool, node: str | None) -> int:
+    """Remove a stopped or failed node from the cluster.
+
+    Reports and account lookups no longer expect the node to respond. Its state directory is not
+    changed, and it rejoins the cluster if you start it again.
+    """
+    from maxwell.cluster.node_api_models import remove
+
+    member = _cluster_request(node, remove(name))
+    if json:
+        print_json(member)
+    else:
+        sys.stdout.write(f"removed {member.name}\n")
     return 0
 
 

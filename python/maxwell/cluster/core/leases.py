@@ -142,6 +142,13 @@ class LeaseManager(ClusterState):
             return None
         return WriteNode(replace(row, state="left", jobs=0), seen.revision)
 
+    def remove_node(self, name: str) -> WriteNode:
+        """Returns the store write that marks a node that is down as removed."""
+        row = self.nodes[name]
+        assert not row.is_up, f"BUG: removing node {name}, which is up"
+        removed = replace(row, state="left", is_removed=True, jobs=0, heat_at="")
+        return WriteNode(removed, self._node_revisions[name].revision)
+
     def _renew_lease(self, now_ms: int, actions: list[Action]) -> None:
         """Queues a heartbeat when one is due.
 

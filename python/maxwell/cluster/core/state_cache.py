@@ -158,6 +158,11 @@ class ClusterState:
         return row.state == "waiting" or row.node == self.name or row.id in self.withdrawn
 
     @property
+    def members(self) -> dict[str, NodeRow]:
+        """The rows of all nodes that have not been removed, including those that are down."""
+        return {name: row for name, row in self.nodes.items() if not row.is_removed}
+
+    @property
     def has_work(self) -> bool:
         """Whether any job is queued for reconciliation."""
         return bool(self._dirty)

@@ -41,6 +41,12 @@ class NodeRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
     """The newest schema version that the node supports."""
     beat: int = 0
     state: NodeState = "up"
+    is_removed: bool = False
+    """Set by `maxwell node rm`, and cleared by the node's next heartbeat.
+
+    The row is not deleted, because a node that reuses the name must continue from its epoch, and
+    version 1 nodes could not overwrite a delete marker.
+    """
     cells: int = 0
     price_ppm: int = 1_000_000
     """The node's price per joule."""

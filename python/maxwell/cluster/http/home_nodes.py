@@ -47,7 +47,8 @@ def _incomplete_search_error(subject: str, nodes: Iterable[str]) -> NodeError:
         f"{subject} not found, but may be on a node that is not responding: "
         f"{', '.join(sorted(nodes))}",
         code="MX2031",
-        hint="run `maxwell node ls` to check whether the node is down or needs an upgrade",
+        hint="run `maxwell node ls` to check whether the node is down or needs an upgrade; remove "
+        "a retired node with `maxwell node rm NAME`",
     )
 
 
@@ -68,8 +69,8 @@ class HomeNodes:
 
     @property
     def _peers(self) -> set[str]:
-        """All other nodes, including those that are down."""
-        return self._member.reconciler.nodes.keys() - {self._member.name}
+        """All other nodes, including those that are down but not those that were removed."""
+        return self._member.reconciler.members.keys() - {self._member.name}
 
     async def query(
         self, path: str, kind: type[T], nodes: Iterable[str] | None = None
@@ -92,7 +93,7 @@ class HomeNodes:
 
         Raises:
             NodeError: MX2002 if the account or node does not exist, MX2005 if several peers have
-                the name, MX2031 if its node may be down.
+                the name, MX2031 if a peer that may have the account does not respond.
         """
         name, separator, node = reference.partition("@")
         if separator:
@@ -117,9 +118,17 @@ class HomeNodes:
                 code="MX2005",
                 hint=f"use {' or '.join(f'{name}@{node}' for node in homes)}",
             )
+        unreachable = self._peers - listed.keys()
+        if homes and unreachable:
+            raise NodeError(
+                f"account name {name!r} may be ambiguous: it exists on node {homes[0]}, and may "
+                f"also be on a node that is not responding: {', '.join(sorted(unreachable))}",
+                code="MX2031",
+                hint=f"use {name}@{homes[0]} to select the account on node {homes[0]}",
+            )
         if homes:
             return homes[0], name
-        if unreachable := self._peers - listed.keys():
+        if unreachable:
             raise _incomplete_search_error(f"account {name!r}", unreachable)
         names = sorted({a.name for found in (local.accounts, *listed.values()) for a in found})
         raise NodeError(
@@ -160,6 +169,8 @@ class HomeNodes:
             NodeError: MX2031 if its node may be down.
         """
         home = self._grant_homes.get(grant_id)
+        if home in self._member.reconciler.nodes.keys() - self._member.reconciler.members.keys():
+            home = None  # The node was removed.
         if home is None and await self._has_grant(grant_id):
             home = self._member.name
         if home is None:

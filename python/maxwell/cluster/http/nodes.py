@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from starlette.responses import Response
 from starlette.routing import Route
 
+from maxwell.cluster.http.job_registration import cluster_timeout_error
 from maxwell.cluster.node_api_models import NODES, ClusterNode, Drain
 from maxwell.daemon.http.responses import JSON_TYPE, encode, json_response
 from maxwell.daemon.http.validation import read_json_body
@@ -17,6 +18,9 @@ if TYPE_CHECKING:
 
     from maxwell.cluster.core.state_schema import NodeRow
     from maxwell.cluster.member import Member
+
+REMOVE_TIMEOUT_S: Final = 5.0
+"""Maximum wait for a removal whose write was not acknowledged."""
 
 
 class NodeHandlers:
@@ -30,6 +34,7 @@ class NodeHandlers:
         """The node management routes, served in addition to the single-node API."""
         return [
             Route(NODES, self.nodes, methods=["GET"]),
+            Route(f"{NODES}/{{name}}", self.remove, methods=["DELETE"]),
             Route(f"{NODES}/{{name}}/drain", self.drain, methods=["POST"]),
             Route(f"{NODES}/{{name}}/fan", self.simulate_fan_failure, methods=["POST"]),
         ]
@@ -37,10 +42,38 @@ class NodeHandlers:
     async def nodes(self, request: Request) -> Response:
         """Lists the cluster's nodes, sorted by name."""
         del request
-        reconciler = self._member.reconciler
-        return json_response(
-            [self._record(reconciler.nodes[name]) for name in sorted(reconciler.nodes)]
-        )
+        members = self._member.reconciler.members
+        return json_response([self._record(members[name]) for name in sorted(members)])
+
+    async def remove(self, request: Request) -> Response:
+        """Removes a node that is down from the cluster, and returns its last status.
+
+        Raises:
+            NodeError: MX2002 if the node is unknown, MX2005 if it is up, MX2030 if the cluster did
+                not confirm the removal, MX2034 if JetStream is full.
+        """
+        name: str = request.path_params["name"]
+        member, reconciler = self._member, self._member.reconciler
+        self._check_no_name_conflict()
+        if not member.is_connected:
+            raise cluster_timeout_error(f"node {name} was not removed")
+        row = reconciler.members.get(name)
+        if row is None:
+            hint = choices_hint(name, sorted(reconciler.members))
+            raise NodeError(f"node {name!r} not found", code="MX2002", hint=hint)
+        if row.is_up or name == member.name:
+            raise NodeError(
+                f"node {name} is up and cannot be removed",
+                code="MX2005",
+                hint="stop it, then wait until `maxwell node ls` shows `left` or `dead`",
+            )
+        await member.write(reconciler.remove_node(name))
+        if not await member.wait_until(
+            lambda: name in reconciler.nodes and reconciler.nodes[name].is_removed,
+            timeout_s=REMOVE_TIMEOUT_S,
+        ):
+            raise cluster_timeout_error(f"the removal of node {name} was not confirmed")
+        return json_response(self._record(row))
 
     async def drain(self, request: Request) -> Response:
         """Starts or cancels draining a node."""
@@ -61,9 +94,7 @@ class NodeHandlers:
             await self._member.relay.request(name, "POST", f"{NODES}/{name}/fan")
         return Response(status_code=204)
 
-    def _target_node(self, request: Request) -> str:
-        """Returns the requested node's name after checking that the node is up."""
-        name: str = request.path_params["name"]
+    def _check_no_name_conflict(self) -> None:
         local_name = self._member.name
         if self._member.reconciler.has_name_conflict:
             raise NodeError(
@@ -71,12 +102,17 @@ class NodeHandlers:
                 code="MX2030",
                 hint="choose another name with `maxwell up --as NAME`",
             )
+
+    def _target_node(self, request: Request) -> str:
+        """Returns the requested node's name after checking that the node is up."""
+        name: str = request.path_params["name"]
+        self._check_no_name_conflict()
         node = self._member.reconciler.nodes.get(name)
         if node is None or not node.is_up:
             raise NodeError(
                 f"node {name!r} is unknown or down",
                 code="MX2002",
-                hint=choices_hint(name, sorted(self._member.reconciler.nodes)),
+                hint=choices_hint(name, sorted(self._member.reconciler.members)),
             )
         return name
 

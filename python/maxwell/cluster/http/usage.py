@@ -61,7 +61,7 @@ class ClusterUsage:
         query = dict(request.query_params)
         if query.pop("local", "") in ("1", "true"):
             return local
-        peers = sorted(self._member.reconciler.nodes.keys() - {self._member.name})
+        peers = sorted(self._member.reconciler.members.keys() - {self._member.name})
         path = f"{request.url.path}?{urlencode(query)}"
         results = await asyncio.gather(*(self._fetch(node, path) for node in peers))
         rows = _decoder.decode(local.body) + [row for found in results for row in found or ()]

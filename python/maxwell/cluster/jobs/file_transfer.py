@@ -176,6 +176,8 @@ class JobFiles:
         member.wake()
 
     async def _may_have(self, node: str, digest: str) -> bool:
+        if (row := self._member.reconciler.nodes.get(node)) is not None and row.is_removed:
+            return False
         try:
             await self._size(node, digest)
         except MaxwellError as error:
@@ -184,7 +186,7 @@ class JobFiles:
 
     async def _fetch_from_peers(self, digest: str) -> None:
         peers = [
-            row for row in self._member.reconciler.nodes.values() if row.name != self._member.name
+            row for row in self._member.reconciler.members.values() if row.name != self._member.name
         ]
         unreachable = [node.name for node in peers if not node.is_up]
         for node in (node.name for node in peers if node.is_up):

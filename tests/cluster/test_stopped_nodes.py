@@ -1,0 +1,67 @@
+"""A stopped node makes lookups and reports incomplete until it returns or is removed."""
+
+import pytest
+
+from cluster.nodes import cluster
+from maxwell.api.models import NewGrant
+from maxwell.errors import GrantError, NodeError
+from support.program import await_true
+from support.program import maxwell as cli
+
+pytestmark = [pytest.mark.native, pytest.mark.extended]
+
+
+def stop(member, *peers):
+    member.stop()
+    await_true("it has left", lambda: all(p.nodes()[member.name].state == "left" for p in peers))
+
+
+def test_account_name_is_not_resolved_while_a_peer_is_down(tmp_path):
+    with cluster(tmp_path, "a", "b", "c") as (a, b, c):
+        for member in (b, c):
+            member.client.open_account("lab")
+        stop(c, a, b)
+        with pytest.raises(NodeError, match="not responding: c") as raised:
+            a.client.close_account("lab")
+        assert (raised.value.code, "lab@b" in raised.value.hint) == ("MX2031", True)
+        assert a.client.fund_account("lab@b", "1 J").node == "b"
+        assert b.client.fund_account("lab", "1 J").balance_credits == 2_000_000
+
+
+def test_removed_node_is_ignored_until_it_rejoins(tmp_path):
+    with cluster(tmp_path, "a", "b", "c") as (a, b, c):
+
+        def run(member, *arguments):
+            return cli(*arguments, "--node", str(member.state), cwd=tmp_path)
+
+        grant = a.client.make_grant(NewGrant(energy="1 J", account="default@c")).grant
+        for name, message in (("a", "is up"), ("c", "is up"), ("d", "not found")):
+            rejected = run(a, "node", "rm", name)
+            assert (rejected.code != 0, message in rejected.err) == (True, True), rejected.err
+        stop(c, a, b)
+        warning = run(b, "report").err
+        assert warning
+
+        removed = run(a, "node", "rm", "c")
+        assert removed.code == 0, removed.err
+        assert a.nodes().keys() == {"a", "b"}
+        await_true("b sees the removal", lambda: "c" not in b.nodes())
+        assert "not found" in run(b, "node", "rm", "c").err
+        b.stop()
+        b.start()
+        b.await_joined()
+        await_true("b is back", lambda: a.nodes()["b"].state == "up")
+        for member in (a, b):
+            assert warning not in run(member, "report").err
+            for account in ("typo", "default@c"):
+                with pytest.raises(NodeError) as raised:
+                    member.client.fund_account(account, "1 J")
+                assert raised.value.code == "MX2002"
+            with pytest.raises((GrantError, NodeError)) as raised:
+                member.client.revoke_grant(grant.id)
+            assert raised.value.code != "MX2031"
+
+        c.start()
+        c.await_joined()
+        await_true("c is listed", lambda: "c" in a.nodes())
+        assert a.client.revoke_grant(grant.id).node == "c"
