@@ -142,6 +142,15 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "setting that blocks it. Python scripts can run without either by using `--wasm`. "
         "`maxwell docs guides/commands` has the setup steps for Ubuntu 24.04."
     ),
+    "MX1062": (
+        "A model server that `--model-server` or `model_servers` names cannot be metered. The "
+        "address must belong to a listening process on the machine that runs the command."
+    ),
+    "MX1070": (
+        "The options of a race are invalid. A race needs a budget, a command, and one pattern that "
+        "captures a number in exactly one group. Every `--vary` name must appear as a `{NAME}` "
+        "placeholder. See `maxwell docs guides/races`."
+    ),
     "MX1100": (
         "A module or directory reference is malformed. Use a file system path, "
         "`pypi:package/path`, `cache:path` or, for modules only, `samples:file.wasm`."

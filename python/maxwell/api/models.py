@@ -235,6 +235,8 @@ class Bid(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_field
     """Credits per microjoule."""
     urgency: float | None = None
     """From 0 to 1. The automatic bid is urgency × the process's balance / its `horizon`."""
+    reason: str = ""
+    """Why the bid changes, in at most 500 characters. `maxwell why` lists the latest reasons."""
 
 
 class Kill(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.errors import ConfigError, NodeError
-from maxwell.records.segments import RECORDS_DIR
+from maxwell.records.run_directory import RECORDS_DIR
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

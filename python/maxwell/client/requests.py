@@ -131,9 +131,9 @@ def fund(name: str, energy: str) -> ApiRequest[Process]:
 
 
 def bid(
-    name: str, *, price: float | None = None, urgency: float | None = None
+    name: str, *, price: float | None = None, urgency: float | None = None, reason: str = ""
 ) -> ApiRequest[Process]:
-    body = _json(Bid(price=price, urgency=urgency))
+    body = _json(Bid(price=price, urgency=urgency, reason=reason))
     return ApiRequest("POST", process_path(name, "/bid"), Process, body)
 
 

@@ -72,6 +72,8 @@ class Terms(TypedDict, total=False):
     """The part of the job's funds that is set aside to pay rent while it is paused."""
     allow_hosts: Sequence[str]
     """Hosts that a confined command may connect to."""
+    tty: bool
+    """Whether a command's stdout is a pseudo-terminal, which makes programs flush every line."""
     count: int | None
     """The number of jobs to run as a batch. The returned handle refers to the whole batch."""
     parallel: int | None
@@ -142,6 +144,7 @@ def submission(
         "on_broke": terms.get("on_broke"),
         "pause_reserve": terms.get("pause_reserve"),
         "allow_hosts": list(terms.get("allow_hosts", ())) or None,
+        "tty": terms.get("tty") or None,
         "stdin": stdin if isinstance(stdin, str) else None,
     }
     process |= {key: value for key, value in optional.items() if value is not None}

@@ -64,6 +64,7 @@ PROCESS_KEYS: Final = (
     "pause_reserve",
     "umask",
     "allow_hosts",
+    "tty",
 )
 RESTARTS: Final = get_args(Restart)
 RETRIES_MAX: Final = 1_000
@@ -146,6 +147,7 @@ def read_process(
         if table.has("umask")
         else None,
         allow_hosts=read_allow_hosts(table),
+        tty=table.boolean("tty", default=False),
     )
     _check_prerequisites(table, config)
     is_template = keep_template and table.has("parallel")
@@ -213,7 +215,7 @@ def _check_prerequisites(table: Table, config: ProcessConfig) -> None:
 def _check_module(table: Table) -> None:
     """Requires `module` and rejects keys that apply only to commands."""
     table.required("module", example='"x.wasm"')
-    for key in ("confine", "folder", "env_only", "spend_max", "cores", "umask"):
+    for key in ("confine", "folder", "env_only", "spend_max", "cores", "umask", "tty"):
         if table.has(key):
             table.report_error(
                 key,

@@ -70,6 +70,8 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Whether guests are metered by counting fuel or by timer interrupts."""
     slice_ns: int | None = None
     """Slice length for timed guests; None derives it from the number of guests."""
+    command_erasure_tax: bool = False
+    """Whether commands pay the erasure tax on the memory that they release, as modules do."""
 
 
 SIMULATED: Final = "simulated"
@@ -265,6 +267,10 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The command's file mode creation mask; None inherits Maxwell's."""
     allow_hosts: tuple[str, ...] = ()
     """Hosts that a confined command may connect to."""
+    tty: bool = False
+    """Whether the command's stdout is a pseudo-terminal, which makes programs flush every line."""
+    model_servers: tuple[str, ...] = ()
+    """Addresses of local model servers whose CPU energy during the command's calls it pays."""
     home_node: str = ""
     """The cluster peer that is billed for this process; empty if a local account pays."""
     home_account: str = ""

@@ -8,13 +8,14 @@ import resource
 import socket
 import subprocess
 from contextlib import ExitStack, suppress
+from tty import setraw
 from typing import TYPE_CHECKING, Final
 
 from maxwell.executor.handle import SupervisorChannel, chosen_meter, interpreter_argv
 from maxwell.executor.watchdog import cpu_ns_of
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Sequence
+    from collections.abc import Callable, Collection, Sequence
 
 TIMEOUT_S: Final = 30.0
 """How long to wait for the fork server to accept a request or to exit."""
@@ -64,8 +65,10 @@ class ForkClient:
         self._variables = (*_VARIABLES, *variables)
         self._server: tuple[subprocess.Popen[bytes], socket.socket] | None = None
 
-    def spawn(self, cwd: str, stdin: int) -> ForkedSupervisor:
+    def spawn(self, cwd: str, stdin: int, *, tty: bool = False) -> ForkedSupervisor:
         """Requests a supervisor without waiting for it to start.
+
+        With `tty`, the command's stdout is a pseudo-terminal, but not its controlling terminal.
 
         Raises:
             OSError: the fork server is unavailable, or `cwd` is not a directory.
@@ -74,7 +77,10 @@ class ForkClient:
             directory = os.open(cwd, os.O_PATH | os.O_DIRECTORY)
             sent.callback(os.close, directory)
             requests = _pipe(sent, kept)
-            reports, stdout, stderr = (_pipe(kept, sent) for _ in range(3))
+            reports, stderr = (_pipe(kept, sent) for _ in range(2))
+            stdout = _pipe(kept, sent, os.openpty if tty else os.pipe)
+            if tty:
+                setraw(stdout[1])  # Output must pass through unchanged.
             descriptors = (reports[1], requests[0], directory, stdin, stdout[1], stderr[1])
             try:
                 self._send(descriptors)
@@ -129,8 +135,12 @@ class ForkClient:
         self.reaped_ns += cpu_ns_of(resource.getrusage(resource.RUSAGE_CHILDREN)) - before_ns
 
 
-def _pipe(reader_owner: ExitStack, writer_owner: ExitStack) -> tuple[int, int]:
-    reader, writer = os.pipe()
+def _pipe(
+    reader_owner: ExitStack,
+    writer_owner: ExitStack,
+    create: Callable[[], tuple[int, int]] = os.pipe,
+) -> tuple[int, int]:
+    reader, writer = create()
     reader_owner.callback(os.close, reader)
     writer_owner.callback(os.close, writer)
     return reader, writer

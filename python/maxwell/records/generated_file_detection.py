@@ -21,11 +21,15 @@ from maxwell.records.run_directory import (
     OUTPUT_DIR,
     PRICES_FILE,
     PROCESSES_FILE,
+    RACE_FILE,
+    RACE_PLOT_FILE,
     RECEIPTS_FILE,
+    RECORDS_DIR,
     REPORT_FILE,
     SUMMARY_FILE,
     file_name,
 )
+from maxwell.records.segments import SEAL_FILE, list_segments, segment_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -61,6 +65,11 @@ class _Report(msgspec.Struct):
     processes: list[_ProcessName]
 
 
+class _Race(msgspec.Struct):
+    schema: str
+    trials: list[_ProcessName]
+
+
 class _RunStartedEvent(msgspec.Struct):
     fleet: list[str]
 
@@ -89,6 +98,9 @@ def run_files(directory: Path) -> list[Path]:
         if entry.name == OUTPUT_DIR:
             continue
         try:
+            if entry.name == RECORDS_DIR and (directory / RACE_FILE).exists():
+                found += _race_records(entry)
+                continue
             fleet = _check_run_file(entry)
         except _UnrecognizedFile as why:
             unrecognized[entry.name] = str(why)
@@ -166,7 +178,7 @@ def _check_same_run(
 ) -> None:
     """Adds to `unrecognized` the files that do not belong to the same run as the event log."""
     non_empty = [path.name for path in found if path.stat().st_size]
-    if non_empty and not (directory / EVENTS_FILE).exists():
+    if non_empty and not (directory / EVENTS_FILE).exists() and RACE_FILE not in fleets:
         unrecognized.update(dict.fromkeys(non_empty, "the run's event log is missing"))
     events, report = fleets.get(EVENTS_FILE), fleets.get(REPORT_FILE)
     if events and report is not None and events != report:
@@ -188,6 +200,21 @@ def _check_run_file(path: Path) -> set[str] | None:
         raise _UnrecognizedFile("not a regular file")
     # A run killed at startup leaves empty files.
     return check(path) if check is not None and path.stat().st_size else None
+
+
+def _race_records(records: Path) -> list[Path]:
+    """Lists the audit log of a race, with each directory after its contents.
+
+    Raises:
+        _UnrecognizedFile: it contains anything else.
+    """
+    segments = [records / segment_name(number) for number in list_segments(records)]
+    names = (EVENTS_FILE, RECEIPTS_FILE, SEAL_FILE)
+    known = {*segments, *(segment / name for segment in segments for name in names)}
+    paths = [*sorted(records.rglob("*"), reverse=True), records]
+    if not segments or any(path.is_symlink() for path in paths) or set(paths[:-1]) - known:
+        raise _UnrecognizedFile("not the records of a race")
+    return paths
 
 
 def _is_regular(path: Path) -> bool:
@@ -221,6 +248,16 @@ def _check_report(path: Path) -> set[str] | None:
     if not report.schema.startswith("maxwell.report/"):
         raise _UnrecognizedFile(f"unknown report schema {report.schema!r}")
     return {process.name for process in report.processes}
+
+
+def _check_race(path: Path) -> set[str] | None:
+    try:
+        race = msgspec.json.decode(_head(path, REPORT_BYTES_MAX), type=_Race)
+    except (msgspec.MsgspecError, ValueError):
+        raise _UnrecognizedFile("not the result of a race") from None
+    if not race.schema.startswith("maxwell.race/"):
+        raise _UnrecognizedFile(f"unknown race schema {race.schema!r}")
+    return {trial.name + suffix for trial in race.trials for suffix in ("", "-judge")}
 
 
 def _check_lab_results(path: Path) -> None:
@@ -257,6 +294,8 @@ _RUN_FILE_CHECKS: Final[dict[str, Callable[[Path], set[str] | None]]] = {
     REPORT_FILE: _check_report,
     EVENTS_FILE: _check_events,
     PRICES_FILE: _check_svg,
+    RACE_FILE: _check_race,
+    RACE_PLOT_FILE: _check_svg,
     PROCESSES_FILE: _check_csv,
     RECEIPTS_FILE: _check_signed,
     SUMMARY_FILE: _check_signed,

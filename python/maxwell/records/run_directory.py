@@ -8,6 +8,8 @@ A run directory contains:
 - `prices.svg`: the price chart.
 - `receipts.cbor` and `summary.cbor`: records signed by the node.
 - `output/NAME.stdout` and `output/NAME.stderr`: size-limited guest output.
+
+A race writes `race.json`, `race.svg` and `output`, and a local race also its node's `records`.
 """
 
 from __future__ import annotations
@@ -32,6 +34,9 @@ PROCESSES_FILE: Final = "processes.csv"
 RECEIPTS_FILE: Final = "receipts.cbor"
 SUMMARY_FILE: Final = "summary.cbor"
 OUTPUT_DIR: Final = "output"
+RACE_FILE: Final = "race.json"
+RACE_PLOT_FILE: Final = "race.svg"
+RECORDS_DIR: Final = "records"
 
 RUN_NUMBER_MAX: Final = 99_999
 """Maximum number of runs with the same name in one parent directory."""
@@ -85,6 +90,19 @@ class RunDirectory:
     @property
     def summary(self) -> Path:
         return self.path / SUMMARY_FILE
+
+    @property
+    def race(self) -> Path:
+        return self.path / RACE_FILE
+
+    @property
+    def race_plot(self) -> Path:
+        return self.path / RACE_PLOT_FILE
+
+    @property
+    def records(self) -> Path:
+        """The audit log of the temporary node that ran a race."""
+        return self.path / RECORDS_DIR
 
     @property
     def output(self) -> Path:
@@ -141,7 +159,7 @@ class RunDirectory:
             raise
         _log.info("run directory %s", self.path)
 
-    def clear(self) -> None:
+    def clear(self, *, has_events: bool = True) -> None:
         """Deletes the previous run's files, after checking again that Maxwell wrote them.
 
         Raises:
@@ -149,9 +167,10 @@ class RunDirectory:
         """
         try:
             for file in self._previous_run_files():
-                file.unlink(missing_ok=True)
+                file.rmdir() if file.is_dir() else file.unlink(missing_ok=True)
             self.output.mkdir(exist_ok=True)
-            self.events.touch()
+            if has_events:
+                self.events.touch()
         except OSError as error:
             raise _cannot_write(self.path, error) from error
         self._cleared = True
@@ -216,8 +235,8 @@ def _cannot_write(path: Path, error: OSError) -> ConfigError:
 
 
 def _written_ns(path: Path) -> int | None:
-    """Returns the mtime of the report, or else of the event log; None if there is no run."""
-    for name in (REPORT_FILE, EVENTS_FILE):
+    """Returns the mtime of the report, event log or race result; None if there is no run."""
+    for name in (REPORT_FILE, EVENTS_FILE, RACE_FILE):
         try:
             status = (path / name).stat()
         except OSError:

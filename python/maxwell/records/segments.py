@@ -16,13 +16,12 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.records.run_directory import EVENTS_FILE, RECEIPTS_FILE
+from maxwell.records.run_directory import EVENTS_FILE, RECEIPTS_FILE, RECORDS_DIR
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-RECORDS_DIR: Final = "records"
 SEAL_FILE: Final = "seal.cbor"
 DIGITS: Final = 6
 """Minimum number of digits in a segment's directory name."""

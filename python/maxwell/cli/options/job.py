@@ -27,7 +27,7 @@ def _parse_cores(
     return int(text)
 
 
-_OPTIONS: Final = (
+_JOB_OPTIONS: Final = (
     click.argument("target", metavar="FLEET.toml|MODULE.wasm|SCRIPT.py|-- COMMAND"),
     click.argument("args", nargs=-1, metavar="[-- ARGS]..."),
     click.option(
@@ -45,6 +45,8 @@ _OPTIONS: Final = (
         metavar="ENERGY",
         help="Lifetime limit on everything the job pays for, model calls included, such as 100kJ.",
     ),
+)
+_COMMAND_OPTIONS: Final = (
     click.option("--memory-max", metavar="SIZE", help="Memory limit, such as 64MiB."),
     click.option(
         "--confine",
@@ -86,15 +88,25 @@ _OPTIONS: Final = (
         "--cores",
         callback=_parse_cores,
         metavar="N|all",
-        help="Number of CPU cores that a command may use.  [default: all for `run`, 1 for "
-        "`submit`]",
+        help="Number of CPU cores that a command may use.  [default: all for `run`, otherwise 1]",
     ),
 )
 
 
 def job_options(function: _Function) -> _Function:
     """Adds the arguments and options that have the same meaning in `run` and `submit`."""
-    for option in reversed(_OPTIONS):
+    return _add_options(function, _JOB_OPTIONS + _COMMAND_OPTIONS)
+
+
+def command_options(function: _Function) -> _Function:
+    """Adds the options for a job's resources and environment, which `race` also accepts."""
+    return _add_options(function, _COMMAND_OPTIONS)
+
+
+def _add_options(
+    function: _Function, options: Sequence[Callable[[_Function], _Function]]
+) -> _Function:
+    for option in reversed(options):
         function = option(function)
     return function
 

@@ -44,6 +44,7 @@ FILES_MAX: Final = 4_096
 _RESOLVERS: Final = ("prime", "regex")
 """Result verifiers that submitted rewards may use; they need only the reported result lines."""
 _BID_PPM_MAX: Final = 2**53
+_BID_REASON_LENGTH_MAX: Final = 500
 
 R = TypeVar("R")
 
@@ -329,10 +330,13 @@ def read_bid(body: Bid, name: str) -> Rebid:
             code="MX1009",
             hint='send a body such as {"price": 1.5}, in credits per microjoule',
         )
+    reason = " ".join(body.reason[:_BID_REASON_LENGTH_MAX].split())
     if body.urgency is not None:
-        return Rebid(name, urgency_millis=_scaled("urgency", body.urgency, 1_000, maximum=1_000))
+        urgency_millis = _scaled("urgency", body.urgency, 1_000, maximum=1_000)
+        return Rebid(name, urgency_millis=urgency_millis, reason=reason)
     assert body.price is not None
-    return Rebid(name, bid_ppm=_scaled("price", body.price, PPM, maximum=_BID_PPM_MAX, minimum=1))
+    bid_ppm = _scaled("price", body.price, PPM, maximum=_BID_PPM_MAX, minimum=1)
+    return Rebid(name, bid_ppm=bid_ppm, reason=reason)
 
 
 def read_account(body: NewAccount) -> OpenAccount:

@@ -130,6 +130,7 @@ class Rebid(msgspec.Struct, frozen=True, tag="rebid"):
     name: str
     bid_ppm: int | None = None
     urgency_millis: int | None = None
+    reason: str = ""
 
 
 class Lease(msgspec.Struct, frozen=True, tag="lease"):

@@ -55,6 +55,7 @@ if TYPE_CHECKING:
 EXITED_HISTORY_MAX: Final = 1_000
 """Number of exited processes to retain."""
 SAMPLE_INTERVAL_S: Final = 1.0
+BID_REASONS_MAX: Final = 10
 
 
 _READ_ONLY_REQUESTS: Final = (
@@ -444,6 +445,8 @@ class RequestDispatcher:
     def _rebid(self, operation: messages.Rebid) -> messages.Result:
         entry = self._require_active(operation.name)
         entry.rebid(bid_ppm=operation.bid_ppm, urgency_millis=operation.urgency_millis)
+        if operation.reason:
+            entry.bid_reasons = (*entry.bid_reasons, operation.reason)[-BID_REASONS_MAX:]
         self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
         config = entry.config
         self._engine.send(

@@ -29,6 +29,7 @@ class ExitedProcess(msgspec.Struct, frozen=True):
     process: Process
     record: ProcessRecord
     history: ProcessHistory
+    bid_reasons: tuple[str, ...] = ()
     is_superseded: bool = False
     """Whether a grant's job has taken over its name."""
 
@@ -82,7 +83,7 @@ def process_status(entry: ProcessEntry) -> Process:
 def exited_process(entry: ProcessEntry) -> ExitedProcess:
     """Builds the record to retain for an exited process."""
     record = entry.record()
-    return ExitedProcess(process_status(entry), record, _history(entry))
+    return ExitedProcess(process_status(entry), record, _history(entry), entry.bid_reasons)
 
 
 def explain_process(
@@ -97,15 +98,16 @@ def explain_process(
     from maxwell.observe.exit_explanation import explain_record
     from maxwell.observe.explain_text import explanation_view
 
+    reasons = "".join(f"  {reason}\n" for reason in process.bid_reasons)
+    bids = reasons and f"Latest bid changes:\n{reasons}"
     if not isinstance(process, ExitedProcess):
-        return _active_text(process) + (
-            "" if before is None else _previous_attempt_text(before, process)
-        )
+        previous = "" if before is None else _previous_attempt_text(before, process)
+        return _active_text(process) + previous + bids
     explanation = explain_record(process.record, process.history)
     console = Console(width=TEXT_WIDTH, color_system=None, force_terminal=False)
     with console.capture() as captured:
         console.print(explanation_view(explanation, width=TEXT_WIDTH))
-    return captured.get()
+    return captured.get() + bids
 
 
 def format_bill(exited: ExitedProcess, reading: NodeReading) -> str:

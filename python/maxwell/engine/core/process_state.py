@@ -149,6 +149,8 @@ class ProcessEntry:
         """The reason of the kill request, if the command has received one."""
         self.limit_reached = False
         """Whether the job has used up a lifetime spending limit and must not be restarted."""
+        self.bid_reasons: tuple[str, ...] = ()
+        """The latest reasons that clients gave for changing the bid, oldest first."""
         self.warnings: list[str] = []
         self._trend: deque[tuple[int, int, int]] = deque()
 

@@ -65,6 +65,8 @@ OPTIONAL_PROCESS_KEYS: Final = (
     "parallel",
     "pause_reserve_uj",
     "allow_hosts",
+    "tty",
+    "model_servers",
     "home_node",
     "home_account",
     "reserved_uj",
@@ -76,7 +78,7 @@ OPTIONAL_PROCESS_KEYS: Final = (
 """Newer process keys, omitted from the fleet hash when unset so old hashes stay valid."""
 LEGACY_PROCESS_VALUES: Final = {"retries": 3, "cores": 1, "on_broke": "kill", "umask": None}
 """Newer process keys and their default values, which are omitted from the fleet hash."""
-LEGACY_NODE_VALUES: Final = {"metering": "counted", "slice_ns": None}
+LEGACY_NODE_VALUES: Final = {"metering": "counted", "slice_ns": None, "command_erasure_tax": False}
 """Newer node keys and their legacy values, which are omitted from the fleet hash."""
 
 

@@ -162,10 +162,10 @@ class ProcessDriver(CommandDriver):
         launch = prepare_launch(entry, self._calls, environ, cwd=cwd, confinement=confinement)
         if self._inputs is None or self._inputs.socket_path(entry) is None:
             with open(config.stdin or os.devnull, "rb", buffering=0) as stdin:
-                return launch, self._fork_client.spawn(cwd, stdin.fileno())
+                return launch, self._fork_client.spawn(cwd, stdin.fileno(), tty=config.tty)
         reader, writer = os.pipe()
         try:
-            supervisor = self._fork_client.spawn(cwd, reader)
+            supervisor = self._fork_client.spawn(cwd, reader, tty=config.tty)
             self._inputs.attach_pipe(entry, writer)
         finally:
             os.close(reader)
