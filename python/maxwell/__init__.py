@@ -40,6 +40,8 @@ if TYPE_CHECKING:
         ProofError,
     )
     from maxwell.observe.report import Report
+    from maxwell.race.api import run_race, run_race_async
+    from maxwell.race.result import RaceResult
     from maxwell.records.run_metrics import CellRecord, ProcessRecord, RunRecord
     from maxwell.records.status_snapshot import NodeView, ProcessView
     from maxwell.runner.command.api import CompletedCommand, run, run_async
@@ -72,6 +74,8 @@ _LAZY_EXPORTS: Final = {
     "maxwell.records.run_metrics": ("CellRecord", "ProcessRecord", "RunRecord"),
     "maxwell.records.status_snapshot": ("NodeView", "ProcessView"),
     "maxwell.observe.report": ("Report",),
+    "maxwell.race.api": ("run_race", "run_race_async"),
+    "maxwell.race.result": ("RaceResult",),
     "maxwell.client.aio": ("connect",),
     "maxwell.client.sync": ("connect_sync",),
     "maxwell.client.temporary_node": ("local_node",),
@@ -103,6 +107,7 @@ __all__ = [
     "ProcessRecord",
     "ProcessView",
     "ProofError",
+    "RaceResult",
     "Report",
     "RunRecord",
     "__version__",
@@ -113,4 +118,6 @@ __all__ = [
     "run",
     "run_async",
     "run_fleet",
+    "run_race",
+    "run_race_async",
 ]

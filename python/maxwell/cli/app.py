@@ -46,6 +46,9 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
         "submit": Subcommand(
             "maxwell.cli.commands.submit", "Submit a command, a module or a fleet file to a node."
         ),
+        "race": Subcommand(
+            "maxwell.cli.commands.race", "Run many trials on one budget and find the best."
+        ),
         "demo": Subcommand(
             "maxwell.cli.commands.demo", "Run a six-second demo with the bundled samples."
         ),

@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -21,6 +22,7 @@ from maxwell.client.aio import AsyncNode
 from maxwell.client.sync import SyncNode
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.errors import NodeError
+from maxwell.records.run_directory import RECORDS_DIR
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -34,10 +36,15 @@ _LOG_FILE: Final = "up.log"
 
 
 class LocalNode:
-    """A sync and async context manager that runs `maxwell up` with the given options."""
+    """A sync and async context manager that runs `maxwell up` with the given options.
+
+    Attributes:
+        records: a new directory that receives a copy of the node's audit log after it stops.
+    """
 
     def __init__(self, options: list[str]) -> None:
         self._options = options
+        self.records: Path | None = None
         self._child: subprocess.Popen[bytes] | None = None
         self._directory = Path()
         self._sync: SyncNode | None = None
@@ -109,6 +116,9 @@ class LocalNode:
         except subprocess.TimeoutExpired:
             child.kill()
             child.wait()
+        if self.records is not None:
+            with suppress(OSError):  # `maxwell audit` reports an incomplete copy.
+                shutil.copytree(self._directory / RECORDS_DIR, self.records)
         shutil.rmtree(self._directory, ignore_errors=True)
 
 

@@ -93,13 +93,16 @@ def command(
     from maxwell.observe.explain_text import explanation_view
     from maxwell.observe.report import Report
 
-    records = None if run is None else find_records(run)
+    records = None if run is None or RunDirectory(run).race.is_file() else find_records(run)
     if records is not None:
         from maxwell.observe.exited_process_replay import load_exited_process
 
         explanation = explain_record(*load_exited_process(records, process))
     else:
         run_dir = chosen_run(run, settings)
+        if run_dir.race.is_file():
+            _explain_trial(run_dir, process, json=json)
+            return 0
         if run_dir.events.is_file() and not run_dir.report.exists():
             print_note(
                 f"{run_dir.path}: no report found; the run was killed or is still in progress"
@@ -117,6 +120,18 @@ def command(
     else:
         print_data(explanation_view(explanation, width=stdout_console().width))
     return 0
+
+
+def _explain_trial(run_dir: RunDirectory, name: str, *, json: bool) -> None:
+    from maxwell.cli.ui.race_view import trial_explanation
+    from maxwell.race.result import RaceResult
+
+    result = RaceResult.load(run_dir.race)
+    text = trial_explanation(result, result.trial(name))
+    if json:
+        print_json({"trial": result.trial(name), "why": text})
+    else:
+        click.echo(printable(text))
 
 
 def process_of_node(
@@ -176,13 +191,20 @@ def _newest_run() -> RunDirectory | None:
 
 def _has_process(run_dir: RunDirectory, name: str) -> bool:
     """Returns True if a run's report lists the process, or if the run has no report to check."""
-    return not run_dir.report.is_file() or name in _names(run_dir)
+    has_names = run_dir.report.is_file() or run_dir.race.is_file()
+    return not has_names or name in _names(run_dir)
 
 
 def _names(run_dir: RunDirectory) -> list[str]:
-    """Returns the process names in a run's report."""
+    """Returns the process names in a run's report, or in the result of a race."""
     from maxwell.observe.report import Report
+    from maxwell.race.result import RaceResult
 
+    if run_dir.race.is_file():
+        trials = RaceResult.load(run_dir.race).trials
+        judges = [f"{trial.name}-judge" for trial in trials]
+        judged = [name for name in judges if run_dir.output_file(name, "stdout").exists()]
+        return [trial.name for trial in trials] + judged
     return [process.name for process in Report.load(run_dir.path).record.processes]
 
 
@@ -193,7 +215,9 @@ def chosen_run(run: Path | None, settings: Settings) -> RunDirectory:
         ConfigError: No run was found (MX1002 if the path was explicit).
     """
     run_dir = _resolve_run_directory(run)
-    if run is not None and not (run_dir.report.is_file() or run_dir.events.is_file()):
+    if run is not None and not any(
+        f.is_file() for f in (run_dir.report, run_dir.events, run_dir.race)
+    ):
         raise _no_run_error(run)
     written_ns = run_dir.earlier_run_ns()
     if run is None and written_ns is not None and not settings.quiet:

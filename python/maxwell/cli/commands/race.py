@@ -1,0 +1,284 @@
+"""`maxwell race`: runs many trials on one budget and spends it on the most promising."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import signal
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, cast
+
+import click
+
+from maxwell.cli.options.job import command_options, files_to_mask, read_variables
+from maxwell.cli.options.output_flags import Settings, common_options
+from maxwell.cli.ui.console import (
+    print_data,
+    print_error,
+    print_note,
+    print_warning,
+    printable,
+    stderr_console,
+)
+
+if TYPE_CHECKING:
+    from maxwell.client.submission import Terms
+    from maxwell.race.api import Race
+    from maxwell.race.config import RaceOptions
+    from maxwell.race.result import RaceResult
+    from maxwell.records.run_directory import RunDirectory
+
+LIVE_ROWS_MAX: Final = 10
+FINAL_ROWS_MAX: Final = 20
+EXIT_NO_RESULT: Final = 1
+EXIT_INTERRUPTED: Final = 130
+
+
+@click.command(context_settings={"allow_interspersed_args": False})
+@click.argument("argv", nargs=-1, metavar="[-- COMMAND [ARGS]...]")
+@click.option(
+    "--budget",
+    required=True,
+    metavar="ENERGY",
+    help="Energy for all trials together, such as 50kJ.",
+)
+@click.option(
+    "--minimize",
+    metavar="REGEX",
+    help=r"Pattern whose only group captures the value to minimize, such as 'loss=(\S+)'.",
+)
+@click.option("--maximize", metavar="REGEX", help="Pattern that captures the value to maximize.")
+@click.option(
+    "--vary",
+    multiple=True,
+    metavar="NAME=A,B",
+    help="Values for the {NAME} placeholder. Every combination is a trial.",
+)
+@click.option(
+    "--commands",
+    type=click.Path(path_type=Path, allow_dash=True),
+    metavar="FILE",
+    help="Race the shell commands in this file, one per line; - reads standard input.",
+)
+@click.option("--target", type=float, metavar="VALUE", help="End as soon as a trial reaches VALUE.")
+@click.option(
+    "--judge",
+    metavar="COMMAND",
+    help="Shell command that scores a trial in its working directory, such as a test suite. The "
+    "pattern then applies to the judge's output.",
+)
+@click.option("--judge-timeout", metavar="TIME", help="Time limit for one score.  [default: 5min]")
+@click.option(
+    "--folder",
+    "cwd",
+    metavar="DIR",
+    help="Working directory of each trial; may contain placeholders.  [default: the current "
+    "directory]",
+)
+@click.option(
+    "--parallel",
+    type=int,
+    metavar="N",
+    help="Run at most N trials at once.  [default: enough to fill the cores]",
+)
+@click.option(
+    "--resident",
+    type=int,
+    metavar="N",
+    help="Keep at most N trials in memory, running or paused.  [default: 64]",
+)
+@click.option(
+    "--warm-up",
+    metavar="ENERGY",
+    help="Energy that a trial may use before its first value.  [default: a quarter of the budget]",
+)
+@click.option("--duration", metavar="TIME", help="Time limit for the race, such as 2h.")
+@click.option(
+    "--spend-max",
+    metavar="COST",
+    help="Limit on the cost of all model calls, such as 5USD. Each trial gets an equal share.",
+)
+@click.option(
+    "--name",
+    metavar="NAME",
+    help="Name the trials NAME-1, NAME-2 and so on.  [default: trial; generated on a node]",
+)
+@command_options
+@click.option(
+    "--node",
+    metavar="NODE",
+    help="State directory, socket or URL of a node.  [default: MAXWELL_NODE, else a temporary "
+    "local node]",
+)
+@click.option(
+    "--account",
+    metavar="NAME",
+    help="Existing account that pays.  [default: a temporary account, funded from `default`]",
+)
+@click.option(
+    "--carry", is_flag=True, help="Run trials on any cluster node, in a copy of their directory."
+)
+@click.option(
+    "--out",
+    type=click.Path(path_type=Path),
+    metavar="DIR",
+    help="Directory for the result, the plot and the trials' output. Replaces an earlier run.  "
+    "[default: runs/race-N]",
+)
+@click.option("--json", is_flag=True, help="Print the result as JSON.")
+@common_options
+@click.pass_obj
+def command(
+    settings: Settings,
+    *,
+    argv: tuple[str, ...],
+    budget: str,
+    vary: tuple[str, ...],
+    commands: Path | None,
+    node: str | None,
+    out: Path | None,
+    json: bool,
+    **options: Any,  # noqa: ANN401 - `RaceOptions` and `Terms` have the types
+) -> int:
+    """Run many trials on one budget and find the best.
+
+    Reads a value from each trial's output, runs the trials that promise the largest improvement of
+    the best value per joule, and pauses the rest. Programs need no changes. Prints a ranking and
+    the winning command. Exits with 1 if no trial reports a value, or none reaches --target.
+
+    \b
+    Examples:
+      maxwell race --budget 50kJ --minimize 'val_loss=(\\S+)' \\
+        --vary lr=0.001,0.01 -- python train.py --lr {lr}
+      maxwell race --budget 5kJ --maximize 'score: (\\S+)' --commands solvers.txt
+      maxwell race --budget 90kJ --maximize '(\\d+) passed' --judge 'pytest -q' \\
+        --vary agent=a,b --folder work/{agent} -- python agent.py
+    """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
+    import asyncio
+
+    from maxwell.cli.run_fleet import RUNS_DIRECTORY
+    from maxwell.race.api import Race
+    from maxwell.race.config import race_config
+    from maxwell.race.grid import parse_vary, read_commands
+    from maxwell.records.run_directory import RunDirectory, next_run_directory
+
+    options |= {"job": _take_job_terms(options), "vary": parse_vary(vary)}
+    if commands is not None:
+        options["commands"] = read_commands(
+            Path("/dev/stdin") if str(commands) == "-" else commands
+        )
+    config = race_config(argv or None, budget, cast("RaceOptions", options))
+    race = Race(config, node)
+    run_dir = next_run_directory(RUNS_DIRECTORY, "race") if out is None else RunDirectory(out)
+    display = _Display(settings)
+    try:
+        result = asyncio.run(_run(race, run_dir, display))
+    finally:
+        display.clear()
+    display.warn(result)
+    if json:
+        sys.stdout.write(result.to_json().decode())
+    else:
+        _print_result(result, run_dir, settings)
+    return _exit_code(result)
+
+
+def _take_job_terms(options: dict[str, Any]) -> Terms:
+    """Removes the options that configure each job from `options`, and returns them."""
+    from maxwell.client.submission import Terms
+
+    env_files = options.pop("env_files")
+    options["env"] = read_variables(options["env"], env_files)
+    keys = options.keys() & Terms.__optional_keys__ - {"name", "account", "parallel", "spend_max"}
+    terms = cast("Terms", {key: value for key in keys if (value := options.pop(key))})
+    for flag, key in (("--dir", "dirs"), ("--allow-host", "allow_hosts")):
+        if key in terms and "confine" not in terms:
+            raise click.UsageError(f"{flag} requires --confine")
+    if "confine" in terms:
+        paths = files_to_mask(env_files)
+        # Relative paths also apply to the copy of a carried directory.
+        base = os.path.realpath(terms.get("cwd") or ".")
+        terms["masked_files"] = [os.path.relpath(p, base) if "carry" in terms else p for p in paths]
+    return terms
+
+
+async def _run(race: Race, run_dir: RunDirectory, display: _Display) -> RaceResult:
+    import asyncio
+
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(number) != signal.SIG_IGN:
+            asyncio.get_running_loop().add_signal_handler(number, race.interrupt)
+    return await race.run(run_dir, display.update)
+
+
+class _Display:
+    """Shows a live ranking on a terminal. Elsewhere, logs each change of leader."""
+
+    def __init__(self, settings: Settings) -> None:
+        from maxwell.cli.ui.terminal_redraw import Screen
+
+        console = stderr_console()
+        self._is_shown = settings.progress and not settings.quiet
+        is_live = self._is_shown and console.is_terminal and not console.is_dumb_terminal
+        self._screen = Screen(console) if is_live else None
+        self._warned = 0
+        self._leader: str | None = None
+
+    def update(self, result: RaceResult) -> None:
+        from maxwell.cli.ui.race_view import race_view
+        from maxwell.observe.number_format import joules
+        from maxwell.race.diagnostics import value_text
+
+        self.warn(result)
+        best = result.best
+        if self._screen is not None:
+            self._screen.draw(race_view(result, rows_max=LIVE_ROWS_MAX))
+        elif self._is_shown and best and best.value is not None and best.name != self._leader:
+            self._leader = best.name
+            used = joules(result.energy_uj)
+            print_note(f"maxwell: {best.name} leads with {value_text(best.value)} after {used}")
+
+    def warn(self, result: RaceResult) -> None:
+        for text in result.warnings[self._warned :]:
+            self.clear()
+            print_warning(text)
+        self._warned = len(result.warnings)
+
+    def clear(self) -> None:
+        if self._screen is not None:
+            self._screen.clear()
+
+
+def _print_result(result: RaceResult, run_dir: RunDirectory, settings: Settings) -> None:
+    from maxwell.cli.ui.race_view import race_view
+
+    print_data(race_view(result, rows_max=FINAL_ROWS_MAX))
+    if (best := result.best) is not None:
+        change = "" if best.directory is None else f"cd {shlex.quote(best.directory)} && "
+        sys.stdout.write(f"\nwinner: {best.name}\n{printable(change + best.command)}\n")
+    sys.stdout.flush()
+    if not settings.quiet:
+        print_note(
+            f"maxwell: saved in {run_dir.path}; `maxwell why NAME --run {run_dir.path}` explains a "
+            "trial's pauses, and `maxwell logs` prints its output"
+        )
+
+
+def _exit_code(result: RaceResult) -> int:
+    if result.ending == "interrupted":
+        return EXIT_INTERRUPTED
+    if result.winner is None:
+        failed = next((trial for trial in result.trials if trial.state == "failed"), None)
+        print_error(
+            f"no trial reported a finite value that matches '{result.pattern}'",
+            "compare the pattern with a trial's output; if the first value takes long, raise "
+            "--budget or --warm-up"
+            if failed is None
+            else f"{failed.name} {failed.reason}",
+        )
+        return EXIT_NO_RESULT
+    if result.target is not None and result.ending != "target":
+        print_warning(f"no trial reached the target of {result.target:g}")
+        return EXIT_NO_RESULT
+    return 0

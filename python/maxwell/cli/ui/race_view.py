@@ -1,0 +1,118 @@
+"""Renders a race for the terminal: its ranking, its progress plot and a trial's history."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import Counter
+from typing import TYPE_CHECKING, Final
+
+from maxwell.cli.ui.console import printable
+from maxwell.observe.number_format import curve, joules
+from maxwell.race.diagnostics import value_text
+from maxwell.units import format_cost
+
+if TYPE_CHECKING:
+    from rich.console import RenderableType
+
+    from maxwell.race.result import Ending, RaceResult, TrialResult
+
+PLOT_WIDTH: Final = 60
+PLOT_HEIGHT: Final = 6
+_ENDINGS: Final[dict[Ending | None, str]] = {
+    None: "racing",
+    "finished": "race finished",
+    "target": "target reached",
+    "budget": "budget used",
+    "duration": "time limit reached",
+    "no_values": "race stopped",
+    "interrupted": "race interrupted",
+}
+_STYLES: Final = {"running": "green", "judging": "cyan", "failed": "red", "queued": "dim"}
+
+
+def race_view(result: RaceResult, *, rows_max: int) -> RenderableType:
+    """Returns the summary line, the ranking and the plot."""
+    from rich.console import Group
+    from rich.table import Table
+    from rich.text import Text
+
+    has_cost, has_nodes = result.cost_microusd > 0, any(trial.node for trial in result.trials)
+    table = Table(box=None, pad_edge=False, header_style="bold")
+    for title in ("trial", "value", "energy", *["cost"] * has_cost, "state", *["node"] * has_nodes):
+        is_number = title in ("value", "energy", "cost")
+        table.add_column(title, justify="right" if is_number else "left", no_wrap=True)
+    has_parameters = (
+        len({str(trial.parameters) for trial in result.trials}) == len(result.trials) > 1
+    )
+    table.add_column("parameters" if has_parameters else "command", overflow="fold")
+    active = [t for t in result.trials[rows_max:] if t.state in ("running", "judging")][:rows_max]
+    shown = [*result.trials[:rows_max], *active]
+    for trial in shown:
+        parameters = " ".join(f"{name}={value}" for name, value in trial.parameters.items())
+        table.add_row(
+            trial.name,
+            "–" if trial.value is None else value_text(trial.value),
+            joules(trial.energy_uj),
+            *[format_cost(trial.cost_microusd)] * has_cost,
+            Text(_state_text(trial), style=_STYLES.get(trial.state, "")),
+            *[trial.node or ""] * has_nodes,
+            Text(printable(parameters if has_parameters else trial.command)),
+        )
+    lines: list[RenderableType] = [Text(summary_text(result)), "", table]
+    if hidden := len(result.trials) - len(shown):
+        lines.append(Text(f"… and {hidden:,} more"))
+    if plot := _plot(result):
+        lines += ["", *map(Text, plot)]
+    return Group(*lines)
+
+
+def summary_text(result: RaceResult) -> str:
+    states = Counter(trial.state for trial in result.trials)
+    counts = ", ".join(f"{count:,} {state}" for state, count in states.items())
+    cost = f" and {format_cost(result.cost_microusd)}" if result.cost_microusd else ""
+    used = f"used {joules(result.energy_uj)} of {joules(result.budget_uj)}{cost}"
+    return f"{_ENDINGS[result.ending]}: {used}; {counts}"
+
+
+def trial_explanation(result: RaceResult, trial: TrialResult) -> str:
+    """Describes a trial's rank and state, and the reason for each pause."""
+    rank = f"rank {result.trials.index(trial) + 1} of {len(result.trials)}"
+    value = "no value" if trial.value is None else f"value {value_text(trial.value)}, {rank}"
+    lines = [
+        f"{trial.name}: {_state_text(trial)}" + (trial.reason and f": {trial.reason}"),
+        f"command: {trial.command}",
+        f"{value}; reported {trial.reports:,} values; used {joules(trial.energy_uj)} of the race's "
+        f"{joules(result.energy_uj)}",
+    ]
+    if trial.pauses:
+        omitted = trial.pause_count - len(trial.pauses)
+        lines.append(f"pauses ({omitted:,} earlier ones omitted):" if omitted else "pauses:")
+        lines += [f"  at {joules(pause.race_energy_uj)}: {pause.reason}" for pause in trial.pauses]
+    return "\n".join(lines)
+
+
+def _state_text(trial: TrialResult) -> str:
+    has_code = trial.state == "failed" and trial.exit_code
+    return f"failed (exit {trial.exit_code})" if has_code else trial.state
+
+
+def _plot(result: RaceResult) -> list[str]:
+    """Plots the best value against the energy used, between its worst and best values."""
+    points = result.improvements
+    energies_uj = [point.race_energy_uj for point in points]
+    columns = [
+        bisect_right(energies_uj, result.energy_uj * column // PLOT_WIDTH)
+        for column in range(1, PLOT_WIDTH + 1)
+    ]
+    values = [points[count - 1].value for count in columns if count]
+    if len(set(values)) < 2:
+        return []
+    low, high = min(values), max(values)
+    # Halving prevents an overflow. The offset keeps the lowest value visible.
+    heights = [(value / 2 - low / 2) / (high / 2 - low / 2) + 0.02 for value in values]
+    rows = curve([0] * columns.count(0) + heights, width=PLOT_WIDTH, height=PLOT_HEIGHT)
+    labels = [value_text(high), *[""] * (PLOT_HEIGHT - 2), value_text(low)]
+    margin = max(map(len, labels))
+    lines = [f"{label:>{margin}} │{row}" for label, row in zip(labels, rows, strict=True)]
+    axis = f"0 J{'best value by energy used':^{PLOT_WIDTH - 12}}{joules(result.energy_uj):>9}"
+    return [*lines, " " * (margin + 2) + axis]

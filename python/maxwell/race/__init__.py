@@ -1,0 +1,1 @@
+"""Races: many trials of a program share one budget, and the most promising trial runs."""

@@ -1,0 +1,152 @@
+"""Extracts the values of a metric from a program's output."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections import defaultdict
+from typing import TYPE_CHECKING, Final
+
+from maxwell.errors import ConfigError
+from maxwell.market.line_splitter import LineSplitter
+
+if TYPE_CHECKING:
+    import regex
+
+SEARCH_TIMEOUT_S: Final = 2.0
+"""Timeout for matching the pattern against one line."""
+PENDING_VALUES_MAX: Final = 64
+"""Beyond this many unread values, neighbouring values are merged into the better one."""
+EXCERPT_LENGTH: Final = 120
+
+_REDRAW: Final = re.compile(rb"\r(?!\n)|\x08+")
+_REDRAW_MARK: Final = "\x08"
+_ESCAPE: Final = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")
+_NUMBER: Final = re.compile(
+    r"""
+    (?: [A-Za-z_][\w.]*\( | ["'\[(] )*   # tensor(, np.float64( or a quote
+    ( [-+]? (?: \d+(?!,\d) | \d*\.\d+ | \d+\. ) (?:e[-+]?\d+)? | [-+]? (?:nan|inf(?:inity)?) )
+    (?! \w | [./:]\d )                   # not a unit, version, fraction or time
+    """,
+    re.VERBOSE | re.IGNORECASE | re.ASCII,
+)
+
+
+def compile_pattern(text: str, *, what: str) -> regex.Pattern[str]:
+    """Compiles a regular expression whose only group captures the value.
+
+    Raises:
+        ConfigError: MX1070.
+    """
+    import regex
+
+    hint = r"capture the number in exactly one group, such as 'loss=(\S+)'"
+    try:
+        pattern = regex.compile(text)
+    except (regex.error, RecursionError, OverflowError) as error:
+        raise ConfigError(
+            f"{what}: invalid regular expression {text[:80]!r}: {error}", code="MX1070", hint=hint
+        ) from error
+    if pattern.groups != 1:
+        raise ConfigError(
+            f"{what}: {text[:80]!r} has {pattern.groups} capture groups", code="MX1070", hint=hint
+        )
+    return pattern
+
+
+def parse_value(text: str) -> float | None:
+    """Returns the number at the start of captured text, or None if it is missing or ambiguous.
+
+    >>> [parse_value(text) for text in ("0.25,", "tensor(1e-3)", "91%]", "0,25", "3/4", "12ms")]
+    [0.25, 0.001, 91.0, None, None, None]
+    """
+    match = _NUMBER.match(text.strip()[:EXCERPT_LENGTH].replace("−", "-"))
+    return None if match is None else float(match[1])
+
+
+class MetricReader:
+    """Collects metric values from output streams, in bounded memory.
+
+    A carriage return or backspace ends a line, as it does in a progress bar. A redrawn line that
+    repeats the previous value is not a new report.
+
+    Args:
+        pattern: a regular expression with one group. The last match on each line counts.
+        sign: 1 to minimize the metric, or -1 to maximize it. Values are multiplied by this.
+
+    Attributes:
+        lines: the number of non-empty lines read.
+        last_line: the start of the latest non-empty line.
+        unreadable: the first captured text that was not a number.
+    """
+
+    def __init__(self, pattern: regex.Pattern[str], sign: int) -> None:
+        self._pattern = pattern
+        self._sign = sign
+        self._splitters: defaultdict[int, LineSplitter] = defaultdict(LineSplitter)
+        self._values: list[float] = []
+        self._redrawn_text: str | None = None
+        self.lines = 0
+        self.last_line = ""
+        self.unreadable: str | None = None
+
+    def feed(self, stream: int, data: bytes) -> None:
+        """Reads a chunk of one stream.
+
+        Raises:
+            ConfigError: MX1070 if the pattern backtracks too much.
+        """
+        marked = _REDRAW.sub(f"{_REDRAW_MARK}\n".encode(), data)
+        for line in self._splitters[stream].iter_lines(marked):
+            self._read_line(line)
+
+    def finish(self) -> None:
+        """Reads the unterminated last line of each stream."""
+        for splitter in self._splitters.values():
+            for line in splitter.finish():
+                self._read_line(line)
+
+    def take_values(self) -> list[float]:
+        """Returns the values read since the previous call."""
+        values, self._values = self._values, []
+        return values
+
+    @property
+    def long_lines(self) -> int:
+        """The number of lines that were skipped for exceeding 4 KiB."""
+        return sum(splitter.too_long for splitter in self._splitters.values())
+
+    def _read_line(self, line: str) -> None:
+        is_redrawn = line.endswith(_REDRAW_MARK)
+        line = _ESCAPE.sub("", line.removesuffix(_REDRAW_MARK))
+        if not line.strip():
+            return
+        self.lines += 1
+        self.last_line = line.strip()[:EXCERPT_LENGTH]
+        try:
+            captures: list[str] = self._pattern.findall(line, timeout=SEARCH_TIMEOUT_S)
+        except TimeoutError as error:
+            raise ConfigError(
+                f"the pattern took more than {SEARCH_TIMEOUT_S:g} s on the line {self.last_line!r}",
+                code="MX1070",
+                hint="write a pattern without nested repetition",
+            ) from error
+        if not captures:
+            return
+        value = parse_value(captures[-1])
+        if value is None:
+            self.unreadable = self.unreadable or captures[-1][:EXCERPT_LENGTH]
+            return
+        if repr(value) != self._redrawn_text:
+            self._add(self._sign * value)
+        self._redrawn_text = repr(value) if is_redrawn else None
+
+    def _add(self, value: float) -> None:
+        if len(self._values) == PENDING_VALUES_MAX:
+            pairs = zip(self._values[::2], self._values[1::2], strict=True)
+            self._values = [min(pair, key=_finite_first) for pair in pairs]
+        self._values.append(value)
+
+
+def _finite_first(value: float) -> float:
+    return value if math.isfinite(value) else math.inf

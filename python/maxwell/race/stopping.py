@@ -1,0 +1,61 @@
+"""Decides which trials to give up on, and whether there is room for another."""
+
+from __future__ import annotations
+
+import math
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from maxwell.cgroup_limits import group_limits
+from maxwell.observe.number_format import joules, seconds
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from maxwell.race.trial import Trial
+
+IDLE_TIMEOUT_S: Final = 30.0
+"""How long a trial may sleep without output after the best trial has exited."""
+MODEL_CALL_TIMEOUT_S: Final = 600.0
+"""The same for a trial that calls models, because one call can take minutes."""
+SILENT_SUCCESSES_MAX: Final = 3
+SILENT_EXITS_MAX: Final = 20
+MEMORY_HEADROOM: Final = 2
+"""A new trial starts only if this multiple of the largest trial's memory is available."""
+
+
+def reason_to_give_up(trial: Trial, leader: Trial, *, is_stalled: bool, warm_up_uj: int) -> str:
+    """Returns why a trial should get no more turns, or an empty string."""
+    progress = trial.progress
+    if not math.isfinite(progress.best) and progress.effort_uj >= warm_up_uj:
+        return f"it reported no value in {joules(progress.effort_uj)} (see --warm-up)"
+    if not (leader.progress.is_done and math.isfinite(leader.score)):
+        return ""
+    calls_models = trial.job is not None and bool(trial.job.status.models)
+    if trial.idle_s >= (MODEL_CALL_TIMEOUT_S if calls_models else IDLE_TIMEOUT_S):
+        return f"it was idle for {seconds(trial.idle_s)}, and {leader.name} has the best value"
+    # A leader that never improved says nothing about how much effort a result takes.
+    is_comparable = leader.progress.has_improved and progress.is_warmed_up
+    if is_comparable and is_stalled and 2 * progress.effort_uj >= leader.progress.effort_uj:
+        return f"it was not on course to beat {leader.name}, which has exited"
+    return ""
+
+
+def is_pattern_hopeless(trials: Sequence[Trial], used_uj: int, warm_up_uj: int) -> bool:
+    """Returns whether a race without any value should end instead of spending its budget."""
+    exited = [trial for trial in trials if trial.progress.is_done and not trial.progress.reports]
+    return (
+        used_uj >= 2 * warm_up_uj
+        or sum(trial.has_succeeded for trial in exited) >= SILENT_SUCCESSES_MAX
+        or len(exited) >= SILENT_EXITS_MAX
+    )
+
+
+def has_free_memory(sizes_bytes: Sequence[int]) -> bool:
+    """Returns whether this machine can hold another trial beside trials of the given sizes."""
+    needed = MEMORY_HEADROOM * max(sizes_bytes, default=0)
+    limit = group_limits().memory_bytes
+    if limit is not None and sum(sizes_bytes) + needed > limit:
+        return False
+    fields = Path("/proc/meminfo").read_text("ascii").partition("MemAvailable:")[2].split()
+    return not fields or int(fields[0]) << 10 >= needed

@@ -1,0 +1,283 @@
+"""One trial of a live race: its job, its judge and the values that they report."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections import deque
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from maxwell.api.log_files import STDOUT
+from maxwell.observe.status_text import exit_text
+from maxwell.race.job import Job
+from maxwell.race.metric import MetricReader
+from maxwell.race.progress import Progress
+from maxwell.race.result import Pause, TrialResult, TrialState
+from maxwell.units import format_cost, format_energy
+
+if TYPE_CHECKING:
+    from maxwell.client.aio import AsyncNode
+    from maxwell.client.submission import Terms
+    from maxwell.race.config import RaceConfig
+    from maxwell.race.grid import TrialSpec
+    from maxwell.race.policy import Turn
+    from maxwell.records.output_file_writer import OutputFiles
+
+POLL_INTERVAL_S: Final = 0.1
+"""Nodes update their usage figures at this interval."""
+IDLE_EFFORT_UJ_PER_S: Final = 1_000_000
+"""A turn counts as at least 1 W of effort, so that a sleeping trial cannot hold its slot."""
+ACTIVITY_UJ: Final = 100_000
+"""A trial that prints nothing is idle until it has used this much more energy."""
+JUDGE_BUDGET_DIVISOR: Final = 4
+"""One run of the judge may use at most a quarter of the race's budget."""
+PAUSES_MAX: Final = 100
+
+
+class TrialContext(NamedTuple):
+    """The resources that all trials of a race share."""
+
+    config: RaceConfig
+    node: AsyncNode
+    account: str
+    funds_uj: int
+    """The initial balance of each job. The account tops it up."""
+    outputs: OutputFiles | None
+
+
+class Trial:
+    """Starts, pauses, scores and stops one trial.
+
+    Attributes:
+        reader: parses the output of the trial, or of the latest run of its judge.
+        submitting: held during a submission. Cancelling one could leave an unknown job behind.
+        stop_reason: why the race stopped the trial, if it did.
+        turn: the current or latest turn.
+        is_held: whether the job's bid is lowered so that it gets no CPU time.
+        idle_s: how long the trial has been allowed to run without output or energy use.
+        last_value: the latest value, multiplied by the race's sign.
+        judge_uj: the metered energy of the latest run of the judge.
+        judge_problem: why that run did not complete, if it did not.
+    """
+
+    def __init__(self, name: str, spec: TrialSpec, context: TrialContext) -> None:
+        self.name: Final = name
+        self.spec: Final = spec
+        self.progress: Final = Progress()
+        self.reader = MetricReader(context.config.pattern, context.config.sign)
+        self.submitting: Final = asyncio.Lock()
+        self.job: Job | None = None
+        self.judge: Job | None = None
+        self.turn: Turn | None = None
+        self.is_held = False
+        self.idle_s = 0.0
+        self.last_value: float | None = None
+        self.judge_uj = 0
+        self.judge_problem = ""
+        self._context = context
+        self._judges_metered_uj = self._judges_used_uj = self._judges_microusd = 0
+        self._running_s = 0.0
+        self._active_uj = 0
+        self._pauses: deque[Pause] = deque(maxlen=PAUSES_MAX)
+        self._pause_count = 0
+        self.stop_reason = ""
+
+    @property
+    def is_resident(self) -> bool:
+        """Whether the trial has a process."""
+        return self.job is not None and not self.job.has_exited
+
+    @property
+    def has_exited(self) -> bool:
+        return self.job is not None and self.job.has_exited
+
+    @property
+    def has_succeeded(self) -> bool:
+        status = None if self.job is None else self.job.status
+        return status is not None and status.outcome == "finished" and not status.exit_code
+
+    @property
+    def used_uj(self) -> int:
+        """Everything that the trial and its judge have paid for."""
+        jobs = [job for job in (self.job, self.judge) if job is not None]
+        return self._judges_used_uj + sum(job.status.used_uj for job in jobs)
+
+    @property
+    def score(self) -> float:
+        """The value to rank by, where lower is better; infinite without a value.
+
+        A judged trial is ranked by its latest score, because its directory holds only that state.
+        """
+        if self.spec.judge is None:
+            return self.progress.best
+        value = self.last_value
+        return value if value is not None and math.isfinite(value) else math.inf
+
+    async def run(self) -> None:
+        """Starts or resumes the trial.
+
+        Raises:
+            InsufficientEnergy: the account cannot fund a new job.
+        """
+        if self.job is None:
+            terms = self._terms(self.name, self._context.config.budget_uj)
+            limit_microusd = self._context.config.trial_spend_max_microusd
+            if limit_microusd is not None:
+                terms["spend_max"] = format_cost(limit_microusd, exact=True)
+            async with self.submitting:
+                node = self._context.node
+                self.job = await Job.submit(node, self.spec.argv, terms, self._on_output)
+        elif self.is_held:
+            await self.job.resume()
+        self.is_held = False
+
+    async def watch(self) -> None:
+        """Lets the trial run for one polling interval, then refreshes its status."""
+        assert self.job is not None
+        start_s = time.monotonic()
+        await asyncio.sleep(POLL_INTERVAL_S)
+        await self.job.refresh()
+        status = self.job.status
+        if status.state != "pending" and not status.paused:
+            elapsed_s = time.monotonic() - start_s
+            self._running_s += elapsed_s
+            self.idle_s += elapsed_s
+        if self.job.metered_uj >= self._active_uj + ACTIVITY_UJ:
+            self._active_uj, self.idle_s = self.job.metered_uj, 0.0
+        if self.job.has_exited and self.spec.judge is None:
+            self.reader.finish()
+
+    def take_progress(self) -> tuple[int, list[float]]:
+        """Returns the effort and the values that `progress` does not include yet."""
+        metered_uj = self._judges_metered_uj + (0 if self.job is None else self.job.metered_uj)
+        effort_uj = max(metered_uj, round(self._running_s * IDLE_EFFORT_UJ_PER_S))
+        values = self.reader.take_values() if self.spec.judge is None else []
+        if values:
+            self.last_value = values[-1]
+        return max(0, effort_uj - self.progress.effort_uj), values
+
+    async def hold(self, reason: str) -> None:
+        """Lowers the job's bid so that it gets no CPU time."""
+        if self.job is not None and self.is_resident:
+            await self.job.pause(reason)
+            self.is_held = True
+
+    async def pause(self, reason: str, race_energy_uj: int) -> None:
+        """Holds the job and records the decision."""
+        self._pauses.append(Pause(race_energy_uj, reason))
+        self._pause_count += 1
+        await self.hold(f"paused by its race: {reason}")
+
+    async def run_judge(self) -> float:
+        """Scores the trial's directory while the trial is held. Returns NaN without a score.
+
+        Raises:
+            InsufficientEnergy: the account cannot fund the judge.
+        """
+        assert self.spec.judge is not None
+        config = self._context.config
+        await self.hold("")
+        reader = MetricReader(config.pattern, config.sign)
+        name = f"{self.name}-judge"
+
+        def on_output(stream: int, data: bytes) -> None:
+            self._store(name, stream, data)
+            reader.feed(stream, data)
+
+        terms = self._terms(name, config.budget_uj // JUDGE_BUDGET_DIVISOR)
+        terms["deadline"] = config.judge_timeout
+        argv = ("sh", "-c", self.spec.judge)
+        async with self.submitting:
+            judge = self.judge = await Job.submit(self._context.node, argv, terms, on_output)
+        while True:
+            await judge.refresh()
+            if judge.has_exited:
+                break
+            await asyncio.sleep(POLL_INTERVAL_S)
+        await judge.close()
+        reader.finish()
+        self.reader, self.judge, self.judge_uj = reader, None, judge.metered_uj
+        self._judges_metered_uj += judge.metered_uj
+        self._judges_used_uj += judge.status.used_uj
+        self._judges_microusd += judge.cost_microusd
+        # Test runners exit with an error when a test fails, so the exit code is not a problem.
+        self.judge_problem = "" if judge.status.outcome == "finished" else exit_text(judge.status)
+        self.last_value = (math.nan, *reader.take_values())[-1]
+        return self.last_value
+
+    async def stop(self, reason: str) -> None:
+        """Kills the trial and its judge, and reads their remaining output."""
+        self.progress.is_done = True
+        if not self.has_exited:
+            self.stop_reason = reason
+        await asyncio.gather(*(job.kill(reason) for job in (self.job, self.judge) if job))
+
+    def result(self) -> TrialResult:
+        state, reason = self._state()
+        status = None if self.job is None else self.job.status
+        return TrialResult(
+            name=self.name,
+            command=self.spec.command,
+            parameters=self.spec.parameters,
+            directory=self.spec.directory,
+            state=state,
+            value=self._context.config.sign * self.score if math.isfinite(self.score) else None,
+            reports=self.progress.reports,
+            energy_uj=self.used_uj,
+            cost_microusd=self._judges_microusd + (self.job.cost_microusd if self.job else 0),
+            exit_code=None if status is None else status.exit_code,
+            reason=reason,
+            node=(status.node or None) if status is not None else None,
+            pause_count=self._pause_count,
+            pauses=tuple(self._pauses),
+        )
+
+    def _state(self) -> tuple[TrialState, str]:
+        if self.job is not None and self.job.has_exited:
+            status = self.job.status
+            if self.has_succeeded:
+                return "finished", ""
+            if self.stop_reason:
+                return "stopped", self.stop_reason
+            if status.state == "unknown":
+                return "failed", "its node is down"
+            if status.outcome in ("killed", "bankrupt"):
+                return "stopped", exit_text(status).removeprefix("stopped: ")
+            last_line = self.reader.last_line if self.spec.judge is None else ""
+            return "failed", exit_text(status) + (last_line and f"; last output: {last_line}")
+        if self.stop_reason:
+            return "stopped", self.stop_reason
+        if self.judge is not None:
+            return "judging", ""
+        if self.job is None:
+            return "queued", ""
+        return (
+            ("paused", self._pauses[-1].reason)
+            if self.is_held and self._pauses
+            else ("running", "")
+        )
+
+    def _terms(self, name: str, limit_uj: int) -> Terms:
+        context = self._context
+        return {
+            **context.config.job,
+            "name": name,
+            "account": context.account,
+            "cwd": self.spec.directory,
+            "env": {"MAXWELL_INDEX": str(self.spec.number), **self.spec.env},
+            "funds": format_energy(min(context.funds_uj, limit_uj), exact=True),
+            "energy_max": format_energy(limit_uj, exact=True),
+            "top_up": True,
+            "on_broke": "pause",
+        }
+
+    def _on_output(self, stream: int, data: bytes) -> None:
+        self.idle_s = 0.0
+        self._store(self.name, stream, data)
+        if self.spec.judge is None:
+            self.reader.feed(stream, data)
+
+    def _store(self, name: str, stream: int, data: bytes) -> None:
+        if self._context.outputs is not None:
+            self._context.outputs.write(name, "stdout" if stream == STDOUT else "stderr", data)
