@@ -12,7 +12,7 @@ import click
 
 from maxwell.cli.commands.lab_heat import command as heat
 from maxwell.cli.commands.lab_honest_inference import command as thinker
-from maxwell.cli.commands.lab_market import economy, information, jevons
+from maxwell.cli.commands.lab_market import economy, information, jevons, race
 from maxwell.cli.lab_result_files import prepare_directory, save_files
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.quantities import JOULES
@@ -47,8 +47,8 @@ run.
 def command() -> None:
     """Run scheduling, market and thermal experiments.
 
-    `scientist-vs-leech` and `thinker-vs-miner` measure real workloads on this machine. The
-    baselines require the wasmtime package from the `lab` extra. `economy`, `heat`, `information`
+    `scientist-vs-leech`, `thinker-vs-miner` and `race` measure real workloads on this machine.
+    The baselines require the packages of the `lab` extra. `economy`, `heat`, `information`
     and `jevons` use simulation or virtual time, and give the same results on every machine.
     """
 
@@ -424,3 +424,4 @@ command.add_command(thinker, "thinker-vs-miner")
 command.add_command(information, "information")
 command.add_command(jevons, "jevons")
 command.add_command(economy, "economy")
+command.add_command(race, "race")

@@ -1,4 +1,4 @@
-"""`maxwell lab information|jevons|economy`: market experiments in virtual time."""
+"""`maxwell lab information|jevons|economy|race`: experiments that produce one table."""
 
 from __future__ import annotations
 
@@ -127,6 +127,50 @@ def economy(settings: Settings, *, seeds: str, out: Path | None, json: bool, **k
     from maxwell.lab.auction_fairness import economy as experiment
 
     return _run(settings, experiment, seeds, out, json=json, **keys)
+
+
+@click.command("race")
+@_options("1")
+@click.option(
+    "--configurations",
+    type=click.IntRange(3, 200),
+    default=32,
+    show_default=True,
+    help="Number of hyperparameter configurations to record for each task.",
+)
+@click.option(
+    "--steps",
+    type=click.IntRange(4, 1_000),
+    default=81,
+    show_default=True,
+    help="Number of values that a complete trial reports.",
+)
+@click.option(
+    "--orders",
+    type=click.IntRange(1, 1_000),
+    default=100,
+    show_default=True,
+    help="Number of random orders in which to replay the configurations.",
+)
+@click.option(
+    "--live",
+    type=click.IntRange(0, 100),
+    default=6,
+    show_default=True,
+    help="Number of those orders to run for real as well, against Optuna's ASHA.",
+)
+@common_options
+@click.pass_obj
+def race(settings: Settings, *, seeds: str, out: Path | None, json: bool, **keys: object) -> int:
+    """Compare `maxwell race` with Optuna's pruners.
+
+    Records the learning curves of three tasks on this machine, and measures the energy that each
+    strategy needs to match the third-best configuration, including start-up and rent. Requires the
+    `lab` extra. Takes about six minutes.
+    """
+    from maxwell.lab.race_comparison import compare
+
+    return _run(settings, compare, seeds, out, json=json, **keys)
 
 
 def _run(
