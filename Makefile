@@ -129,10 +129,11 @@ $(LUA): tools/prepare_lua.py benches/erasure/lua_host.c benches/erasure/counting
 # --- run -----------------------------------------------------------------------------------
 
 .PHONY: run demo
-run: build fleet ## Runs the example fleet: FLEET=file.toml RUN_ARGS='--seed 7'.
+run: build fleet ## Runs the example fleet and a race: FLEET=file.toml RUN_ARGS='--seed 7'.
 	$(BIN)/maxwell run $(FLEET) $(RUN_ARGS)
 ifeq ($(FLEET),examples/fleet.toml)
 	@$(PY) tools/compare_metering.py
+	PATH="$(CURDIR)/$(BIN):$$PATH" examples/race/sweep.sh
 endif
 
 demo: build ## Runs the shipped samples for six seconds.
@@ -241,6 +242,11 @@ lab: $(DEV_STAMP) build ## Measures scientist versus leech: table and figure, 13
 .PHONY: lab-thinker
 lab-thinker: $(DEV_STAMP) build ## Measures thinker versus miner: table and figure, three minutes.
 	$(BIN)/maxwell lab thinker-vs-miner --seeds 1,2,3 --out docs/experiments/thinker-vs-miner
+	@$(DOCGEN)
+
+.PHONY: lab-race
+lab-race: $(DEV_STAMP) build ## Compares `maxwell race` with Optuna: table and figure, six minutes.
+	$(BIN)/maxwell lab race --out docs/experiments/race
 	@$(DOCGEN)
 
 .PHONY: lab-heat

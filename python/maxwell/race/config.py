@@ -112,6 +112,11 @@ def race_config(
         env=job.get("env") or {},
         judge=options.get("judge"),
     )
+    for program in {trial.argv[0] for trial in trials}:
+        _require(
+            not program.endswith((".toml", ".wasm")),
+            f"cannot race {program}: trials must be Linux commands, not fleet files or modules",
+        )
     if vary and len(trials) > ORDERED_TRIALS_MAX:
         Random(0).shuffle(trials)  # noqa: S311 - a reproducible order
     warm_up, duration = options.get("warm_up"), options.get("duration")

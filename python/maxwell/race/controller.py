@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 SURVEY_INTERVAL_S: Final = 0.5
 """How often to refresh paused trials, refill the account and publish the state."""
 STEP_UJ_MAX: Final = 5_000_000
+STEPS_MIN: Final = 100
+"""A turn without a value ends after 5 J, or after a hundredth of a smaller budget."""
 FUNDS_UJ_RANGE: Final = (1_000_000, 10_000_000)
 SHUTDOWN_UJ_PER_SLOT: Final = 2_500_000
 """The budget held back for each running trial: half a second of one core, to notice and stop it."""
@@ -77,7 +79,7 @@ class RaceController:
         share_uj = config.budget_uj // (4 * min(len(config.trials), config.resident))
         low_uj, high_uj = FUNDS_UJ_RANGE
         self._funds_uj = min(max(low_uj, share_uj), high_uj, config.budget_uj // 4)
-        self._step_uj = min(STEP_UJ_MAX, self._funds_uj)
+        self._step_uj = min(STEP_UJ_MAX, config.budget_uj // STEPS_MIN)
         context = TrialContext(config, node, account.name, self._funds_uj, outputs)
         self._trials = [Trial(f"{prefix}-{spec.number}", spec, context) for spec in config.trials]
         self._policy = Policy([trial.progress for trial in self._trials], step_uj=self._step_uj)
@@ -269,7 +271,8 @@ class RaceController:
     async def _give_up(self) -> None:
         leader, warm_up_uj = self._leader, self._config.warm_up_uj
         for trial in self._paused():
-            is_stalled = self._is_stalled(trial)
+            # While a target is unmet, even a stalled trial is worth the rest of the budget.
+            is_stalled = self._config.target is None and self._is_stalled(trial)
             reason = stopping.reason_to_give_up(
                 trial, leader, is_stalled=is_stalled, warm_up_uj=warm_up_uj
             )

@@ -18,6 +18,8 @@ IDLE_TIMEOUT_S: Final = 30.0
 """How long a trial may sleep without output after the best trial has exited."""
 MODEL_CALL_TIMEOUT_S: Final = 600.0
 """The same for a trial that calls models, because one call can take minutes."""
+FAIR_CHANCE_DIVISOR: Final = 4
+"""A stalled trial gets at least a quarter of the effort that the best trial took."""
 SILENT_SUCCESSES_MAX: Final = 3
 SILENT_EXITS_MAX: Final = 20
 MEMORY_HEADROOM: Final = 2
@@ -36,7 +38,8 @@ def reason_to_give_up(trial: Trial, leader: Trial, *, is_stalled: bool, warm_up_
         return f"it was idle for {seconds(trial.idle_s)}, and {leader.name} has the best value"
     # A leader that never improved says nothing about how much effort a result takes.
     is_comparable = leader.progress.has_improved and progress.is_warmed_up
-    if is_comparable and is_stalled and 2 * progress.effort_uj >= leader.progress.effort_uj:
+    had_chance = FAIR_CHANCE_DIVISOR * progress.effort_uj >= leader.progress.effort_uj
+    if is_comparable and is_stalled and had_chance:
         return f"it was not on course to beat {leader.name}, which has exited"
     return ""
 

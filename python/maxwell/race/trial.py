@@ -26,8 +26,8 @@ if TYPE_CHECKING:
 
 POLL_INTERVAL_S: Final = 0.1
 """Nodes update their usage figures at this interval."""
-IDLE_EFFORT_UJ_PER_S: Final = 1_000_000
-"""A turn counts as at least 1 W of effort, so that a sleeping trial cannot hold its slot."""
+IDLE_EFFORT_UJ_PER_S: Final = 500_000
+"""A turn counts as at least 0.5 W of effort, so that a sleeping trial cannot hold its slot."""
 ACTIVITY_UJ: Final = 100_000
 """A trial that prints nothing is idle until it has used this much more energy."""
 JUDGE_BUDGET_DIVISOR: Final = 4
