@@ -41,6 +41,7 @@ NODE_KEYS: Final = (
     "quality_bits_per_joule",
     "metering",
     "slice",
+    "command_erasure_tax",
 )
 SLICE_NS_MIN: Final = 50_000
 SLICE_NS_MAX: Final = 100_000_000
@@ -124,6 +125,7 @@ def read_node(table: Table, cpus: int) -> NodeConfig:
         else None,
         metering="timed" if timed else "counted",
         slice_ns=slice_ns,
+        command_erasure_tax=table.boolean("command_erasure_tax", default=False),
     )
 
 
