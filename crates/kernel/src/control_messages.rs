@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::energy::EnergyModel;
 use crate::inference::InferencePolicy;
 use crate::outbound_requests::RequestPolicy;
-use crate::process_tree::ProcessTreeConfig;
+use crate::process_tree::{ProcessTreeConfig, TreeErasure};
 use crate::purse::PPM;
 
 /// Cell configuration, sent by the parent as the first frame.
@@ -236,6 +236,9 @@ pub enum ControlMessage {
         /// Final CPU time of a process tree, whose cgroup may already have been removed.
         #[serde(default)]
         cpu_ns: Option<u64>,
+        /// Final memory erasure of a process tree.
+        #[serde(default)]
+        erasure: Option<TreeErasure>,
     },
     /// Change how a process bids.
     Bid {
@@ -252,6 +255,14 @@ pub enum ControlMessage {
         pid: u32,
         /// Resident memory, in bytes.
         bytes: u64,
+        /// Memory erasure so far.
+        #[serde(default)]
+        erasure: Option<TreeErasure>,
+    },
+    /// Change the power at which the cell's process trees are billed from now on.
+    TreePower {
+        /// Energy of a busy core, pJ per ns.
+        core_pj_per_ns: u64,
     },
     /// Return a process that has not started to the parent.
     Revoke {

@@ -31,6 +31,18 @@ pub struct ProcessTreeConfig {
     /// Set if the tree bids for several cores.
     #[serde(default)]
     pub group: Option<CoreGroupConfig>,
+    /// Whether the tree pays the erasure tax.
+    #[serde(default)]
+    pub erasure_tax: bool,
+}
+
+/// The memory that a process tree erases, as measured by its supervisor.
+#[derive(Clone, Copy, Debug, Deserialize)]
+pub struct TreeErasure {
+    /// Cumulative memory returned to the kernel, in bytes.
+    pub freed_bytes: u64,
+    /// Memory that is erased when the tree exits, in bytes.
+    pub held_bytes: u64,
 }
 
 /// Freezer and CPU accounting state of a native process tree.
@@ -51,6 +63,12 @@ pub struct ProcessTree {
     pub has_started: bool,
     /// Whether the tree is frozen because the node's lease expired.
     pub is_lease_paused: bool,
+    /// Whether the tree pays the erasure tax.
+    pub is_taxed: bool,
+    /// Erasure tax that is accrued but not yet paid, in credits.
+    pub tax_due_credits: u64,
+    /// Memory that is erased when the tree exits, in bytes.
+    pub held_bytes: u64,
 }
 
 impl ProcessTree {
@@ -67,6 +85,9 @@ impl ProcessTree {
             idle_poll_ns: 0,
             has_started: false,
             is_lease_paused: false,
+            is_taxed: config.erasure_tax,
+            tax_due_credits: 0,
+            held_bytes: 0,
         };
         if tree.group.is_none() {
             tree.set_running(false);
@@ -78,6 +99,11 @@ impl ProcessTree {
     #[must_use]
     pub fn core_pj_per_ns(&self) -> u64 {
         self.core_pj_per_ns
+    }
+
+    /// Sets the energy of a busy core for CPU time that is not yet charged, in pJ per ns.
+    pub fn set_core_pj_per_ns(&mut self, core_pj_per_ns: u64) {
+        self.core_pj_per_ns = core_pj_per_ns;
     }
 
     /// Thaws (`true`) or freezes (`false`) the tree. Has no effect on exited processes. A

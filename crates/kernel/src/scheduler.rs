@@ -20,6 +20,7 @@ mod stdio;
 mod tests;
 mod throttle;
 mod timed_slice;
+mod tree_erasure;
 mod tree_scheduling;
 
 use std::collections::HashMap;
@@ -393,18 +394,24 @@ impl Cell {
                 }
                 None => Ok(()),
             },
-            ControlMessage::Kill { pid, outcome, reason, exit_code, cpu_ns } => {
+            ControlMessage::Kill { pid, outcome, reason, exit_code, cpu_ns, erasure } => {
                 let Some(&index) = self.by_pid.get(&pid) else { return Ok(()) };
                 if let (Some(tree), Some(ns)) = (&mut self.processes[index].tree, cpu_ns) {
                     tree.record_cpu_ns(ns);
+                }
+                if let Some(erasure) = erasure {
+                    self.record_tree_erasure(index, erasure);
                 }
                 self.terminate(index, &outcome, reason, exit_code)
             }
             ControlMessage::Bid { pid, bid_ppm, urgency_millis } => {
                 self.change_bid(pid, bid_ppm, urgency_millis)
             }
-            ControlMessage::Weigh { pid, bytes } => {
-                self.set_tree_memory(pid, bytes);
+            ControlMessage::Weigh { pid, bytes, erasure } => {
+                self.set_tree_memory(pid, bytes, erasure)
+            }
+            ControlMessage::TreePower { core_pj_per_ns } => {
+                self.set_tree_power(core_pj_per_ns);
                 Ok(())
             }
             ControlMessage::Revoke { pid } => self.revoke(pid),

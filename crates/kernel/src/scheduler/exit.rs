@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Cell;
+use super::tree_erasure::final_tax_credits;
 use crate::control_messages::CellEvent;
 use crate::error::{KernelError, Result};
 use crate::guest::{self, GuestExit, GuestResult};
@@ -18,9 +19,10 @@ impl Cell {
         let billing = process.shared.billing();
         let (unpaid, runway) = (billing.rent_unpaid, billing.rent.runway());
         let kib = billing.rent.resident_bytes() >> 10;
-        let (tax_unpaid, tax) = (billing.tax_unpaid, billing.tax);
+        let tree_due = process.tree.as_ref().map_or(0, |tree| tree.tax_due_credits);
+        let (tax_unpaid, tax) = (billing.tax_unpaid + tree_due, billing.tax);
         drop(billing);
-        if tax_unpaid > 0 && unpaid == 0 {
+        if tree_due > 0 || (tax_unpaid > 0 && unpaid == 0) {
             let reason = format!(
                 "the purse could not pay its erasure tax: {} credits short at 4 credits per KiB for \
                  {} KiB freed and {} KiB discarded",
@@ -121,11 +123,16 @@ impl Cell {
         process.shared.pay_tax(&mut billing);
         let pages = pages.unwrap_or_else(|| billing.purse.bond / bond_credits(PAGE_BYTES as u64));
         billing.purse.settle_bond(pages.saturating_mul(bond_credits(PAGE_BYTES as u64)));
+        let mut erased_bytes = pages.saturating_mul(PAGE_BYTES as u64);
+        if let Some(tree) = &process.tree {
+            erased_bytes = tree.held_bytes;
+            billing.tax_unpaid += billing.purse.pay_tax(final_tax_credits(tree));
+        }
         billing.purse.refund();
         billing.rent.set_resident(0);
         let conserved = billing.purse.is_conserved();
         drop(billing);
-        process.meters.erased_bits = pages.saturating_mul(PAGE_BYTES as u64 * 8);
+        process.meters.erased_bits = erased_bytes.saturating_mul(8);
         process.state = ProcessState::Exited;
         process.died_ns = now;
         process.pending_start = None;

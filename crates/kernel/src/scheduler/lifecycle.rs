@@ -217,6 +217,7 @@ impl Cell {
             self.events.push(CellEvent::Unknown { pid, credits });
             return Ok(());
         }
+        self.collect_tree_tax(index);
         self.purse_changed(index)
     }
 
@@ -246,7 +247,7 @@ impl Cell {
     }
 
     /// Updates the bid, the rent timer and the slot after the parent changed a purse.
-    fn purse_changed(&mut self, index: usize) -> Result<()> {
+    pub(super) fn purse_changed(&mut self, index: usize) -> Result<()> {
         self.sync_core_group(index, false);
         let now = self.clock.now_ns();
         match self.processes[index].state {

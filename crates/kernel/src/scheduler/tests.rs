@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 use super::*;
 use crate::control_messages::Spawn;
 use crate::energy::EnergyModel;
-use crate::process_tree::{FreezerConfig, ProcessTreeConfig};
+use crate::process_tree::{FreezerConfig, ProcessTreeConfig, TreeErasure};
 use crate::shared_counters::state;
 
 const EPOCH_NS: u64 = 100_000_000;
@@ -98,7 +98,12 @@ impl Fixture {
             report_stake: 0,
             quality_ppm: 1_000_000,
             questions: Vec::new(),
-            tree: Some(ProcessTreeConfig { hold, core_pj_per_ns: CORE_PJ_PER_NS, group: None }),
+            tree: Some(ProcessTreeConfig {
+                hold,
+                core_pj_per_ns: CORE_PJ_PER_NS,
+                group: None,
+                erasure_tax: false,
+            }),
         };
         self.cell.spawn(Box::new(spawn)).unwrap();
     }
@@ -113,7 +118,8 @@ impl Fixture {
 
     fn kill(&mut self, pid: u32, cpu_ns: Option<u64>) {
         let (outcome, reason) = ("killed".to_owned(), String::new());
-        let kill = ControlMessage::Kill { pid, outcome, reason, exit_code: None, cpu_ns };
+        let kill =
+            ControlMessage::Kill { pid, outcome, reason, exit_code: None, cpu_ns, erasure: None };
         self.cell.handle_message(kill).unwrap();
     }
 }
@@ -164,6 +170,51 @@ fn final_cpu_time_of_tree_is_billed() {
     let record = fixture.cell.slots.read(1).unwrap();
     assert_eq!((record.cpu_ns, record.energy_uj), (7_000_000, 35_000));
     assert_eq!(record.purse.burned, 35_000);
+}
+
+/// Erasure is always recorded, but costs nothing unless the tree is taxed.
+#[test]
+fn tree_erasure_is_taxed_only_on_request() {
+    for (is_taxed, tax) in [(false, 0), (true, 3 * 4_096)] {
+        let mut fixture = Fixture::new(true);
+        fixture.spawn(1, None);
+        fixture.cell.processes[0].tree.as_mut().unwrap().is_taxed = is_taxed;
+        let erasure = TreeErasure { freed_bytes: 2 << 20, held_bytes: 1 << 20 };
+        fixture.cell.set_tree_memory(1, 0, Some(erasure)).unwrap();
+        fixture.kill(1, None);
+        let record = fixture.cell.slots.read(1).unwrap();
+        assert_eq!((record.freed_bytes, record.erased_bits), (2 << 20, 8 << 20));
+        assert_eq!((record.purse.tax, record.tax_unpaid), (tax, 0));
+    }
+}
+
+/// Tax that exceeds the balance is collected from later funds, and the rest is unpaid at exit.
+#[test]
+fn tree_tax_shortfall_is_deferred() {
+    let mut fixture = Fixture::new(true);
+    fixture.spawn(1, None);
+    fixture.cell.processes[0].tree.as_mut().unwrap().is_taxed = true;
+    let erasure = TreeErasure { freed_bytes: 256 * 150_000_000, held_bytes: 0 };
+    fixture.cell.set_tree_memory(1, 0, Some(erasure)).unwrap();
+    let before = fixture.cell.slots.read(1).unwrap();
+    fixture.cell.fund(1, 20_000_000).unwrap();
+    let after = fixture.cell.slots.read(1).unwrap();
+    assert_eq!((after.purse.tax - before.purse.tax, after.tax_unpaid), (20_000_000, 0));
+    fixture.kill(1, None);
+    let last = fixture.cell.slots.read(1).unwrap();
+    assert_eq!((last.purse.tax, last.tax_unpaid), (120_000_000, 30_000_000));
+}
+
+/// A new power applies to later CPU time only.
+#[test]
+fn tree_power_change_keeps_past_charges() {
+    let mut fixture = Fixture::new(true);
+    fixture.spawn(1, None);
+    write(fixture.path("usage"), "1000").unwrap();
+    fixture.run_until_idle();
+    fixture.cell.handle_message(ControlMessage::TreePower { core_pj_per_ns: 2_000 }).unwrap();
+    fixture.kill(1, Some(7_001_000));
+    assert_eq!(fixture.cell.slots.read(1).unwrap().energy_uj, 5 + 14_000);
 }
 
 /// The reported CPU time includes process trees, so cell overhead is the excess over slice time.

@@ -14,7 +14,7 @@ use crate::clock::thread_cpu_ns;
 use crate::control_messages::{CellEvent, Spawn};
 use crate::error::{KernelError, Result};
 use crate::process::{Process, ProcessState};
-use crate::process_tree::{ProcessTree, energy_uj};
+use crate::process_tree::{ProcessTree, TreeErasure, energy_uj};
 use crate::purse::{Purse, charge_credits};
 use crate::rent::{RentMeter, RentRates};
 use crate::shared_state::GuestShared;
@@ -232,13 +232,30 @@ impl Cell {
         (spendable_pj / tree.core_pj_per_ns().max(1)).clamp(IDLE_POLL_NS, IDLE_POLL_NS_MAX)
     }
 
-    /// Updates the resident memory size on which a tree pays rent.
-    pub(super) fn set_tree_memory(&mut self, pid: u32, bytes: u64) {
-        let now = self.clock.now_ns();
-        if let Some(&index) = self.by_pid.get(&pid) {
-            let mut billing = self.processes[index].shared.billing();
-            billing.pay_rent(now);
-            billing.rent.set_resident(bytes);
+    /// Updates the resident memory size on which a tree pays rent, and collects its erasure tax.
+    pub(super) fn set_tree_memory(
+        &mut self,
+        pid: u32,
+        bytes: u64,
+        erasure: Option<TreeErasure>,
+    ) -> Result<()> {
+        let Some(&index) = self.by_pid.get(&pid) else { return Ok(()) };
+        let mut billing = self.processes[index].shared.billing();
+        billing.pay_rent(self.clock.now_ns());
+        billing.rent.set_resident(bytes);
+        drop(billing);
+        if let Some(erasure) = erasure {
+            self.record_tree_erasure(index, erasure);
+        }
+        if self.collect_tree_tax(index) { self.purse_changed(index) } else { Ok(()) }
+    }
+
+    /// Changes the power at which all trees are billed. Past charges are unaffected.
+    pub(super) fn set_tree_power(&mut self, core_pj_per_ns: u64) {
+        for &index in &self.alive {
+            if let Some(tree) = self.processes[index].tree.as_mut() {
+                tree.set_core_pj_per_ns(core_pj_per_ns);
+            }
         }
     }
 }
