@@ -27,6 +27,8 @@ signal.signal(signal.SIGHUP, signal.SIG_DFL)
 os.environ.setdefault("MAXWELL_CACHE_DIR", str(REPOSITORY / ".cache/maxwell"))
 # Do not sign test receipts with the user's key.
 os.environ.setdefault("MAXWELL_DATA_DIR", str(REPOSITORY / ".cache/maxwell-data"))
+# Make joules independent of the processor that runs the tests.
+os.environ["MAXWELL_CORE_POWER"] = "5 W"
 # Prevent tests from connecting to a real daemon on this host.
 os.environ["MAXWELL_NODE"] = str(REPOSITORY / ".cache/no-node")
 

@@ -33,6 +33,9 @@ REPOSITORY: Final = Path(__file__).resolve().parents[2]
 GUESTS: Final = REPOSITORY / "build" / "guests"
 SAMPLES: Final = REPOSITORY / "python" / "maxwell" / "samples"
 
+# Make joules independent of the processor that runs the benchmarks.
+os.environ["MAXWELL_CORE_POWER"] = "5 W"
+
 
 def parse_options(description: str, *, long: str | None = None) -> argparse.Namespace:
     """Parses a benchmark's options and prints the machine record.

@@ -20,7 +20,13 @@ from support.program import HANG_S, CliResult, assert_no_traceback, await_true, 
 CORE_POWER_MW = 5_000
 AMPLE_SUPPLY = ("--budget", "10000MJ")
 INHERITED = ("PATH", "HOME", "TMPDIR", "PYTHONPATH", "LD_LIBRARY_PATH", "XDG_RUNTIME_DIR")
-SETTINGS = ("MAXWELL_CACHE_DIR", "MAXWELL_DATA_DIR", "MAXWELL_NODE", "MAXWELL_METER")
+SETTINGS = (
+    "MAXWELL_CACHE_DIR",
+    "MAXWELL_DATA_DIR",
+    "MAXWELL_NODE",
+    "MAXWELL_METER",
+    "MAXWELL_CORE_POWER",
+)
 
 
 def spawn(*arguments: object, environ: dict[str, str] | None = None, **options) -> subprocess.Popen:
@@ -69,19 +75,25 @@ def output_of(*arguments: object, **options) -> str:
 
 
 class Daemon:
-    """A `maxwell up` process."""
+    """A `maxwell up` process. `node` overrides `[node]` settings; None removes one."""
 
-    def __init__(self, state: Path, *options: str) -> None:
+    def __init__(
+        self, state: Path, *options: str, node: dict | None = None, environ: dict | None = None
+    ) -> None:
+        self.environ = environ
         self.state = state
         self.name = state.name
         self.log = state.with_suffix(".log")
         config = state.with_suffix(".toml")
-        config.write_text(toml_table("[node]", {"cells": 1, "core_power": f"{CORE_POWER_MW} mW"}))
+        node = {"cells": 1, "core_power": f"{CORE_POWER_MW} mW", **(node or {})}
+        config.write_text(toml_table("[node]", {k: v for k, v in node.items() if v is not None}))
         self._arguments = ("up", config, "--state", state, "--no-page", *options)
 
     def start(self) -> None:
         with self.log.open("ab") as log:
-            self.process = spawn(*self._arguments, stdout=log, stderr=log, process_group=0)
+            self.process = spawn(
+                *self._arguments, stdout=log, stderr=log, process_group=0, environ=self.environ
+            )
 
     def await_ready(self) -> None:
         def is_ready() -> bool:
@@ -123,14 +135,18 @@ class Deployment:
 
 
 @contextmanager
-def deploy(kind: str, root: Path, supply: tuple[str, ...] = AMPLE_SUPPLY) -> Iterator[Deployment]:
+def deploy(
+    kind: str, root: Path, supply: tuple[str, ...] = AMPLE_SUPPLY, **settings
+) -> Iterator[Deployment]:
     """Starts a `node`, or a `cluster` of two whose home node is drained."""
     with ExitStack() as stack:
         if kind == "cluster":
             join = ("--join", stack.enter_context(LocalServer(root / "nats")).url)
-            daemons = [Daemon(root / n, *supply, *join, "--as", n) for n in ("home", "worker")]
+            daemons = [
+                Daemon(root / n, *supply, *join, "--as", n, **settings) for n in ("home", "worker")
+            ]
         else:
-            daemons = [Daemon(root / "node", *supply)]
+            daemons = [Daemon(root / "node", *supply, **settings)]
         for daemon in daemons:
             daemon.start()
             stack.callback(daemon.stop)

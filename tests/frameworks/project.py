@@ -55,6 +55,7 @@ class Project:
             "HOME": str(home),
             "PATH": f"{venv / 'bin'}:{os.environ['PATH']}",
             "MAXWELL_CACHE_DIR": os.environ["MAXWELL_CACHE_DIR"],
+            "MAXWELL_CORE_POWER": os.environ["MAXWELL_CORE_POWER"],
             **NO_TELEMETRY,
         }
 

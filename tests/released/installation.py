@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import os
 import shutil
 import socket
 import subprocess
@@ -48,6 +49,7 @@ class Installation:
             "PYTHONPATH": str(REPOSITORY / "python"),
             "XDG_RUNTIME_DIR": str(directory),
             "MAXWELL_CACHE_DIR": str(cache),
+            "MAXWELL_CORE_POWER": os.environ["MAXWELL_CORE_POWER"],
             "MAXWELL_DATA_DIR": str(directory / "data"),
             "MAXWELL_NODE": str(directory / "state"),
         }

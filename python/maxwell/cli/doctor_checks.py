@@ -186,13 +186,14 @@ def model_text(found: Calibration) -> str:
     """Formats the energy model with its source and calibration time."""
     from maxwell.cli.run_fleet import format_timestamp
     from maxwell.engine.drivers.wasm.calibration import is_cached
+    from maxwell.observe.number_format import uncertainty
 
     cache_status = (
         "and cached" if is_cached(found) else "but not cached (the cache is not writable)"
     )
     model = found.model(cells=len(os.sched_getaffinity(0)))
     return (
-        f"{model.provenance}, ±{model.relative_interval_ppm / 10_000:.0f} %: {model.source}; "
+        f"{model.provenance}, {uncertainty(model.relative_interval_ppm / 1e6)}: {model.source}; "
         f"measured {format_timestamp(found.measured_s * 1_000_000_000)} {cache_status}: "
         f"α {model.alpha_pj_per_fuel} pJ/fuel, β {model.beta_pj_per_ns} pJ/ns, "
         f"{model.picoseconds_per_fuel} ps/fuel, switch {model.switch_pj / 1e6:.2f} µJ"

@@ -20,7 +20,7 @@ _PATH_VARIABLES: Final = (
 )  # fmt: skip
 _OTHER_VARIABLES: Final = (
     "MAXWELL_DEBUG", "MAXWELL_GATEWAY_SKIP", "MAXWELL_METER", "PATH", "SSL_CERT_DIR",
-    "XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME",
+    "XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME", "MAXWELL_CORE_POWER",
 )  # fmt: skip
 """With `_PATH_VARIABLES`, the variables that configure the daemon and hold no secrets."""
 _PLAIN: Final = re.compile(r"[A-Za-z0-9_@%+=:,./-]+")

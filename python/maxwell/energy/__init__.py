@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     )
     from maxwell.energy.cpu_time import CpuMeter, CpuTimes, ProcessCpuClock
     from maxwell.energy.host_paths import HostPaths
-    from maxwell.energy.model import EnergyModel, Provenance
+    from maxwell.energy.model import EnergyBasis, EnergyModel, Provenance
     from maxwell.energy.node_meter import NodeMeter, NodeReading
 
 _LAZY_EXPORTS: Final = {
@@ -46,6 +46,7 @@ _LAZY_EXPORTS: Final = {
         "NodeReading",
     ),
     "maxwell.energy.model": (
+        "EnergyBasis",
         "EnergyModel",
         "Provenance",
     ),
@@ -58,6 +59,7 @@ __all__ = [
     "NO_ENERGY",
     "CpuMeter",
     "CpuTimes",
+    "EnergyBasis",
     "EnergyModel",
     "EnergySplit",
     "HostPaths",

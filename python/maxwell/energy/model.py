@@ -4,11 +4,9 @@ A slice's energy is ``α·fuel + β·ns + γ·bytes + δ·calls`` plus one conte
 non-negative integers. The kernel carries sub-microjoule remainders in the process's balance, so
 rounding neither adds nor loses energy. Since 1 mW × 1 ns = 1 pJ, a 5 W core has β = 5,000 pJ/ns.
 
-**Without a sensor**, the model assumes 5 W per busy core above idle and 1 W of idle power per
-worker process (cell), and reports `provenance = "modelled"`. These values are based on the per-vCPU
-power published by Cloud Carbon Footprint (from SPECpower_ssj2008) and Teads (turbostress): about
-0.5 to 4 W at minimum and 3 to 10 W at maximum. They are averages over many servers, so the
-uncertainty is ±40 %. Even a fitted model reports at least ±20 %.
+**Without a sensor**, the model takes the power of a busy core from `maxwell.energy.core_power`,
+assumes 1 W of idle power per worker process (cell), and reports `provenance = "modelled"`. Even a
+fitted model reports an uncertainty of at least ±20 %.
 
 **CPU time does not distinguish instruction types.** If energy is modelled as power times CPU time,
 a least-squares fit always returns β = core power and α = γ = δ = 0. Separating α from β requires
@@ -25,6 +23,7 @@ from typing import Final, Literal
 
 import msgspec
 
+from maxwell.energy.core_power import MODELLED_INTERVAL_PPM, CorePower, default_core_power
 from maxwell.errors import EnergyError
 
 Provenance = Literal["wall", "silicon", "host", "modelled", "simulated"]
@@ -33,6 +32,7 @@ model of this machine, or a machine-independent simulation.
 """
 
 CORE_POWER_MW_DEFAULT: Final = 5_000
+"""Power of a busy core where it must not depend on the machine, as in deterministic mode."""
 IDLE_POWER_PER_CELL_MW_DEFAULT: Final = 1_000
 SWITCH_NS_DEFAULT: Final = 1_000
 """Default time for a context switch into and out of a Wasm module."""
@@ -40,13 +40,21 @@ SWITCH_NS_DEFAULT: Final = 1_000
 PICOSECONDS_PER_FUEL_DETERMINISTIC: Final = 20
 """Assumed speed in deterministic mode: 50 fuel per nanosecond."""
 
-MODELLED_INTERVAL_PPM: Final = 400_000
-"""±40 %: uncertainty of a core power that was not measured on this machine."""
 INTERVAL_PPM_MIN: Final = 200_000
 """±20 %: minimum uncertainty of any model, however good its fit."""
 
 POWER_MW_MAX: Final = 10_000_000
 """10 kW per node; larger values are assumed to be unit errors."""
+
+
+class EnergyBasis(msgspec.Struct, frozen=True, kw_only=True):
+    """How one process's energy was determined."""
+
+    provenance: Provenance
+    interval_ppm: int
+    """Relative half-width of the uncertainty interval; 1,000,000 means a factor of two."""
+    method: str
+    """A phrase for the bill that describes the calculation."""
 
 
 class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
@@ -168,7 +176,7 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
         """Returns the energy model for a machine without sensors: core power times CPU time.
 
         Args:
-            core_power_mw: power of a busy core above idle; defaults to 5,000.
+            core_power_mw: power of a busy core above idle; defaults to `default_core_power`.
             idle_power_mw: idle power of the node; defaults to 1,000 per worker process (cell).
             switch_ns: measured context switch time.
             picoseconds_per_fuel: measured time per unit of fuel.
@@ -176,9 +184,12 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
         Raises:
             EnergyError: MX1400 if a value is out of range.
         """
-        core = CORE_POWER_MW_DEFAULT if core_power_mw is None else core_power_mw
+        if core_power_mw is None:
+            power = default_core_power()
+        else:
+            power = CorePower(core_power_mw, MODELLED_INTERVAL_PPM, "given")
+        core, origin = power.power_mw, power.origin
         idle = IDLE_POWER_PER_CELL_MW_DEFAULT * cells if idle_power_mw is None else idle_power_mw
-        origin = "given" if core_power_mw is not None else "assumed, not measured"
         return cls(
             alpha_pj_per_fuel=0,
             beta_pj_per_ns=core,
@@ -193,7 +204,7 @@ class EnergyModel(msgspec.Struct, frozen=True, kw_only=True):
             picoseconds_per_fuel=picoseconds_per_fuel,
             core_power_mw=core,
             idle_power_mw=idle,
-            relative_interval_ppm=MODELLED_INTERVAL_PPM,
+            relative_interval_ppm=power.interval_ppm,
             provenance="modelled",
             source=(
                 f"no energy counter readable: {core} mW per busy core ({origin}) times CPU time, "

@@ -6,7 +6,7 @@ import base64
 from html import escape
 from typing import TYPE_CHECKING, Final
 
-from maxwell.observe.number_format import joules, seconds, share
+from maxwell.observe.number_format import joules, seconds, uncertainty
 from maxwell.observe.process_tables import run_line
 from maxwell.observe.status_text import outcome_label, warning_text
 from maxwell.units import NS_PER_S
@@ -41,7 +41,7 @@ def report_html(report: Report) -> str:
     interval = record.interval_uj / record.energy.metered if record.energy.metered else 0.0
     account = (
         f"conservation: {'ok' if record.conservation_ok else 'FAILED'}; "
-        f"{joules(record.energy.metered)} {record.provenance}, ±{share(interval)}"
+        f"{joules(record.energy.metered)} {record.provenance}, {uncertainty(interval)}"
     )
     warnings = "".join(f"<li>{escape(warning_text(text))}</li>" for text in report.warnings)
     return (

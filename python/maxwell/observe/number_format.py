@@ -129,6 +129,15 @@ def format_elapsed(ns: int) -> str:
     return f"{value / 3_600:.1f} h"
 
 
+def uncertainty(ratio: float) -> str:
+    """Formats the relative half-width of an uncertainty interval.
+
+    >>> uncertainty(0.4), uncertainty(1)
+    ('±40 %', 'within a factor of two')
+    """
+    return "within a factor of two" if ratio >= 1 else f"±{share(ratio)}"
+
+
 def share(ratio: float) -> str:
     """Formats a ratio as per cent.
 

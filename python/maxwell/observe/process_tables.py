@@ -15,6 +15,7 @@ from maxwell.observe.number_format import (
     share,
     significant,
     sparkline,
+    uncertainty,
     watts,
 )
 from maxwell.observe.status_text import outcome_label, state_label
@@ -187,7 +188,7 @@ def summary(
         else Text("FAILED: the results of this run are unreliable", "bold red"),
     )
     grid.add_row("energy", energy_text(record.energy, record.setup, record.setup_ns))
-    grid.add_row("", f"{record.provenance}, ±{share(interval)}: {record.model.source}")
+    grid.add_row("", f"{record.provenance}, {uncertainty(interval)}: {record.model.source}")
     grid.add_row(
         "credits",
         f"minted {joules(credits.minted)} = held {joules(credits.held)}"

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import math
+import os
 import time
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -11,7 +13,7 @@ import click
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.quantities import WATTS
 from maxwell.cli.ui.console import print_data, print_note, print_warning
-from maxwell.errors import EnergyError
+from maxwell.errors import ConfigError, EnergyError
 
 if TYPE_CHECKING:
     from maxwell.energy.calibrate import Calibration
@@ -50,16 +52,33 @@ CORE_W: Final = 5.0
     show_default=True,
     help="Power of one busy core assumed by --thermal, in watts.",
 )
+@click.option(
+    "--state",
+    type=click.Path(path_type=Path),
+    metavar="DIR",
+    help="State directory of the node to update.  [default: $MAXWELL_NODE, else the default "
+    "of `maxwell up`]",
+)
 @click.option("--json", is_flag=True, help="Print as JSON.")
 @common_options
 @click.pass_obj
 def command(
-    settings: Settings, *, thermal: bool, seconds: int, inlet_c: float, core_w: float, json: bool
-) -> int:  # fmt: skip
+    settings: Settings,
+    *,
+    thermal: bool,
+    seconds: int,
+    inlet_c: float,
+    core_w: float,
+    state: Path | None,
+    json: bool,
+) -> int:
     """Measure this machine's energy or thermal constants.
 
     By default, measures the energy cost of CPU time and of a context switch between guests. If the
     machine has energy counters, also measures idle power. The result is cached for later runs.
+
+    Without energy counters, the power of a busy core is estimated from the processor's generation.
+    A node keeps its estimate until this command updates it, and uses the new one after a restart.
 
     With --thermal, alternates one core between 30 s of load and 30 s of idle time, reads the CPU
     temperature every second, and fits the thermal resistance R and capacity C. Power is modelled as
@@ -70,8 +89,13 @@ def command(
             raise click.UsageError("--seconds, --inlet and --core-power require --thermal")
         from maxwell.engine.drivers.wasm.calibration import recalibrate
 
+        note = _update_node(state)
         _show_energy(recalibrate(), json=json)
+        if note is not None and not settings.quiet:
+            print_note(note)
         return 0
+    if state is not None:
+        raise click.UsageError("--state and --thermal are mutually exclusive")
     import msgspec
 
     from maxwell.heat.calibrate import fit_rc
@@ -119,6 +143,31 @@ def command(
             f"time constant {fit.tau_s:.3g} s (power modelled, {fit.samples} readings)"
         )
     return 0
+
+
+def _update_node(state: Path | None) -> str | None:
+    """Stores this processor's core power for a node. Returns a note, or None without a node."""
+    from maxwell.api.state_dir import (
+        CORE_POWER_FILE,
+        DATABASE_FILE,
+        NODE_VARIABLE,
+        default_state_dir,
+    )
+    from maxwell.energy.stored_core_power import store_core_power
+    from maxwell.units import format_power
+
+    directory = state or Path(os.environ.get(NODE_VARIABLE) or default_state_dir())
+    if not os.path.exists(directory / DATABASE_FILE):
+        if state is not None:
+            raise ConfigError(
+                f"--state: no node in {state}", hint="pass the state directory of `maxwell up`"
+            )
+        return None
+    power = store_core_power(directory / CORE_POWER_FILE)
+    return (
+        f"from its next start, the node in {directory} assumes {format_power(power.power_mw)} per "
+        f"busy core ({power.origin}), unless the power is measured or configured"
+    )
 
 
 def _show_energy(result: Calibration, *, json: bool) -> None:

@@ -144,10 +144,12 @@ def command(
     if power is not None and budget is not None:
         raise click.UsageError("--power and --budget are mutually exclusive")
     from maxwell.api.auth_token import TOKEN_FILE, load_or_create_token
-    from maxwell.api.state_dir import StateDirectory, default_state_dir
+    from maxwell.api.state_dir import CORE_POWER_FILE, StateDirectory, default_state_dir
     from maxwell.daemon.http.bind_address import parse_bind_address
     from maxwell.daemon.http.listeners import Listeners
     from maxwell.daemon.main_loop import Daemon
+    from maxwell.energy.core_power import set_node_core_power
+    from maxwell.energy.stored_core_power import load_core_power
     from maxwell.records.segments import DAY_NS, RetentionPolicy
     from maxwell.units import parse_bytes
 
@@ -165,6 +167,8 @@ def command(
     fleet = _read_file(file, {key: value for key, value in overrides.items() if value is not None})
     state_dir = StateDirectory(state or default_state_dir())
     try:
+        is_new = not state_dir.database.exists()
+        set_node_core_power(load_core_power(state_dir.path / CORE_POWER_FILE, is_new_node=is_new))
 
         def ready(url: str | None) -> None:
             if settings.quiet:

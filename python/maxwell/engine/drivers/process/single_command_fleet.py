@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from maxwell.config.schema import DirConfig
 
 BUDGET_UJ_DEFAULT: Final = 10_000_000
-"""The default budget of a command that sets no limit: 10 J, or two seconds on a 5 W core."""
+"""The default budget of a command that sets no limit: 10 J, a few seconds of CPU time."""
 FUNDS_UJ_POWER: Final = 2_000_000
 """The initial balance of a power-capped command, before it receives any income."""
 
