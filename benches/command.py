@@ -25,7 +25,7 @@ from harness import emit, note, parse_options
 from maxwell.executor.cgroups import METERS, create_cgroup
 from maxwell.executor.fork_client import ForkClient
 from maxwell.executor.handle import SupervisorHandle
-from maxwell.executor.memory_usage import proportional_bytes
+from maxwell.executor.memory_usage import sample_processes
 from maxwell.executor.process_tree import descendants
 
 if TYPE_CHECKING:
@@ -111,7 +111,7 @@ def supervision_mib(jobs: int, seconds: float) -> float:
                 commands |= {cast("int", r[1]) for r in supervisor.read() if r[0] == "ready"}
             supervisor.allow(1 << 60, 0)
         time.sleep(seconds)
-        return sum(map(proportional_bytes, descendants(commands))) / jobs / (1 << 20)
+        return sample_processes(descendants(commands))[0] / jobs / (1 << 20)
 
 
 def meter_available(meter: str) -> bool:

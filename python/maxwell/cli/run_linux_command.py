@@ -113,6 +113,8 @@ def _run(
     node = {key: options[key] for key in ("budget", "power", "duration", "cells")}
     if cores is not None:
         node["cells"] = cores
+    if options["erasure_tax"]:
+        node["command_erasure_tax"] = True
     command = Command(
         argv=argv,
         node={key: value for key, value in node.items() if value is not None},

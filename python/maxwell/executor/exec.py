@@ -23,6 +23,7 @@ else:
 
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_CHILD_SUBREAPER: Final = 36
+_PR_SET_THP_DISABLE: Final = 41
 _STACKS_BYTES: Final = 8 << 30
 """Room for 1,024 default thread stacks, which `RLIMIT_DATA` counts even if they are untouched."""
 _PRCTL: Final = ctypes.CDLL(None).prctl
@@ -44,8 +45,9 @@ def exec_command(
         settings: the launch settings sent by `SupervisorHandle.prepare`.
         tree: the cgroup or process tree that meters the command.
         mask: signals that were blocked when the supervisor started.
-        pipes: three descriptors. The first reports that this process has joined the cgroup, the
-            second delivers the start request, and the third reports the errno of a failed exec.
+        pipes: three descriptors. The first reports that this process has joined the cgroup,
+            followed by its page fault count. The second delivers the start request, and the third
+            reports the errno of a failed exec.
     """
     joined_fd, start_fd, error_fd = pipes
     code = errno.EIO
@@ -73,7 +75,10 @@ def exec_command(
         except OSError:
             reply = b"-"
             _set_rlimits(*limits, ProcessTree())
-        os.write(joined_fd, reply)
+        if settings["erasure_tax"] and (reply == b"-" or not (tree.memory and tree.memory.is_v2())):
+            # Only cgroup v2 counts huge page faults, and a tax must not rest on an estimate.
+            prctl(_PR_SET_THP_DISABLE, 1)
+        os.write(joined_fd, b"%b%d" % (reply, resource.getrusage(resource.RUSAGE_SELF).ru_minflt))
         if not os.read(start_fd, 1):
             os._exit(1)
         for number in (signal.SIGPIPE, signal.SIGXFSZ):

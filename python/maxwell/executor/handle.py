@@ -11,7 +11,7 @@ import sys
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, Final, TypeAlias, cast
+from typing import IO, TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, cast
 
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.executor.cgroups import METERS, Cgroup
@@ -32,6 +32,13 @@ PROCESSES_MAX: Final = 4_096
 """Maximum concurrent processes per command, to contain fork bombs."""
 
 
+class Erasure(NamedTuple):
+    """The memory that a command has released so far, and the memory that its exit releases."""
+
+    freed_bytes: int = 0
+    held_bytes: int = 0
+
+
 class SupervisorChannel:
     """Controls a command's supervisor through its request and report pipes."""
 
@@ -40,6 +47,7 @@ class SupervisorChannel:
         self._reports = MessageReader(reports)
         self.cpu_ns = 0
         self.own_cpu_ns = 0
+        self.erasure = Erasure()
         self._group: Cgroup | None = None
         self._has_cleaned_up = False
         self._has_exited = False
@@ -56,6 +64,7 @@ class SupervisorChannel:
         cpus: Sequence[int] = (),
         is_held: bool = False,
         umask: int | None = None,
+        erasure_tax: bool = False,
     ) -> None:
         """Prepares the command, which starts on the first call to `allow`.
 
@@ -70,6 +79,7 @@ class SupervisorChannel:
             cpus: the CPUs of the worker processes that host the command; overrides `cores`.
             is_held: whether a worker process schedules the command instead of the supervisor.
             umask: the file mode creation mask; inherited by default.
+            erasure_tax: whether the command is taxed on the memory that it releases.
         """
         request = {
             "argv": list(argv),
@@ -83,6 +93,7 @@ class SupervisorChannel:
             "files_max": _FILES_MAX,
             "meter": meter,
             "umask": umask,
+            "erasure_tax": erasure_tax,
         }
         self._send(request)
 
@@ -103,6 +114,8 @@ class SupervisorChannel:
                 case ("group", int(version), str(account), *others):
                     controllers = cast("list[str | None]", others)
                     self._group = Cgroup(version, account, *controllers)
+                case ("erased", int(freed_bytes), int(held_bytes)):
+                    self.erasure = Erasure(freed_bytes, held_bytes)
                 case ("used", int(cpu_ns), *_) | ("gone", int(), int(cpu_ns), *_):
                     # If the supervisor was killed, the watchdog may report a lower total.
                     self.cpu_ns = max(self.cpu_ns, cpu_ns)

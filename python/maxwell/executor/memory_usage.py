@@ -3,20 +3,43 @@
 from __future__ import annotations
 
 import os
-from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from maxwell.executor.kernel_files import read_kernel_file
+from maxwell.executor.kernel_files import counter, read_kernel_file
+from maxwell.executor.process_tree import stat_fields
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
 
 RUNNABLE_PER_CORE_MAX: Final = 8
 """Runnable processes per core above which the host counts as overloaded."""
-_PAGE_BYTES: Final = os.sysconf("SC_PAGESIZE")
+PAGE_BYTES: Final = os.sysconf("SC_PAGESIZE")
+
+
+class MemorySample:
+    """The memory counters of a process tree.
+
+    Attributes:
+        held_bytes: anonymous, memfd and tmpfs memory, without page cache.
+        shared_bytes: the memfd and tmpfs part of `held_bytes`.
+        huge_bytes: the part of `held_bytes` in transparent huge pages.
+        allocations: cumulative page faults that may have allocated memory.
+        huge_allocations: those that allocated a huge page; None if the kernel does not count them.
+        includes_exited: whether `allocations` covers processes that the supervisor has reaped.
+    """
+
+    held_bytes = 0
+    shared_bytes = 0
+    huge_bytes = 0
+    allocations = 0
+    huge_allocations: int | None = None
+    includes_exited = False
 
 
 def resident_bytes(pid: int) -> int:
     """Returns a process's RSS, which is cheap to read but counts shared pages in full."""
     try:
-        return int(read_kernel_file(f"/proc/{pid}/statm").split()[1]) * _PAGE_BYTES
+        return int(read_kernel_file(f"/proc/{pid}/statm").split()[1]) * PAGE_BYTES
     except (OSError, IndexError):
         return 0
 
@@ -27,19 +50,36 @@ def anonymous_bytes(pid: int) -> int:
         _, resident, shared, *_ = read_kernel_file(f"/proc/{pid}/statm").split()
     except (OSError, ValueError):
         return 0
-    return (int(resident) - int(shared)) * _PAGE_BYTES
+    return (int(resident) - int(shared)) * PAGE_BYTES
 
 
-def proportional_bytes(pid: int) -> int:
-    """Returns a process's proportional set size (PSS).
+def sample_processes(pids: Iterable[int]) -> tuple[int, MemorySample]:
+    """Returns the total proportional set size (PSS) of processes, and their memory counters.
 
     The kernel walks the page tables, which takes a few milliseconds per GiB. Falls back to RSS if
     access is denied, as for another user's process.
     """
-    with suppress(OSError, IndexError):
-        text = read_kernel_file(f"/proc/{pid}/smaps_rollup")
-        return int(text.partition(b"Pss:")[2].split()[0]) * 1024
-    return resident_bytes(pid)
+    total_bytes, sample = 0, MemorySample()
+    for pid in pids:
+        try:
+            text = read_kernel_file(f"/proc/{pid}/smaps_rollup")
+        except OSError:
+            total_bytes += resident_bytes(pid)
+            sample.held_bytes += anonymous_bytes(pid)
+            continue
+        pss_kib = counter(text, b"Pss:")
+        total_bytes += pss_kib * 1_024
+        sample.held_bytes += (pss_kib - counter(text, b"Pss_File:")) * 1_024
+        sample.huge_bytes += counter(text, b"AnonHugePages:") * 1_024
+    return total_bytes, sample
+
+
+def minor_faults(pids: Iterable[int]) -> int:
+    """Returns the page faults without disk I/O of processes and of the children that they reaped.
+
+    `pids` must list parents first, so that a child that exits meanwhile is not counted twice.
+    """
+    return sum(int(fields[7]) + int(fields[8]) for fields in map(stat_fields, pids) if fields)
 
 
 def is_host_overloaded(cores: int) -> bool:

@@ -23,17 +23,19 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final, NoReturn, cast
 
 from maxwell.executor.cgroups import CgroupFactory
+from maxwell.executor.erasure import ErasureMeter
 from maxwell.executor.exec import become_subreaper, exec_command
 from maxwell.executor.kill import kill_all
 from maxwell.executor.memory_usage import (
     anonymous_bytes,
     is_host_overloaded,
-    proportional_bytes,
+    minor_faults,
     resident_bytes,
+    sample_processes,
 )
 from maxwell.executor.process_tree import ProcessTree, descendants, is_alive
 from maxwell.executor.supervisor_priority import lower_oom_score, raise_priority
-from maxwell.executor.supervisor_protocol import CONFINED, MessageReader, send
+from maxwell.executor.supervisor_protocol import CONFINED, MessageReader, send, send_all
 from maxwell.executor.watchdog import (
     COMMAND_SIGNALS,
     GroupSignalProbe,
@@ -47,6 +49,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
 
     from maxwell.executor.cgroups import Cgroup
+    from maxwell.executor.memory_usage import MemorySample
     from maxwell.executor.supervisor_protocol import Message
 
 POLL_NS: Final = 100_000_000
@@ -119,6 +122,9 @@ class Supervisor:
         self._cpu_ns = 0
         self._memory_bytes = 0
         self._memory_due_ns = 0
+        self._erasure = ErasureMeter()
+        self._saw_exit = False
+        """Whether a memory sample has found the main process without an address space."""
         self._created_ns = time.monotonic_ns()
         self._kernel_limit: int | None = None
         """The memory limit if the kernel enforces it; `_memory_max` is then None."""
@@ -172,6 +178,7 @@ class Supervisor:
             if time.monotonic_ns() >= self._next_sample_ns or self._kill_at_ns:
                 self._sample()
         self._cpu_ns = max(self._cpu_ns, self._tree.cpu_ns())
+        self._erasure.finish(self._tree.memory)
         self._tree.remove()
         if self._survivors:
             self._report("survivors", self._survivors)
@@ -179,7 +186,9 @@ class Supervisor:
             self._report_usage()
         else:
             status = -signal.SIGKILL if self._status is None else self._status
-            self._report("gone", int(status), self._cpu_ns, self._orphan_count, self._own_cpu_ns())
+            self._report_with_erasure(
+                "gone", int(status), self._cpu_ns, self._orphan_count, self._own_cpu_ns()
+            )
 
     def _start(self) -> bool:
         """Starts the command on Maxwell's first request; returns whether it started."""
@@ -202,7 +211,9 @@ class Supervisor:
         close_files_except({*keep_open, entered[0], start[1], failed[0]})
         self._is_realtime = raise_priority()
         lower_oom_score()
-        if os.read(entered[0], 1) != b"+":
+        reply = os.read(entered[0], 32)
+        self._erasure.exclude_setup(int(reply[1:] or 0))
+        if reply[:1] != b"+":
             self._tree.remove()
             self._tree = ProcessTree()
         elif not isinstance(self._tree, ProcessTree):
@@ -295,6 +306,7 @@ class Supervisor:
                     self._report("stopped")
                 continue
             self._tree.add_reaped(cpu_ns_of(usage))
+            self._erasure.add_reaped(usage)
             if pid == self._command_pid:
                 self._status = os.waitstatus_to_exitcode(status)
                 self._on_command_exit()
@@ -414,9 +426,7 @@ class Supervisor:
         if needs_freeze:
             self._freeze(True)
         started_ns = time.process_time_ns()
-        self._memory_bytes = sum(map(proportional_bytes, pids))
-        if self._tree.memory is not None:  # PSS omits unmapped memfd and tmpfs pages.
-            self._memory_bytes = max(self._memory_bytes, self._tree.memory.used_bytes())
+        self._measure_memory(pids)
         elapsed_ns = time.process_time_ns() - started_ns
         # Cap the delay at the command's age, so that a slow first sample cannot hide its growth.
         delay_ns = min(MEMORY_SHARE * elapsed_ns, now_ns - self._created_ns)
@@ -427,10 +437,32 @@ class Supervisor:
         elif needs_freeze:
             self._freeze(False)
 
+    def _measure_memory(self, pids: Sequence[int]) -> None:
+        """Records the tree's memory use and erasure."""
+        if self._tree.memory is None:
+            faults = minor_faults(pids if isinstance(self._tree, ProcessTree) else descendants())
+            self._memory_bytes, sample = sample_processes(pids)
+            sample.allocations = faults
+        else:
+            pss_bytes, _ = sample_processes(pids)
+            sample = self._tree.memory.sample()
+            # PSS omits unmapped memfd and tmpfs pages.
+            self._memory_bytes = max(pss_bytes, sample.held_bytes)
+        self._record_erasure(sample)
+
+    def _record_erasure(self, sample: MemorySample) -> None:
+        """Records a sample, except one that would count the command's exit as a free."""
+        if not self._saw_exit and not resident_bytes(self._command_pid):
+            self._saw_exit = True
+        else:
+            self._erasure.update(sample)
+
     def _estimate_memory(self, now_ns: int) -> None:
         """Records a lower bound for memory use, when the host is too busy to sample PSS."""
         if self._tree.memory is not None:
-            self._memory_bytes = self._tree.memory.used_bytes()
+            sample = self._tree.memory.sample()
+            self._memory_bytes = sample.held_bytes
+            self._record_erasure(sample)
         else:
             pids = islice(descendants(), ESTIMATE_PROCESSES_MAX)
             self._memory_bytes = max(map(anonymous_bytes, pids), default=0)
@@ -451,7 +483,14 @@ class Supervisor:
         return self._startup_ns + time.process_time_ns()
 
     def _report_usage(self) -> None:
-        self._report("used", self._cpu_ns, self._memory_bytes, self._processes, self._own_cpu_ns())
+        self._report_with_erasure(
+            "used", self._cpu_ns, self._memory_bytes, self._processes, self._own_cpu_ns()
+        )
+
+    def _report_with_erasure(self, *report: object) -> None:
+        erased = ("erased", self._erasure.freed_bytes, self._erasure.held_bytes)
+        with suppress(OSError):
+            send_all(self._reports, erased, report)
 
     def _report(self, *report: object) -> None:
         with suppress(OSError):

@@ -25,8 +25,17 @@ def send(descriptor: int, *message: object) -> None:
     Raises:
         OSError: the reader has closed the pipe.
     """
-    data = marshal.dumps(message)  # type: ignore[arg-type]
-    rest = memoryview(frame(data))
+    send_all(descriptor, message)
+
+
+def send_all(descriptor: int, *messages: Message) -> None:
+    """Writes several messages at once, so that the reader wakes up only once.
+
+    Raises:
+        OSError: the reader has closed the pipe.
+    """
+    frames = [frame(marshal.dumps(message)) for message in messages]  # type: ignore[arg-type]
+    rest = memoryview(b"".join(frames))
     while rest:
         rest = rest[os.write(descriptor, rest) :]
 

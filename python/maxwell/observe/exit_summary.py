@@ -5,9 +5,9 @@ from __future__ import annotations
 from shlex import quote
 from typing import TYPE_CHECKING
 
-from maxwell.observe.explain_linux_process import counterfactuals
+from maxwell.observe.explain_linux_process import counterfactuals, energy_method
 from maxwell.observe.model_call_format import call_lines
-from maxwell.observe.number_format import joules, price, share
+from maxwell.observe.number_format import joules, price, uncertainty
 from maxwell.observe.status_text import exit_text
 from maxwell.units import NS_PER_S, PPM, format_bytes, format_duration, format_energy
 
@@ -32,22 +32,27 @@ def exit_summary_lines(report: Report) -> list[str]:
 
 def accuracy_text(provenance: str, interval_uj: int, metered_uj: int) -> str:
     """Describes the source and the uncertainty of a meter's reading."""
-    return f"{provenance}, ±{share(interval_uj / metered_uj if metered_uj else 0.0)}"
+    return f"{provenance}, {uncertainty(interval_uj / metered_uj if metered_uj else 0.0)}"
 
 
 def bill_lines(process: ProcessRecord, accuracy: str, *, is_conserved: bool) -> list[str]:
     """Formats a process's outcome, usage and charges, plus advice for a Linux command.
 
     Args:
-        accuracy: the result of `accuracy_text`.
+        accuracy: the node's `accuracy_text`, used if the process has no `energy_basis`.
         is_conserved: whether the ledger's conservation checks passed.
     """
     lifetime_ns = process.died_ns - process.born_ns
     earned = f"earned {joules(process.earned_credits)}; " if process.earned_credits else ""
+    if basis := process.energy_basis:
+        accuracy = accuracy_text(basis.provenance, basis.interval_ppm, PPM)
+    is_released = process.metered_by and process.erased_bits
+    released = f", {format_bytes(process.erased_bits // 8)} released" if is_released else ""
     lines = [
         f"{process.name} {exit_text(process, after=format_duration(lifetime_ns))}",
         f"used {joules(process.energy_uj)} ({accuracy}) in {_usage_text(process)}; "
-        f"peak memory {format_bytes(process.memory_bytes_max)}",
+        f"peak memory {format_bytes(process.memory_bytes_max)}{released}",
+        *([f"energy: {energy_method(process)}"] if basis else []),
         *call_lines(process),
         f"paid {_charges_text(process)}; {earned}{_refund_text(process)}; "
         f"conservation {'ok' if is_conserved else 'FAILED'}",

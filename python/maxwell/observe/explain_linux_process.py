@@ -50,9 +50,32 @@ def what_happened(process: ProcessRecord) -> list[str]:
         f"Its peak memory was {format_bytes(process.memory_bytes_max)}, and it paid {rent} of "
         f"memory rent; {joules(process.returned_credits)} was refunded.",
     ]
+    if process.energy_basis is not None:
+        facts.append(f"Energy: {energy_method(process)}.")
+    if process.erased_bits:
+        facts.append(_erasure_text(process))
     if process.uncollected_uj:
         facts.append(f"It exceeded its balance by {joules(process.uncollected_uj)}.")
     return facts + describe_model_calls(process)
+
+
+def energy_method(process: ProcessRecord) -> str:
+    """Says how a process's energy was determined, and what a command's figure leaves out."""
+    assert process.energy_basis is not None, "BUG: the record has no energy basis"
+    return process.energy_basis.method + ("; GPU not counted" if process.metered_by else "")
+
+
+def _erasure_text(process: ProcessRecord) -> str:
+    """Describes the memory that a command released, and the tax on it."""
+    tax = "It paid no erasure tax."
+    if process.tax_credits or process.tax_unpaid:
+        unpaid = f" and could not pay {joules(process.tax_unpaid)}" if process.tax_unpaid else ""
+        tax = f"It paid {joules(process.tax_credits)} of erasure tax{unpaid}."
+    return (
+        f"It released {format_bytes(process.erased_bits // 8)} of memory: "
+        f"{format_bytes(process.freed_bits // 8)} while running and "
+        f"{format_bytes((process.erased_bits - process.freed_bits) // 8)} at exit. {tax}"
+    )
 
 
 def describe_model_calls(process: ProcessRecord) -> list[str]:
@@ -89,4 +112,10 @@ def counterfactuals(process: ProcessRecord, spending: int) -> list[str]:
     ]
     if process.rent_credits * 20 > process.paid_credits:
         texts.append(f"Memory: using half as much would save {joules(process.rent_credits // 2)}.")
+    if process.tax_credits * 20 > process.paid_credits and process.freed_bits:
+        texts.append(
+            "Allocation: reusing buffers instead of freeing "
+            f"{format_bytes(process.freed_bits // 8)} would save up to "
+            f"{joules(process.tax_credits)} of erasure tax."
+        )
     return texts

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from maxwell.energy import NO_ENERGY, EnergyModel, EnergySplit
+from maxwell.energy import NO_ENERGY, EnergyBasis, EnergyModel, EnergySplit
 from maxwell.records.job_usage import JobUsage
 from maxwell.records.ledger_types import Credits
 from maxwell.records.model_bill import ModelBill
@@ -50,9 +50,9 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     tax_unpaid: int = 0
     """Tax on freed and discarded memory that the process could not pay, in credits."""
     erased_bits: int
-    """Total bits erased by frees and discards, plus those of non-empty pages on exit."""
+    """Total bits erased by frees and discards, plus those of the memory in use on exit."""
     freed_bits: int = 0
-    """Memory bits freed by the Wasm module's allocator; 0 if the allocator is not instrumented."""
+    """Bits freed by a module's instrumented allocator, or returned to the kernel by a command."""
     discarded_bits: int = 0
     """Bits released with `discard`, included in `erased_bits`."""
     memory_byte_ns: int
@@ -115,6 +115,8 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     """The usage of the job's earlier attempts, which the other fields exclude."""
     warnings: tuple[str, ...] = ()
     """Warnings about the process's limits and bill."""
+    energy_basis: EnergyBasis | None = None
+    """How `energy_uj` was determined; None if the node's provenance and uncertainty apply."""
 
     @property
     def used_uj(self) -> int:
@@ -136,6 +138,7 @@ OPTIONAL_FIELDS: Final = (
     "energy_max_uj",
     "prior",
     "warnings",
+    "energy_basis",
 )
 """Fields of `ProcessRecord` that `report.json` omits when they are empty."""
 

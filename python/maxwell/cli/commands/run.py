@@ -70,6 +70,12 @@ INTERRUPTED_S: Final = 1.0
     help="Use virtual time, so that results are exactly reproducible.",
 )
 @click.option(
+    "--erasure-tax",
+    is_flag=True,
+    help="Tax commands on the memory that they release, at 4 µJ per KiB. Modules always pay this "
+    "tax.",
+)
+@click.option(
     "--heat",
     metavar="SENSOR",
     help="Adjust prices and the power cap to a temperature sensor: auto, a file, a directory "
@@ -107,6 +113,7 @@ def command(
     cells: int | None,
     seed: int | None,
     deterministic: bool,
+    erasure_tax: bool,
     heat: str | None,
     out: Path | None,
     json: bool,
@@ -172,6 +179,7 @@ def command(
             ("cells", cells),
             ("seed", seed),
             ("deterministic", deterministic or None),
+            ("command_erasure_tax", erasure_tax or None),
         )
         if value is not None
     }

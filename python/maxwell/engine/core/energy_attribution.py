@@ -10,14 +10,18 @@ import msgspec
 from maxwell.energy import (
     CpuMeter,
     CpuTimes,
+    EnergyBasis,
     NodeMeter,
     attribute,
     unattributed_warning,
 )
+from maxwell.energy.command_tariff import CommandTariff
+from maxwell.units import format_power
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from maxwell.config import NodeConfig
     from maxwell.energy import EnergyModel, EnergySplit, NodeReading
 
 TOLERANCE_NS: Final = 20_000_000
@@ -43,6 +47,15 @@ class MeteredCell(Protocol):
     def pid(self) -> int: ...
 
     def totals(self) -> CellTotals: ...
+
+
+def command_tariff(model: EnergyModel, node: NodeConfig) -> CommandTariff:
+    """Returns the tariff for the commands of a node."""
+    return CommandTariff(
+        model,
+        has_core_power=node.core_power_mw is not None,
+        has_idle_power=node.idle_power_mw is not None,
+    )
 
 
 class NodeEnergy:
@@ -80,6 +93,17 @@ class NodeEnergy:
     def idle_power_mw(self) -> int:
         """The current estimate of the node's idle power."""
         return self._meter.idle_power_mw
+
+    @property
+    def module_basis(self) -> EnergyBasis:
+        """How a Wasm module's energy is determined on a node that has energy counters."""
+        model = self._model
+        origin = "calibrated against RAPL" if model.provenance == "silicon" else "not measured"
+        return EnergyBasis(
+            provenance="modelled",
+            interval_ppm=model.relative_interval_ppm,
+            method=f"model with {format_power(model.core_power_mw)} per core ({origin})",
+        )
 
     def _virtual_cpu(self) -> CpuTimes:
         return CpuTimes(cells_ns=sum(cell.totals().slice_ns for cell in self._cells))

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.config import ProcessConfig
+    from maxwell.energy import EnergyBasis
     from maxwell.engine.core.model_call_interface import CallAccount
     from maxwell.engine.core.prepared_workload import Admitted
     from maxwell.records.model_bill import ModelBill
@@ -79,6 +80,8 @@ class ProcessEntry:
         self.started = False
         self.metered_by = ""
         """The mechanism that measures a command's CPU time."""
+        self.energy_basis: EnergyBasis | None = None
+        """How the process's energy is determined, if the node's provenance does not describe it."""
         self.is_scheduled = True
         """Whether the process is registered with its cell; False while a command starts."""
         self.revoking = False
@@ -351,5 +354,6 @@ class ProcessEntry:
             energy_max_uj=self.config.energy_max_uj,
             prior=None if self.prior == NO_USAGE else self.prior,
             warnings=tuple(self.warnings),
+            energy_basis=self.energy_basis,
         )
         return record if self.calls is None else self.calls.annotate(record)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.energy import CpuTimes
 from maxwell.engine.core.clock import EPOCH_NS
+from maxwell.engine.core.energy_attribution import command_tariff
 from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR
 from maxwell.engine.direct.usage_counters import CommandSlot
 from maxwell.errors import InternalError
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message
+    from maxwell.executor.handle import Erasure
 
 PID: Final = 1
 
@@ -41,7 +43,8 @@ class DirectScheduler:
     def __init__(self, engine: EngineContext, model: EnergyModel, *, has_power_cap: bool) -> None:
         self._engine = engine
         self._ledger = engine.economy.ledger
-        self._model = model
+        self._tariff = command_tariff(model, engine.config)
+        self._measured_uj = 0
         self.has_power_cap: Final = has_power_cap
         self.slot: Final = CommandSlot(pid=PID)
         self.readable: list[int] = []
@@ -56,6 +59,7 @@ class DirectScheduler:
         self._ledger.lease(entry.pid, entry.config.account, entry.funds_credits)
         self.slot.fund(self._ledger.lease_balance(entry.pid))
         entry.placed, entry.cell = True, 0
+        entry.energy_basis = self._tariff.constant_basis
 
     # Scheduler.
 
@@ -71,6 +75,7 @@ class DirectScheduler:
         match message:
             case {"op": "fund", "credits": int(credits)}:
                 self.slot.fund(credits)
+                self._collect_tax()
             case {"op": "withdraw", "credits": int(credits)} if self.entry.calls is not None:
                 taken = min(credits, self.slot.purse)
                 self.slot.purse -= taken
@@ -118,14 +123,14 @@ class DirectScheduler:
         At the first limit, the command's funds run out. At the second, a shutdown warning is due.
         The second limit is 0 under a power cap.
         """
-        slot, model = self.slot, self._model
+        slot, power_mw = self.slot, self._tariff.power_mw
         if self.has_power_cap:
             # Reserve one second of rent, so that the command survives until its next income.
-            return slot.affordable_ns(model, max(0, slot.purse - self._rent_per_second())), 0
+            return slot.affordable_ns(power_mw, max(0, slot.purse - self._rent_per_second())), 0
         before_warning = max(0, self.balance - self.entry.funds_credits // SHUTDOWN_DIVISOR)
         return (
-            slot.affordable_ns(model, slot.purse),
-            slot.affordable_ns(model, min(slot.purse, before_warning + 1)),
+            slot.affordable_ns(power_mw, slot.purse),
+            slot.affordable_ns(power_mw, min(slot.purse, before_warning + 1)),
         )
 
     def _rent_per_second(self) -> int:
@@ -141,10 +146,32 @@ class DirectScheduler:
         """
         now_ns = self._engine.clock.elapsed_ns
         self._supervisor_ns = max(self._supervisor_ns, supervisor_ns)
-        self.slot.charge(self._model, cpu_ns, memory_bytes, now_ns)
+        slot, tariff, before_uj = self.slot, self._tariff, self.slot.energy_uj
+        slot.charge(tariff.power_mw, cpu_ns, memory_bytes, now_ns)
+        if tariff.is_measured:
+            self._measured_uj += slot.energy_uj - before_uj
+        self.entry.energy_basis = tariff.basis(slot.energy_uj, self._measured_uj)
+        if tariff.is_due(now_ns):
+            tariff.update(self._engine.energy.read(), now_ns)
+        self._collect_tax()
         if now_ns - self._epoch_ns >= EPOCH_NS:
             self._epoch_ns = now_ns
             self._engine.end_epoch()
+
+    def record_erasure(self, erasure: Erasure) -> None:
+        """Records the command's cumulative erasure. The next `charge` collects any tax on it."""
+        self.slot.record_erasure(erasure)
+
+    def charge_exit(self) -> None:
+        """Records the memory that the command's exit released, and collects the remaining tax."""
+        self.slot.erased_bits = 8 * self.slot.held_bytes
+        if self._engine.config.command_erasure_tax:
+            self.slot.tax_unpaid = self.slot.pay_tax(0)
+
+    def _collect_tax(self) -> None:
+        """Collects erasure tax, keeping one second of rent. Later funds pay for any shortfall."""
+        if self._engine.config.command_erasure_tax and not self.slot.tax_unpaid:
+            self.slot.pay_tax(self._rent_per_second())
 
     def cpu_times(self) -> CpuTimes:
         """Returns the run's CPU times, excluding the calling program's other child processes."""

@@ -1,8 +1,8 @@
 """A standalone command's balance and usage counters, with the fields that workers publish.
 
-Energy is cumulative CPU time multiplied by core power, so rounding errors do not add up. Energy is
-charged before rent, as in the per-core workers (cells). Amounts that the command cannot pay are
-recorded as uncollected energy or unpaid rent.
+Energy is CPU time multiplied by core power, summed in picojoules so that rounding errors do not add
+up. Energy is charged before rent and erasure tax, as in the per-core workers (cells). Amounts that
+the command cannot pay are recorded as uncollected energy, unpaid rent or unpaid tax.
 """
 
 from __future__ import annotations
@@ -17,11 +17,13 @@ from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
     from maxwell._native import Slot
-    from maxwell.energy import EnergyModel
+    from maxwell.executor.handle import Erasure
 
 RUNNING: Final = 3
 PRICE_PPM: Final = 1_000_000
 """A standalone command has no competing bidders, so it pays the base price."""
+TAX_PER_KIB: Final = 4
+"""The erasure tax in credits, equal to `BOND_PER_KIB` in crates/kernel/src/purse.rs."""
 _MIB: Final = 1 << 20
 
 
@@ -45,12 +47,18 @@ class CommandSlot(msgspec.Struct, kw_only=True):
     bid_ppm: int = PRICE_PPM
     price_ppm: int = PRICE_PPM
     state: int = RUNNING
+    tax: int = 0
+    tax_unpaid: int = 0
+    erased_bits: int = 0
+    freed_bytes: int = 0
+    # Fields that a cell's slot does not have.
+    energy_pj: int = 0
+    held_bytes: int = 0
     # Fields for compatibility with a cell's slot.
     returned: int = 0
     escrow: int = 0
     bond: int = 0
     premium: int = 0
-    tax: int = 0
     sent: int = 0
     stake: int = 0
     staked: int = 0
@@ -58,9 +66,6 @@ class CommandSlot(msgspec.Struct, kw_only=True):
     bytes: int = 0
     calls: int = 0
     slices: int = 0
-    tax_unpaid: int = 0
-    erased_bits: int = 0
-    freed_bytes: int = 0
     discarded_bytes: int = 0
 
     def fund(self, credits: int) -> None:
@@ -68,17 +73,18 @@ class CommandSlot(msgspec.Struct, kw_only=True):
         self.funded += credits
         self.purse += credits
 
-    def charge(self, model: EnergyModel, cpu_ns: int, memory_bytes: int, now_ns: int) -> None:
+    def charge(self, power_mw: int, cpu_ns: int, memory_bytes: int, now_ns: int) -> None:
         """Charges for usage since the last call.
 
         Args:
-            model: the node's energy model.
+            power_mw: the power of a busy core since the last call.
             cpu_ns: the cumulative CPU time of the command's process tree.
             memory_bytes: current resident memory, applied to the whole interval.
             now_ns: the run's clock.
         """
+        self.energy_pj += power_mw * max(0, cpu_ns - self.cpu_ns)
         self.cpu_ns = max(self.cpu_ns, cpu_ns)
-        due_uj = model.cpu_energy_uj(self.cpu_ns) - self.energy_uj
+        due_uj = self.energy_pj // 1_000_000 - self.energy_uj
         paid = min(due_uj, self.purse)
         self.energy_uj += due_uj
         self.burned += paid
@@ -98,9 +104,26 @@ class CommandSlot(msgspec.Struct, kw_only=True):
         self.rent_unpaid += rent - paid
         self.purse -= paid
 
-    def affordable_ns(self, model: EnergyModel, credits: int) -> int:
+    def record_erasure(self, erasure: Erasure) -> None:
+        """Records the command's cumulative erasure."""
+        self.freed_bytes = max(self.freed_bytes, erasure.freed_bytes)
+        self.held_bytes = erasure.held_bytes
+
+    def pay_tax(self, reserve_credits: int) -> int:
+        """Pays the outstanding erasure tax from the balance above a reserve; returns the shortfall.
+
+        The tax on freed memory rounds down and the tax at exit rounds up, as in a cell.
+        """
+        exit_kib = -(-self.erased_bits // (8 * 1_024))
+        due = self.freed_bytes * TAX_PER_KIB // 1_024 + exit_kib * TAX_PER_KIB - self.tax
+        paid = min(due, max(0, self.purse - reserve_credits))
+        self.tax += paid
+        self.purse -= paid
+        return due - paid
+
+    def affordable_ns(self, power_mw: int, credits: int) -> int:
         """Returns what the cumulative CPU time will be after spending another `credits`."""
-        return self.cpu_ns + credits * 1_000_000 // max(1, model.core_power_mw)
+        return self.cpu_ns + credits * 1_000_000 // max(1, power_mw)
 
 
 class LocalSlots:

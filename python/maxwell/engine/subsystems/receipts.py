@@ -33,7 +33,7 @@ from maxwell.receipts.receipt import Identity
 from maxwell.receipts.run_writer import EPOCH_NS, RunReceiptWriter
 from maxwell.receipts.statements import NONCE_BYTES, Opening
 from maxwell.receipts.store import ReceiptFile
-from maxwell.units import NS_PER_S
+from maxwell.units import NS_PER_S, PPM
 from maxwell.util.user_file_io import write_file
 from maxwell.version import __version__
 
@@ -246,10 +246,12 @@ def receipt_values(
     slot: Slot, statement: ProcessStatement, reading: NodeReading, entry: ProcessEntry
 ) -> dict[int, dict[int, int | str]]:
     """Returns a receipt's values, keyed and ordered as in `maxwell.receipts.fields`."""
-    metered = reading.metered_uj
-    interval = (
-        -(-(slot.energy_uj + entry.host_uj) * reading.interval_uj // metered) if metered else 0
-    )
+    basis = entry.energy_basis
+    if basis is None:
+        provenance, error, whole = reading.provenance, reading.interval_uj, reading.metered_uj
+    else:
+        provenance, error, whole = basis.provenance, basis.interval_ppm, PPM
+    interval = -(-(slot.energy_uj + entry.host_uj) * error // whole) if whole else 0
     return {
         METERS.key: usage_section(slot, entry.results),
         CREDITS.key: credits_section(slot, statement),
@@ -257,7 +259,7 @@ def receipt_values(
             1: slot.energy_uj + entry.host_uj,
             2: slot.uncollected_uj + entry.inference_uncollected_uj,
             3: interval,
-            4: reading.provenance,
+            4: provenance,
         },
         PRICES.key: {1: slot.bid_ppm, 2: slot.price_ppm},
         ERASURE.key: erasure_section(slot),

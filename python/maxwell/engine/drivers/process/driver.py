@@ -14,6 +14,7 @@ import selectors
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from maxwell.engine.core.energy_attribution import command_tariff
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.spending_limits import (
     SHUTDOWN_DIVISOR,
@@ -32,7 +33,7 @@ from maxwell.engine.drivers.process.launch_setup import (
 from maxwell.engine.drivers.process.state_machine import CommandMonitor, start_failure
 from maxwell.errors import MaxwellError
 from maxwell.executor.fork_client import ForkClient, ForkedSupervisor
-from maxwell.units import NS_PER_S, format_energy
+from maxwell.units import format_energy
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -70,6 +71,10 @@ class _Tree:
         self.monitor = CommandMonitor(entry.config.memory_max_bytes, on_cell=True)
         self.is_over = False
         """Whether the exit has been reported."""
+        self.labelled_uj = 0
+        """The energy that the command's `energy_basis` describes."""
+        self.measured_uj = 0
+        """The part of `labelled_uj` that was charged at measured power."""
 
 
 class ProcessDriver(CommandDriver):
@@ -98,7 +103,7 @@ class ProcessDriver(CommandDriver):
         self._calls = calls
         self._reports = reports
         self._engine = engine
-        self._model = model
+        self._tariff = command_tariff(model, engine.config)
         self._base = base
         self._trees: dict[int, _Tree] = {}
         self._ended_ns = 0
@@ -131,7 +136,9 @@ class ProcessDriver(CommandDriver):
             memory_max=launch.memory_max,
             is_held=True,
             umask=entry.config.umask,
+            erasure_tax=self._engine.config.command_erasure_tax,
         )
+        entry.energy_basis = self._tariff.constant_basis
         tree = self._trees[entry.pid] = _Tree(entry, supervisor, ready)
         self._selector.register(supervisor.fileno(), selectors.EVENT_READ, (tree, 0))
         for number, descriptor in supervisor.outputs.items():
@@ -220,13 +227,13 @@ class ProcessDriver(CommandDriver):
         entry = tree.entry
         match report:
             case ("ready", int(main), str(metered_by)):
-                core_pj_per_ns = self._model.core_power_mw
+                core_pj_per_ns = self._tariff.power_mw
                 settings = tree.supervisor.tree_settings(main, core_pj_per_ns=core_pj_per_ns)
                 if settings is None:
                     reason = "could not start: nothing here can hold it"
                     tree.monitor.abort(ExitStatus(outcome="trapped", reason=reason))
                     return
-                tree.settings = settings
+                tree.settings = settings | {"erasure_tax": self._engine.config.command_erasure_tax}
                 entry.metered_by = metered_by
                 tree.supervisor.allow(NO_CEILING_NS, 0)
             case ("started",):
@@ -235,7 +242,11 @@ class ProcessDriver(CommandDriver):
                 tree.ready({**unused, "rewards_open": False, "tree": tree.settings})
             case ("used", int(), int(memory_bytes), int(), int()):
                 tree.supervisor.allow(NO_CEILING_NS, 0)
-                self._engine.send(entry, {"op": "weigh", "pid": entry.pid, "bytes": memory_bytes})
+                erasure = tree.supervisor.erasure._asdict()
+                self._engine.send(
+                    entry,
+                    {"op": "weigh", "pid": entry.pid, "bytes": memory_bytes, "erasure": erasure},
+                )
             case ("limit", "memory", int(memory_bytes)) if entry.is_scheduled:
                 # The last periodic sample can be far below the peak.
                 self._engine.send(entry, {"op": "weigh", "pid": entry.pid, "bytes": memory_bytes})
@@ -265,6 +276,7 @@ class ProcessDriver(CommandDriver):
                 "reason": status.reason,
                 "exit_code": status.exit_code,
                 "cpu_ns": tree.supervisor.cpu_ns,
+                "erasure": tree.supervisor.erasure._asdict(),
             },
         )
 
@@ -284,6 +296,8 @@ class ProcessDriver(CommandDriver):
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         """Sends SIGTERM to commands that are low on funds; kills them after the grace period."""
         now_ns = self._engine.clock.elapsed_ns
+        if self._tariff.is_due(now_ns):
+            self._update_tariff(now_ns)
         for pid, tree in self._trees.items():
             if pid not in slots or tree.is_over:
                 continue
@@ -294,6 +308,23 @@ class ProcessDriver(CommandDriver):
             ):
                 monitor.terminate("bankrupt", reason, now_ns)
             self._apply(tree)
+
+    def _update_tariff(self, now_ns: int) -> None:
+        """Measures the power of a busy core and sends it to the workers."""
+        for tree in self._trees.values():
+            self._label_energy(tree)
+        self._tariff.update(self._engine.energy.read(), now_ns)
+        if self._trees:
+            self._engine.broadcast({"op": "tree_power", "core_pj_per_ns": self._tariff.power_mw})
+
+    def _label_energy(self, tree: _Tree) -> None:
+        """Attributes a command's energy since the last call to the current tariff."""
+        entry = tree.entry
+        energy_uj = 0 if entry.slot is None else entry.slot.energy_uj
+        if self._tariff.is_measured:
+            tree.measured_uj += energy_uj - tree.labelled_uj
+        tree.labelled_uj = energy_uj
+        entry.energy_basis = self._tariff.basis(energy_uj, tree.measured_uj)
 
     def _low_purse(self, entry: ProcessEntry) -> str:
         """Returns a reason to stop a command with at most 10% of its funds left, or else `""`."""
@@ -308,9 +339,7 @@ class ProcessDriver(CommandDriver):
             expects_income = economy.has_income(config.account) and within_reservation(entry, 1) > 0
             account = config.home_account or config.account
             # Small initial funds would leave no time to exit, so reserve up to one CPU-second.
-            reserve = max(
-                entry.funds_credits // SHUTDOWN_DIVISOR, self._model.cpu_energy_uj(NS_PER_S)
-            )
+            reserve = max(entry.funds_credits // SHUTDOWN_DIVISOR, self._tariff.power_mw * 1_000)
             reserve = min(reserve, funded // SHUTDOWN_DIVISOR)
             is_low = left <= reserve and not expects_income
             return f"account {account!r} could not refill its purse" if is_low else ""
@@ -327,6 +356,7 @@ class ProcessDriver(CommandDriver):
         tree = self._trees.pop(entry.pid, None)
         if tree is None:
             return
+        self._label_energy(tree)
         tree.supervisor.kill()
         self._unwatch(tree.supervisor.fileno())
         if not self._reap(tree, SUPERVISOR_EXIT_TIMEOUT_S):

@@ -96,6 +96,9 @@ class WasmDriver(Driver):
     ) -> None:
         del cpus
         config, node = entry.config, self._fleet.node
+        if self._engine.reading.provenance == "silicon":
+            # The counters measure the node, but modules are charged by the energy model.
+            entry.energy_basis = self._engine.energy.module_basis
         seed = list(derived_key(node.seed, f"random {entry.name}")) if node.deterministic else None
         ready(
             {

@@ -1,0 +1,113 @@
+"""Commands are billed at measured power in every mode, and nodes keep their assumed power."""
+
+import re
+import shutil
+import sys
+import time
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from conformance import only
+from conformance.deployment import AMPLE_SUPPLY, Daemon, cli, deploy, output_of
+from conformance.job import toml_table
+from energy.fakes import FakeMachine
+from maxwell.energy import EnergyModel, HostPaths
+from maxwell.energy.calibrate import Calibration
+from maxwell.energy.core_power import processor_core_power
+from maxwell.measurement_cache import store_measurement
+from maxwell.units import format_power
+from support.guests import REPOSITORY
+
+SPIN = (sys.executable, "-IS", "-c", "import time\nwhile time.process_time() < 3: pass")
+MEASURED_W, CALIBRATED_W = 20, 5
+
+
+@pytest.fixture
+def rapl(tmp_path, monkeypatch):
+    """Returns the environment of a machine that draws more than its cached calibration says."""
+    machine = FakeMachine(tmp_path)
+    machine.zone("intel-rapl:0", "package-0", 0, range_uj=2**60)
+    fitted = EnergyModel.modelled(CALIBRATED_W * 1_000, 10_000)
+    calibration = Calibration(
+        switch_ns=1_000,
+        picoseconds_per_fuel=20,
+        fitted=msgspec.structs.replace(fitted, provenance="silicon"),
+        measured_s=int(time.time()),
+    )
+    with monkeypatch.context() as patch:
+        patch.setenv("MAXWELL_CACHE_DIR", str(tmp_path / "cache"))
+        store_measurement("calibration", "counters package-0", calibration)
+    return {
+        "FAKE_RAPL": str(machine.host.powercap),
+        "MAXWELL_CACHE_DIR": str(tmp_path / "cache"),
+        "PYTHONPATH": f"{REPOSITORY / 'python'}:{Path(__file__).with_name('fake_rapl')}",
+    }
+
+
+def verify_measured(why):
+    """Checks that the energy, split as its label says, corresponds to the CPU time."""
+    text = " ".join(why.split())
+    joules = float(re.search(r"used ([\d.]+) J in", text)[1])
+    label = re.search(r"Energy: (?:(\d+) % )?RAPL energy above idle", text)
+    share = int(label[1] or 100) / 100
+    cpu_s = joules * (share / MEASURED_W + (1 - share) / CALIBRATED_W)
+    assert cpu_s == pytest.approx(3, rel=0.2)
+
+
+@pytest.mark.extended
+@only("command", "fleet")
+def test_run_is_billed_from_rapl(mode_name, rapl, tmp_path):
+    process = toml_table("[[process]]", {"name": "job", "command": SPIN, "funds": "1 kJ"})
+    (tmp_path / "fleet.toml").write_text(process)
+    command = ("--budget", "1kJ", "--name", "job", "--", *SPIN)
+    target = command if mode_name == "command" else ("fleet.toml", "--cells", "1")
+    output_of("run", "--out", "out", *target, cwd=tmp_path, environ=rapl)
+    verify_measured(output_of("why", "job", "--run", tmp_path / "out"))
+    output_of("audit", tmp_path / "out")
+
+
+@pytest.mark.slow
+@only("node", "cluster")
+def test_submitted_job_is_billed_from_rapl(mode_name, rapl, tmp_path, tmp_path_factory):
+    root, work = tmp_path_factory.mktemp(mode_name), tmp_path / "work"
+    work.mkdir()
+    (work / "empty").touch()
+    with deploy(mode_name, root, node={"core_power": None}, environ=rapl) as nodes:
+        flags = ("--node", nodes.home.state, "--name", "job", "--funds", "1kJ", "--input", "empty")
+        carry = ["--carry"] * (mode_name == "cluster")
+        output_of("submit", *flags, *carry, "--wait", "--", *SPIN, cwd=work)
+        verify_measured(nodes.home.request("why", "job"))
+    output_of("audit", nodes.worker.state)
+
+
+@pytest.mark.extended
+def test_existing_node_keeps_five_watts_until_calibrate(tmp_path):
+    environ = {"MAXWELL_CORE_POWER": "", "MAXWELL_CACHE_DIR": str(tmp_path / "cache")}
+    daemon = Daemon(tmp_path / "node", *AMPLE_SUPPLY, node={"core_power": None}, environ=environ)
+
+    def bill():
+        shutil.rmtree(tmp_path / "cache", ignore_errors=True)  # As if the calibration had expired.
+        daemon.start()
+        try:
+            daemon.await_ready()
+            return cli("submit", "--node", daemon.state, "--wait", "--", "true").err
+        finally:
+            daemon.stop()
+
+    estimate = f"at {format_power(processor_core_power(HostPaths()).power_mw)} per core"
+    first = bill()
+    if "RAPL" in first:
+        pytest.skip("this machine has energy counters")
+    assert estimate in first
+    (daemon.state / "core-power.json").unlink()  # Earlier releases did not write this file.
+    assert "at 5 W per core (earlier default" in bill()
+    output_of("calibrate", "--state", daemon.state, environ=environ)
+    assert estimate in bill()
+
+
+def test_calibrate_rejects_a_directory_without_a_node(tmp_path):
+    done = cli("calibrate", "--state", tmp_path)
+    assert done.code != 0
+    assert "--state: no node in" in done.err
