@@ -226,6 +226,7 @@ class ProcessDriver(CommandDriver):
         """Forwards a supervisor's startup and usage reports to the command's worker."""
         entry = tree.entry
         match report:
+                entry.main_pid = main
             case ("ready", int(main), str(metered_by)):
                 core_pj_per_ns = self._tariff.power_mw
                 settings = tree.supervisor.tree_settings(main, core_pj_per_ns=core_pj_per_ns)

@@ -54,6 +54,7 @@ def command_fleet(
     confine: bool = False,
     dirs: tuple[DirConfig, ...] = (),
     allow_hosts: tuple[str, ...] = (),
+    model_servers: tuple[str, ...] = (),
     cwd: str | None = None,
 ) -> FleetConfig:
     """Builds a fleet in which one command owns the whole budget.
@@ -68,6 +69,7 @@ def command_fleet(
         confine: whether to use a sandbox.
         dirs: additional directories in the sandbox.
         allow_hosts: hosts that the sandbox may connect to.
+        model_servers: addresses of local model servers to meter.
         cwd: the working directory; defaults to the current one.
 
     Raises:
@@ -102,6 +104,7 @@ def command_fleet(
                 confine=confine,
                 dirs=dirs,
                 allow_hosts=allow_hosts,
+                model_servers=model_servers,
                 folder=None if cwd is None else Path(cwd),
                 funds_uj=funds_uj,
                 memory_max_bytes=limit or default_limit,
