@@ -226,7 +226,6 @@ class ProcessDriver(CommandDriver):
         """Forwards a supervisor's startup and usage reports to the command's worker."""
         entry = tree.entry
         match report:
-                entry.main_pid = main
             case ("ready", int(main), str(metered_by)):
                 core_pj_per_ns = self._tariff.power_mw
                 settings = tree.supervisor.tree_settings(main, core_pj_per_ns=core_pj_per_ns)
@@ -235,6 +234,7 @@ class ProcessDriver(CommandDriver):
                     tree.monitor.abort(ExitStatus(outcome="trapped", reason=reason))
                     return
                 tree.settings = settings | {"erasure_tax": self._engine.config.command_erasure_tax}
+                entry.main_pid = main
                 entry.metered_by = metered_by
                 tree.supervisor.allow(NO_CEILING_NS, 0)
             case ("started",):
