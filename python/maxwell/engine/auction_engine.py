@@ -23,7 +23,9 @@ from maxwell.engine.drivers.wasm.driver import WasmDriver
 from maxwell.engine.engine import Engine
 from maxwell.engine.placement import Placement
 from maxwell.engine.subsystems.batch_queue import BatchQueue
+from maxwell.engine.subsystems.bid_weighting import BidWeighting
 from maxwell.engine.subsystems.credit_distribution import IncomeSubsystem
+from maxwell.engine.subsystems.model_sets import ModelSets
 from maxwell.engine.subsystems.outbound_http import OutboundSubsystem
 from maxwell.engine.subsystems.output_and_payouts import ResultSubsystem
 from maxwell.engine.subsystems.pause_reserve import PauseReserves
@@ -147,13 +149,7 @@ class AuctionEngine(Engine):
             create_slots(self._workdir.slots, capacity), last_pid=last_pid
         )
         self._results = ResultSubsystem(self, self.processes)
-        information = PredictionSubsystem(
-            self,
-            self.processes,
-            self._results,
-            self._workdir.directory,
-            reference=config.quality_bits_per_joule,
-        )
+        self.predictions = PredictionSubsystem(self, self._results, self._workdir.directory)
         for process in fleet.processes:
             self.add(process, admitted[process.name])
         self.scheduler = self.cell_pool = CellPool(clock, self.energy)
@@ -189,7 +185,8 @@ class AuctionEngine(Engine):
             self._result_sockets,
             self.inputs,
             self._make_signing(),
-            information,
+            self.predictions,
+            self._make_weighting(),
             self.income,
             self._results,
             self.stats,
@@ -226,28 +223,43 @@ class AuctionEngine(Engine):
             processes=lambda: self.processes,
         )
 
-    def _open_inferences(
-        self, stack: ExitStack, is_cancelled: Callable[[], bool]
-    ) -> InferenceSubsystem | None:
-        """Loads the fleet's models. The inference code is imported only if there are any."""
-        if not self._fleet.models:
+    def _make_weighting(self) -> BidWeighting | None:
+        reference = self.config.quality_bits_per_joule
+        if reference is None:
             return None
+        return BidWeighting(
+            self, self.processes, reference=reference, logs_every_change=self._is_run
+        )
+
+    def _open_inferences(self, stack: ExitStack, is_cancelled: Callable[[], bool]) -> ModelSets:
+        configured = None
+        if self._fleet.models:
+            configured = self.load_models(
+                self._fleet, self._workdir.directory / "models", is_cancelled
+            )
+        sets = ModelSets(configured)
+        stack.callback(sets.close)
+        self.economy.add_history_source(sets)
+        self.energy.watch_prover(sets.cpu_ns, sets.charged_uj)
+        return sets
+
+    def load_models(
+        self, fleet: FleetConfig, model_dir: Path, is_cancelled: Callable[[], bool] = bool
+    ) -> InferenceSubsystem:
+        """Loads a fleet's models and starts their prover, without changing the engine's state."""
         from maxwell.engine.subsystems.inference_jobs import InferenceSubsystem
 
         seed = self._fleet.node.seed
-        inferences = InferenceSubsystem(
+        return InferenceSubsystem(
             self,
-            self._fleet,
+            fleet,
             self.model,
-            model_dir=self._workdir.directory / "models",
+            model_dir=model_dir,
             environ=child_environment(),
             epoch_ns=EPOCH_NS,
             secret=(lambda purpose: derived_key(seed, purpose)) if self.clock.is_virtual else None,
             is_cancelled=is_cancelled,
         )
-        stack.callback(inferences.close)
-        self.energy.watch_prover(inferences.prover.cpu_ns, lambda: inferences.charged_uj)
-        return inferences
 
     def _open_inputs(self, stack: ExitStack) -> StdinSubsystem:
         from maxwell.engine.subsystems.stdin import StdinSubsystem
@@ -308,8 +320,7 @@ class AuctionEngine(Engine):
     def send_signal(self, number: int) -> None:
         """Sends a signal to all worker processes (cells) and to the inference prover."""
         self.cell_pool.send_signal(number)
-        if self.inferences is not None:
-            self.inferences.prover.send_signal(number)
+        self.inferences.send_signal(number)
 
     def _handle_reports(self) -> None:
         for cell in self.cell_pool:

@@ -34,7 +34,7 @@ from maxwell.proofs.verification_tiers import Tier
 from maxwell.receipts.key import node_key
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterator, Mapping
     from pathlib import Path
 
     from maxwell.config import FleetConfig
@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import CellEvent, Message
     from maxwell.inference.prover_client import JobKey
+    from maxwell.market.result_verifier_interface import ResolverState
 
 PENDING_MAX: Final = 64
 """Limit on queued prover jobs. Further calls fail with EAGAIN."""
@@ -151,7 +152,6 @@ class InferenceSubsystem(Subsystem):
             node_key=self._claim_signer.node_key,
             entropy=entropy,
         )
-        engine.economy.add_history_source(self._orders)
         self._pending: dict[JobKey, InferenceCall] = {}
         self._responses: list[_SettledResponse] = []
         self._terms = InferenceTerms(self._models, self._orders, model)
@@ -166,6 +166,10 @@ class InferenceSubsystem(Subsystem):
     def poll_fd(self) -> int | None:
         """The descriptor that becomes readable when the prover has a result."""
         return self.prover.fileno()
+
+    def memories(self) -> Iterator[tuple[str, ResolverState]]:
+        """Yields the name and payment history of each `proof` reward."""
+        return self._orders.memories()
 
     def close(self) -> None:
         """Stops the prover subprocess."""

@@ -1,4 +1,4 @@
-"""Scores and logs predictions, pays their rewards and updates each account's bid multiplier."""
+"""Scores and logs predictions, and pays their rewards."""
 
 from __future__ import annotations
 
@@ -7,109 +7,99 @@ from typing import TYPE_CHECKING
 
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import (
-    Output,
     PredictionsRejected,
     PredictionsScored,
     ResultReported,
 )
 from maxwell.errors import InternalError
-from maxwell.market.bid_multiplier import QUALITY_ONE_PPM, Quality
-from maxwell.market.prediction_rewards import Claim
-from maxwell.market.repeated_output import NoveltyDetector
+from maxwell.market.prediction_rewards import Claim, Stream
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterable
     from pathlib import Path
 
-    from maxwell._native import Slot
     from maxwell.engine.core.process_state import ProcessEntry
-    from maxwell.engine.core.process_table import ProcessTable
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import CellEvent, Message
     from maxwell.engine.subsystems.output_and_payouts import ResultSubsystem
-    from maxwell.market.prediction_rewards import Score, Stream
+    from maxwell.market.prediction_rewards import Predicate, Score
 
 
 class PredictionSubsystem(Subsystem):
-    """Pays for processes' predictions, logs their scores and updates bid multipliers.
+    """Pays for processes' predictions and logs their scores.
 
     Args:
         engine: the engine.
-        processes: the process table.
         results: notifies processes when a sponsor runs out of funds.
         directory: a private directory from which the workers (cells) read the stream data.
-        reference: the bits per joule that give a bid multiplier of 1; None disables weighting.
     """
 
-    event_types = (Output, ResultReported, PredictionsScored, PredictionsRejected)
+    event_types = (ResultReported, PredictionsScored, PredictionsRejected)
 
-    def __init__(
-        self,
-        engine: EngineContext,
-        processes: ProcessTable,
-        results: ResultSubsystem,
-        directory: Path,
-        *,
-        reference: int | None = None,
-    ) -> None:
+    def __init__(self, engine: EngineContext, results: ResultSubsystem, directory: Path) -> None:
         self._engine = engine
-        self._processes = processes
         self._results = results
-        self._reference = reference
-        self._qualities: dict[str, Quality] = {}
+        self._directory = directory
         self._exhausted: frozenset[str] = frozenset()
         """Prediction rewards that have no funds left and whose processes have been notified."""
-        self._novelty: dict[int, NoveltyDetector] = {}
-        """Detectors of repeated output by pid, for weighting the bids of unrewarded processes."""
-        self._repeat_counts: dict[int, int] = {}
         self._questions = engine.economy.questions
         self._journal = engine.journal
-        self._paths: dict[str, Path] = {}
-        for number, stream in enumerate(self._questions.streams):
-            # Cells read a copy, so later edits to the file cannot bypass validation.
-            path = directory / f"stream-{number}"
-            path.write_bytes(stream.text)
-            self._paths[stream.name] = path
+        self._copies: set[Path] = set()
+        self.sync_texts()
+
+    def sync_texts(self) -> None:
+        """Copies the text of each new stream for the cells, and deletes unused copies."""
+        # Cells read a copy, so later edits to the file cannot bypass validation.
+        texts = {self._path(stream): stream.text for stream in self._questions.streams}
+        for path in self._copies - texts.keys():
+            path.unlink(missing_ok=True)
+            self._copies.remove(path)
+        for path in texts.keys() - self._copies:
+            path.write_bytes(texts[path])
+            self._copies.add(path)
+
+    def _path(self, stream: Stream) -> Path:
+        return self._directory / f"stream-{stream.digest}"
 
     def on_start(self) -> None:
-        """Logs each prediction task with the parameters needed to recompute its scores."""
-        for stream in self._questions.streams:
-            options = stream.options
+        """Logs the configured prediction rewards."""
+        self.log_questions((*self._questions.streams, *self._questions.predicates))
+
+    def log_questions(self, questions: Iterable[Stream | Predicate]) -> None:
+        """Logs each prediction reward with the parameters needed to recompute its scores."""
+        for question in questions:
+            if isinstance(question, Stream):
+                resolver, alphabet = "stream", question.options.alphabet
+                fields: Message = {
+                    "digest": f"sha256:{question.digest}",
+                    "symbols": len(question.text),
+                    "alphabet": list(alphabet) if alphabet else "bytes",
+                    "chunk": question.options.chunk,
+                }
+            else:
+                resolver, options = "predicate", question.options
+                fields = {
+                    "test": options.test,
+                    "least": str(options.least),
+                    "most": str(options.most),
+                }
             self._journal.event(
                 "question",
                 0,
-                question=stream.name,
-                resolver="stream",
-                sponsor=stream.sponsor,
-                kappa_credits=stream.kappa,
-                digest=f"sha256:{stream.digest}",
-                symbols=len(stream.text),
-                alphabet=list(options.alphabet) if options.alphabet else "bytes",
-                chunk=options.chunk,
-                deadline_ns=options.deadline_ns,
-            )
-        for predicate in self._questions.predicates:
-            self._journal.event(
-                "question",
-                0,
-                question=predicate.name,
-                resolver="predicate",
-                sponsor=predicate.sponsor,
-                kappa_credits=predicate.kappa,
-                test=predicate.options.test,
-                least=str(predicate.options.least),
-                most=str(predicate.options.most),
-                deadline_ns=predicate.options.deadline_ns,
+                question=question.name,
+                resolver=resolver,
+                sponsor=question.sponsor,
+                kappa_credits=question.kappa,
+                **fields,
+                deadline_ns=question.options.deadline_ns,
             )
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
         """Returns the prediction settings for a new process.
 
-        These are its bid multiplier, the deposit for each reported result and the data streams that
-        it may predict.
+        These are the deposit for each reported result and the data streams that it may predict.
         """
         return {
-            "quality_ppm": self.quality_ppm(entry.config.account),
             "report_stake": self._questions.report_stake_credits(entry.pid),
             "questions": [
                 self._stream_fields(number, stream)
@@ -120,7 +110,7 @@ class PredictionSubsystem(Subsystem):
     def _stream_fields(self, number: int, stream: Stream) -> Message:
         return {
             "question": number,
-            "path": str(self._paths[stream.name]),
+            "path": str(self._path(stream)),
             "alphabet": stream.options.alphabet,
             "chunk": stream.options.chunk,
             "kappa": stream.kappa,
@@ -128,69 +118,10 @@ class PredictionSubsystem(Subsystem):
             "open": self._questions.can_pay(stream),
         }
 
-    def quality_ppm(self, account: str) -> int:
-        """Returns an account's bid multiplier in ppm; 1,000,000 if weighting is disabled."""
-        if self._reference is None:
-            return QUALITY_ONE_PPM
-        return self._quality_of(account).ppm
-
-    def on_settlement(self, slots: Mapping[int, Slot]) -> None:
-        """Recomputes each account's bid multiplier (quality) and sends changes to the workers."""
-        del slots
-        if self._reference is None:
-            return
-        self._reset_novel_accounts()
-        sums: dict[str, tuple[int, int]] = {}
-        for entry in self._processes.by_name.values():
-            bits, energy_uj = sums.get(entry.config.account, (0, 0))
-            energy_uj += entry.energy_uj + entry.model_uj
-            sums[entry.config.account] = (bits + entry.bits_q32, energy_uj)
-        for account, (bits, energy_uj) in sums.items():
-            quality = self._quality_of(account)
-            if quality.settle(bits_q32=bits, energy_uj=energy_uj):
-                now_ns = self._engine.clock.elapsed_ns
-                self._journal.event("quality", now_ns, account=account, quality_ppm=quality.ppm)
-                number = self._engine.economy.account_number(account)
-                self._engine.broadcast({"op": "quality", "account": number, "ppm": quality.ppm})
-
-    def _reset_novel_accounts(self) -> None:
-        """Clears the usage history behind the bid multiplier of accounts with non-repeating output.
-
-        Applies only to accounts whose live processes subscribe to no rewards.
-        """
-        sponsored = {e.config.account for e in self._processes if e.config.rewards}
-        for pid, detector in self._novelty.items():
-            entry, is_new = self._processes.known[pid], detector.evaluate()
-            if entry.config.account in sponsored or is_new is None:
-                continue
-            if is_new:
-                self._quality_of(entry.config.account).reset_window()
-                continue
-            times = self._repeat_counts[pid] = self._repeat_counts.get(pid, 0) + 1
-            if times & (times - 1) == 0:
-                now_ns = self._engine.clock.elapsed_ns
-                self._journal.event("repeated", now_ns, process=entry.name, times=times)
-
-    def forget(self, entry: ProcessEntry) -> None:
-        """Discards the state used to detect repetition in a process's output."""
-        self._novelty.pop(entry.pid, None)
-        self._repeat_counts.pop(entry.pid, None)
-
-    def before_exit(self, entry: ProcessEntry) -> None:
-        """Stops tracking an exiting process's output."""
-        self._novelty.pop(entry.pid, None)
-
-    def _quality_of(self, account: str) -> Quality:
-        assert self._reference is not None
-        return self._qualities.setdefault(account, Quality(self._reference))
-
     def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
-        """Handles a process's output, reported results, and scored or rejected predictions."""
+        """Handles a process's reported results and its scored or rejected predictions."""
         now_ns = self._engine.clock.elapsed_ns
         match event:
-            case Output():
-                if self._reference is not None and not entry.config.rewards and entry.is_alive:
-                    self._novelty.setdefault(entry.pid, NoveltyDetector()).feed(event.data)
             case ResultReported():
                 if event.staked:
                     self._engine.settle(entry)

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from maxwell.config.schema import DirConfig
     from maxwell.executor.confine.network import NetworkPolicy
 
-VARIABLES: Final = ("PATH", "LANG", "TERM")
+VARIABLES: Final = ("PATH", "LANG", "TERM", "PYTHONUNBUFFERED")
 """Environment variables passed by default, in addition to the gateway's."""
 _INIT_SCRIPT: Final = Path("/run/maxwell/inside.py")
 _SOCKET: Final = Path("/run/maxwell/gateway")

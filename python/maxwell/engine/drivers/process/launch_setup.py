@@ -36,7 +36,9 @@ class LaunchSpec(NamedTuple):
 
 def command_environment(spec: ProcessConfig) -> dict[str, str]:
     """Returns a command's environment before the model gateway changes it."""
-    return dict(spec.env) if spec.env_only else {**os.environ, **dict(spec.env)}
+    environ = dict(spec.env) if spec.env_only else {**os.environ, **dict(spec.env)}
+    # Python buffers a piped stdout, so results would arrive late, or never if it is killed.
+    return {"PYTHONUNBUFFERED": "1", **environ} if spec.rewards else environ
 
 
 def needs_gateway(spec: ProcessConfig, environ: Mapping[str, str]) -> bool:
