@@ -55,9 +55,11 @@ def run(
     memory_max: str | None = None,
     spend_max: str | None = None,
     energy_max: str | None = None,
+    erasure_tax: bool = False,
     confine: bool = False,
     dirs: Sequence[str] | Mapping[str, str] = (),
     allow_hosts: Sequence[str] = (),
+    model_servers: Sequence[str] = (),
     name: str | None = None,
     out: str | os.PathLike[str] | None = None,
     stdin: Stream = None,
@@ -90,6 +92,7 @@ def run(
         spend_max: the cost limit for model calls, such as `"0.50 USD"`; unlimited by default. Their
             energy is charged to `budget` if one is given.
         energy_max: the limit on all energy charges, including model calls, also under `power`.
+        erasure_tax: whether to tax the memory that the command releases, at 4 µJ per KiB.
         confine: whether to sandbox untrusted code. It can then access only its working directory
             and system files, and has no network except for model calls. It receives all of `env`,
             so `{**os.environ}` exposes your secrets. Without `env`, it receives PATH, LANG and
@@ -97,6 +100,8 @@ def run(
         dirs: additional directories for the sandbox, each as `"HOST[:GUEST][:ro]"`, or a mapping
             from guest to host paths. Host paths are relative to the caller's working directory.
         allow_hosts: hosts that the sandbox may connect to, each as `"NAME[:PORT]"`.
+        model_servers: model servers on this machine, each as `"HOST:PORT"`. The command pays for
+            their CPU time during its calls.
         name: the process name in the report.
         out: the directory for the run's report, events and receipts.
         stdin: as in `subprocess.run`.
@@ -139,7 +144,13 @@ def run(
         if cells is not None:
             raise ConfigError("cores cannot be used with cells")
         cells = standalone_cores(cores)
-    node_settings = {"budget": budget, "power": power, "duration": duration, "cells": cells}
+    node_settings = {
+        "budget": budget,
+        "power": power,
+        "duration": duration,
+        "cells": cells,
+        "command_erasure_tax": erasure_tax or None,
+    }
     codec = (encoding or "utf-8", errors or "strict") if text or encoding or errors else None
     with ExitStack() as stack:
         run_dir = None
@@ -156,6 +167,7 @@ def run(
                 confinement=_confinement(env, out) if confine else None,
                 dirs=dirs,
                 allow_hosts=allow_hosts,
+                model_servers=model_servers,
                 environ=None if env is None else dict(env),
                 cwd=None if cwd is None else os.fspath(cwd),
                 out=None if run_dir is None else run_dir.path,

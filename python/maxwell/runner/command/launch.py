@@ -42,6 +42,7 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
         confinement: sandbox options, or None for no sandbox.
         dirs: additional directories in the sandbox, as in a fleet file.
         allow_hosts: hosts that the sandbox may connect to.
+        model_servers: addresses of local model servers to meter.
         environ: the environment; inherited by default.
         cwd: the working directory; inherited by default.
         out: an existing output directory, or None to write no files.
@@ -56,6 +57,7 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     confinement: Confinement | None = None
     dirs: Sequence[str] | Mapping[str, str] = ()
     allow_hosts: Sequence[str] = ()
+    model_servers: Sequence[str] = ()
     environ: dict[str, str] | None = None
     cwd: str | None = None
     out: Path | None = None
@@ -128,6 +130,7 @@ def run_command(
             confine=command.confinement is not None,
             dirs=dirs,
             allow_hosts=allow_hosts,
+            model_servers=tuple(command.model_servers),
             cwd=command.cwd,
         )
         journal = Journal(command.out, None, None, on_start=on_start)

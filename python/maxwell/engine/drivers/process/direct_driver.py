@@ -98,6 +98,7 @@ class DirectDriver(CommandDriver):
             cpus=cpus,
             memory_max=launch.memory_max,
             meter=chosen_meter(),
+            erasure_tax=self._engine.config.command_erasure_tax,
         )
         pid, entry.metered_by = _await_ready(self._supervisor)
         ready({"main": pid})
@@ -116,6 +117,7 @@ class DirectDriver(CommandDriver):
         """Logs the command's warnings and records its final usage in the ledger."""
         for text in (*self.monitor.take_warnings(), *entry.warnings):
             self._engine.warn(text)
+        self._scheduler.charge_exit()
         self._engine.end_epoch()
 
     def destroy(self, entry: ProcessEntry) -> None:
@@ -146,6 +148,7 @@ class DirectDriver(CommandDriver):
 
     def _handle_report(self, entry: ProcessEntry, report: tuple[object, ...]) -> None:
         self.monitor.on_report(report)
+        self._scheduler.record_erasure(self._supervisor.erasure)
         match report:
             case ("used", int(cpu_ns), int(memory_bytes), int(), int(supervisor_ns)):
                 self._scheduler.charge(cpu_ns, memory_bytes, supervisor_ns)

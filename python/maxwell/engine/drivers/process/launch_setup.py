@@ -42,8 +42,8 @@ def command_environment(spec: ProcessConfig) -> dict[str, str]:
 
 
 def needs_gateway(spec: ProcessConfig, environ: Mapping[str, str]) -> bool:
-    """Returns whether a command has a dollar limit, or a model provider set in its environment."""
-    return spec.spend_max_microusd is not None or is_set_up(environ)
+    """Returns whether a command has a dollar limit, a model server or a configured provider."""
+    return spec.spend_max_microusd is not None or bool(spec.model_servers) or is_set_up(environ)
 
 
 def prepare_launch(
