@@ -236,7 +236,9 @@ class QuestionBook:
         question = None if number is None else self._subscriptions.get(process, {}).get(number)
         return "" if question is None else question.name
 
-    def on_block(self, process: int, number: int, *, start: int, bits: int, lost: int) -> Score:
+    def on_block(
+        self, process: int, number: int, *, start: int, bits: int, lost: int, in_lease: bool = False
+    ) -> Score:
         """Pays or charges a process for a block of text predictions that its worker has scored.
 
         Args:
@@ -245,13 +247,15 @@ class QuestionBook:
             start: offset of the block in the stream.
             bits: the signed score, in units of 2^-32 bit.
             lost: the collateral that the process lost, already deducted from its balance.
+            in_lease: whether the ledger already records the collateral, as it does for a command.
 
         Raises:
             KeyError: the process does not subscribe to this question.
             LedgerError: the lease is closed or cannot cover the stake.
         """
         stream = self._subscriptions[process][number]
-        self._ledger.take_stake(process, lost)
+        if not in_lease:
+            self._ledger.take_stake(process, lost)
         self._ledger.forfeit(process, stream.sponsor, lost)
         history = self._payments[stream.name]
         already_paid = history.credits.get(start, 0)
@@ -264,7 +268,7 @@ class QuestionBook:
         )
 
     def on_report(
-        self, process: int, line: bytes, *, staked: int, now_ns: int
+        self, process: int, line: bytes, *, staked: int, now_ns: int, in_lease: bool = False
     ) -> tuple[list[Claim | RefusedClaim], int]:
         """Scores a reported prediction for each primality reward that the process subscribes to.
 
@@ -276,13 +280,15 @@ class QuestionBook:
             line: the reported line.
             staked: the credits deducted from the process's balance as collateral.
             now_ns: the current time on the run's clock.
+            in_lease: whether the ledger already records the collateral, as it does for a command.
 
         Returns:
             One outcome per reward, and the collateral to refund to the process's balance.
         """
         if not self._ledger.is_leased(process):
             return [], 0
-        self._ledger.take_stake(process, staked)
+        if not in_lease:
+            self._ledger.take_stake(process, staked)
         text = decode_line(line).strip()
         results: list[Claim | RefusedClaim] = []
         left = staked
