@@ -19,7 +19,6 @@ _HINTS: Final = {
 _RUN_ONLY_KEYS: Final = {
     "duration": "a daemon runs until it is stopped",
     "deterministic": "a daemon runs in real time",
-    "quality_bits_per_joule": "a daemon does not retain the scores of exited processes",
 }
 """`[node]` keys that apply only to standalone runs, with the reason."""
 

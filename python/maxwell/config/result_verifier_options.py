@@ -58,6 +58,8 @@ class RegexOptions(NamedTuple):
     down: bool
     first_pays: bool
     min_step: Fraction
+    baseline: str | None
+    """With `score = "ratio"`, the positive decimal number that the first result must beat."""
 
 
 class FunctionOptions(NamedTuple):
@@ -114,7 +116,7 @@ def parse_prime_options(options: Mapping[str, object], *, what: str) -> PrimeOpt
 def parse_regex_options(options: Mapping[str, object], *, what: str) -> RegexOptions:
     _check_options(
         options,
-        ("pattern", "direction", "stream", "first", "min_step"),
+        ("pattern", "direction", "stream", "first", "min_step", "score", "baseline"),
         kind="regex",
         required=("pattern", "direction"),
         what=what,
@@ -126,7 +128,22 @@ def parse_regex_options(options: Mapping[str, object], *, what: str) -> RegexOpt
         _choice_option(options, "first", ("pays", "baseline"), default="pays", what=what) == "pays"
     )
     min_step = _step_option(options, what=what)
-    return RegexOptions(streams, pattern, down, first_pays, min_step)
+    score = _choice_option(options, "score", ("rank", "ratio"), default="rank", what=what)
+    for key, required, hint in (
+        ("first", "rank", "remove first; the first value is scored only against a baseline"),
+        ("baseline", "ratio", 'set score = "ratio", or remove baseline'),
+    ):
+        if key in options and score != required:
+            raise ConfigError(
+                f'{what}: {key}: not supported with score = "{score}"', code="MX1012", hint=hint
+            )
+    baseline = _baseline_option(options, what=what)
+    return RegexOptions(streams, pattern, down, first_pays, min_step, baseline)
+
+
+def is_ratio_scored(resolver: str, options: Mapping[str, object]) -> bool:
+    """Returns whether a reward pays per bit of improvement over the best of all processes."""
+    return resolver == "regex" and options.get("score") == "ratio"
 
 
 def parse_function_options(options: Mapping[str, object], *, what: str) -> FunctionOptions:
@@ -256,6 +273,20 @@ def _step_option(options: Mapping[str, object], *, what: str) -> Fraction:
             code="MX1012",
         )
     return number
+
+
+def _baseline_option(options: Mapping[str, object], *, what: str) -> str | None:
+    if "baseline" not in options:
+        return None
+    text = str(options["baseline"]).strip()
+    number = parse_decimal(text)
+    if number is None or number <= 0:
+        raise ConfigError(
+            f"{what}: baseline: expected a positive number, got {text[:64]!r}",
+            code="MX1012",
+            hint="use the best value known before the run, such as baseline = 2.3",
+        )
+    return text
 
 
 def _compile(pattern: object, *, what: str) -> regex.Pattern[str]:

@@ -9,9 +9,12 @@ from __future__ import annotations
 
 from decimal import ROUND_FLOOR, Context, Decimal
 from functools import lru_cache
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from maxwell.util.fixed_point import FRACTION_BITS, ONE
+
+if TYPE_CHECKING:
+    from fractions import Fraction
 
 PROBABILITY_MIN: Final = 1 << 16
 """The minimum probability, 2^-16."""
@@ -35,14 +38,40 @@ def log2_q32(number: int) -> int:
     """
     assert 1 <= number < ONE, number
     exponent = number.bit_length() - 1
-    mantissa = number << (_MANTISSA_BITS - exponent)
+    return exponent << FRACTION_BITS | _mantissa_log2_q32(number << (_MANTISSA_BITS - exponent))
+
+
+def ratio_bits_q32(old: Fraction, new: Fraction) -> int:
+    """Returns |log2(new / old)| for positive numbers, in units of 2^-32 bit.
+
+    The result is the difference of two monotonic, rounded logarithms. The steps of an increasing or
+    decreasing sequence therefore add up exactly to the result for its first and last number.
+
+    >>> from fractions import Fraction
+    >>> ratio_bits_q32(Fraction("0.8"), Fraction("0.1")) == 3 * ONE
+    True
+    """
+    return abs(_rational_log2_q32(new) - _rational_log2_q32(old))
+
+
+def _rational_log2_q32(number: Fraction) -> int:
+    assert number > 0, f"BUG: logarithm of {number}"
+    # Scale until the quotient is longer than a mantissa, then drop the excess bits.
+    shift = _MANTISSA_BITS + 1 + number.denominator.bit_length()
+    scaled = (number.numerator << shift) // number.denominator
+    exponent = scaled.bit_length() - 1
+    return (exponent - shift) * ONE + _mantissa_log2_q32(scaled >> (exponent - _MANTISSA_BITS))
+
+
+def _mantissa_log2_q32(mantissa: int) -> int:
+    """Returns log2 of a number in [1, 2) that has 63 fractional bits."""
     fraction = 0
     for _ in range(FRACTION_BITS):
         square = mantissa * mantissa >> _MANTISSA_BITS
         digit = square >> (_MANTISSA_BITS + 1)
         mantissa = square >> digit
         fraction = fraction << 1 | digit
-    return exponent << FRACTION_BITS | fraction
+    return fraction
 
 
 def bits_q32(own: int, public: int) -> int:

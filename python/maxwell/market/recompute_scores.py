@@ -2,7 +2,8 @@
 
 `events.jsonl` records the process's probability and the baseline probability of each actual
 outcome: every symbol in a predicted block, every claim, and every result with the attempts before
-it. Given the stream's text, `check_public` also verifies the baseline probabilities.
+it. Given the stream's text, `check_public` also verifies the baseline probabilities. A result with
+`score = "ratio"` records the previous and the new best value instead.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from typing import TYPE_CHECKING, cast
 
 import msgspec
 
+from maxwell.config.result_verifier_options import parse_decimal
 from maxwell.errors import ConfigError
 from maxwell.market.fixed_point_math import (
     PROBABILITY_MIN,
@@ -21,6 +23,7 @@ from maxwell.market.fixed_point_math import (
     bits_q32,
     gain_credits,
     loss_credits,
+    ratio_bits_q32,
 )
 from maxwell.records.events import as_integer
 from maxwell.util.fixed_point import ONE
@@ -68,7 +71,10 @@ def recompute_bits(events: Iterable[Event]) -> dict[str, Recomputed]:
             kappas[event.text("question")] = event.integer("kappa_credits")
         if event.name == "result" and "bits_q32" in event.fields:
             total = totals.setdefault(event.text("process"), Recomputed())
-            total.bits_q32 += _result_bits(event)
+            if "score" in event.fields:
+                _add_improvement(total, event)
+            else:
+                total.bits_q32 += _result_bits(event)
             total.results += 1
         if event.name not in ("belief", "claim"):
             continue
@@ -114,6 +120,24 @@ def check_public(event: Event, text: bytes, alphabet: bytes = b"") -> bool:
             return False
         belief.observe(outcome)
     return True
+
+
+def _add_improvement(total: Recomputed, event: Event) -> None:
+    """Recomputes the score and payment of a result that was scored by its ratio."""
+    if event.text("score") != "ratio":
+        raise _corrupt_event_error(event, f"unknown scoring rule {event.text('score')!r}")
+    previous, value = (parse_decimal(event.text(key)) for key in ("previous", "value"))
+    if previous is None or value is None or min(previous, value) <= 0:
+        raise _corrupt_event_error(event, "previous and value must be positive numbers")
+    bits, logged_bits = ratio_bits_q32(previous, value), event.integer("bits_q32")
+    if bits != logged_bits:
+        raise _corrupt_event_error(event, f"bits_q32 is {logged_bits}, but the values give {bits}")
+    due, paid = gain_credits(event.integer("kappa_credits"), bits), event.integer("paid_credits")
+    if paid > due:
+        raise _corrupt_event_error(event, f"{paid} credits were paid, but only {due} were due")
+    total.bits_q32 += bits
+    total.due_credits += due
+    total.paid_credits += paid
 
 
 def _result_bits(event: Event) -> int:

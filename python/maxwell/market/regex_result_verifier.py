@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from fractions import Fraction
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from maxwell.config.result_verifier_options import parse_decimal, parse_regex_options
 from maxwell.errors import LedgerError
@@ -14,12 +14,67 @@ from maxwell.util.fixed_point import ONE
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
+    from maxwell.config.result_verifier_options import RegexOptions
+
 
 REGEX_SECONDS_MAX: Final = 0.05
 """Timeout for one regex search. A line that times out earns nothing."""
 REGEX_SECONDS_DETERMINISTIC: Final = 5.0
 """Timeout for one regex search in deterministic mode, where a timeout fails the run."""
-_NO_RESULT: Final = Verdict(accepted=False, why="not a result", silent=True)
+NO_RESULT: Final = Verdict(accepted=False, why="not a result", silent=True)
+
+
+class MatchedNumber(NamedTuple):
+    """A number in a line of output, as printed and as an exact value."""
+
+    text: str
+    value: Fraction
+
+
+class NumberMatcher:
+    """Extracts and compares the numbers of a `regex` reward.
+
+    This uses `regex` instead of `re` for its timeout support. A search that exceeds 50 ms pays
+    nothing and is reported. The timeout is wall-clock time, so it depends on machine load. In
+    deterministic mode the timeout is 5 s and fails the run, so that no verdict depends on load.
+    """
+
+    def __init__(self, options: RegexOptions, *, what: str, deterministic: bool) -> None:
+        self._options = options
+        self._what = what
+        self._deterministic = deterministic
+
+    def gain(self, value: Fraction, best: Fraction) -> Fraction:
+        """Returns how much better `value` is than `best`; negative if it is worse."""
+        return best - value if self._options.down else value - best
+
+    def improves(self, value: Fraction, best: Fraction) -> bool:
+        """Returns whether `value` is better than `best` by at least `min_step`."""
+        gain = self.gain(value, best)
+        return gain > 0 and gain >= self._options.min_step
+
+    def search(self, process: int | str, line: str) -> MatchedNumber | Verdict:
+        """Returns the number in a line, or the verdict that rejects the line."""
+        limit_s = REGEX_SECONDS_DETERMINISTIC if self._deterministic else REGEX_SECONDS_MAX
+        try:
+            match = self._options.pattern.search(line, timeout=limit_s)
+        except TimeoutError as error:
+            if self._deterministic:
+                raise LedgerError(
+                    f"{self._what}: the pattern took longer than {limit_s} s on a line of process "
+                    f"{process!r}: {line[:80]!r}",
+                    code="MX1305",
+                    hint="write a pattern that does not backtrack, or run without --deterministic",
+                ) from error
+            why = f"the pattern took longer than {REGEX_SECONDS_MAX} s"
+            return Verdict(accepted=False, why=why, unjudged=True)
+        if match is None:
+            return NO_RESULT
+        text = cast("str | None", match.group(1)) or ""
+        value = parse_decimal(text)
+        if value is None:
+            return Verdict(accepted=False, why=f"not a decimal number: {text[:64]!r}")
+        return MatchedNumber(text.strip(), value)
 
 
 class RegexResolver(ResolverState):
@@ -33,10 +88,7 @@ class RegexResolver(ResolverState):
       compilers and solvers log to either.
     - `first`: `pays` (default) rewards the first number; `baseline` only records it.
     - `min_step`: the minimum improvement; by default any improvement counts.
-
-    This uses `regex` instead of `re` for its timeout support. A search that exceeds 50 ms pays
-    nothing and is reported. The timeout is wall-clock time, so it depends on machine load. In
-    deterministic mode the timeout is 5 s and fails the run, so that no verdict depends on load.
+    - `score`: `rank` (default) selects this class; `ratio` selects `RatioResolver`.
 
     The last of n randomly ordered numbers is the best with probability 1 / n, so a new best across
     all processes is scored in bits against 1 / n. A number that beats only the process's own best
@@ -46,14 +98,10 @@ class RegexResolver(ResolverState):
     def __init__(
         self, options: Mapping[str, object], *, what: str, deterministic: bool = False
     ) -> None:
-        self._what = what
-        self._deterministic = deterministic
         parsed = parse_regex_options(options, what=what)
         self.streams = parsed.streams
-        self._pattern = parsed.pattern
-        self._down = parsed.down
+        self._matcher = NumberMatcher(parsed, what=what, deterministic=deterministic)
         self._first_pays = parsed.first_pays
-        self._min_step = parsed.min_step
         super().__init__()
         self._best: dict[int | str, Fraction] = {}
         self._seen = 0
@@ -64,6 +112,8 @@ class RegexResolver(ResolverState):
     def recall(self, known: Mapping[str, str]) -> None:
         """Restores the best value of each process, keyed by process ID."""
         for process, best in known.items():
+            if not process.removeprefix("-").isdigit():
+                continue  # stored while the reward had `score = "ratio"`
             self._best[int(process)] = Fraction(best)
             self._observe(int(process), Fraction(best), is_result=False)
 
@@ -87,10 +137,6 @@ class RegexResolver(ResolverState):
         self._best[process] = best
         self._record_change(process, best)
 
-    def _improves(self, value: Fraction, best: Fraction) -> bool:
-        gain = best - value if self._down else value - best
-        return gain > 0 and gain >= self._min_step
-
     def _observe(
         self, process: int | str, value: Fraction, *, is_result: bool
     ) -> ResultScore | None:
@@ -103,7 +149,7 @@ class RegexResolver(ResolverState):
         if best is None:
             self._overall_best = value
             return None  # the first value is trivially the best
-        if not self._improves(value, best):
+        if not self._matcher.improves(value, best):
             self._success_rates.record_failure(process, public)
             return None
         self._overall_best = value
@@ -111,28 +157,13 @@ class RegexResolver(ResolverState):
 
     def judge(self, process: int | str, line: str) -> Verdict:
         """Accepts a line whose number improves on the process's own best by `min_step`."""
-        limit_s = REGEX_SECONDS_DETERMINISTIC if self._deterministic else REGEX_SECONDS_MAX
-        try:
-            match = self._pattern.search(line, timeout=limit_s)
-        except TimeoutError as error:
-            if self._deterministic:
-                raise LedgerError(
-                    f"{self._what}: the pattern took longer than {limit_s} s on a line of process "
-                    f"{process!r}: {line[:80]!r}",
-                    code="MX1305",
-                    hint="write a pattern that does not backtrack, or run without --deterministic",
-                ) from error
-            why = f"the pattern took longer than {REGEX_SECONDS_MAX} s"
-            return Verdict(accepted=False, why=why, unjudged=True)
-        if match is None:
-            return _NO_RESULT
-        text = cast("str | None", match.group(1))
-        value = None if text is None else parse_decimal(text)
-        if value is None:
-            return Verdict(accepted=False, why=f"not a decimal number: {(text or '')[:64]!r}")
+        found = self._matcher.search(process, line)
+        if isinstance(found, Verdict):
+            return found
+        value = found.value
         best = self._best.get(process)
-        is_result = self._first_pays if best is None else self._improves(value, best)
+        is_result = self._first_pays if best is None else self._matcher.improves(value, best)
         worth = self._observe(process, value, is_result=is_result)
         if best is None or is_result:
             self._set_best(process, value)
-        return Verdict(accepted=True, worth=worth) if is_result else _NO_RESULT
+        return Verdict(accepted=True, worth=worth) if is_result else NO_RESULT

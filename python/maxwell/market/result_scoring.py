@@ -15,7 +15,7 @@ reliable failure earns nothing. Failures are scored together with the next accep
 from __future__ import annotations
 
 from fractions import Fraction
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
@@ -37,6 +37,13 @@ REPORTED_BITS_MAX: Final = 8 * 4_096
 """Maximum score that a sponsor's function may return: the number of bits in a 4 KiB line."""
 
 
+class Improvement(NamedTuple):
+    """The best value of a reward before and after a result, as decimal numbers."""
+
+    previous: str
+    value: str
+
+
 class ResultScore(msgspec.Struct, frozen=True, kw_only=True):
     """A result's score in bits, with the probabilities used to compute it."""
 
@@ -47,6 +54,8 @@ class ResultScore(msgspec.Struct, frozen=True, kw_only=True):
     public: tuple[int, ...] = ()
     """Base-rate probability of each outcome in `own`. Empty if a sponsor's function set the score.
     """
+    improvement: Improvement | None = None
+    """The values whose ratio was scored instead of probabilities. Such a result is paid per bit."""
 
 
 class _AttemptHistory:

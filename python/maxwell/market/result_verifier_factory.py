@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.config.result_verifier_options import check_resolver
+from maxwell.config.result_verifier_options import (
+    check_resolver,
+    is_ratio_scored,
+    parse_regex_options,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -39,6 +43,11 @@ def build_resolver(
         from maxwell.market.prime_result_verifier import PrimeResolver
 
         return PrimeResolver(options, what=what)
+    if is_ratio_scored(resolver, options):
+        from maxwell.market.ratio_result_verifier import RatioResolver
+
+        parsed = parse_regex_options(options, what=what)
+        return RatioResolver(parsed, what=what, deterministic=deterministic)
     if resolver == "regex":
         from maxwell.market.regex_result_verifier import RegexResolver
 

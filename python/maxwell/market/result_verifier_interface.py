@@ -5,7 +5,8 @@ The host verifies results and never trusts a guest's own valuation. Each resolve
 - `prime`: the line is provably a prime in the sponsor's range that has not been paid for yet.
 - `regex`: the line matches the sponsor's pattern, and its number improves on the process's best.
   The number itself is not verified, so use this only for programs that the sponsor chose, such as a
-  placer that prints its wire length.
+  placer that prints its wire length. With `score = "ratio"`, the number improves on the best of all
+  processes.
 - `python:module:function`: the sponsor's function accepts the line.
 
 A resolver that knows a result's prior probability also scores it in bits

@@ -17,6 +17,7 @@ import msgspec
 from maxwell.config.result_verifier_options import LINE_BYTES_MAX
 from maxwell.config.schema import RewardConfig
 from maxwell.errors import ConfigError, InternalError, choices_hint
+from maxwell.market.fixed_point_math import gain_credits
 from maxwell.market.line_splitter import LineSplitter, decode_line
 from maxwell.market.process_counter_checks import ProcessId
 from maxwell.market.result_scoring import ResultScore
@@ -52,6 +53,8 @@ class Payout(msgspec.Struct, frozen=True, kw_only=True):
     line: str
     worth: ResultScore | None = None
     """The result's information value, if known."""
+    kappa_credits: int | None = None
+    """The price per bit, if the result was paid by its score."""
 
 
 class Refusal(msgspec.Struct, frozen=True, kw_only=True):
@@ -145,6 +148,10 @@ class RewardBook:
             if self._is_tracked and isinstance(resolver, ResolverState):
                 resolver.track()
             self._rewards[config.name] = _Reward(config, resolver)
+
+    def add_wait(self, wait_ns: int) -> None:
+        """Counts time spent waiting for a verifier process against the verification budgets."""
+        self._queue.add_wait(wait_ns)
 
     def remove(self, names: Iterable[str]) -> None:
         """Removes rewards that no longer have subscribers."""
@@ -338,10 +345,14 @@ class RewardBook:
         self, process: ProcessId, reward: _Reward, line: str, worth: ResultScore | None
     ) -> Payout:
         config = reward.config
-        paid = self._ledger.reward(process, config.sponsor, config.pays_credits)
-        if not 0 < paid <= config.pays_credits:
+        due, kappa = config.pays_credits, None
+        if worth is not None and worth.improvement is not None:
+            # The sponsor keeps the fraction, so splitting an improvement never earns more.
+            due, kappa = gain_credits(config.pays_credits, worth.bits_q32), config.pays_credits
+        paid = self._ledger.reward(process, config.sponsor, due)
+        if not min(1, due) <= paid <= due:
             raise InternalError(
-                f"reward {config.name!r} paid {paid} credits, expected 1 to {config.pays_credits}",
+                f"reward {config.name!r} paid {paid} credits, expected 1 to {due}",
                 code="MX1302",
             )
         self._results[process] = self._results.get(process, 0) + 1
@@ -353,6 +364,7 @@ class RewardBook:
             credits=paid,
             line=line,
             worth=worth,
+            kappa_credits=kappa,
         )
 
     def _refuse(

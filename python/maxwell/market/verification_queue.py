@@ -55,7 +55,7 @@ class VerificationQueue:
         judge: verifies one line; called with the process, the stream and the line.
         bounded: whether budgets are enforced; False in deterministic mode.
         clock_ns: returns this thread's CPU time, so that unrelated load is not charged to
-            processes. Blocking is not counted either: sponsor functions are trusted not to block.
+            processes. Blocking is counted only if it is reported with `add_wait`.
     """
 
     def __init__(
@@ -71,6 +71,11 @@ class VerificationQueue:
         self._queues: dict[ProcessId, _Queue] = {}
         self._node_debt_ns = 0
         self._turns = 0
+        self._waited_ns = 0
+
+    def add_wait(self, wait_ns: int) -> None:
+        """Charges time spent waiting for a verifier process to the line that is being verified."""
+        self._waited_ns += wait_ns
 
     def add(self, process: ProcessId, stream: Stream, size: int, lines: Iterator[str]) -> bool:
         """Enqueues a chunk of `size` bytes, then verifies lines in order while budget remains.
@@ -115,7 +120,7 @@ class VerificationQueue:
     def _serve(
         self, process: ProcessId, queue: _Queue, budget_ns: int, *, whole_node: bool = True
     ) -> None:
-        start_ns = self._clock_ns()
+        start_ns, self._waited_ns = self._clock_ns(), 0
         while queue.waiting:
             if self._bounded and (
                 queue.debt_ns >= budget_ns or (whole_node and self._node_debt_ns >= NODE_BUDGET_NS)
@@ -131,6 +136,7 @@ class VerificationQueue:
             queue.served = self._turns
             self._judge(process, stream, line)
             now_ns = self._clock_ns()
-            used_ns, start_ns = now_ns - start_ns, now_ns
+            used_ns = now_ns - start_ns + self._waited_ns
+            start_ns, self._waited_ns = now_ns, 0
             queue.debt_ns += used_ns
             self._node_debt_ns += used_ns

@@ -20,6 +20,7 @@ import msgspec
 from maxwell import measurement_cache
 from maxwell.config.prediction_reward_options import is_question
 from maxwell.config.proof_reward_options import is_proof
+from maxwell.config.result_verifier_options import is_ratio_scored
 from maxwell.config.reward_prices import resolve_prices
 from maxwell.config.schema import AccountConfig, SponsorConfig
 from maxwell.engine.core.driver import capabilities_of
@@ -347,7 +348,7 @@ def _fresh_resolvers(
 
 def _trial_result(reward: RewardConfig, process: ProcessRecord, model: EnergyModel) -> TrialResult:
     units_q32 = process.results * _UNIT_Q32
-    if is_question(reward.resolver):
+    if is_question(reward.resolver) or is_ratio_scored(reward.resolver, reward.options):
         units_q32 = process.bits_q32
     elif is_proof(reward.resolver):
         units_q32 = process.macs * _UNIT_Q32 // _MACS_PER_UNIT if process.claims_paid else 0

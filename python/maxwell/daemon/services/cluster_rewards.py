@@ -12,9 +12,11 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api.daily_usage import Used
+from maxwell.config.result_verifier_options import is_ratio_scored
 from maxwell.daemon.rpc import reward_messages as rpc
 from maxwell.daemon.services.reward_funding import NODE_PREFIX
 from maxwell.errors import ConfigError
+from maxwell.market.fixed_point_math import gain_credits
 from maxwell.market.result_verifier_interface import ResolverState
 
 if TYPE_CHECKING:
@@ -127,7 +129,10 @@ class ClusterRewardService:
 
     def _info(self, name: str) -> rpc.RewardInfo:
         reward = self._rewards[name]
-        payable = -(-self._ledger.free_balance(reward.config.sponsor) // reward.config.pays_credits)
+        config = reward.config
+        # A result that is paid per bit can cost arbitrarily little.
+        price = 1 if is_ratio_scored(config.resolver, config.options) else config.pays_credits
+        payable = -(-self._ledger.free_balance(config.sponsor) // price)
         streams = tuple(sorted(reward.resolver.streams))
         return rpc.RewardInfo(streams, self._fingerprints[name], payable)
 
@@ -154,11 +159,14 @@ class ClusterRewardService:
         config = self._rewards[request.reward].config
         escrow = self._ledger.free_balance(config.sponsor)
         results = min(request.verdicts.results, self._info(request.reward).payable)
-        credits = min(escrow, results * config.pays_credits)
+        due = results * config.pays_credits
+        if is_ratio_scored(config.resolver, config.options):
+            due = gain_credits(config.pays_credits, request.verdicts.bits_q32)
+        credits = min(escrow, due)
         paid = replace(request.verdicts, results=results, credits=credits, is_open=credits < escrow)
-        if credits and (entry := self._running(request.pid)) is not None:
+        if results and (entry := self._running(request.pid)) is not None:
             self._credit(entry, config.sponsor, paid)
-        elif credits:
+        elif results:
             account = self._ledger.grants.root_account(request.account)
             self._ledger.endow(account, config.sponsor, -credits)
             self._usage.record_bill(account, Used(earned_credits=credits, results=results))
@@ -228,7 +236,7 @@ class ClusterRewardService:
 
 
 def _fingerprint(config: RewardConfig) -> str:
-    if config.resolver == "regex":  # It pays each job for improving on its own best value.
-        return ""
+    if config.resolver == "regex" and not is_ratio_scored(config.resolver, config.options):
+        return ""  # It pays each job for improving on its own best value.
     text = json.dumps([config.name, config.resolver, config.options], sort_keys=True, default=str)
     return hashlib.sha256(text.encode()).hexdigest()[:32]

@@ -108,4 +108,13 @@ def _score_fields(payout: Payout) -> dict[str, object]:
     score = payout.worth
     if score is None:
         return {}
-    return {"bits_q32": score.bits_q32, "own": list(score.own), "public": list(score.public)}
+    fields = {"bits_q32": score.bits_q32, "own": list(score.own), "public": list(score.public)}
+    if score.improvement is None:
+        return {**fields}
+    return {
+        **fields,
+        "score": "ratio",
+        "previous": score.improvement.previous,
+        "value": score.improvement.value,
+        "kappa_credits": payout.kappa_credits,
+    }
