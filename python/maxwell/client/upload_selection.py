@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 FILE_KEYS: Final = ("module", "stdin")
 """Process settings whose values name files to upload."""
+RESOURCE_FILE_KEYS: Final = {"reward": ("file", "inputs"), "model": ("onnx", "calibration")}
+"""Keys of a fleet file's other tables whose values name files to upload."""
 BLOCK_BYTES: Final = 1 << 18
 _KIND: Final = re.compile(r"[a-z]{2,16}:")
 """Matches the prefix of names such as `samples:hello.wasm`, which each node resolves."""
@@ -90,9 +92,14 @@ def pack(submission: Submission, *, is_away: bool) -> UploadBundle:
 
         path = base / fleet
         fleet = path.name
-        processes = process_tables(read_fleet(path)[0])
+        tables = read_fleet(path)[0]
+        processes = tables_of(tables, "process")
         add(fleet, path)
         base = path.resolve().parent
+        for kind, keys in RESOURCE_FILE_KEYS.items():
+            for name in (table.get(key) for table in tables_of(tables, kind) for key in keys):
+                if isinstance(name, str) and not name.startswith("cache:"):
+                    add(name, resolve_file(name, base))
     for process in processes:
         _check(process, "" if fleet is None else f"{fleet}: process {process.get('name')!r}: ")
         module, stdin = (process.get(key) for key in FILE_KEYS)
@@ -103,11 +110,11 @@ def pack(submission: Submission, *, is_away: bool) -> UploadBundle:
     return UploadBundle(replace(submission, fleet=fleet, files=names, folder="/"), files)
 
 
-def process_tables(tables: Mapping[str, object]) -> list[dict[str, object]]:
-    """Returns a fleet file's `[[process]]` tables, skipping malformed entries."""
-    value = tables.get("process")
-    processes = cast("list[object]", value) if isinstance(value, list) else []
-    return [cast("dict[str, object]", one) for one in processes if isinstance(one, dict)]
+def tables_of(tables: Mapping[str, object], kind: str) -> list[dict[str, object]]:
+    """Returns a fleet file's tables of one kind, such as `[[process]]`, skipping malformed ones."""
+    value = tables.get(kind)
+    items = cast("list[object]", value) if isinstance(value, list) else []
+    return [cast("dict[str, object]", one) for one in items if isinstance(one, dict)]
 
 
 def _check(process: Mapping[str, object], where: str) -> None:

@@ -177,7 +177,8 @@ def parse_fleet(
             None,
             "no processes defined",
             code="MX1003",
-            hint='add a [[process]] table with a name and a module = "x.wasm"',
+            hint='add a [[process]] table with a name and a module = "x.wasm"; pass a node '
+            "configuration to `maxwell up`",
         )
     drafts = [draft for drafts in copies for draft in drafts]
     accounts = tables.read("account", _ACCOUNT_KEYS, read_account)

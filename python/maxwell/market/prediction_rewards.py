@@ -160,10 +160,22 @@ class QuestionBook:
         for reward in rewards:
             if is_question(reward.resolver):
                 ledger.sponsor_balance(reward.sponsor)  # the sponsor must exist
-                self._questions[reward.name] = _question(reward, base_dir or Path.cwd())
+                self._questions[reward.name] = load_question(reward, base_dir or Path.cwd())
         self._subscriptions: dict[int, dict[int, Stream | Predicate]] = {}
         self._closed: set[tuple[int, int]] = set()
         self._payments = {name: PaymentHistory() for name in self._questions}
+
+    def add(self, questions: Iterable[Stream | Predicate]) -> None:
+        """Registers the prediction rewards of a submission, and tracks their payments."""
+        for question in questions:
+            self._questions[question.name] = question
+            history = self._payments[question.name] = PaymentHistory()
+            history.track()
+
+    def remove(self, names: Iterable[str]) -> None:
+        """Removes prediction rewards that no longer have subscribers."""
+        for name in self._questions.keys() & names:
+            del self._questions[name], self._payments[name]
 
     def memories(self) -> Iterator[tuple[str, ResolverState]]:
         """Yields each question's name and the state to persist across restarts."""
@@ -369,7 +381,8 @@ def _parse_claim(text: str) -> tuple[int, int]:
     return int(match.group(1)), clip(int(probability * ONE))
 
 
-def _question(reward: RewardConfig, base_dir: Path) -> Stream | Predicate:
+def load_question(reward: RewardConfig, base_dir: Path) -> Stream | Predicate:
+    """Parses a prediction reward and reads its text. Raises the same errors as `QuestionBook`."""
     what = f"reward {reward.name!r}"
     options = parse_question(reward.resolver, reward.options, what=what)
     if isinstance(options, PredicateOptions):

@@ -22,6 +22,18 @@ _RESULT_LENGTH_MAX: Final = 64
 """Results longer than this are deduplicated by hash."""
 
 
+class FunctionFailed(Exception):
+    """Raised by `VerifierProcess` with the reason for rejecting a line.
+
+    Attributes:
+        unjudged: whether the function gave no answer, so the line may have been valid.
+    """
+
+    def __init__(self, why: str, *, unjudged: bool) -> None:
+        super().__init__(why)
+        self.unjudged = unjudged
+
+
 class CallableResolver(ResolverState):
     """Accepts each distinct line that a sponsor's Python function approves.
 
@@ -85,6 +97,10 @@ class CallableResolver(ResolverState):
             return Verdict(accepted=False, why=f"this reward has paid {DISTINCT_MAX} results")
         try:
             value = self._function(line)
+        except FunctionFailed as failure:
+            if failure.unjudged:
+                return Verdict(accepted=False, why=str(failure), unjudged=True)
+            return self._refuse(process, _shorten(str(failure)))
         except Exception as error:
             # The sponsor's function may raise anything; treat that as a rejection.
             return self._refuse(process, _shorten(f"{type(error).__name__}: {error}"))
@@ -93,9 +109,7 @@ class CallableResolver(ResolverState):
         else:
             reported_bits = reported_bits_q32(value)
             if reported_bits is None:
-                kind = type(value).__name__
-                why = f"the function returned {kind}, not a bool or 0 to {REPORTED_BITS_MAX} bits"
-                return Verdict(accepted=False, why=why)
+                return Verdict(accepted=False, why=invalid_return_reason(value))
         if not value:
             return self._refuse(process, "refused by the function")
         self._paid.add(result)
@@ -124,6 +138,12 @@ def function_resolver(
     """
     streams, base_rate, once_a_task = parse_function_options(options, what=what)
     return CallableResolver(function, streams=streams, base_rate=base_rate, once_a_task=once_a_task)
+
+
+def invalid_return_reason(value: object) -> str:
+    """Returns the reason for rejecting a line whose function returned an unusable value."""
+    kind = type(value).__name__
+    return f"the function returned {kind}, not a bool or 0 to {REPORTED_BITS_MAX} bits"
 
 
 def _shorten(text: str) -> str:

@@ -6,13 +6,14 @@ import asyncio
 import json
 import os
 from collections import Counter
+from contextlib import ExitStack
 from decimal import Decimal, InvalidOperation
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 import msgspec
 
-from maxwell.client.upload_selection import FILE_KEYS, process_tables
+from maxwell.client.upload_selection import FILE_KEYS, RESOURCE_FILE_KEYS, tables_of
 from maxwell.config.schema import AccountConfig
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.rpc.messages import (
@@ -28,21 +29,20 @@ from maxwell.gateway.environment import is_set_up
 from maxwell.units import PPM, parse_energy_uj
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterable, Mapping
 
     from starlette.requests import Request
 
     from maxwell.api.models import Bid, Fund, NewAccount, Submission
     from maxwell.config import FleetConfig, ProcessConfig
     from maxwell.daemon.storage.uploads import UploadStore
+    from maxwell.market.result_verifier_interface import Resolver
 
 BODY_BYTES_MAX: Final = 4 << 20
 """Maximum request body size, equal to the size limit of a fleet file."""
 ID_LENGTH_MAX: Final = 64
 FILES_MAX: Final = 4_096
 """Maximum number of files per submission, equal to a fleet's process limit."""
-_RESOLVERS: Final = ("prime", "regex")
-"""Result verifiers that submitted rewards may use; they need only the reported result lines."""
 _BID_PPM_MAX: Final = 2**53
 _BID_REASON_LENGTH_MAX: Final = 500
 
@@ -158,8 +158,9 @@ def _read_processes(body: Submission, files: Mapping[str, Path]) -> Submit:
         is_uploaded = body.fleet in files
         path = files[body.fleet] if is_uploaded else directory / body.fleet
         tables, text = read_fleet(path)
-        for table in process_tables(tables):
-            _replace_files(table, files)
+        for kind, file_keys in {"process": FILE_KEYS, **RESOURCE_FILE_KEYS}.items():
+            for table in tables_of(tables, kind):
+                _replace_files(table, file_keys, files)
         source = Source(body.fleet if is_uploaded else str(path), text)
         base = path.parent if is_uploaded else path.resolve().parent
         fleet = parse_fleet(tables, base, source=source, use="submission")
@@ -173,7 +174,7 @@ def _read_processes(body: Submission, files: Mapping[str, Path]) -> Submit:
         is_named = "name" in keys
         if not is_named:
             keys["name"] = process_name(_program(keys))
-        _replace_files(keys, files)
+        _replace_files(keys, FILE_KEYS, files)
         # The engine checks that the account exists.
         account_tables = [{"name": keys["account"]}] if isinstance(keys["account"], str) else []
         data = {"account": account_tables, "process": [keys]}
@@ -194,13 +195,16 @@ def _read_processes(body: Submission, files: Mapping[str, Path]) -> Submit:
         accounts=accounts,
         sponsors=fleet.sponsors,
         offers=tuple(
-            SubmittedReward(msgspec.structs.replace(reward, options={}), json.dumps(reward.options))
+            SubmittedReward(
+                msgspec.structs.replace(reward, options={}), json.dumps(reward.options, default=str)
+            )
             for reward in fleet.rewards
         ),
         folder=str(fleet.base_dir),
         attach=body.attach,
         is_named=is_named,
         warnings=warnings,
+        models=fleet.models,
     )
 
 
@@ -242,12 +246,14 @@ def _funds_warnings(process: ProcessConfig) -> tuple[str, ...]:
     )
 
 
-def _replace_files(keys: dict[str, object], files: Mapping[str, Path]) -> None:
-    """Replaces file names in a process table with the paths of their uploads."""
-    for key in FILE_KEYS:
-        name = keys.get(key)
+def _replace_files(
+    table: dict[str, object], keys: Iterable[str], files: Mapping[str, Path]
+) -> None:
+    """Replaces the file names under `keys` with the paths of their uploads."""
+    for key in keys:
+        name = table.get(key)
         if isinstance(name, str) and name in files:
-            keys[key] = str(files[name])
+            table[key] = str(files[name])
 
 
 def _program(keys: Mapping[str, object]) -> str:
@@ -261,10 +267,8 @@ def _program(keys: Mapping[str, object]) -> str:
 
 def _reject_unsupported_sections(name: str, fleet: FleetConfig) -> None:
     """Rejects fleet sections that submissions do not support, rather than ignoring them."""
-    parts = {"[request]": fleet.requests, "[model]": fleet.models, "[heat]": fleet.heat}
+    parts = {"[request]": fleet.requests, "[heat]": fleet.heat}
     unsupported = [part for part, records in parts.items() if records]
-    others = {reward.resolver for reward in fleet.rewards if reward.resolver not in _RESOLVERS}
-    unsupported += [f'[reward] resolver = "{resolver}"' for resolver in sorted(others)]
     if unsupported:
         raise ConfigError(
             f"{name}: not supported in a submitted fleet file: {', '.join(unsupported)}",
@@ -282,11 +286,22 @@ def _priced(fleet: FleetConfig) -> FleetConfig:
         return fleet
     from maxwell.config import parse_node
     from maxwell.config.table_reader import Source
+    from maxwell.engine.core.temp_dirs import child_environment
+    from maxwell.market.verifier_process import start_verifier
     from maxwell.runner.fleet import priced_fleet
 
     # The fleet's `[node]` settings do not apply to this daemon.
     node = parse_node({"cells": 1}, source=Source("node"))
-    return priced_fleet(msgspec.structs.replace(fleet, node=node))
+    with ExitStack() as stack:
+        # Without these overrides, the trial would import submitted code into this process.
+        resolvers: dict[str, Resolver] = {}
+        for reward in fleet.rewards:
+            if reward.resolver.startswith("python:"):
+                child, resolvers[reward.name] = start_verifier(
+                    reward, fleet.base_dir, child_environment()
+                )
+                stack.callback(child.close)
+        return priced_fleet(msgspec.structs.replace(fleet, node=node), resolvers=resolvers)
 
 
 def _with_default_account(fleet: FleetConfig) -> FleetConfig:

@@ -13,7 +13,13 @@ import msgspec
 from maxwell.api.daily_usage import Used
 from maxwell.api.metrics_snapshot import MetricsSnapshot
 from maxwell.api.models import Account, Change, Grant, MadeGrant, Node, Process, Sample, Supply
-from maxwell.config.schema import AccountConfig, ProcessConfig, RewardConfig, SponsorConfig
+from maxwell.config.schema import (
+    AccountConfig,
+    ModelConfig,
+    ProcessConfig,
+    RewardConfig,
+    SponsorConfig,
+)
 from maxwell.daemon.rpc.reward_messages import ResultLines, RewardList, RewardOperation, Verdicts
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
 from maxwell.records.job_usage import NO_USAGE, JobUsage
@@ -52,6 +58,8 @@ class SubmittedReward(msgspec.Struct, frozen=True):
     reward: RewardConfig
     options: str
     """Options of the reward's result verifier, as JSON because integers may exceed 64 bits."""
+    alias: str = ""
+    """The name in the fleet file, once the engine has given the reward a unique name."""
 
 
 class Submit(msgspec.Struct, frozen=True, tag="submit"):
@@ -85,6 +93,8 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
     """For a batch that may run on any node, the JSON template of its jobs' cluster rows."""
     supersedes: str = ""
     """The name of an exited process of the operator that this grant's job takes over."""
+    models: tuple[ModelConfig, ...] = ()
+    """Models defined by the submission."""
 
 
 class BatchJobExit(msgspec.Struct, frozen=True):

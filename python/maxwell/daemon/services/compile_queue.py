@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config import ProcessConfig
+    from maxwell.daemon.services.fleet_resources import LoadedResources
     from maxwell.engine.core.prepared_workload import Admitted
 
 CACHE_SIZE: Final = 1_024
@@ -29,6 +30,7 @@ class CompileResult(NamedTuple):
     admitted: dict[str, Admitted]
     """The admitted workloads, keyed by process name."""
     error: MaxwellError | None
+    resources: LoadedResources | None = None
 
 
 def _failed(number: int, error: BaseException) -> CompileResult:
@@ -79,21 +81,26 @@ class CompileQueue:
         return self._read
 
     def submit(
-        self, number: int, processes: Sequence[ProcessConfig], directory: Path
+        self,
+        number: int,
+        processes: Sequence[ProcessConfig],
+        directory: Path,
+        load: Callable[[], LoadedResources] | None = None,
     ) -> CompileResult | None:
         """Queues a submission's modules, or returns a cached result or an error immediately.
 
-        `number` identifies the submission in the result. Paths resolve against `directory`.
+        `number` identifies the submission in the result. Paths resolve against `directory`. `load`
+        loads the submission's rewards and models, in the same thread as the compilation.
         """
         try:
             paths = {p.name: resolve_module(p.module, directory) for p in processes if p.module}
             cached = {name: hit for name, path in paths.items() if (hit := self._cache_get(path))}
-            if len(cached) == len(paths):
+            if len(cached) == len(paths) and load is None:
                 others = [p for p in processes if p.name not in cached]
                 return CompileResult(number, cached | self._prepare(others, directory), None)
         except Exception as error:
             return _failed(number, error)
-        self._pool.submit(self._compile, number, tuple(processes), directory)
+        self._pool.submit(self._compile, number, tuple(processes), directory, load)
         return None
 
     def take_results(self) -> list[CompileResult]:
@@ -108,9 +115,16 @@ class CompileQueue:
                 self._cache_put(admitted)
         return completed
 
-    def _compile(self, number: int, processes: Sequence[ProcessConfig], directory: Path) -> None:
+    def _compile(
+        self,
+        number: int,
+        processes: Sequence[ProcessConfig],
+        directory: Path,
+        load: Callable[[], LoadedResources] | None,
+    ) -> None:
         try:
-            completed = CompileResult(number, self._prepare(processes, directory), None)
+            admitted = self._prepare(processes, directory)
+            completed = CompileResult(number, admitted, None, None if load is None else load())
         except BaseException as error:  # A Rust panic is not an `Exception`.
             completed = _failed(number, error)
         self._done.append(completed)

@@ -349,7 +349,7 @@ class GrantManager:
             ConfigError: MX1009 if it has several processes or names another payer.
             GrantError: MX1620 if the grant is invalid.
         """
-        if len(work.processes) != 1 or work.accounts or work.sponsors:
+        if len(work.processes) != 1 or work.accounts or work.sponsors or work.models:
             raise ConfigError(
                 "cannot submit a fleet file with a grant",
                 code="MX1009",

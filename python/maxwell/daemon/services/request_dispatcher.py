@@ -19,6 +19,7 @@ from maxwell.daemon.rpc import messages, reward_messages
 from maxwell.daemon.services.accounts import AccountManager, credit_supply, log_mint_limits
 from maxwell.daemon.services.batches import BatchManager
 from maxwell.daemon.services.cluster_rewards import ClusterRewardService
+from maxwell.daemon.services.fleet_resources import FleetResources
 from maxwell.daemon.services.grants import GrantManager
 from maxwell.daemon.services.restarts import RestartTracker, has_failed
 from maxwell.daemon.services.reward_funding import SponsorManager
@@ -123,7 +124,8 @@ class RequestDispatcher:
         engine.usage_store = self._checkpoints = Checkpoints(engine, persistent, channel.put)
         self._exit_count = 0
         self._accounts = AccountManager(engine, persistent)
-        self._sponsors = SponsorManager(engine.economy, persistent)
+        self._resources = FleetResources(engine, persistent)
+        self._sponsors = SponsorManager(engine.economy, persistent, self._resources)
         self.rewards: Final = ClusterRewardService(
             engine, persistent, metrics.usage, self._exited, catalog
         )
@@ -146,6 +148,7 @@ class RequestDispatcher:
             Payers(self._accounts, self._sponsors, self._grants),
             batches=self.batches,
             catalog=catalog,
+            resources=self._resources,
             attach=journal.logs.attach,
             exited_names=self._exited_by_name,
             release_name=self._release_name,
@@ -169,6 +172,7 @@ class RequestDispatcher:
         """
         log_mint_limits(self._engine)
         rows = (*waiting.values(), *self.batches.templates)
+        self._resources.restore_models([row.config for row in rows])
         self._sponsors.restore([row.config for row in rows], previous_pids)
         resumed = {row.config.name for row in waiting.values()}
         lost = {
@@ -206,6 +210,8 @@ class RequestDispatcher:
                 self._respond(number, messages.Done())
         self._publish_and_reap()
         self.batches.poll(is_writable=self.storage_error is None)
+        if not self._is_shutting_down:  # The next boot needs the models of resumed jobs.
+            self._resources.remove_unused_models(self._submissions.is_active)
 
     def _respond(self, number: int, response: messages.Result) -> None:
         """Queues a response to send after the next commit, or at once if commits are failing."""
@@ -262,9 +268,10 @@ class RequestDispatcher:
         self._has_subscribers = False
 
     def close(self) -> None:
-        """Publishes the exits of processes that stopped with the daemon."""
+        """Publishes the exits of processes that stopped with the daemon, and stops verifiers."""
         self._is_shutting_down = True
         self._publish_and_reap()
+        self._resources.close()
 
     # Request handling.
 

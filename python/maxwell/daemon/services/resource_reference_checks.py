@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from maxwell.config.cores import check_cores
+from maxwell.config.proof_reward_options import is_proof
 from maxwell.daemon.services.reward_funding import NODE_PREFIX
 from maxwell.errors import ConfigError, NodeError, choices_hint
 
@@ -24,6 +25,9 @@ class ResourceCatalog:
         self._requests = {rule.name for rule in fleet.requests}
         self._models = {model.name for model in fleet.models}
         self._rewards = {reward.name.removeprefix(NODE_PREFIX) for reward in fleet.rewards}
+        self._proofs = {
+            r.name.removeprefix(NODE_PREFIX) for r in fleet.rewards if is_proof(r.resolver)
+        }
         self.rewards = fleet.rewards
         self.reward_owners: dict[str, str | None] = {}
         """In a cluster, the only node that may pay each prediction or proof reward.
@@ -55,24 +59,37 @@ class ResourceCatalog:
                     f"`--account default@{owner}`",
                 )
 
-    def check_recovered(self, process: ProcessConfig) -> None:
+    def check_recovered(self, process: ProcessConfig, models: Collection[str]) -> None:
         """Runs `check` on a recovered process, since the configuration may have changed."""
         own = [name for name in process.rewards if not name.startswith(NODE_PREFIX)]
         names = tuple(name.removeprefix(NODE_PREFIX) for name in process.rewards)
-        self.check(replace(process, rewards=names), own)
+        self.check(replace(process, rewards=names), own, models)
 
-    def check(self, process: ProcessConfig, rewards: Collection[str]) -> None:
+    def check(
+        self, process: ProcessConfig, rewards: Collection[str], models: Collection[str]
+    ) -> None:
         """Rejects a process that needs too many cores or an unknown request rule, model or reward.
 
-        `rewards` lists additional rewards defined by the same submission.
+        `rewards` lists additional rewards defined by the same submission. `models` lists the
+        submission's models if the process uses them; it then cannot use the node's.
 
         Raises:
             ConfigError: MX1006 for cores; MX1008, with the available names as a hint.
         """
         check_cores(process, self._cores, "this node")
+        if models:
+            outside = {*process.models}.difference(models)
+            outside |= self._proofs.intersection(process.rewards).difference(rewards)
+            if outside:
+                raise ConfigError(
+                    f"process {process.name!r}: {min(outside)!r} is not defined in the fleet file "
+                    "that defines the process's other models",
+                    code="MX1008",
+                    hint="use either the fleet file's models and proof rewards, or the node's",
+                )
         for noun, names, known in (
             ("request rule", process.requests, self._requests),
-            ("model", process.models, self._models),
+            ("model", process.models, models or self._models),
             (
                 "reward",
                 () if process.result_streams else process.rewards,

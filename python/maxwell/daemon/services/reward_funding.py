@@ -6,7 +6,8 @@ node's configuration file have the prefix `node:`, which submissions cannot use.
 
 from __future__ import annotations
 
-import json
+import time
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -17,10 +18,11 @@ from maxwell.daemon.storage.state import KEY_SEPARATOR, RewardRow
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Collection, Mapping, Sequence
 
-    from maxwell.config import FleetConfig, ProcessConfig, RewardConfig, SponsorConfig
-    from maxwell.daemon.rpc.messages import Submit
+    from maxwell.config import FleetConfig, ProcessConfig, SponsorConfig
+    from maxwell.daemon.rpc.messages import Submit, SubmittedReward
+    from maxwell.daemon.services.fleet_resources import FleetResources, LoadedResources
     from maxwell.daemon.storage.state import PersistentState
     from maxwell.engine.core.economy import Economy
     from maxwell.market.ledger import Ledger
@@ -39,8 +41,11 @@ class _Sponsor:
 class SponsorManager:
     """Opens, persists and closes the sponsors of submissions."""
 
-    def __init__(self, economy: Economy, persistent: PersistentState) -> None:
+    def __init__(
+        self, economy: Economy, persistent: PersistentState, resources: FleetResources
+    ) -> None:
         self._economy = economy
+        self._resources = resources
         self._rows = persistent.sponsors
         self._results = persistent.results
         self._sponsors: dict[str, _Sponsor] = {}
@@ -57,61 +62,70 @@ class SponsorManager:
         for name, value in self._results.load().items():
             reward, _, key = name.partition(KEY_SEPARATOR)
             paid.setdefault(reward, {})[key] = value
-        for name, offers in self._rows.load().items():
-            rewards = [replace(o.reward, options=json.loads(o.options)) for o in offers]
-            names = frozenset(reward.name for reward in rewards)
+        for name, rows in self._rows.load().items():
+            names = frozenset(row.reward.name for row in rows)
             self._rewards |= names
-            self._economy.adopt_rewards(rewards)
             workers = sum(not names.isdisjoint(p.rewards) for p in waiting if not p.batch)
             self._sponsors[name] = _Sponsor(names, workers)
-            if not workers:
+            if workers:
+                self._resources.restore_rewards(rows)
+            else:
                 self._close(name)
         self._economy.restore_payout_history(paid, previous_pids.values())
 
-    def open(self, work: Submit, processes: Iterable[ProcessConfig]) -> list[ProcessConfig]:
-        """Opens each submitted sponsor that offers a reward to at least one of `processes`.
+    def with_unique_names(self, work: Submit, pending: Collection[Submit]) -> Submit:
+        """Gives a submission's sponsors and rewards node-wide unique names.
 
-        The default account funds the sponsors.
+        Sponsors that offer no reward to its processes are dropped. `pending` lists the submissions
+        that have been named but not opened.
+        """
+        if not work.sponsors:
+            return work
+        taken_sponsors = {sponsor.name for other in pending for sponsor in other.sponsors}
+        taken_rewards = {offer.reward.name for other in pending for offer in other.offers}
+        wanted = {name for process in work.processes for name in process.rewards}
+        sponsors: list[SponsorConfig] = []
+        offers: list[SubmittedReward] = []
+        for sponsor in work.sponsors:
+            own = [offer for offer in work.offers if offer.reward.sponsor == sponsor.name]
+            if wanted.isdisjoint(offer.reward.name for offer in own):
+                continue
+            payer = NameGenerator().unique(sponsor.name, self._sponsors, taken_sponsors)
+            taken_sponsors.add(payer)
+            sponsors.append(replace(sponsor, name=payer))
+            for offer in own:
+                name = NameGenerator().unique(offer.reward.name, self._rewards, taken_rewards)
+                taken_rewards.add(name)
+                reward = replace(offer.reward, name=name, sponsor=payer)
+                offers.append(replace(offer, reward=reward, alias=offer.reward.name))
+        return replace(work, sponsors=tuple(sponsors), offers=tuple(offers))
 
-        Returns:
-            The processes, with reward names replaced by their node-wide unique names.
+    def open(
+        self, work: Submit, processes: Sequence[ProcessConfig], loaded: LoadedResources
+    ) -> None:
+        """Opens a submission's sponsors, which the default account funds.
+
+        Args:
+            work: the result of `with_unique_names`.
+            processes: the result of `with_unique_rewards`.
+            loaded: the texts and verifiers of the rewards.
 
         Raises:
-            ConfigError: MX1012 if a reward is invalid.
             InsufficientEnergy: MX1301 if the default account's balance is too low.
         """
-        processes = list(processes)
-        rewards = [replace(o.reward, options=json.loads(o.options)) for o in work.offers]
-        unique_names: dict[str, str] = {}
         for sponsor in work.sponsors:
-            own = [reward for reward in rewards if reward.sponsor == sponsor.name]
-            wanted = {reward.name for reward in own}
-            workers = sum(not wanted.isdisjoint(process.rewards) for process in processes)
-            if not workers:
-                continue
-            name = NameGenerator().unique(sponsor.name, self._sponsors)
-            renamed = [self._rename(reward, name, unique_names) for reward in own]
-            self._economy.open_sponsor(replace(sponsor, name=name), DEFAULT_ACCOUNT, renamed)
-            self._sponsors[name] = _Sponsor(frozenset(r.name for r in renamed), workers)
-            options = {offer.reward.name: offer.options for offer in work.offers}
-            self._rows[name] = [
-                RewardRow(replace(new, options={}), options[old.name])
-                for old, new in zip(own, renamed, strict=True)
+            rows = [
+                RewardRow(offer.reward, offer.options, Path(work.folder), time.time())
+                for offer in work.offers
+                if offer.reward.sponsor == sponsor.name
             ]
-        return [
-            replace(
-                process,
-                rewards=tuple(unique_names.get(n, NODE_PREFIX + n) for n in process.rewards),
-            )
-            for process in processes
-        ]
-
-    def _rename(
-        self, reward: RewardConfig, sponsor: str, unique_names: dict[str, str]
-    ) -> RewardConfig:
-        name = unique_names[reward.name] = NameGenerator().unique(reward.name, self._rewards)
-        self._rewards.add(name)
-        return replace(reward, name=name, sponsor=sponsor)
+            names = frozenset(row.reward.name for row in rows)
+            self._economy.open_sponsor(sponsor, DEFAULT_ACCOUNT)
+            self._resources.add_rewards(rows, loaded)
+            workers = sum(not names.isdisjoint(process.rewards) for process in processes)
+            self._sponsors[sponsor.name] = _Sponsor(names, workers)
+            self._rewards |= names
+            self._rows[sponsor.name] = rows
 
     def release(self, rewards: Sequence[str]) -> None:
         """Records that a process that could earn `rewards` has finished.
@@ -130,10 +144,20 @@ class SponsorManager:
     def _close(self, name: str) -> None:
         rewards = self._sponsors.pop(name).rewards
         self._economy.close_sponsor(name, DEFAULT_ACCOUNT, sorted(rewards))
+        self._resources.remove_rewards(rewards)
         self._rewards -= rewards
         del self._rows[name]
         for reward in rewards:
             self._results.delete_prefix(f"{reward}{KEY_SEPARATOR}")
+
+
+def with_unique_rewards(work: Submit) -> list[ProcessConfig]:
+    """Returns a submission's processes, with the node-wide unique names of their rewards."""
+    names = {offer.alias: offer.reward.name for offer in work.offers}
+    return [
+        replace(process, rewards=tuple(names.get(n, NODE_PREFIX + n) for n in process.rewards))
+        for process in work.processes
+    ]
 
 
 def with_node_prefix(fleet: FleetConfig) -> FleetConfig:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import time
 from collections import OrderedDict
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -18,20 +19,23 @@ from maxwell.config.node import PROCESS_NAME_LENGTH_MAX
 from maxwell.daemon.name_generator import NameGenerator
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.services.batches import BATCHES_MAX
-from maxwell.daemon.storage.state import IdempotencyRecord
+from maxwell.daemon.services.fleet_resources import LoadedResources, needs_loading, uses_own_models
+from maxwell.daemon.services.reward_funding import with_unique_rewards
+from maxwell.daemon.storage.state import IdempotencyRecord, RewardRow
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.engine import check_memory
 from maxwell.errors import ConfigError, MaxwellError, NodeError
 from maxwell.grants.job_names import unqualified_name
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+    from collections.abc import Callable, Container, Iterator, Mapping
 
     from maxwell.api.models import What
     from maxwell.config import ProcessConfig
     from maxwell.daemon.services.accounts import AccountManager
     from maxwell.daemon.services.batches import BatchManager
     from maxwell.daemon.services.compile_queue import CompileQueue, CompileResult
+    from maxwell.daemon.services.fleet_resources import FleetResources
     from maxwell.daemon.services.grants import GrantManager
     from maxwell.daemon.services.resource_reference_checks import ResourceCatalog
     from maxwell.daemon.services.reward_funding import SponsorManager
@@ -82,6 +86,7 @@ class SubmissionManager:
         payers: the funding services.
         batches: receives the submitted batches.
         catalog: the resources that processes may refer to.
+        resources: loads the rewards and models that submissions define.
         attach: called for each process whose client needs its full output.
         exited_names: names of exited processes.
         release_name: stops resolving a name to its exited process.
@@ -98,6 +103,7 @@ class SubmissionManager:
         *,
         batches: BatchManager,
         catalog: ResourceCatalog,
+        resources: FleetResources,
         attach: Callable[[int], None],
         exited_names: Container[str],
         release_name: Callable[[str], None],
@@ -110,6 +116,7 @@ class SubmissionManager:
         self._payers = payers
         self._batches = batches
         self._catalog = catalog
+        self._resources = resources
         self._attach = attach
         self._exited_names = exited_names
         self._release_name = release_name
@@ -153,6 +160,14 @@ class SubmissionManager:
         for pending in self._pending.values():
             yield from pending.processes
 
+    def is_active(self, name: str) -> bool:
+        """Returns whether a job or batch is compiling, pending or running."""
+        return (
+            name in self._reserved
+            or name in self._engine.processes.by_name
+            or self._batches.is_active(name)
+        )
+
     def poll(self) -> None:
         """Completes the submissions whose compilation has finished."""
         for compiled in self._compile_queue.take_results():
@@ -181,7 +196,8 @@ class SubmissionManager:
                 templates.append(replace(process, name=name))
                 self._check_batch(templates[-1], taken, len(templates))
             own_rewards = {offer.reward.name for offer in operation.offers}
-            self._catalog.check(process, own_rewards)
+            own_models = operation.models if uses_own_models(process, operation) else ()
+            self._catalog.check(process, own_rewards, [model.name for model in own_models])
             self._catalog.check_reward_owners(process, own_rewards)
             self._payers.accounts.check_funds(process, operation.accounts)
             processes.append(replace(process, name=name))
@@ -191,7 +207,11 @@ class SubmissionManager:
                 f"{active.capacity:,})",
                 hint="try again after some processes have exited",
             )
-        self._admit(_PendingSubmission([number], operation, tuple(processes)))
+        others = [pending.request for pending in self._pending.values()]
+        work = replace(operation, processes=tuple(processes))
+        work = self._payers.sponsors.with_unique_names(work, others)
+        self._resources.check_limits(work, others)
+        self._admit(_PendingSubmission([number], work, work.processes))
         return None
 
     def _choose_name(
@@ -254,8 +274,11 @@ class SubmissionManager:
         self._submitted += 1
         self._reserved.update(process.name for process in pending.processes)
         self._pending[self._submitted] = pending
-        directory = Path(pending.request.folder)
-        compiled = self._compile_queue.submit(self._submitted, pending.processes, directory)
+        work, directory, load = pending.request, Path(pending.request.folder), None
+        if needs_loading(work):
+            rewards = [RewardRow(offer.reward, offer.options).config for offer in work.offers]
+            load = partial(self._resources.load, rewards, work.models, directory)
+        compiled = self._compile_queue.submit(self._submitted, pending.processes, directory, load)
         if compiled is not None:
             self._complete(compiled)
 
@@ -267,6 +290,8 @@ class SubmissionManager:
         try:
             entries = self._add_processes(pending, compiled)
         except MaxwellError as error:
+            if compiled.resources is not None:
+                compiled.resources.close()
             if pending.resumes_batch:
                 self._batches.cancel(names[0], f"failed to resume: {error.message}", "lost")
             if pending.previous_number is not None:
@@ -314,18 +339,24 @@ class SubmissionManager:
             raise compiled.error
         for process in pending.processes:
             if pending.previous_number is not None or pending.resumes_batch:
-                self._catalog.check_recovered(process)
+                self._catalog.check_recovered(process, self._resources.check_recovered(process))
             check_memory(process, compiled.admitted[process.name])
             if pending.resumes_batch:
                 self._batches.resume(process.name, compiled.admitted[process.name])
                 return []
         if pending.request.grant:
             self._payers.grants.check(pending.request.grant, pending.processes, compiled.admitted)
-        processes: Iterable[ProcessConfig] = pending.processes
+        processes = list(pending.processes)
         if pending.previous_number is None:
-            escrows_uj = sum(sponsor.escrow_uj for sponsor in pending.request.sponsors)
-            self._payers.accounts.open_or_top_up(pending.request.accounts, escrows_uj=escrows_uj)
-            processes = self._payers.sponsors.open(pending.request, pending.processes)
+            work, loaded = pending.request, compiled.resources or LoadedResources()
+            processes = with_unique_rewards(work)
+            for submitted, process in zip(work.processes, processes, strict=True):
+                if uses_own_models(submitted, work):
+                    self._resources.check_calls(process, compiled.admitted[process.name], loaded)
+            escrows_uj = sum(sponsor.escrow_uj for sponsor in work.sponsors)
+            self._payers.accounts.open_or_top_up(work.accounts, escrows_uj=escrows_uj)
+            self._payers.sponsors.open(work, processes, loaded)
+            self._resources.add_models(work, loaded)
         entries: list[ProcessEntry] = []
         for process in processes:
             admitted = compiled.admitted[process.name]

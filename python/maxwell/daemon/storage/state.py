@@ -8,6 +8,7 @@ the last commit is in shared-memory meters, which survive a daemon crash but not
 
 from __future__ import annotations
 
+import json
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
@@ -119,6 +120,15 @@ class RewardRow(msgspec.Struct, frozen=True):
 
     reward: RewardConfig
     options: str
+    folder: Path = Path("/")
+    """Base directory for the files that the options name."""
+    opened_s: float = 0.0
+    """When the reward was submitted, as Unix time."""
+
+    @property
+    def config(self) -> RewardConfig:
+        """The reward with its options."""
+        return msgspec.structs.replace(self.reward, options=json.loads(self.options))
 
 
 class PersistentState:

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from maxwell.config import FleetConfig, RewardConfig, SponsorConfig
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.worker_protocol import Message
+    from maxwell.market.prediction_rewards import Predicate, Stream
     from maxwell.market.result_verifier_interface import Resolver, ResolverState
     from maxwell.market.rewards import Payout, Refusal
     from maxwell.records.ledger_types import Credits
@@ -35,6 +36,14 @@ class PayoutHistorySource(Protocol):
     def memories(self) -> Iterator[tuple[str, ResolverState]]:
         """Yields each reward's name and persistent state, such as paid results and best values."""
         ...
+
+
+def _result_rewards(rewards: Iterable[RewardConfig]) -> list[RewardConfig]:
+    """Returns the rewards that pay for result lines, rather than predictions or inferences."""
+    from maxwell.config.prediction_reward_options import is_question
+    from maxwell.config.proof_reward_options import is_proof
+
+    return [r for r in rewards if not (is_question(r.resolver) or is_proof(r.resolver))]
 
 
 class Economy:
@@ -94,16 +103,11 @@ class Economy:
             self._open_rewards(fleet, resolvers)
 
     def _open_rewards(self, fleet: FleetConfig, resolvers: Mapping[str, Resolver] | None) -> None:
-        from maxwell.config.proof_reward_options import is_proof
         from maxwell.market.prediction_rewards import QuestionBook
         from maxwell.market.rewards import RewardBook
 
         self.questions = QuestionBook(fleet.rewards, self.ledger, base_dir=fleet.base_dir)
-        results = [
-            r
-            for r in fleet.rewards
-            if r.name not in self.questions.names and not is_proof(r.resolver)
-        ]
+        results = _result_rewards(fleet.rewards)
         self._results = {reward.name for reward in results}
         self.rewards = RewardBook(
             results,
@@ -245,23 +249,40 @@ class Economy:
         """Registers an account that already exists in the ledger."""
         self._account_ids[name] = number
 
-    def open_sponsor(
-        self, sponsor: SponsorConfig, payer: str, rewards: Sequence[RewardConfig]
-    ) -> None:
-        """Registers a sponsor and its rewards, funding the escrow from `payer`."""
+    def open_sponsor(self, sponsor: SponsorConfig, payer: str) -> None:
+        """Opens a sponsor and funds its escrow from `payer`."""
         self.ledger.open_sponsor(sponsor.name)
         self.ledger.endow(payer, sponsor.name, sponsor.escrow_uj)
-        self.adopt_rewards(rewards)
 
-    def adopt_rewards(self, rewards: Sequence[RewardConfig]) -> None:
-        """Registers rewards whose sponsors already exist in the ledger."""
-        self.rewards.add(rewards)
-        self._results.update(reward.name for reward in rewards)
+    def adopt_rewards(
+        self,
+        rewards: Sequence[RewardConfig],
+        resolvers: Mapping[str, Resolver],
+        questions: Iterable[Stream | Predicate],
+    ) -> None:
+        """Registers submitted rewards whose sponsors already exist in the ledger.
+
+        Args:
+            rewards: the rewards.
+            resolvers: the resolver of each `python:` reward, whose code must not be imported here.
+            questions: the loaded prediction rewards.
+        """
+        results = _result_rewards(rewards)
+        assert all(r.name in resolvers for r in results if r.resolver.startswith("python:")), (
+            "BUG: a submitted reward would be imported by the daemon"
+        )
+        self.rewards.add(results, resolvers=resolvers)
+        self._results.update(reward.name for reward in results)
+        self.questions.add(questions)
 
     def close_sponsor(self, name: str, payer: str, rewards: Sequence[str]) -> None:
         """Closes an unused sponsor and refunds its escrow to `payer`."""
         self._results.difference_update(rewards)
         self.rewards.remove(rewards)
+        self.questions.remove(rewards)
+        for reward, history in self.memories():
+            if reward in rewards:  # A `proof` reward is removed later, with its models.
+                history.take_news()
         self.ledger.endow(payer, name, -self.ledger.sponsor_balance(name))
         self.ledger.close_sponsor(name)
 
