@@ -12,11 +12,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from maxwell._native import Slot
-    from maxwell.config import ProcessConfig
-    from maxwell.energy import NodeReading
+    from maxwell.config import NodeConfig, ProcessConfig
+    from maxwell.energy import EnergyModel, NodeReading
     from maxwell.engine.core.clock import RunClock
     from maxwell.engine.core.driver import Driver
     from maxwell.engine.core.economy import Economy
+    from maxwell.engine.core.energy_attribution import NodeEnergy
     from maxwell.engine.core.event_log_writer import Journal
     from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
     from maxwell.engine.core.worker_protocol import CellEvent, Message
@@ -58,6 +59,21 @@ class EngineContext(Protocol):
     @property
     def journal(self) -> Journal:
         """The sink for events, warnings and process output."""
+        ...
+
+    @property
+    def config(self) -> NodeConfig:
+        """The node's settings."""
+        ...
+
+    @property
+    def energy(self) -> NodeEnergy:
+        """The node's energy meter."""
+        ...
+
+    @property
+    def model(self) -> EnergyModel:
+        """The coefficients that convert resource usage to energy."""
         ...
 
     @property
