@@ -135,6 +135,8 @@ def test_cli_prints_model_bill(provider: Provider) -> None:
     assert "1 call, 1,000 tokens in, 500 out" in model
     assert "(ecologits" in model
     assert "0.00045 USD (genai-prices" in model
+    omission = "not counted: the energy of 1,000 input tokens, which ecologits ignores"
+    assert f"maxwell: {omission}" in lines
 
 
 def test_call_exceeding_default_budget_suggests_option(provider: Provider) -> None:

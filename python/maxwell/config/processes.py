@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast, get_args
 import msgspec
 
 from maxwell.config.batches import BATCH_COUNT_MAX, COUNT_MAX, member_config
+from maxwell.config.model_servers import read_model_servers
 from maxwell.config.mounts import read_dirs, read_stdin
 from maxwell.config.node import CELLS_MAX
 from maxwell.config.sandbox import read_allow_hosts
@@ -65,7 +66,11 @@ PROCESS_KEYS: Final = (
     "umask",
     "allow_hosts",
     "tty",
+    "model_servers",
 )
+_COMMAND_KEYS: Final = (
+    "confine", "folder", "env_only", "spend_max", "cores", "umask", "tty", "model_servers",
+)  # fmt: skip
 RESTARTS: Final = get_args(Restart)
 RETRIES_MAX: Final = 1_000
 
@@ -148,6 +153,7 @@ def read_process(
         else None,
         allow_hosts=read_allow_hosts(table),
         tty=table.boolean("tty", default=False),
+        model_servers=read_model_servers(table),
     )
     _check_prerequisites(table, config)
     is_template = keep_template and table.has("parallel")
@@ -215,7 +221,7 @@ def _check_prerequisites(table: Table, config: ProcessConfig) -> None:
 def _check_module(table: Table) -> None:
     """Requires `module` and rejects keys that apply only to commands."""
     table.required("module", example='"x.wasm"')
-    for key in ("confine", "folder", "env_only", "spend_max", "cores", "umask", "tty"):
+    for key in _COMMAND_KEYS:
         if table.has(key):
             table.report_error(
                 key,

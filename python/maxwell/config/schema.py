@@ -270,7 +270,7 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     tty: bool = False
     """Whether the command's stdout is a pseudo-terminal, which makes programs flush every line."""
     model_servers: tuple[str, ...] = ()
-    """Addresses of local model servers whose CPU energy during the command's calls it pays."""
+    """Addresses of local model servers. The command pays for their CPU time during its calls."""
     home_node: str = ""
     """The cluster peer that is billed for this process; empty if a local account pays."""
     home_account: str = ""

@@ -47,12 +47,14 @@ class Provider(msgspec.Struct, frozen=True):
         headers: headers added to every request, including the API key.
         ready: whether the user has configured the provider.
         replaced_prefix: prefix to strip from request paths because `address` has a custom path.
+        core_power_mw: the power of a busy core if the address is a metered model server.
     """
 
     address: str
     headers: dict[str, str]
     ready: bool
     replaced_prefix: str = ""
+    core_power_mw: int | None = None
 
     def __repr__(self) -> str:
         return f"Provider({self.address!r})"
@@ -79,7 +81,7 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
 
 
 class Granted(msgspec.Struct, tag="granted"):
-    """The reply to `Reserve` or `Split`. For `Split`, `purse` is the new sub-budget's ID."""
+    """The reply to `Reserve`, `Extend` or `Split`. For `Split`, `purse` is the sub-budget's ID."""
 
     id: int
     amount: Amount | None
@@ -111,6 +113,18 @@ class Reserve(msgspec.Struct, tag="reserve"):
     mode: ReserveMode = "final"
 
 
+class Extend(msgspec.Struct, tag="extend"):
+    """Requests more funds for the call in flight that has the reservation `number`.
+
+    The call keeps consuming energy, so the request never waits for other calls to release funds.
+    """
+
+    id: int
+    number: int
+    most: Amount
+    least: Amount
+
+
 class Settle(msgspec.Struct, tag="settle"):
     """Reports a reserved call's actual cost. Has no reply."""
 
@@ -140,7 +154,7 @@ class Join(msgspec.Struct, tag="join"):
 
 
 ToGateway: TypeAlias = Setup | Granted
-ToOwner: TypeAlias = Reserve | Settle | Refused | Split | Join
+ToOwner: TypeAlias = Reserve | Extend | Settle | Refused | Split | Join
 
 _encoder: Final = msgspec.json.Encoder()
 _to_gateway: Final = msgspec.json.Decoder(ToGateway)

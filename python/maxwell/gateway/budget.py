@@ -249,6 +249,14 @@ class Purse:
         self.cost.hold(microusd)
         return Reservation(Amount(energy_uj, microusd))
 
+    def extend(self, held: Reservation, most: Amount, *, least: Amount) -> Amount | None:
+        """Adds funds to an open reservation, like `reserve`, and returns the added amount."""
+        more = self.reserve(most, least=least)
+        if more is None:
+            return None
+        held.amount += more.amount
+        return more.amount
+
     def settle(self, held: Reservation, used: Amount, *, beyond: bool = False) -> Amount:
         """Spends `used`, releases the rest of a reservation and returns any unpaid cost.
 

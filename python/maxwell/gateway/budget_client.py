@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from maxwell.gateway.billing_ipc import (
     LINE_BYTES_MAX,
+    Extend,
     Granted,
     Join,
     Refused,
@@ -60,6 +61,11 @@ class BudgetClient:
         """Requests a reservation, possibly waiting for other calls to release funds."""
         request_id = next(self._request_ids)
         return await self._request(Reserve(request_id, purse, most, least, call, mode), request_id)
+
+    async def extend(self, number: int, most: Amount, least: Amount) -> Granted:
+        """Requests more funds for a call in flight."""
+        request_id = next(self._request_ids)
+        return await self._request(Extend(request_id, number, most, least), request_id)
 
     async def split(self, purse: int, energy_uj: int | None, cost_microusd: int | None) -> Granted:
         """Requests a sub-budget: a share of the run's budget with a separate API key."""

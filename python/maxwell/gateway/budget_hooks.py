@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from maxwell.gateway.insufficient_funds_message import shortfall_text
+from maxwell.gateway.insufficient_funds_message import refusal_text
 from maxwell.records.energy_cost_pair import NOTHING
 
 if TYPE_CHECKING:
@@ -38,8 +38,5 @@ class PurseOwner:
 
     def explain(self, refused: CallStep) -> str:
         """Returns the error message for a call that was rejected for insufficient funds."""
-        text = (
-            f"the run's budget does not allow this call: {refused.call.model} may need "
-            f"{shortfall_text(refused.amount, refused.left)}"
-        )
+        text = f"the run's budget does not allow this call: {refusal_text(refused)}"
         return f"{text}; request a larger sub-budget" if refused.purse else text

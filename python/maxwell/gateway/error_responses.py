@@ -60,3 +60,10 @@ class Refusal(Exception):
             OLLAMA: {"error": self.message},
         }
         return msgspec.json.encode(bodies[protocol])
+
+    def stream_event(self, protocol: str) -> bytes:
+        """Encodes the error as an event of a response stream that has already started."""
+        if protocol == OLLAMA:
+            return self.body(protocol) + b"\n"
+        name = b"event: error\n" if protocol == ANTHROPIC else b""
+        return name + b"data: " + self.body(protocol) + b"\n\n"

@@ -28,6 +28,7 @@ from msgspec.structs import astuple
 
 from maxwell.gateway.billing_ipc import (
     LINE_BYTES_MAX,
+    Extend,
     Granted,
     Join,
     Refused,
@@ -46,7 +47,7 @@ from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import Bill, CallRecord, CallStep
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Mapping, Sequence
 
     from maxwell.gateway.budget import Purse, Reservation
     from maxwell.records.model_bill import ModelBill
@@ -117,18 +118,30 @@ class Gateway:
         self.providers: tuple[str, ...] = ()
         self.failure: OSError | None = None
 
-    def start(self, environ: Mapping[str, str]) -> dict[str, str]:
+    def start(
+        self, environ: Mapping[str, str], model_servers: Sequence[str] = (), core_power_mw: int = 0
+    ) -> dict[str, str]:
         """Binds the listeners and returns the variables that point SDKs at them.
 
         The variables contain no real keys; use `without_keys` to remove inherited ones.
 
+        Args:
+            environ: the program's environment.
+            model_servers: addresses of the local servers whose CPU time calls pay for.
+            core_power_mw: the power that converts their CPU time to energy.
+
         Raises:
-            ConfigError: MX1050 for an invalid variable, MX1001 to MX1006 for the tariff file.
+            ConfigError: MX1050 for an invalid variable, MX1001 to MX1006 for the tariff file,
+                MX1062 for a model server.
         """
         path = tariff_file(environ) if self._tariff is None else self._tariff
         user_tariff = read_tariff_file(path, wanted=self._tariff is not None)
         granted = self._purses[0]
         known = providers(environ)
+        if model_servers:
+            from maxwell.gateway.model_servers.selection import with_model_servers
+
+            known = with_model_servers(known, model_servers, core_power_mw)
         limits_energy, limits_cost = (b.ceiling is not None for b in (granted.energy, granted.cost))
         requires_energy = self._owner.requires_energy() or (limits_energy and not limits_cost)
         tcp = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
@@ -302,7 +315,8 @@ class Gateway:
         self._waiting.clear()
         while self._uncommitted:
             number, _ = self._uncommitted.popitem()
-            self._settle(number, msgspec.structs.replace(self._held[number].call, failed=True))
+            if held := self._held.get(number):  # An extension's call has already been sent.
+                self._settle(number, msgspec.structs.replace(held.call, failed=True))
 
     def _settle(self, number: int, call: CallRecord) -> None:
         held = self._held.pop(number)
@@ -341,6 +355,8 @@ class Gateway:
         match read_by_owner(line):
             case Reserve() as request:
                 self._waiting[request.id] = request
+            case Extend() as request:
+                self._extend(request)
             case Settle(id=number, call=call):
                 self._settle(number, call)
             case Refused(call=call):
@@ -350,6 +366,33 @@ class Gateway:
             case Join(purse=number):
                 # Its calls in flight can still be settled.
                 self._purses.pop(number).close()
+
+    def _extend(self, request: Extend) -> None:
+        if not self._listeners:
+            return  # The gateway is shutting down, and settles the call next.
+        number = request.number
+        held = self._held[number]
+        added = held.purse.extend(held.funds, request.most, least=request.least)
+        left = _available(held.purse)
+        if added is None:
+            self._refuse(request.id, held.number, held.call, request.least, left)
+        else:
+            total = held.funds.amount
+            self._record_step(CallStep("reserved", number, held.number, held.call, total))
+            self._uncommitted[request.id] = Granted(request.id, added, left)
+
+    def _refuse(
+        self,
+        request_id: int,
+        purse: int,
+        call: CallRecord,
+        needed: Amount,
+        left: tuple[int | None, int | None],
+    ) -> None:
+        call = msgspec.structs.replace(call, refused=True)
+        step = CallStep("refused", request_id, purse, call, needed, left)
+        self._record_step(step)
+        self._send(Granted(request_id, None, left, reason=self._owner.explain(step)))
 
     def _create_sub_budget(self, request: Split) -> None:
         parent = self._purses.get(request.purse)
@@ -392,10 +435,7 @@ class Gateway:
             elif request.mode != "final":
                 self._send(Granted(request.id, None, left))
             else:
-                call = msgspec.structs.replace(request.call, refused=True)
-                step = CallStep("refused", request.id, request.purse, call, request.least, left)
-                self._record_step(step)
-                self._send(Granted(request.id, None, left, reason=self._owner.explain(step)))
+                self._refuse(request.id, request.purse, request.call, request.least, left)
         self._release_committed()
 
     def _release_committed(self) -> bool:

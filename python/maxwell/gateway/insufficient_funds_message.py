@@ -4,10 +4,26 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from maxwell.records.model_bill import is_local_server
 from maxwell.units import format_cost, format_energy
 
 if TYPE_CHECKING:
     from maxwell.records.energy_cost_pair import Amount
+    from maxwell.records.model_bill import CallStep
+
+
+def is_open_ended(refused: CallStep) -> bool:
+    """Returns whether a call lacked energy for a local server, so its full cost is unknown."""
+    left_uj = refused.left[0]
+    lacks_energy = left_uj is not None and refused.amount.energy_uj > left_uj
+    return lacks_energy and is_local_server(refused.call.energy_source)
+
+
+def refusal_text(refused: CallStep) -> str:
+    """Names the model of a refused call, and compares its cost with the remaining funds."""
+    if is_open_ended(refused):
+        return f"{refused.call.model} needs more server CPU time than the remaining energy covers"
+    return f"{refused.call.model} may need {shortfall_text(refused.amount, refused.left)}"
 
 
 def shortfall_text(required: Amount, left: tuple[int | None, int | None]) -> str:

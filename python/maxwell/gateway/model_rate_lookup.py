@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 
 from maxwell.gateway.billing_ipc import TariffEntry
 from maxwell.gateway.error_responses import Refusal
+from maxwell.gateway.model_servers.selection import loopback_address
 from maxwell.gateway.prices import Prices, prices_from_tariff
 from maxwell.gateway.providers import AZURE, OLLAMA, OLLAMA_PORT, PROVIDERS
 from maxwell.gateway.published_rates import (
@@ -20,13 +21,16 @@ from maxwell.gateway.published_rates import (
     nearest_energy_rates,
 )
 from maxwell.gateway.tariff_file import ENERGY_EXAMPLE, MONEY_EXAMPLE
-from maxwell.units import format_energy
+from maxwell.records.model_bill import LOCAL_SERVER_SOURCE
+from maxwell.units import format_energy, format_power
 from maxwell.util.install_hints import extra_command
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
 _CACHED_MODELS: Final = 1_000
+_FIRST_RESERVATION_MS: Final = 100
+"""CPU time that a call to a metered server reserves at first: two polls of one busy core."""
 _TIERS: Final = ("priority", "fast", "ultrafast", "flex", "scale")
 _LOCAL: Final = prices_from_tariff("local", TariffEntry(input_microusd=0, source="local model"), {})
 
@@ -38,6 +42,7 @@ class ModelRates(NamedTuple):
         context_window: maximum input tokens.
         output_max: maximum output tokens.
         is_user_priced: whether the user's tariff file determines the price.
+        is_published: whether the model has a published price, even if the tariff overrides it.
     """
 
     prices: Prices | None
@@ -45,6 +50,7 @@ class ModelRates(NamedTuple):
     context_window: int | None = None
     output_max: int | None = None
     is_user_priced: bool = False
+    is_published: bool = False
 
     @property
     def cost_source(self) -> str:
@@ -72,7 +78,8 @@ class Tariff:
         file: the tariff file's path, for error messages.
 
     Attributes:
-        terms: returns a model's rates, given its name, provider and provider URL.
+        terms: returns a model's rates, given its name, provider and provider URL, and the core
+            power if that URL is a metered model server.
     """
 
     def __init__(self, entries: Mapping[str, TariffEntry], file: str) -> None:
@@ -88,10 +95,12 @@ class Tariff:
         requires: tuple[bool, bool],
         *,
         writes: bool,
+        address: str = "",
     ) -> None:
         """Checks that a model has the rates needed to enforce a budget's limits.
 
         The two flags in `requires` demand an energy estimate and a price, respectively.
+        If the provider's `address` is local, the error also suggests metering the server.
 
         Raises:
             Refusal: a required rate is missing. The message shows the tariff file line to add.
@@ -111,13 +120,22 @@ class Tariff:
             hint = f"; published estimates come with: {extra_command('models')}"
         elif no_energy and writes and (near := nearest_energy_rates(shown)) is not None:
             hint = f'; "{near[0]}" is estimated at {format_energy(near[1].token_uj)} a token'
+        remedy = "Add"
+        can_meter = not (terms.is_published or _is_cloud(model, address))
+        if can_meter and (server := loopback_address(address)):
+            remedy = (
+                f"If it runs on this machine, use --model-server {server} (model_servers in a "
+                "fleet file). Otherwise add"
+            )
         raise Refusal(
             "request",
             f'no {missing} is known for "{shown}", so the limit cannot be enforced. '
-            f'Add this line to {self._file}: "{shown}" = {{ {", ".join(keys)} }}{hint}',
+            f'{remedy} this line to {self._file}: "{shown}" = {{ {", ".join(keys)} }}{hint}',
         )
 
-    def _look_up(self, model: str, provider: str, address: str) -> ModelRates:
+    def _look_up(
+        self, model: str, provider: str, address: str, core_power_mw: int | None = None
+    ) -> ModelRates:
         names = [model.lower(), model.lower().removesuffix(":latest")]
         alias = next((self._entries[name].model for name in names if name in self._entries), "")
         model = alias or model
@@ -132,7 +150,12 @@ class Tariff:
             None if prices is None else prices.context_window,
             find_output_max(listed_as),
             is_user_priced=bool(alias),
+            is_published=prices not in (None, _LOCAL),
         )
+        if core_power_mw is not None and not (terms.is_published or _is_cloud(model, address)):
+            source = f"{LOCAL_SERVER_SOURCE} at {format_power(core_power_mw)} per core"
+            joules = EnergyRates(core_power_mw * _FIRST_RESERVATION_MS, 0, source)
+            terms = terms._replace(prices=_LOCAL, joules=joules)
         # More specific entries override less specific ones.
         for name in reversed([*names, model.lower(), listed_as.lower()]):
             if name in self._entries:
@@ -157,6 +180,11 @@ class Tariff:
 
 def _is_local(model: str, provider: str, address: str) -> bool:
     """Returns whether the model runs on the user's own Ollama server."""
-    host = urlsplit(address).netloc
-    is_cloud = host.split(":")[0].endswith("ollama.com") or model.endswith((":cloud", "-cloud"))
-    return (provider == OLLAMA or host.endswith(f":{OLLAMA_PORT}")) and not is_cloud
+    is_ollama = provider == OLLAMA or urlsplit(address).netloc.endswith(f":{OLLAMA_PORT}")
+    return is_ollama and not _is_cloud(model, address)
+
+
+def _is_cloud(model: str, address: str) -> bool:
+    """Returns whether the model runs in Ollama's cloud, possibly through a local server."""
+    host = urlsplit(address).netloc.split(":")[0]
+    return host.endswith("ollama.com") or model.endswith((":cloud", "-cloud"))

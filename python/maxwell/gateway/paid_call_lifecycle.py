@@ -63,6 +63,8 @@ class Call:
         self._request = request
         self._api = route.api
         self._path = route.path
+        self._protocol = route.protocol
+        self._client: _ClientStream | None = None
         self._parsed = parsed
         self._upstream = upstream
         self._budget_client = budget_client
@@ -91,7 +93,7 @@ class Call:
         self._body = OutgoingBody(self._api, self._parsed, self._upstream, self._reserved)
         address = self._upstream.address
         try:
-            if _is_disconnected(self._request):
+            if is_disconnected(self._request):
                 self._settle_unbilled()
                 return web.Response()
             return await self._forward()
@@ -148,7 +150,7 @@ class Call:
         response = web.StreamResponse(status=reply.status, headers=client_headers(reply))
         events = EventSplitter(is_ndjson=reply.content_type == _NDJSON)
         watch = UsageTracker(self._api, hides=self._parsed.hides_usage)
-        client = _ClientStream(self._request, response)
+        client = self._client = _ClientStream(self._request, response)
         try:
             await client.open()
             async for chunk in reply.content.iter_any():
@@ -225,6 +227,12 @@ class _ClientStream:
         if self._disconnected_at is None:
             await self._run_or_abort(self._response.write_eof())
 
+    async def fail(self, event: bytes) -> web.StreamResponse:
+        """Sends an error event, aborts the connection and returns the response."""
+        await self.write(event)
+        self.abort()
+        return self._response
+
     def abort(self) -> None:
         """Aborts the connection so that a truncated response does not look complete."""
         if self._disconnected_at is None:
@@ -240,5 +248,6 @@ class _ClientStream:
             self.abort()
 
 
-def _is_disconnected(request: web.BaseRequest) -> bool:
+def is_disconnected(request: web.BaseRequest) -> bool:
+    """Returns whether the client has closed its connection."""
     return request.transport is None or request.transport.is_closing()

@@ -23,6 +23,7 @@ from genai_prices.data_snapshot import get_snapshot
 from maxwell.errors import near_miss
 from maxwell.gateway.json_values import TOKENS_MAX
 from maxwell.gateway.prices import Prices
+from maxwell.records.model_bill import ESTIMATE_SOURCE
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -121,7 +122,7 @@ def find_energy_rates(model: str) -> EnergyRates | None:
         return EnergyRates(
             call_uj=max(0, ceil(call_uj)),
             token_uj=ceil(token_uj),
-            source=f"ecologits {version('ecologits')}, ±{ceil(spread * 100)} %",
+            source=f"{ESTIMATE_SOURCE} {version('ecologits')}, ±{ceil(spread * 100)} %",
         )
     return None
 

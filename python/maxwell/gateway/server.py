@@ -18,6 +18,7 @@ from maxwell.gateway.http_helpers import KEY_HEADERS, read_request, refusal_resp
 from maxwell.gateway.json_values import as_object, as_text, decode
 from maxwell.gateway.model_rate_lookup import Tariff
 from maxwell.gateway.model_request import parse_request
+from maxwell.gateway.model_servers.metered_call import ModelServerCall
 from maxwell.gateway.paid_call_lifecycle import Call
 from maxwell.gateway.providers import PROVIDERS
 from maxwell.gateway.published_rates import NAME_LENGTH_MAX, load
@@ -120,10 +121,18 @@ class Server:
                 return error
         for model in parsed.models:
             terms, writes = upstream.terms(model), not parsed.is_batch
-            self._tariff.check(terms, model, upstream.name, account.requires, writes=writes)
+            self._tariff.check(
+                terms,
+                model,
+                upstream.name,
+                account.requires,
+                writes=writes,
+                address=upstream.address,
+            )
+        call_type = Call if upstream.core_power_mw is None else ModelServerCall
         # A stored conversation must not grow between a call's reservation and its response.
         async with upstream.lock(parsed.conversation) if parsed.conversation else nullcontext():
-            return await Call(request, route, parsed, upstream, self._budget_client).run(
+            return await call_type(request, route, parsed, upstream, self._budget_client).run(
                 account.purse
             )
 

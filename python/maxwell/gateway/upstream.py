@@ -63,6 +63,7 @@ class Upstream:
         history: sizes of earlier requests and of stored input.
         has_deployments: whether requests name deployments instead of models.
         reports_cost: whether `usage.cost` in a response is the charge in USD.
+        core_power_mw: the power of a busy core if the provider is a metered model server.
     """
 
     def __init__(
@@ -78,6 +79,7 @@ class Upstream:
         self._host = urlsplit(provider.address).netloc
         self.name = name
         self.address = provider.address
+        self.core_power_mw = provider.core_power_mw
         self.history = TokenHistory()
         self.has_deployments = name == AZURE or self._host.endswith(".azure.com")
         self.reports_cost = name == OPENROUTER or self._host == "openrouter.ai"
@@ -94,7 +96,7 @@ class Upstream:
 
     def listed(self, model: str) -> ModelRates:
         """Looks up rates by name, without resolving an Azure deployment to its detected model."""
-        return self._tariff.terms(model, self.name, self.address)
+        return self._tariff.terms(model, self.name, self.address, self.core_power_mw)
 
     def terms(self, model: str | None) -> ModelRates:
         """Returns the rates of a model or deployment. None selects the most expensive model."""

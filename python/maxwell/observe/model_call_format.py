@@ -1,6 +1,6 @@
 """Formats the count, size, energy and cost of a command's model calls.
 
-Call energy is an estimate of remote consumption and is never silently added to local energy.
+Call energy is used outside the command, and is never silently added to the command's own energy.
 """
 
 from __future__ import annotations
@@ -11,11 +11,20 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from maxwell.records.energy_cost_pair import NOTHING, Amount
-from maxwell.records.model_bill import Bill, CallRecord, ModelBill, total
+from maxwell.records.model_bill import (
+    ESTIMATE_SOURCE,
+    Bill,
+    CallRecord,
+    ModelBill,
+    is_local_server,
+    total,
+)
 from maxwell.records.overruns import overrun_of, overrun_text
 from maxwell.units import format_cost, format_energy
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from maxwell.records.events import Event
     from maxwell.records.run_metrics import ProcessRecord
 
@@ -31,15 +40,15 @@ def call_lines(process: ProcessRecord) -> list[str]:
     names = Counter(model.model for model in models)
     lines = ["no model call was allowed"]
     lines += [f"  {f'{m.provider}/' if names[m.model] > 1 else ''}{_line(m)}" for m in models]
-    if sums.calls:
-        served = [model for model in models if model.calls]
+    served = [model for model in models if model.calls]
+    if served:
         energy = _sum_text(
             format_energy(sums.energy_uj), [m.energy_source for m in served], "energy"
         )
         cost = _sum_text(format_cost(sums.cost_microusd), [m.cost_source for m in served], "money")
         limit = process.spend_max_microusd
         lines[0] = (
-            f"model calls used {energy} remotely{' (estimated)' if sums.energy_source else ''} "
+            f"model calls used {energy} {_location(served)} "
             f"and cost {cost}{'' if limit is None else f' of {format_cost(limit)}'}"
         )
         if process.prior is not None and process.prior.models:
@@ -49,8 +58,32 @@ def call_lines(process: ProcessRecord) -> list[str]:
         ):
             lines[0] += "; their energy is reported but not charged"
     if overrun := overrun_text(Amount(sums.overrun_uj, sums.overrun_microusd)):
-        lines.append(f"{overrun}, because the provider reported more usage than was reserved")
-    return lines
+        cause = "the provider reported more usage"
+        if any(model.overrun_uj and is_local_server(model.energy_source) for model in models):
+            cause = "the model server used more CPU time"
+        lines.append(f"{overrun}, because {cause} than was reserved")
+    return lines + _omissions(served)
+
+
+def _location(models: Sequence[ModelBill]) -> str:
+    """Describes where the calls used their energy."""
+    remote = [model for model in models if not is_local_server(model.energy_source)]
+    places = ["on this machine"] if len(remote) < len(models) else []
+    if remote:
+        places.append(f"remotely{' (estimated)' if total(remote).energy_source else ''}")
+    return " and ".join(places)
+
+
+def _omissions(models: Sequence[ModelBill]) -> list[str]:
+    """Returns a line that names the energy that the bill leaves out, if there is any."""
+    omitted: list[str] = []
+    estimated = total(m for m in models if m.energy_source.startswith(f"{ESTIMATE_SOURCE} "))
+    if tokens := estimated.input_tokens:
+        noun = "token" if tokens == 1 else "tokens"
+        omitted.append(f"the energy of {tokens:,} input {noun}, which {ESTIMATE_SOURCE} ignores")
+    if any(is_local_server(model.energy_source) for model in models):
+        omitted.append("any GPU energy of the model server")
+    return [f"not counted: {'; '.join(omitted)}"] if omitted else []
 
 
 def _sum_text(amount: str, sources: list[str], noun: str) -> str:

@@ -15,6 +15,15 @@ if TYPE_CHECKING:
 MODELS_MAX: Final = 200
 """Maximum distinct models per bill. Further names are grouped under `OTHERS`."""
 OTHERS: Final = "(others)"
+LOCAL_SERVER_SOURCE: Final = "server CPU time"
+"""Prefix of the `energy_source` of calls to a metered model server."""
+ESTIMATE_SOURCE: Final = "ecologits"
+"""Prefix of the `energy_source` of published estimates, which ignore input tokens."""
+
+
+def is_local_server(energy_source: str) -> bool:
+    """Returns whether energy was metered from the CPU time of a local model server."""
+    return energy_source.startswith(f"{LOCAL_SERVER_SOURCE} at ")
 
 
 class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -55,7 +64,7 @@ class CallStep(NamedTuple):
     """ID of the budget that pays for the call; 0 for the run's budget, otherwise a sub-budget."""
     call: CallRecord
     amount: Amount
-    """The reservation, the true cost, or the smallest reservation of a refused call."""
+    """The reservation so far, the true cost, or the smallest reservation of a refused call."""
     left: tuple[int | None, int | None] = (None, None)
     """Energy and money available when the call was refused."""
     overrun: Amount = NOTHING

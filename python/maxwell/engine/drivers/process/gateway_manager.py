@@ -120,6 +120,11 @@ class CommandCalls(Subsystem):
         return self._engine.clock.elapsed_ns
 
     @property
+    def core_power_mw(self) -> int:
+        """The power of one busy core, which converts a model server's CPU time to energy."""
+        return self._engine.model.core_power_mw
+
+    @property
     def usage_store(self) -> UsageStore:
         """The store that persists each job's usage, so that its limits apply across restarts."""
         return self._engine.usage_store

@@ -53,6 +53,11 @@ class CallContext(PurseAccess, Protocol):
         ...
 
     @property
+    def core_power_mw(self) -> int:
+        """The power of one busy core, which converts a model server's CPU time to energy."""
+        ...
+
+    @property
     def usage_store(self) -> UsageStore:
         """The store that persists each job's usage, so that its limits apply across restarts."""
         ...
@@ -93,7 +98,7 @@ class ModelCalls(PurseOwner):
         self.refusal: RefusedCall | None = None
         self._in_flight: dict[int, CallStep] = {}
         self._stop_at_ns: int | None = None
-        self._is_expected = config.spend_max_microusd is not None
+        self._is_expected = config.spend_max_microusd is not None or bool(config.model_servers)
         self._is_closed = False
 
     @property
@@ -262,15 +267,16 @@ def open_calls(
 ) -> dict[str, str]:
     """Opens a command's gateway as `entry.calls`, and returns the command's environment.
 
-    If the gateway cannot be opened, a command without a limit runs with a warning instead.
+    If the gateway cannot be opened, a command without a limit or a model server runs with a
+    warning instead.
 
     Raises:
         ConfigError: the command has a limit that could not be enforced. MX1050 for a missing or
-            invalid key, MX1001 to MX1006 for the tariff file.
+            invalid key, MX1001 to MX1006 for the tariff file, MX1062 for a model server.
     """
     config, calls = entry.config, ModelCalls(context, entry)
     try:
-        variables = calls.gateway.start(environ)
+        variables = calls.gateway.start(environ, config.model_servers, context.core_power_mw)
         if not calls.gateway.providers:
             raise ConfigError(
                 "no provider's key is set in the environment of the job, so --spend-max would "
@@ -281,7 +287,7 @@ def open_calls(
             )
     except ConfigError as error:
         calls.gateway.close()
-        if config.has_lifetime_limit:
+        if config.has_lifetime_limit or config.model_servers:
             raise
         entry.warnings.append(f"its model calls are not counted: {error.message}")
         # A grant must not allow uncounted calls, and a sandbox must not see real keys.

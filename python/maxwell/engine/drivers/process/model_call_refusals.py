@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Literal, NamedTuple, TypeAlias
 
 from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR
-from maxwell.gateway.insufficient_funds_message import shortfall_text
+from maxwell.gateway.insufficient_funds_message import is_open_ended, refusal_text
 from maxwell.units import format_cost, format_energy
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ class RefusedCall(NamedTuple):
     shortfall: str
     """Text that compares the call's maximum cost with the available funds."""
     options: str
-    """The smallest limits that would allow the call; empty if only the payer lacked funds."""
+    """The smallest limits that would allow the call; empty if unknown or the payer lacked funds."""
     is_final: bool
     """Whether the call exceeds a limit that spans restarts, so that restarting cannot help."""
 
@@ -46,7 +46,7 @@ def refused_call(
 ) -> RefusedCall:
     """Explains a refused model call, given the energy and dollars that were available."""
     config, needed = entry.config, step.amount
-    texts = [f"{step.call.model} may need {shortfall_text(needed, step.left)}"]
+    texts = [refusal_text(step)]
     options: dict[str, str] = {}
 
     def raised(base_uj: int, missing_uj: int) -> str:
@@ -79,6 +79,9 @@ def refused_call(
     elif missing := _missing(needed.cost_microusd, cost.payer):
         texts.append(f"its grant needs {format_cost(_round_up(missing), exact=True)} more")
     is_final = "energy_max" in options or bool(_missing(needed.cost_microusd, cost.usable))
+    if is_open_ended(step):
+        # No limit is known to be enough, so none is suggested.
+        return RefusedCall(texts[0], "", is_final)
     return RefusedCall("; ".join(texts), _format_limits(options, mode), is_final)
 
 

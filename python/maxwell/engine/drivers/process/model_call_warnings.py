@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from maxwell.gateway.bypass_detection import bypass_warnings, withheld_key_warnings
 from maxwell.gateway.environment import is_set_up, without_keys
+from maxwell.records.model_bill import is_local_server
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
@@ -72,7 +73,17 @@ def exit_warnings(config: ProcessConfig, models: Sequence[ModelBill]) -> list[st
         for model in models
         if model.calls > model.failed and not model.energy_source
     ]
-    if not models and config.spend_max_microusd is not None:
+    served = [model for model in models if model.calls > model.failed]
+    if (
+        config.model_servers
+        and served
+        and not any(is_local_server(m.energy_source) for m in served)
+    ):
+        warnings.append(
+            "no call was billed by the model server's CPU time; calls to other addresses, and "
+            "models with a tariff or a published price, are not metered"
+        )
+    if not models and (config.spend_max_microusd is not None or config.model_servers):
         text = "no model call was counted, because none reached the gateway"
         if config.confine:
             warnings.append(text)

@@ -1,0 +1,1 @@
+"""Meters the CPU time of model servers on this machine, such as llama.cpp and Ollama."""

@@ -1,0 +1,147 @@
+"""Bills a call to a local model server for its share of the server's CPU time.
+
+The cost is unknown in advance, so the reservation starts small and is extended while the call runs.
+If an extension is denied, the gateway closes the connection, which makes the server stop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.errors import ConfigError
+from maxwell.gateway.error_responses import Refusal
+from maxwell.gateway.model_servers.cpu_share import CpuShare
+from maxwell.gateway.model_servers.processes import find_server
+from maxwell.gateway.paid_call_lifecycle import Call, is_disconnected
+from maxwell.records.energy_cost_pair import Amount
+from maxwell.records.model_bill import is_local_server
+from maxwell.util.loopback_address import parse_loopback_address
+
+if TYPE_CHECKING:
+    from aiohttp import web
+
+    from maxwell.records.model_bill import CallRecord
+
+POLL_INTERVAL_S: Final = 0.05
+_MARGIN_S: Final = 2 * POLL_INTERVAL_S
+"""A call continues only if its reservation covers this much time at its current power."""
+_EXTENSION_S: Final = 0.5
+_EXTENSION_DIVISOR: Final = 8
+"""Each extension is logged and persisted. Adding at least an eighth keeps their number small."""
+_EXTENSION_TIMEOUT_S: Final = 30.0
+"""Stops a call that would otherwise run unfunded while the budget's owner is suspended."""
+
+
+class ModelServerCall(Call):
+    """A call to a server that the user named with `--model-server`.
+
+    A call with a tariff or a published price is billed as usual. It still takes its share of the
+    CPU time, so that concurrent metered calls do not pay for its work.
+    """
+
+    _share: CpuShare | None = None
+    _watcher: asyncio.Task[None] | None = None
+    _interruption: Refusal | None = None
+
+    @property
+    def _is_metered(self) -> bool:
+        return is_local_server(self._record.energy_source)
+
+    async def _forward(self) -> web.StreamResponse:
+        try:
+            self._share = CpuShare(find_server(parse_loopback_address(self._upstream.address)))
+        except (ConfigError, OSError) as error:
+            if self._is_metered:
+                self._settle_unbilled()
+                raise self._metering_failure(error) from error
+        if self._share is None or not self._is_metered:
+            return await super()._forward()
+        try:
+            async with asyncio.timeout(None) as scope:
+                self._watcher = asyncio.create_task(self._watch(self._share, scope))
+                return await super()._forward()
+        except TimeoutError:
+            if self._interruption is None:
+                raise
+            if self._client is None:
+                raise self._interruption from None
+            return await self._client.fail(self._interruption.stream_event(self._protocol))
+        finally:
+            self._stop_watching()
+
+    async def _watch(self, share: CpuShare, scope: asyncio.Timeout) -> None:
+        try:
+            await self._fund(share)
+        except Refusal as refusal:
+            self._interruption = refusal
+        except OSError as error:
+            self._interruption = self._metering_failure(error)
+        scope.reschedule(0)
+
+    async def _fund(self, share: CpuShare) -> None:
+        """Keeps the reservation ahead of the call's cost until cancelled.
+
+        Raises:
+            Refusal: the call must stop.
+            OSError: the call's share could not be read.
+        """
+        reserved_uj = self._reserved.bound.amount(0).energy_uj
+        used_uj, polled_at = 0, time.monotonic()
+        while not is_disconnected(self._request):
+            await asyncio.sleep(POLL_INTERVAL_S)
+            previous_uj, used_uj = used_uj, self._energy_uj(share.poll())
+            previous_at, polled_at = polled_at, time.monotonic()
+            uj_per_s = (used_uj - previous_uj) / (polled_at - previous_at)
+            needed_uj = used_uj + int(uj_per_s * _MARGIN_S) - reserved_uj
+            if needed_uj > 0:
+                extra_uj = max(int(uj_per_s * _EXTENSION_S), used_uj // _EXTENSION_DIVISOR)
+                reserved_uj += await self._extend(needed_uj + extra_uj, needed_uj)
+        raise Refusal("unreachable", "the client disconnected")
+
+    async def _extend(self, most_uj: int, least_uj: int) -> int:
+        try:
+            async with asyncio.timeout(_EXTENSION_TIMEOUT_S):
+                granted = await self._budget_client.extend(
+                    self._reserved.number, Amount(most_uj), Amount(least_uj)
+                )
+        except TimeoutError:
+            raise Refusal("silent", "timed out reserving more energy for the call") from None
+        if granted.amount is None:
+            raise Refusal("purse", granted.reason)
+        return granted.amount.energy_uj
+
+    def _settle(self, record: CallRecord) -> None:
+        self._stop_watching()
+        cpu_ns = 0 if self._share is None else self._share.close()
+        if self._is_metered:
+            is_cut_off = self._interruption is not None and self._interruption.kind == "purse"
+            is_interrupted = self._interruption is not None or record.failed
+            record = replace(
+                record,
+                used=Amount(self._energy_uj(cpu_ns), record.used.cost_microusd),
+                energy_source=self._record.energy_source,
+                # Only a price depends on the token counts that the server reports.
+                counted=record.counted or not record.used.cost_microusd,
+                failed=is_interrupted and not is_cut_off,
+                truncated=record.truncated or is_cut_off,
+            )
+        super()._settle(record)
+
+    def _stop_watching(self) -> None:
+        if self._watcher is not None:
+            self._watcher.cancel()
+
+    def _energy_uj(self, cpu_ns: int) -> int:
+        """Converts CPU time to energy, rounding down."""
+        assert self._upstream.core_power_mw is not None
+        return cpu_ns * self._upstream.core_power_mw // 1_000_000
+
+    def _metering_failure(self, error: ConfigError | OSError) -> Refusal:
+        if isinstance(error, ConfigError):
+            return Refusal("unreachable", error.message)
+        text = f"cannot meter model server {self._upstream.address}: {error.strerror}"
+        return Refusal("unreachable", text)

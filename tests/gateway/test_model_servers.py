@@ -1,0 +1,244 @@
+"""Metering of local model servers, against a server that uses real CPU time."""
+
+import fcntl
+import os
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import httpx2
+import openai
+import pytest
+
+from maxwell.config.model_servers import parse_model_servers
+from maxwell.errors import ConfigError
+from maxwell.gateway.budget import Purse
+from maxwell.gateway.model_servers import cpu_share, processes
+from maxwell.gateway.model_servers.cpu_share import CpuShare
+from maxwell.gateway.model_servers.processes import find_server
+from maxwell.records.energy_cost_pair import NOTHING
+from maxwell.records.model_bill import is_local_server, total
+from maxwell.util.loopback_address import parse_loopback_address
+from support.model_server import MODEL, model_server
+from support.program import await_true
+
+from .conftest import KILOJOULE, GatewayHarness, ThreadGateway
+
+CORE_POWER_MW = 2_000
+JOULE = 1_000_000
+UNUSED_UID = 61_234
+
+
+@pytest.fixture(autouse=True)
+def share_directory(tmp_path, monkeypatch):
+    directory = tmp_path / "shm"
+    directory.mkdir()
+    monkeypatch.setattr(cpu_share, "DIRECTORY", directory)
+    return directory
+
+
+@pytest.fixture
+def server():
+    with model_server() as started:
+        yield started
+
+
+class MeteringGateway(ThreadGateway):
+    servers = ()
+
+    def start(self, environ):
+        return super().start(environ, self.servers, CORE_POWER_MW)
+
+
+@contextmanager
+def metering(server, energy_uj=KILOJOULE, *, servers=None, tariff="/nonexistent"):
+    purse = Purse(energy_uj)
+    gateway = MeteringGateway(purse)
+    gateway.servers = [server.address] if servers is None else servers
+    try:
+        run = GatewayHarness(gateway, server.environ | {"MAXWELL_TARIFF": str(tariff)})
+    except ConfigError:
+        gateway.close()
+        raise
+    try:
+        yield run
+    finally:
+        run.close()
+    assert purse.reserved == NOTHING
+    assert (purse.spent + purse.overrun).energy_uj == total(run.close()).energy_uj
+
+
+def ask(run, prompt, model=MODEL, **fields):
+    messages = [{"role": "user", "content": str(prompt)}]
+    client = run.openai(max_retries=0)
+    return client.chat.completions.create(model=model, messages=messages, **fields)
+
+
+def energy_of(server):
+    """The energy of the server's CPU time, within the resolution of the kernel's figure."""
+    return pytest.approx(server.cpu_ns() * CORE_POWER_MW // 1_000_000, abs=40 * CORE_POWER_MW)
+
+
+def locate(server):
+    return find_server(parse_loopback_address(server.address))
+
+
+def test_concurrent_gateways_divide_the_cpu_time(server, share_directory):
+    with metering(server) as first, metering(server) as second, ThreadPoolExecutor() as pool:
+        list(pool.map(ask, (first, second, second), (0.2, 0.1, 0.1)))
+    assert total([*first.close(), *second.close()]).energy_uj == energy_of(server)
+    assert not list(share_directory.iterdir())
+
+
+@pytest.mark.parametrize("has_children_files", [True, False])
+def test_child_processes_are_metered(monkeypatch, has_children_files):
+    if not has_children_files:
+        monkeypatch.setattr(processes, "_HAS_CHILDREN_FILES", False)
+    with model_server(in_subprocess=True) as server:
+        with metering(server) as run:
+            ask(run, 0.2)
+        assert total(run.close()).energy_uj == energy_of(server)
+
+
+def test_cpu_time_between_calls_is_not_billed(server):
+    with metering(server) as run:
+        ask(run, 0)
+        body = {"model": MODEL, "messages": [{"content": "0.2"}]}
+        httpx2.post(f"http://{server.address}/", json=body, timeout=None, trust_env=False)
+        ask(run, 0)
+    assert total(run.close()).energy_uj < 100 * CORE_POWER_MW
+
+
+def test_stream_is_cut_off_with_an_error_event(server):
+    with metering(server, JOULE // 2) as run:
+        with pytest.raises(openai.APIError, match="needs more server CPU time"):
+            list(ask(run, 30, stream=True))
+        with pytest.raises(openai.APIStatusError) as refused:
+            ask(run, 30)
+    assert refused.value.status_code == 402
+    assert total(run.close()).truncated >= 1
+    assert server.cpu_ns() < 15_000_000_000
+
+
+def test_sub_budget_cuts_off_its_own_call(server):
+    with metering(server) as run:
+        key = run.http().post("/parts", json={"budget": "0.3 J"}).json()["OPENAI_API_KEY"]
+        with pytest.raises(openai.APIStatusError, match="larger sub-budget"):
+            ask(run, 30, extra_headers={"Authorization": f"Bearer {key}"})
+        ask(run, 0)
+
+
+def test_client_disconnect_ends_the_call(server):
+    with metering(server) as run:
+        with ask(run, 30, stream=True) as stream:
+            next(stream)
+        await_true("the call is settled", run.gateway.bill)
+    (bill,) = run.close()
+    assert (bill.failed, bill.reserve_charged) == (1, 0)
+    assert server.cpu_ns() < 15_000_000_000
+
+
+def test_metering_follows_a_restarted_server(server):
+    with metering(server) as run:
+        with pytest.raises(openai.InternalServerError, match="interrupted"):
+            ask(run, "exit")
+        server.process.wait()
+        with pytest.raises(openai.InternalServerError, match="nothing listens"):
+            ask(run, 0)
+        with model_server(port=server.port) as restarted:
+            ask(run, 0.2)
+            expected = energy_of(restarted)
+    (bill,) = run.close()
+    assert (bill.calls, bill.failed, bill.reserve_charged) == (3, 2, 0)
+    assert bill.energy_uj == expected
+
+
+def test_tariff_and_published_price_take_precedence(server, tmp_path):
+    tariff = tmp_path / "tariff.toml"
+    tariff.write_text(
+        'listed = { output_energy = "1 J" }\npriced = { input = "1 USD", output = "1 USD" }'
+    )
+    with metering(server, tariff=tariff) as run:
+        for model in ("listed", "gpt-4o-mini", "priced"):
+            ask(run, 0, model, max_tokens=2)
+    listed, published, priced = run.close()
+    assert listed.energy_uj == 2 * JOULE
+    assert published.energy_source.startswith("ecologits")
+    assert published.cost_source.startswith("genai-prices")
+    assert priced.cost_microusd == 22
+    assert is_local_server(priced.energy_source)
+
+
+def test_unnamed_server_is_not_metered_and_the_option_is_suggested(server):
+    with (
+        metering(server, servers=[]) as run,
+        pytest.raises(openai.BadRequestError, match=f"--model-server {server.address}"),
+    ):
+        ask(run, 0)
+
+
+def test_server_must_be_a_providers_base_url(server):
+    with (
+        model_server() as other,
+        pytest.raises(ConfigError, match="no provider's base URL") as raised,
+        metering(server, servers=[other.address]),
+    ):
+        pass
+    assert raised.value.code == "MX1062"
+
+
+@pytest.mark.parametrize(
+    "address",
+    ["", "8080", "localhost", "localhost:0", "example.org:80", "192.0.2.1:80", "ftp://localhost:1"],
+)
+def test_invalid_address_is_rejected(address):
+    with pytest.raises(ConfigError, match="invalid model server address") as raised:
+        parse_model_servers([address])
+    assert raised.value.code == "MX1062"
+
+
+def test_listener_is_found_by_ip_address_and_port(server):
+    with model_server(host="127.0.0.2", port=server.port) as other:
+        for host, expected in (("localhost", server), ("127.0.0.2", other)):
+            (root,) = find_server(parse_loopback_address(f"http://{host}:{server.port}/v1")).roots
+            assert root.pid == expected.process.pid
+
+
+def test_crashed_caller_takes_no_share(server):
+    found = locate(server)
+    crashed, survivor = CpuShare(found), CpuShare(found)
+    os.close(crashed._descriptor)
+    body = {"model": MODEL, "messages": [{"content": "0.2"}]}
+    httpx2.post(f"http://{server.address}/", json=body, timeout=None, trust_env=False)
+    assert survivor.close() >= 200_000_000
+
+
+def test_suspended_lock_holder_fails_the_call(server, monkeypatch):
+    monkeypatch.setattr(cpu_share, "_LOCK_TIMEOUT_S", 0.05)
+    with cpu_share.share_path(locate(server)).open("w") as file, metering(server) as run:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        with pytest.raises(openai.InternalServerError, match="timed out"):
+            ask(run, 0)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="requires switching users")
+def test_server_of_another_user_is_found_only_under_a_dedicated_account():
+    code = f"""
+import os, sys
+from maxwell.energy import ProcessCpuClock
+from maxwell.gateway.model_servers.processes import find_server
+from maxwell.util.loopback_address import parse_loopback_address
+import encodings.ascii
+os.setuid({UNUSED_UID - 1})
+server = find_server(parse_loopback_address(sys.argv[1]))
+print(server.roots[0].pid, server.cpu_ns() > 0)
+"""
+    uid = UNUSED_UID + os.getpid() % 1_000
+    with model_server(uid=uid) as server:
+        argv = [sys.executable, "-c", code, server.address]
+        found = subprocess.run(argv, capture_output=True, text=True, check=False)
+        assert found.stdout == f"{server.process.pid} True\n", found.stderr
+        with model_server(uid=uid):
+            found = subprocess.run(argv, capture_output=True, text=True, check=False)
+        assert f"cannot identify which process of user {uid}" in found.stderr
