@@ -151,6 +151,7 @@ OPTIONS = {
         "--deterministic": Option(None, "module fleet", report_has("deterministic", "True")),
         "--heat": Option("simulated", "module fleet", reports_simulated_heat),
         "--prometheus": Option("metrics", "fleet", lambda p: (p.directory / "metrics").exists()),
+        "--erasure-tax": Option(None, ALL, None),
         "--wasm": Option(None, "", None),
     },
     "submit": {
@@ -191,6 +192,7 @@ NODE_VALUES = {
     "quality_bits_per_joule": 10,
     "metering": "counted",
     "slice": "1 ms",
+    "command_erasure_tax": True,
 }
 
 
