@@ -79,9 +79,9 @@ class ProcessEntry:
         self.placed = False
         self.started = False
         self.metered_by = ""
+        """The mechanism that measures a command's CPU time."""
         self.main_pid: int | None = None
         """The Linux PID of a command's main process, once it exists."""
-        """The mechanism that measures a command's CPU time."""
         self.energy_basis: EnergyBasis | None = None
         """How the process's energy is determined, if the node's provenance does not describe it."""
         self.is_scheduled = True
