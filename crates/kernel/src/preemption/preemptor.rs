@@ -24,6 +24,8 @@ use crate::error::Result;
 const UNHOOKED_RETRY_NS: u64 = 10_000;
 /// Retry delay after a signal in a trampoline, in ns.
 const TRAMPOLINE_RETRY_NS: u64 = 3_000;
+/// Limit on the doublings of a retry delay in nested handlers.
+const RETRY_DOUBLINGS_MAX: usize = 10;
 
 thread_local! {
     static STATE: PreemptState = const { PreemptState::new() };
@@ -41,6 +43,8 @@ pub(super) struct PreemptState {
     trampoline: AtomicPtr<OnceLock<Trampoline>>,
     /// Raw handle of this thread's timer; 0 until it is created.
     timer: AtomicUsize,
+    /// Number of nested handlers that are arming the timer.
+    arming_depth: AtomicUsize,
     /// Whether `SIGIO` has signalled a control message.
     sigio_pending: AtomicBool,
 }
@@ -53,6 +57,7 @@ impl PreemptState {
             in_host: AtomicBool::new(true),
             trampoline: AtomicPtr::new(std::ptr::null_mut()),
             timer: AtomicUsize::new(0),
+            arming_depth: AtomicUsize::new(0),
             sigio_pending: AtomicBool::new(false),
         }
     }
@@ -77,6 +82,13 @@ impl PreemptState {
         self.sigio_pending.store(true, Relaxed);
     }
 
+    /// Stops the repeating timer if no guest is running. Called from the signal handler.
+    pub(super) fn record_timer(&self) {
+        if !self.is_running.load(Relaxed) {
+            self.interrupt_in(0);
+        }
+    }
+
     /// Ends the slice of a guest interrupted at `address`. Called from the signal handler.
     pub(super) fn interrupt(&self, address: usize) {
         if !self.is_running.load(Relaxed) {
@@ -96,8 +108,12 @@ impl PreemptState {
         }
     }
 
+    /// Arms the timer from the signal handler. In a virtual machine, the system call can outlast
+    /// the delay, and the next signal then nests. Doubling the delay bounds the stack that this uses.
     fn interrupt_in(&self, ns: u64) {
-        Timer::from_raw(self.timer.load(Relaxed)).set(ns);
+        let depth = self.arming_depth.fetch_add(1, SeqCst);
+        Timer::from_raw(self.timer.load(Relaxed)).set(ns << depth.min(RETRY_DOUBLINGS_MAX));
+        self.arming_depth.fetch_sub(1, SeqCst);
     }
 }
 
@@ -179,5 +195,30 @@ impl Preemptor {
         let polled = guest.poll(&mut Context::from_waker(Waker::noop()));
         with(PreemptState::end);
         polled
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::pin::pin;
+    use std::time::{Duration, Instant};
+
+    use super::*;
+
+    #[test]
+    fn missed_signal_is_repeated() {
+        let await_signal = || {
+            let deadline = Instant::now() + Duration::from_secs(60);
+            while Instant::now() < deadline {
+                if with(|state| state.is_expired.swap(false, SeqCst)) {
+                    return true;
+                }
+            }
+            false
+        };
+        let guest = pin!(poll_fn(|_| Poll::Ready(await_signal() && await_signal())));
+        let polled = Preemptor::new().unwrap().run(guest, &OnceLock::new(), 1_000);
+        assert_eq!(polled, Poll::Ready(true));
     }
 }

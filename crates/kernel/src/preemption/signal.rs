@@ -22,6 +22,10 @@ const F_SETOWN_EX: libc::c_int = 15;
 /// `struct f_owner_ex` type that selects a single thread.
 const F_OWNER_TID: libc::c_int = 0;
 
+/// Interval at which an expired timer fires again, in ns. Without it, one missed signal would let a
+/// guest keep the core forever.
+const REPEAT_NS: libc::c_long = 10_000_000;
+
 /// Returns the timer's signal number, chosen not to conflict with libc or wasmtime.
 fn timer_signal() -> libc::c_int {
     libc::SIGRTMIN() + 3
@@ -70,7 +74,7 @@ impl Timer {
         ManuallyDrop::new(Self(address))
     }
 
-    /// Arms the timer to fire in `ns` nanoseconds. 0 disarms it.
+    /// Arms the timer to fire in `ns` nanoseconds, and then every `REPEAT_NS`. 0 disarms it.
     pub(super) fn set(&self, ns: u64) {
         // Both parts are below 2^63 for any `u64`.
         #[allow(clippy::cast_possible_wrap)]
@@ -78,12 +82,12 @@ impl Timer {
             tv_sec: (ns / 1_000_000_000) as libc::time_t,
             tv_nsec: (ns % 1_000_000_000) as libc::c_long,
         };
-        let once = libc::itimerspec {
-            it_interval: libc::timespec { tv_sec: 0, tv_nsec: 0 },
+        let setting = libc::itimerspec {
+            it_interval: libc::timespec { tv_sec: 0, tv_nsec: REPEAT_NS },
             it_value: value,
         };
-        // SAFETY: the timer exists as long as `self`, and `once` outlives the call.
-        unsafe { libc::timer_settime(self.0 as libc::timer_t, 0, &raw const once, null_mut()) };
+        // SAFETY: the timer exists as long as `self`, and `setting` outlives the call.
+        unsafe { libc::timer_settime(self.0 as libc::timer_t, 0, &raw const setting, null_mut()) };
     }
 }
 
@@ -166,7 +170,9 @@ extern "C" fn on_signal(_: libc::c_int, info: *mut libc::siginfo_t, context: *mu
     let address = context.uc_mcontext.gregs[libc::REG_RIP as usize];
     let address = usize::try_from(address.cast_unsigned()).unwrap_or(0);
     preemptor::with(|state| {
-        if info.si_code != libc::SI_TIMER {
+        if info.si_code == libc::SI_TIMER {
+            state.record_timer();
+        } else {
             state.record_sigio();
         }
         state.interrupt(address);
