@@ -137,6 +137,7 @@ COMMON = {
     "--energy-max": Option("7J", SINGLE, process_has("energy_max_uj", "7000000")),
     "--cores": Option("1", "command", None),
     "--allow-host": Option("example.org", "", None),
+    "--model-server": Option("localhost:8080", "command", None),
     "--json": Option(None, ALL, prints(r'(?s)\A\{.*"processes"')),
 }
 OPTIONS = {

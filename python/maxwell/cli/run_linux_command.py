@@ -127,6 +127,7 @@ def _run(
         confinement=confinement,
         dirs=cast("tuple[str, ...]", options["dirs"]),
         allow_hosts=cast("tuple[str, ...]", options["allow_hosts"]),
+        model_servers=cast("tuple[str, ...]", options["model_servers"]),
     )
     as_json = bool(options["json"])
 

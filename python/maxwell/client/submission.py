@@ -72,6 +72,8 @@ class Terms(TypedDict, total=False):
     """The part of the job's funds that is set aside to pay rent while it is paused."""
     allow_hosts: Sequence[str]
     """Hosts that a confined command may connect to."""
+    model_servers: Sequence[str]
+    """Model servers on the node, as `HOST:PORT`, whose CPU time during calls a command pays for."""
     tty: bool
     """Whether a command's stdout is a pseudo-terminal, which makes programs flush every line."""
     count: int | None
@@ -144,6 +146,7 @@ def submission(
         "on_broke": terms.get("on_broke"),
         "pause_reserve": terms.get("pause_reserve"),
         "allow_hosts": list(terms.get("allow_hosts", ())) or None,
+        "model_servers": list(terms.get("model_servers", ())) or None,
         "tty": terms.get("tty") or None,
         "stdin": stdin if isinstance(stdin, str) else None,
     }

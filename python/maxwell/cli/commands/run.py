@@ -128,6 +128,7 @@ def command(
     memory_max: str | None,
     name: str | None,
     allow_hosts: tuple[str, ...],
+    model_servers: tuple[str, ...],
     cores: int | str | None,
 ) -> int:
     """Run a Linux command, a WebAssembly module or a fleet file.
@@ -166,6 +167,7 @@ def command(
     for flag, key, value in (
         ("--spend-max", "spend_max", spend_max),
         ("--allow-host", "allow_hosts", allow_hosts or None),
+        ("--model-server", "model_servers", model_servers or None),
         ("--cores", "cores", cores),
     ):
         if value is not None:

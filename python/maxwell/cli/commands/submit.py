@@ -179,6 +179,7 @@ def command(
     on_broke: Literal["kill", "pause"] | None,
     pause_reserve: str | None,
     allow_hosts: tuple[str, ...],
+    model_servers: tuple[str, ...],
     json: bool,
     node: str | None,
 ) -> int:
@@ -242,6 +243,7 @@ def command(
         "on_broke": on_broke,
         "pause_reserve": pause_reserve,
         "allow_hosts": allow_hosts,
+        "model_servers": model_servers,
     }
     variables = read_variables(env, env_files)
     environ = {**os.environ, **variables}
@@ -283,7 +285,7 @@ def command(
                 # Relative paths also apply to the copy of a carried directory.
                 base = os.path.realpath(folder or ".")
                 terms["masked_files"] = [os.path.relpath(p, base) for p in files_to_mask(env_files)]
-            if terms["confine"] and not carry and (spend_max or energy_max):
+            if terms["confine"] and not carry and (spend_max or energy_max or model_servers):
                 from maxwell.gateway.environment import with_providers
 
                 # The gateway needs the submitter's keys; the sandbox gets substitutes.

@@ -85,6 +85,14 @@ _COMMAND_OPTIONS: Final = (
         "default ports are 80 and 443.",
     ),
     click.option(
+        "--model-server",
+        "model_servers",
+        multiple=True,
+        metavar="ADDRESS",
+        help="Charge a command for the CPU time that this local model server, such as "
+        "localhost:8080, uses during its calls. The server's models then need no tariff.",
+    ),
+    click.option(
         "--cores",
         callback=_parse_cores,
         metavar="N|all",
