@@ -127,9 +127,8 @@ def test_only_allowed_variables_are_passed(workspace: Workspace) -> None:
     env = {"LANG": "C.UTF-8", "TERM": "dumb", "SECRET": "x", "WANTED": "y"}
     env_options = ("--env", "WANTED", "--env", "MADE=z")
     result = workspace.confined(*env_options, "--", sys.executable, "-c", program, env=env)
-    assert result.stdout == '["HOME", "LANG", "MADE", "PATH", "PWD", "TERM", "WANTED"]\n', (
-        result.stderr
-    )
+    names = "HOME LANG MADE MAXWELL_GUEST_API PATH PWD PYTHONPATH TERM WANTED"
+    assert result.stdout == json.dumps(names.split()) + "\n", result.stderr
 
 
 def test_home_exposes_only_interpreter(workspace: Workspace) -> None:

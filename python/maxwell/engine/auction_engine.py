@@ -6,6 +6,7 @@ answered before results are evaluated, receipts are signed after settlement, and
 
 from __future__ import annotations
 
+from functools import cached_property
 from typing import TYPE_CHECKING, NamedTuple
 
 from maxwell.config import fleet_warnings
@@ -17,7 +18,7 @@ from maxwell.engine.core.energy_attribution import NodeEnergy
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.process_table import ProcessTable
 from maxwell.engine.core.temp_dirs import WorkDir, child_environment
-from maxwell.engine.core.worker_protocol import Output, ProcessExited, UnknownProcess
+from maxwell.engine.core.worker_protocol import Output, ProcessExited, UnknownProcess, Withdrawn
 from maxwell.engine.drivers.wasm.calibration import select_energy_model
 from maxwell.engine.drivers.wasm.driver import WasmDriver
 from maxwell.engine.engine import Engine
@@ -37,6 +38,7 @@ from maxwell.errors import InternalError
 from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS
 
 if TYPE_CHECKING:
+    import select
     from collections.abc import Callable, Mapping
     from contextlib import ExitStack
     from pathlib import Path
@@ -45,11 +47,15 @@ if TYPE_CHECKING:
     from maxwell.energy import NodeReading
     from maxwell.engine.core.clock import RunClock
     from maxwell.engine.core.event_log_writer import Journal
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.worker_protocol import CellEvent, EpochReport
     from maxwell.engine.drivers.process.driver import ProcessDriver
     from maxwell.engine.drivers.process.gateway_manager import CommandCalls
     from maxwell.engine.drivers.process.result_socket import Reports
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
+    from maxwell.engine.subsystems.guest_api.auction_router import AuctionRouter
+    from maxwell.engine.subsystems.guest_api.listener import GuestListener
+    from maxwell.engine.subsystems.guest_api.server import GuestServer
     from maxwell.engine.subsystems.inference_jobs import InferenceSubsystem
     from maxwell.engine.subsystems.stdin import StdinSubsystem
     from maxwell.engine.subsystems.thermal import ThermalSubsystem
@@ -126,6 +132,7 @@ class AuctionEngine(Engine):
         self.inputs = None if self._is_run else self._open_inputs(stack)
         self.model_calls: CommandCalls | None = None
         self._result_sockets: Reports | None = None
+        self._guest_api: GuestListener | None = None
         process_driver = self._open_process_driver(stack)
         wasm = WasmDriver(
             self,
@@ -179,10 +186,12 @@ class AuctionEngine(Engine):
             PauseReserves(self),
             requests,
             self.inferences,
+            # Before the drivers, so that a result's stake is requested before its sender's exit.
+            self._result_sockets,
+            self._guest_api,
             *self.drivers.values(),
             BatchQueue(self, self.processes.current.values(), self.placement.place),
             self.model_calls,
-            self._result_sockets,
             self.inputs,
             self._make_signing(),
             self.predictions,
@@ -275,6 +284,7 @@ class AuctionEngine(Engine):
         from maxwell.engine.drivers.process.driver import ProcessDriver
         from maxwell.engine.drivers.process.gateway_manager import CommandCalls
         from maxwell.engine.drivers.process.result_socket import Reports
+        from maxwell.engine.subsystems.guest_api.listener import GuestListener
 
         self.model_calls = CommandCalls(
             self,
@@ -282,7 +292,13 @@ class AuctionEngine(Engine):
             mode="fleet" if self._is_run else "node",
         )
         stack.callback(self.model_calls.close)
-        self._result_sockets = Reports(self, self._workdir.directory)
+        self._guest_api = GuestListener(self._workdir.directory, self._create_guest_server)
+        stack.callback(self._guest_api.close)
+        self._result_sockets = Reports(
+            self._workdir.directory,
+            self._guest_api,
+            lambda entry, line: self._guest_router.results.submit_datagram(entry, line),
+        )
         stack.callback(self._result_sockets.close)
         commands = ProcessDriver(
             self,
@@ -295,6 +311,25 @@ class AuctionEngine(Engine):
         stack.callback(commands.close)
         self.energy.watch_trees(lambda: commands.cpu_ns, lambda: commands.overhead_ns)
         return commands
+
+    def _create_guest_server(self, epoll: select.epoll) -> GuestServer:
+        from maxwell.engine.subsystems.guest_api.server import GuestServer
+
+        return GuestServer(epoll, self.processes, self._guest_router)
+
+    @cached_property
+    def _guest_router(self) -> AuctionRouter:
+        from maxwell.engine.subsystems.guest_api.auction_router import AuctionRouter
+
+        thermal, reserve_ppm = self.thermal, self.config.reserve_ppm
+        return AuctionRouter(
+            self,
+            reserve_ppm=reserve_ppm,
+            predictions=self.predictions,
+            inferences=self.inferences,
+            price_ppm=lambda: self.stats.slice_price_ppm,
+            minimum_bid_ppm=lambda: reserve_ppm if thermal is None else thermal.view().reserve_ppm,
+        )
 
     def _start_cells(self, streams: GuestStreams | None) -> None:
         if streams is not None:
@@ -362,7 +397,14 @@ class AuctionEngine(Engine):
             )
             self.end(entry, status, event.t_ns)
             return
+        if isinstance(event, Withdrawn) and self._is_guest_withdrawal(entry, event):
+            return
         self.dispatch(entry, event)
+
+    def _is_guest_withdrawal(self, entry: ProcessEntry, event: Withdrawn) -> bool:
+        """Passes a confirmed debit to the guest API; returns False if a model call requested it."""
+        can_stake_or_prepay = bool(entry.config.rewards or entry.config.models)
+        return can_stake_or_prepay and self._guest_router.withdrawals.confirm(event)
 
     def handle_cell_crash(self, cell: Cell) -> None:
         """Restarts a crashed worker (cell). Processes that had started on it end as `lost`."""

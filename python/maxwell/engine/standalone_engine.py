@@ -15,9 +15,11 @@ from maxwell.engine.drivers.process.launch_setup import needs_gateway
 from maxwell.engine.drivers.process.single_command_fleet import command_model
 from maxwell.engine.engine import Engine
 from maxwell.engine.subsystems.credit_distribution import DirectIncome
+from maxwell.engine.subsystems.guest_api.listener import GuestListener
 from maxwell.engine.subsystems.stats import StatsSampler
 
 if TYPE_CHECKING:
+    import select
     from contextlib import ExitStack
 
     from maxwell.config import FleetConfig
@@ -25,6 +27,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.event_log_writer import Journal
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.engine.drivers.process.direct_driver import DirectCommand
+    from maxwell.engine.subsystems.guest_api.server import GuestServer
 
 
 class DirectEngine(Engine):
@@ -62,6 +65,11 @@ class DirectEngine(Engine):
 
             calls = CommandCalls(self, has_budget=node.budget_uj is not None, mode="command")
             stack.callback(calls.close)
+        guest_api = GuestListener(None, self._create_guest_server)
+        stack.callback(guest_api.close)
+        command = command._replace(
+            environ={**command.environ, **guest_api.variables(command.environ)}
+        )
         self.driver: Final = DirectDriver(self, fleet, self.direct, command, calls)
         self.drivers = {self.driver.name: self.driver}
         self.entry: Final = self.add(spec, self.prepare([spec], fleet.base_dir)[spec.name])
@@ -78,10 +86,19 @@ class DirectEngine(Engine):
             heat=None,
         )
         # The gateway comes first: the driver's ceiling and final settlement depend on its charges.
-        self._register(calls, self.driver, self._income, self._make_signing(), self.stats)
+        self._register(
+            calls, guest_api, self.driver, self._income, self._make_signing(), self.stats
+        )
         fields: Message = {}
         self.driver.start(self.entry, (), fields.update)
         self.main_pid: Final = cast("int", fields["main"])
+        self.entry.main_pid = self.main_pid
+
+    def _create_guest_server(self, epoll: select.epoll) -> GuestServer:
+        from maxwell.engine.subsystems.guest_api.routes import Router
+        from maxwell.engine.subsystems.guest_api.server import GuestServer
+
+        return GuestServer(epoll, self.processes, Router(self))
 
     @property
     def reading(self) -> NodeReading:

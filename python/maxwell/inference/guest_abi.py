@@ -51,6 +51,19 @@ class Delivery(msgspec.Struct, frozen=True, kw_only=True):
     proof: bytes
 
 
+class OrderMessage(msgspec.Struct, frozen=True):
+    """An order as a guest receives it. The digest and the nonce are hexadecimal."""
+
+    order: int
+    tier: int
+    batch: int
+    price_credits: int
+    expires_in_ns: int
+    model: str
+    buyer_nonce: str
+    input: bytes
+
+
 def pack_order(issued: IssuedOrder, *, left_ns: int) -> bytes:
     """Encodes an inference order in the binary layout that a Wasm workload reads."""
     return (
@@ -68,17 +81,28 @@ def pack_order(issued: IssuedOrder, *, left_ns: int) -> bytes:
     )
 
 
+def parse_order(data: bytes) -> OrderMessage:
+    """Decodes the result of `pack_order`."""
+    number, tier, batch, _, price, left_ns, digest, nonce = _ORDER.unpack_from(data)
+    return OrderMessage(
+        number, tier, batch, price, left_ns, digest.hex(), nonce.hex(), data[_ORDER.size :]
+    )
+
+
 def pack_response(*, output: bytes, claim: bytes, proof: bytes) -> bytes:
     """Encodes the response to `infer`."""
     return _RESPONSE.pack(len(output), len(claim), len(proof), 0) + output + claim + proof
 
 
-def parse_delivery(data: bytes) -> Delivery | None:
-    """Parses a `deliver` payload; returns None if it is malformed."""
+def parse_delivery(data: bytes, *, is_trusted: bool = False) -> Delivery | None:
+    """Parses a `deliver` payload; returns None if it is malformed.
+
+    `is_trusted` lifts the size limits, for an `infer` response that the node produced.
+    """
     if len(data) < _RESPONSE.size:
         return None
     output, claim, proof, zero = _RESPONSE.unpack_from(data)
-    if zero or claim > CLAIM_BYTES_MAX or proof > PROOF_BYTES_MAX:
+    if zero or (not is_trusted and (claim > CLAIM_BYTES_MAX or proof > PROOF_BYTES_MAX)):
         return None
     if len(data) != _RESPONSE.size + output + claim + proof:
         return None
@@ -93,6 +117,11 @@ def parse_delivery(data: bytes) -> Delivery | None:
 def pack_paid(credits: int, output: bytes) -> bytes:
     """Encodes the response to a Wasm `deliver` call: the credits paid, then the model output."""
     return _PAID.pack(credits) + output
+
+
+def parse_paid(data: bytes) -> tuple[int, bytes]:
+    """Decodes the result of `pack_paid`."""
+    return _PAID.unpack_from(data)[0], data[_PAID.size :]
 
 
 def delivery_bytes_max(*, output_cells: int, sums: int, batch: int) -> int:

@@ -5,6 +5,7 @@ Compiled code is stored on disk and usage counters in shared memory, in director
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import hashlib
 import json
@@ -125,12 +126,15 @@ def _is_locked(marker: Path) -> bool:
 
 
 def _remove_stale(parent: Path) -> None:
-    """Removes the temporary directories of runs that were killed."""
+    """Removes the temporary directories and guest API sockets of runs that were killed."""
     for directory in parent.glob(f"{_PREFIX}[0-9]*-*"):
         pid = directory.name.removeprefix(_PREFIX).partition("-")[0]
         if not pid.isdigit() or _is_alive(int(pid)):
             continue
         try:
+            if directory.suffix == ".sock" and directory.lstat().st_uid == os.getuid():
+                _remove_unbound_socket(directory)
+                continue
             marker = directory / _MARKER_FILE
             is_stale = (
                 directory.lstat().st_uid == os.getuid()
@@ -141,6 +145,16 @@ def _remove_stale(parent: Path) -> None:
             continue
         if is_stale and not directory.is_symlink():
             shutil.rmtree(directory, ignore_errors=True)
+
+
+def _remove_unbound_socket(path: Path) -> None:
+    """Removes a stream socket unless a live run, in any pid namespace, is bound to it."""
+    import socket
+
+    # Linux rejects a probe of the wrong type with EPROTOTYPE only while the socket is bound.
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as probe:
+        if path.is_socket() and probe.connect_ex(str(path)) == errno.ECONNREFUSED:
+            path.unlink()
 
 
 def _is_alive(pid: int) -> bool:

@@ -67,19 +67,20 @@ _ERRNOS: Final = {
 """Maps error codes to the guest's errno. All other errors become EIO."""
 
 
-class _SettledResponse(msgspec.Struct, frozen=True, kw_only=True):
-    """The response to a billed inference call, ready to be sent to the Wasm module."""
+class InferenceResponse(msgspec.Struct, frozen=True, kw_only=True):
+    """The response to a billed inference call, ready to be sent to the guest."""
 
     entry: ProcessEntry
     id: int
     fund_credits: int
     """The refund plus any payment, to be added to the process's balance."""
     errno: int = 0
+    why: str = ""
     data: bytes = b""
 
 
 class InferenceSubsystem(Subsystem):
-    """Handles Wasm calls that fetch an inference order, run a model or submit a result.
+    """Handles guest calls that fetch an inference order, run a model or submit a result.
 
     Args:
         engine: the engine.
@@ -153,8 +154,10 @@ class InferenceSubsystem(Subsystem):
             entropy=entropy,
         )
         self._pending: dict[JobKey, InferenceCall] = {}
-        self._responses: list[_SettledResponse] = []
-        self._terms = InferenceTerms(self._models, self._orders, model)
+        self._responses: list[InferenceResponse] = []
+        self._callbacks: dict[int, Callable[[InferenceResponse], None]] = {}
+        """The receivers of the responses to commands' pending calls, by pid."""
+        self.terms = InferenceTerms(self._models, self._orders, model)
         self.prover = Prover(model_dir, list(self._by_digest), environ, memory_bytes=memory_bytes)
 
     @property
@@ -191,7 +194,7 @@ class InferenceSubsystem(Subsystem):
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
         """Returns the allowed models, the call limits and the energy to reserve per call."""
-        return {"inference_terms": self._terms.for_process(entry)}
+        return {"inference_terms": self.terms.for_process(entry)}
 
     # Guest calls.
 
@@ -207,6 +210,17 @@ class InferenceSubsystem(Subsystem):
             self._infer(entry, event, slice_id)
         else:
             self._deliver(entry, event, slice_id)
+
+    def submit(
+        self,
+        entry: ProcessEntry,
+        event: InferenceRequested,
+        on_response: Callable[[InferenceResponse], None],
+    ) -> None:
+        """Starts a command's prepaid call. The response goes to `on_response`, not to a worker."""
+        self._callbacks[entry.pid] = on_response
+        self.on_event(entry, event)
+        self._send_responses()
 
     def _issue_order(self, entry: ProcessEntry, event: InferenceRequested) -> None:
         reward = entry.config.rewards[event.number]
@@ -356,12 +370,18 @@ class InferenceSubsystem(Subsystem):
             call = self._pending.get(key)
             if call is not None:
                 self._advance(key, call, result)
+        self._send_responses()
+
+    def _send_responses(self) -> None:
         ready, self._responses = self._responses, []
         for response in ready:
             entry = response.entry
             if entry.is_alive:
                 # Fund first, since the guest may spend the credits as soon as it resumes.
                 self._engine.fund(entry, response.fund_credits)
+                if on_response := self._callbacks.pop(entry.pid, None):
+                    on_response(response)
+                    continue
                 fields = {"id": response.id, "errno": response.errno, "data": response.data}
                 self._engine.send(entry, {"op": "answer", "pid": entry.pid, **fields})
 
@@ -520,11 +540,12 @@ class InferenceSubsystem(Subsystem):
         self._bill.log_call(call, errno, why, charged, uncollected_uj)
         refund = call.event.credits - charged
         self._responses.append(
-            _SettledResponse(
+            InferenceResponse(
                 entry=call.entry,
                 id=call.event.id,
                 fund_credits=refund + paid,
                 errno=errno,
+                why=why,
                 data=data,
             )
         )
@@ -541,7 +562,7 @@ class InferenceSubsystem(Subsystem):
         self._ledger.settle_inference(entry.pid, event.credits, burned=0, premium=fee)
         refund = event.credits - fee
         self._responses.append(
-            _SettledResponse(entry=entry, id=event.id, fund_credits=refund, errno=errno, data=data)
+            InferenceResponse(entry=entry, id=event.id, fund_credits=refund, errno=errno, data=data)
         )
 
     # Expiry and process exit.
@@ -557,6 +578,7 @@ class InferenceSubsystem(Subsystem):
         are free, except in deterministic mode.
         """
         self._orders.release(entry.pid)
+        self._callbacks.pop(entry.pid, None)
         self._bill.flush_rejections(entry)
         for key in [key for key in self._pending if key[0] == entry.pid]:
             call = self._pending.pop(key)

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import CellEvent, Message
     from maxwell.engine.subsystems.output_and_payouts import ResultSubsystem
-    from maxwell.market.prediction_rewards import Predicate, Score
+    from maxwell.market.prediction_rewards import Predicate, RefusedClaim, Score
 
 
 class PredictionSubsystem(Subsystem):
@@ -124,11 +124,9 @@ class PredictionSubsystem(Subsystem):
         match event:
             case ResultReported():
                 if event.staked:
-                    self._engine.settle(entry)
-                    self._pay(entry, self._on_report(entry, event, now_ns))
+                    self.settle_report(entry, event.line, event.staked)
             case PredictionsScored():
-                self._engine.settle(entry)
-                self._pay(entry, self._on_block(entry, event, now_ns))
+                self.settle_block(entry, event)
             case PredictionsRejected():
                 self._on_rejected(entry, event, now_ns)
             case _:
@@ -143,15 +141,23 @@ class PredictionSubsystem(Subsystem):
             self._results.close_exhausted_rewards()
         self._exhausted = exhausted
 
-    def _on_block(self, entry: ProcessEntry, event: PredictionsScored, now_ns: int) -> int:
-        """Settles the predictions for one stream block and returns the credits earned."""
+    def settle_block(
+        self, entry: ProcessEntry, event: PredictionsScored, *, in_lease: bool = False
+    ) -> None:
+        """Pays or charges for one stream block. For `in_lease`, see `QuestionBook.on_block`."""
+        self._engine.settle(entry)
         score = self._questions.on_block(
-            entry.pid, event.question, start=event.start, bits=event.bits_q32, lost=event.lost
+            entry.pid,
+            event.question,
+            start=event.start,
+            bits=event.bits_q32,
+            lost=event.lost,
+            in_lease=in_lease,
         )
         _record_score(entry, score, believed=event.believed)
         self._journal.event(
             "belief",
-            now_ns,
+            self._engine.clock.elapsed_ns,
             process=entry.name,
             **_score_fields(score),
             start=event.start,
@@ -160,12 +166,16 @@ class PredictionSubsystem(Subsystem):
             own=base64.b64encode(event.own).decode(),
             public=base64.b64encode(event.public).decode(),
         )
-        return score.paid_credits
+        self._pay(entry, score.paid_credits)
 
-    def _on_report(self, entry: ProcessEntry, event: ResultReported, now_ns: int) -> int:
-        """Scores the predictions in a reported line and returns the credits owed to the process."""
+    def settle_report(
+        self, entry: ProcessEntry, line: bytes, staked: int, *, in_lease: bool = False
+    ) -> list[Claim | RefusedClaim]:
+        """Scores and pays the predictions in a reported line, and refunds the unspent stake."""
+        self._engine.settle(entry)
+        now_ns = self._engine.clock.elapsed_ns
         results, credits = self._questions.on_report(
-            entry.pid, event.line, staked=event.staked, now_ns=now_ns
+            entry.pid, line, staked=staked, now_ns=now_ns, in_lease=in_lease
         )
         for result in results:
             if isinstance(result, Claim):
@@ -182,7 +192,8 @@ class PredictionSubsystem(Subsystem):
                     why=result.why,
                     count=1,
                 )
-        return credits
+        self._pay(entry, credits)
+        return results
 
     def _on_rejected(self, entry: ProcessEntry, event: PredictionsRejected, now_ns: int) -> None:
         """Counts and logs predictions that the kernel rejected."""

@@ -17,6 +17,7 @@ import msgspec
 from maxwell.errors import ConfigError, ModuleError
 from maxwell.executor.confine.env_secret_masking import mask_env_files
 from maxwell.executor.confine.git_repository import expose_repository
+from maxwell.executor.confine.guest_access import LAUNCHER, expose_guest_api
 from maxwell.executor.confine.interpreter import find_program, passwd_home, resolve_symlinks
 from maxwell.executor.confine.mounts import HOME, MountPlan, unsafe_directory_reason
 from maxwell.executor.confine.probe import SandboxProbe
@@ -69,6 +70,7 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         gateway_address: GatewayAddress | None,
         dirs: Sequence[DirConfig] = (),
         network: NetworkPolicy | None = None,
+        sockets: Mapping[str, str] | None = None,
     ) -> tuple[tuple[str, ...], dict[str, str]]:
         """Returns the arguments and environment that run a command in the sandbox.
 
@@ -79,6 +81,7 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
             gateway_address: the gateway's address, or None if there is no gateway.
             dirs: additional directories to mount.
             network: the allowed hosts, if any.
+            sockets: the host paths of the guest API's sockets, by environment variable.
 
         Raises:
             ConfigError: MX1060 if the directory or program cannot be sandboxed, MX1061 if the
@@ -91,12 +94,13 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         )
         with SandboxProbe() as probe:
             mounts = MountPlan(directory, environ, dirs)
-            program = find_program(argv[0], environ, directory)
+            init_python = find_program(_base_python(), environ, directory)
+            assert init_python is not None, "BUG: Python interpreter not found; please report"
+            is_guest_cli = bool(sockets) and tuple(argv[:2]) == ("maxwell", "guest")
+            program = init_python if is_guest_cli else find_program(argv[0], environ, directory)
             if program is None:
                 raise ModuleError(f"command not found: {argv[0]}", code="MX1105")
             python = find_program("python3", environ, directory)
-            init_python = find_program(_base_python(), environ, directory)
-            assert init_python is not None, "BUG: Python interpreter not found; please report"
             for found in filter(None, (init_python, python, program)):
                 for path in found.needs:
                     mounts.expose_installation(path)
@@ -127,18 +131,20 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         seccomp_args = ("--seccomp", str(SECCOMP_FD)) if seccomp_filter() else ()
         gateway_port = gateway_address.port if gateway_address else 0
         proxy_ports, proxy = network.proxy_settings(gateway_port) if network else ((), None)
-        command = (
-            CONFINED, *probe.bubblewrap, *seccomp_args,
-            *mounts.arguments(supports_size=probe.supports_size), "--",
-            str(init_python.path), "-I", "-S", str(_INIT_SCRIPT),
-            str(gateway_port), str(_SOCKET), ",".join(map(str, proxy_ports)),
-            str(program.path), *argv[1:],
-        )  # fmt: skip
         if self.env_files or network:
             # Keys that are masked in a file, or that could be sent to a host, must not be passed.
             environ = {**environ, **dict.fromkeys(filter(is_provider_key, environ), "")}
         passed = self._variables(environ, gateway, program.path, python and python.path)
         variables = defaults | passed | (proxy or {})
+        if sockets:
+            variables |= expose_guest_api(mounts, sockets, init_python.path, variables)
+        command = (
+            CONFINED, *probe.bubblewrap, *seccomp_args,
+            *mounts.arguments(supports_size=probe.supports_size), "--",
+            str(init_python.path), "-I", "-S", str(_INIT_SCRIPT),
+            str(gateway_port), str(_SOCKET), ",".join(map(str, proxy_ports)),
+            str(LAUNCHER if is_guest_cli else program.path), *argv[1:],
+        )  # fmt: skip
         if mounts.files:
             variables[FILES_VARIABLE] = ",".join(content.hex() for content in mounts.files)
         return command, variables

@@ -148,8 +148,12 @@ class MountPlan:
             self.expose(real)
 
     def mount(self, source: Path, target: Path) -> None:
-        """Mounts a file read-only at a different path."""
+        """Mounts a file or directory read-only at a different path."""
         self._rules[target] = ("--ro-bind", str(source), str(target))
+
+    def link(self, path: Path, target: Path) -> None:
+        """Creates a symlink in the sandbox."""
+        self._rules[path] = ("--symlink", str(target), str(path))
 
     def replace(self, path: Path, content: bytes) -> None:
         """Covers a resolved path in the sandbox with a read-only file holding `content`.

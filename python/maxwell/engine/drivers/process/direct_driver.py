@@ -32,7 +32,6 @@ class DirectCommand(NamedTuple):
 
     supervisor: SupervisorHandle
     environ: Mapping[str, str]
-    """The environment that the supervisor was started with."""
     cwd: str | None
     confinement: Confinement | None
     cores: int | None
@@ -93,7 +92,7 @@ class DirectDriver(CommandDriver):
         )
         self._supervisor.prepare(
             launch.argv,
-            environ=None if launch.environ is command.environ else launch.environ,
+            environ=launch.environ,
             cores=command.cores,
             cpus=cpus,
             memory_max=launch.memory_max,

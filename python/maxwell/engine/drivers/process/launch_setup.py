@@ -10,6 +10,7 @@ from maxwell.config.schema import COMMAND_MEMORY_MAX_BYTES
 from maxwell.engine.core.driver import Driver
 from maxwell.engine.drivers.process.model_call_warnings import start_warnings
 from maxwell.engine.drivers.process.single_command_fleet import admitted_program
+from maxwell.executor.guest_environment import API_VARIABLE, REPORT_VARIABLE
 from maxwell.executor.handle import chosen_meter
 from maxwell.gateway.environment import is_set_up
 
@@ -68,6 +69,8 @@ def prepare_launch(
     host_environ = environ
     if confinement is not None:
         address = None if entry.calls is None else entry.calls.address
+        # Only variables that the engine has set may select a socket to mount.
+        names = (API_VARIABLE, REPORT_VARIABLE) if entry.config.rewards else (API_VARIABLE,)
         argv, environ = confinement.wrap(
             argv,
             environ=environ,
@@ -75,6 +78,7 @@ def prepare_launch(
             gateway_address=address,
             dirs=entry.config.dirs,
             network=network,
+            sockets={name: environ[name] for name in names if environ[name]},
         )
     return LaunchSpec(
         argv, environ, host_environ, limit if limit < COMMAND_MEMORY_MAX_BYTES else None

@@ -1,0 +1,118 @@
+"""Maps guest API paths to request types, and requests to operations."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from maxwell.engine.subsystems.guest_api import messages
+from maxwell.engine.subsystems.guest_api.messages import ApiError
+from maxwell.engine.subsystems.guest_api.status import usage_fields
+
+if TYPE_CHECKING:
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.core.subsystem_interface import EngineContext
+    from maxwell.engine.subsystems.guest_api.messages import Json, Operation, Request
+
+INFERENCE_BODY_BYTES_MAX: Final = 22 << 20
+"""The 16 MiB limit of an inference call, encoded as base64."""
+BASE_PRICE_PPM: Final = 1_000_000
+
+
+class Route(NamedTuple):
+    """An endpoint."""
+
+    method: str
+    request_type: type[Request]
+    is_inference: bool = False
+    """Whether messages may be large. A command makes one such call at a time."""
+
+    def decode(self, body: bytearray) -> Request:
+        """Parses a JSON body. An empty body means `{}`.
+
+        Raises:
+            ApiError: the body is invalid.
+        """
+        try:
+            return msgspec.json.decode(body or b"{}", type=self.request_type)
+        except (msgspec.DecodeError, UnicodeError) as error:
+            raise ApiError("invalid_request", f"invalid request body: {error!s:.200}") from None
+
+
+ROUTES: Final = {
+    "/v1/status": Route("GET", messages.GetStatus),
+    "/v1/bid": Route("POST", messages.SetBid),
+    "/v1/report": Route("POST", messages.ReportResults),
+    "/v1/believe": Route("POST", messages.Believe),
+    "/v1/observe": Route("POST", messages.Observe),
+    "/v1/order": Route("POST", messages.TakeOrder, is_inference=True),
+    "/v1/infer": Route("POST", messages.Infer, is_inference=True),
+    "/v1/deliver": Route("POST", messages.Deliver, is_inference=True),
+}
+
+
+def find_route(method: str, path: str) -> Route:
+    """Returns the endpoint for a request line.
+
+    Raises:
+        ApiError: there is no such endpoint.
+    """
+    route = ROUTES.get(path)
+    if route is None:
+        raise ApiError("not_found", f"unknown path {path!r:.100}; use one of {', '.join(ROUTES)}")
+    if method != route.method:
+        raise ApiError("method_not_allowed", f"{path} requires {route.method}")
+    return route
+
+
+class Router:
+    """Runs the requests of a standalone command, which has no auction, rewards or models.
+
+    `AuctionRouter` adds those for fleets and nodes.
+    """
+
+    def __init__(self, engine: EngineContext) -> None:
+        self._engine = engine
+
+    def start(self, entry: ProcessEntry, request: Request) -> Operation:
+        """Runs a request on behalf of a command."""
+        while not entry.is_scheduled:  # Its worker would discard messages about it.
+            yield
+        if isinstance(request, messages.GetStatus):
+            return usage_fields(self._engine, entry) | self._market_fields(entry)
+        return (yield from self._run(entry, request))
+
+    def _market_fields(self, entry: ProcessEntry) -> Json:
+        del entry
+        return {
+            "price_ppm": BASE_PRICE_PPM,
+            "bid_ppm": None,
+            "minimum_bid_ppm": None,
+            "rewards": [],
+            "models": [],
+        }
+
+    def _run(self, entry: ProcessEntry, request: Request) -> Operation:
+        del entry
+        if isinstance(request, messages.SetBid):
+            raise _standalone_error("no_auction", "auction to bid in")
+        raise _standalone_error("no_reward", "rewards")
+
+    def require_models(self, entry: ProcessEntry) -> None:
+        """Raises `ApiError` unless the command may make inference calls."""
+        del entry
+        raise _standalone_error("no_model", "models or inference orders")
+
+    def poll(self) -> None:
+        """Advances work that belongs to no connection."""
+
+    def on_epoch(self) -> None:
+        """Runs at the end of each 100 ms accounting period."""
+
+    def before_exit(self, entry: ProcessEntry) -> None:
+        """Settles and discards the state of an exiting command."""
+
+
+def _standalone_error(code: str, missing: str) -> ApiError:
+    return ApiError(code, f"a standalone command has no {missing}; run it in a fleet or on a node")

@@ -1,0 +1,183 @@
+"""Serves guest API connections within the engine's event loop."""
+
+from __future__ import annotations
+
+import select
+import socket
+from collections import Counter
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, Literal, cast
+
+from maxwell.engine.subsystems.guest_api.connection import HttpConnection
+from maxwell.engine.subsystems.guest_api.messages import ApiError
+from maxwell.engine.subsystems.guest_api.peer_identity import PeerIdentity
+from maxwell.engine.subsystems.guest_api.routes import INFERENCE_BODY_BYTES_MAX, find_route
+
+if TYPE_CHECKING:
+    import _socket
+
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.core.process_table import ProcessTable
+    from maxwell.engine.subsystems.guest_api.connection import RequestHead
+    from maxwell.engine.subsystems.guest_api.messages import Json, Operation
+    from maxwell.engine.subsystems.guest_api.routes import Route, Router
+
+CONNECTIONS_PER_PROCESS_MAX: Final = 32
+CONNECTIONS_MAX: Final = 256
+"""A quarter of the usual open-file limit."""
+BODY_BYTES_MAX: Final = 256 << 10
+"""Limit on a body other than an inference call's. All connections then buffer at most 64 MiB."""
+
+
+class _Exchange:
+    """The state of one connection's request."""
+
+    def __init__(self, connection: HttpConnection, owner: ProcessEntry | None) -> None:
+        self.connection = connection
+        self.owner = owner
+        self.state: Literal["reading", "waiting", "writing"] = "reading"
+        self.route: Route | None = None
+
+
+class GuestServer:
+    """Authenticates connections, bounds their number and size, and runs their requests.
+
+    Requests have no timeout, because the auction may pause a client at any point. A full server
+    instead closes the oldest connection of the command that has the most.
+
+    Attributes:
+        identity: maps Linux processes to commands.
+    """
+
+    def __init__(self, epoll: select.epoll, processes: ProcessTable, router: Router) -> None:
+        self._epoll = epoll
+        self._router = router
+        self.identity: Final = PeerIdentity(processes)
+        self._exchanges: dict[int, _Exchange] = {}
+        """By file descriptor, oldest first."""
+        self._waiting: dict[_Exchange, Operation] = {}
+
+    def accept(self, listener: _socket.socket) -> None:
+        """Accepts one connection on a Unix socket and identifies the command that opened it."""
+        descriptor = cast("int", listener._accept()[0])  # type: ignore
+        stream = socket.socket(fileno=descriptor)
+        self.attach(stream, self.identity.owner_of_connection(stream))
+
+    def attach(self, stream: socket.socket, owner: ProcessEntry | None) -> None:
+        """Serves one request from a byte stream on behalf of `owner`; None rejects the request."""
+        connection = HttpConnection(stream)
+        if not self._make_room(owner):
+            error = ApiError("busy", "too many open connections")
+            connection.respond(error.status, error.body)
+            with stream, suppress(OSError):
+                connection.flush()
+            return
+        self._epoll.register(stream, select.EPOLLIN)
+        self._exchanges[stream.fileno()] = _Exchange(connection, owner)
+
+    def _make_room(self, owner: ProcessEntry | None) -> bool:
+        counts = Counter(exchange.owner for exchange in self._exchanges.values())
+        if counts[owner] >= CONNECTIONS_PER_PROCESS_MAX:
+            return False
+        if len(self._exchanges) < CONNECTIONS_MAX:
+            return True
+        # A waiting operation holds credits, so it must run to completion.
+        idle = [e for e in self._exchanges.values() if e.state != "waiting"]
+        victim = max(idle, key=lambda exchange: counts[exchange.owner], default=None)
+        if victim is None or counts[victim.owner] <= counts[owner]:
+            return False
+        self._close(victim)
+        return True
+
+    def on_ready(self, descriptor: int) -> None:
+        """Reads or writes a connection that epoll reported as ready."""
+        exchange = self._exchanges.get(descriptor)
+        if exchange is None:
+            return  # It was closed earlier in this batch of events.
+        if exchange.state == "writing":
+            self._write(exchange)
+        elif exchange.state == "reading":
+            try:
+                self._read(exchange)
+            except ApiError as error:
+                self._respond(exchange, error.status, error.body)
+            except OSError:
+                self._close(exchange)
+
+    def _read(self, exchange: _Exchange) -> None:
+        connection, owner = exchange.connection, exchange.owner
+        connection.receive()
+        if exchange.route is None:
+            if (head := connection.read_head()) is None:
+                return
+            exchange.route = self._admit(owner, head)
+            connection.request_body()
+        if (body := connection.read_body()) is None:
+            return
+        assert owner is not None, "BUG: admitted a request from an unknown caller"
+        self._waiting[exchange] = self._router.start(owner, exchange.route.decode(body))
+        exchange.state = "waiting"
+        self._epoll.unregister(connection.stream)
+
+    def _admit(self, owner: ProcessEntry | None, head: RequestHead) -> Route:
+        """Checks a request's head before its body is buffered."""
+        if owner is None:
+            raise ApiError("unknown_caller", "the caller is not part of a command of this socket")
+        route, limit = find_route(head.method, head.path), BODY_BYTES_MAX
+        if route.is_inference:
+            self._router.require_models(owner)
+            limit = INFERENCE_BODY_BYTES_MAX
+            routes = (e.route for e in self._exchanges.values() if e.owner is owner)
+            if any(other is not None and other.is_inference for other in routes):
+                raise ApiError("busy", "the command already has an inference call in progress")
+        if head.body_bytes > limit:
+            raise ApiError("too_large", f"body of {head.body_bytes:,} bytes exceeds {limit:,}")
+        return route
+
+    def resume(self) -> None:
+        """Advances every operation, and responds to those that have finished."""
+        self._router.poll()
+        for exchange, operation in list(self._waiting.items()):
+            try:
+                next(operation)
+            except StopIteration as finished:
+                self._respond(exchange, 200, finished.value)
+            except ApiError as error:
+                self._respond(exchange, error.status, error.body)
+
+    def _respond(self, exchange: _Exchange, status: int, body: Json) -> None:
+        if self._waiting.pop(exchange, None) is None:
+            self._epoll.modify(exchange.connection.stream, select.EPOLLOUT)
+        else:
+            self._epoll.register(exchange.connection.stream, select.EPOLLOUT)
+        exchange.state = "writing"
+        exchange.connection.respond(status, body)
+        self._write(exchange)
+
+    def _write(self, exchange: _Exchange) -> None:
+        with suppress(OSError):
+            if not exchange.connection.flush():
+                return
+        self._close(exchange)
+
+    def _close(self, exchange: _Exchange) -> None:
+        stream = exchange.connection.stream
+        if self._waiting.pop(exchange, None) is None:
+            self._epoll.unregister(stream)
+        del self._exchanges[stream.fileno()]
+        stream.close()
+
+    def on_epoch(self) -> None:
+        self._router.on_epoch()
+
+    def before_exit(self, entry: ProcessEntry) -> None:
+        """Closes an exiting command's connections and settles its predictions."""
+        for exchange in [e for e in self._exchanges.values() if e.owner is entry]:
+            self._close(exchange)
+        self._router.before_exit(entry)
+        self.identity.forget(entry)
+
+    def close(self) -> None:
+        """Closes all connections."""
+        for exchange in list(self._exchanges.values()):
+            self._close(exchange)

@@ -1,0 +1,63 @@
+"""Computes what a command has spent and what it can still spend."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.engine.core.spending_limits import refill_max, within_reservation
+from maxwell.records.model_bill import total
+from maxwell.util.fixed_point import ONE
+
+if TYPE_CHECKING:
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.core.subsystem_interface import EngineContext
+    from maxwell.engine.subsystems.guest_api.messages import Json
+    from maxwell.market.ledger import Ledger
+
+
+def usage_fields(engine: EngineContext, entry: ProcessEntry) -> Json:
+    """Returns the status fields that describe a command's spending and earnings."""
+    ledger, config = engine.economy.ledger, entry.config
+    slot = engine.settle(entry)
+    if slot.pid == entry.pid:
+        entry.slot = slot
+    usage = entry.usage
+    bill = total(usage.models)
+    balance = ledger.statement(entry.pid).balance - entry.parked_credits
+    remaining_uj = balance + _refills_credits(ledger, entry)
+    if config.energy_max_uj is not None:
+        remaining_uj = min(remaining_uj, config.energy_max_uj - usage.used_uj)
+    return {
+        "name": entry.name,
+        "spent_uj": usage.used_uj,
+        "remaining_uj": max(0, remaining_uj),
+        "model_uj": bill.energy_uj,
+        "energy_max_uj": config.energy_max_uj,
+        "balance_credits": balance,
+        "spent_microusd": bill.cost_microusd,
+        "remaining_microusd": _remaining_microusd(ledger, entry, bill.cost_microusd),
+        "spend_max_microusd": config.spend_max_microusd,
+        "results": entry.results,
+        "earned_credits": entry.earned_credits,
+        "lost_credits": entry.stake_lost_credits,
+        "bits": entry.bits_q32 / ONE,
+    }
+
+
+def _refills_credits(ledger: Ledger, entry: ProcessEntry) -> int:
+    """Returns the credits that automatic top-ups could add from the account's present balance."""
+    config = entry.config
+    if not config.top_up and config.default_budget_uj is None:
+        return 0
+    available = max(0, ledger.balance(config.account) - entry.account_reserved_credits)
+    limit = refill_max(ledger, entry)
+    return within_reservation(entry, available if limit is None else min(available, limit))
+
+
+def _remaining_microusd(ledger: Ledger, entry: ProcessEntry, spent_microusd: int) -> int | None:
+    """Returns the amount left under `spend_max` and the grant, less calls in flight."""
+    limits = [ledger.grants.remaining_microusd(entry.config.account)]
+    if (spend_max := entry.config.spend_max_microusd) is not None:
+        reserved = 0 if entry.calls is None else entry.calls.reserved_microusd
+        limits.append(spend_max - spent_microusd - reserved)
+    return min((max(0, limit) for limit in limits if limit is not None), default=None)
