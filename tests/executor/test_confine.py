@@ -125,9 +125,10 @@ def test_working_directory_is_writable(workspace: Workspace) -> None:
 def test_only_allowed_variables_are_passed(workspace: Workspace) -> None:
     program = "import json, os; print(json.dumps(sorted(os.environ)))"
     env = {"LANG": "C.UTF-8", "TERM": "dumb", "SECRET": "x", "WANTED": "y"}
+    env["PYTHONUNBUFFERED"] = "1"
     env_options = ("--env", "WANTED", "--env", "MADE=z")
     result = workspace.confined(*env_options, "--", sys.executable, "-c", program, env=env)
-    names = "HOME LANG MADE MAXWELL_GUEST_API PATH PWD PYTHONPATH TERM WANTED"
+    names = "HOME LANG MADE MAXWELL_GUEST_API PATH PWD PYTHONPATH PYTHONUNBUFFERED TERM WANTED"
     assert result.stdout == json.dumps(names.split()) + "\n", result.stderr
 
 
@@ -229,7 +230,8 @@ def test_python_api_supports_confine(workspace: Workspace) -> None:
         capture_output=True,
         text=True,
     )
-    assert result.stdout == "False ['HOME', 'LANG', 'MINE', 'PATH', 'PWD']\n"
+    names = ["HOME", "LANG", "MAXWELL_GUEST_API", "MINE", "PATH", "PWD", "PYTHONPATH"]
+    assert result.stdout == f"False {names}\n"
     assert result.returncode == 1
     assert "Read-only file system: 'run/new'" in result.stderr
     assert (workspace.work / "run" / "report.json").exists()

@@ -20,6 +20,9 @@ if TYPE_CHECKING:
 MAXWELL = (sys.executable, "-c", CODE, "run", "--budget", "1kJ", "--")
 PRINT_PROCESS_STATE = """
 import os, resource, signal, sys
+# The guest API adds one variable and one search path entry.
+if os.environ.pop("MAXWELL_GUEST_API", None):
+    os.environ["PYTHONPATH"] = os.environ["PYTHONPATH"].rpartition(":")[0]
 print(sorted(item for item in os.environ.items() if item[0] != "_"))
 print(os.getcwd(), sys.argv[1:], oct(os.umask(0)), os.nice(0), os.getgroups(), os.getsid(0))
 print(resource.getrlimit(resource.RLIMIT_NOFILE), resource.getrlimit(resource.RLIMIT_CORE))
