@@ -96,3 +96,17 @@ def test_subcommands_work_in_a_sandbox_without_an_installation(tmp_path):
     assert (found["shell"].exit_code, found["shell"].earned_credits) == (0, 847)
     assert found["direct"].beliefs == 2
     assert found["direct"].earned_credits > 7_000
+
+
+@pytest.mark.native
+@pytest.mark.extended
+def test_report_under_a_nested_run_pays_the_outer_command(tmp_path):
+    cli = [sys.executable, "-m", "maxwell"]
+    command = [*cli, "run", "--budget", "100J", "--", *cli, "guest", "report", "7"]
+    found = run_programs(
+        tmp_path,
+        {"name": "outer", "command": command, "rewards": ["sieve"], "funds": "200 J"},
+        sponsors=SPONSORS,
+        rewards=[PREDICATE | {"resolver": "prime"}],
+    )
+    assert (found["outer"].exit_code, found["outer"].results) == (0, 1)
