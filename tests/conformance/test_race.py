@@ -82,7 +82,7 @@ def test_budget_limits_all_trials_together(race):
 
 @pytest.mark.extended
 @only(*RACE_MODES)
-def test_model_calls_count_against_the_budget(race, mode):
+def test_model_calls_count_against_the_budget(race, mode, mode_name):
     steps = [
         step for n in range(9, 0, -1) for step in (call_drawing(100), echo(f"loss={n}"), spin(0.05))
     ]
@@ -91,7 +91,9 @@ def test_model_calls_count_against_the_budget(race, mode):
     done, result = race(*arguments, cwd=run.directory, environ=run.environ)
     invoiced_uj = sum(line.output_tokens for line in run.invoice.lines) * 1_000_000
     assert done.code == 0, done.err
-    assert 500_000_000 <= invoiced_uj <= result["energy_uj"] <= 1_000_000_000
+    assert 500_000_000 <= invoiced_uj <= result["energy_uj"]
+    # Another node advances a carried trial's calls, so only that trial's own limit is certain.
+    assert result["energy_uj"] <= (2_000_000_000 if mode_name == "cluster" else 1_000_000_000)
     assert result["cost_microusd"] > 0
 
 

@@ -85,7 +85,7 @@ def text(rng: random.Random) -> Iterator[float]:
     while True:
         for _ in range(200):
             at = draw.integers(context, split, batch)
-            network.backward((predict(at) - one_hot[symbols[at]]) / batch)
+            network.backward(((predict(at) - one_hot[symbols[at]]) / batch).astype(np.float32))
         chosen = predict(held_out)[np.arange(len(held_out)), symbols[held_out]]
         yield float(-np.log2(chosen + 1e-9).mean())
 

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 SURVEY_INTERVAL_S: Final = 0.5
 """How often to refresh paused trials, refill the account and publish the state."""
+SHORT_SURVEYS_MIN: Final = 3
+"""A shortage of funds must last this many surveys, because refunds in a cluster are delayed."""
 STEP_UJ_MAX: Final = 5_000_000
 STEPS_MIN: Final = 100
 """A turn without a value ends after 5 J, or after a hundredth of a smaller budget."""
@@ -88,7 +90,8 @@ class RaceController:
         self._improvements: list[Improvement] = []
         self._warnings: dict[str, str] = {}
         self._ending: Ending | None = None
-        self._awaits_funds = False
+        self._short_surveys = 0
+        self._is_out_of_funds = False
         self._has_free_memory = True
 
     async def run(self) -> None:
@@ -149,6 +152,7 @@ class RaceController:
     def _check_limits(self, elapsed_s: float) -> None:
         config, used_uj = self._config, self._used_uj
         reserve_uj = min(config.budget_uj // 10, SHUTDOWN_UJ_PER_SLOT * self._slots)
+        reserve_uj += max((trial.mean_call_uj for trial in self._started), default=0)
         if used_uj >= config.budget_uj - reserve_uj:
             self.end("budget")
         if config.duration_ns is not None and elapsed_s * 1e9 >= config.duration_ns:
@@ -179,14 +183,15 @@ class RaceController:
                 reason = pause_reason(trial, self._policy.best, self._config.sign, running)
                 await trial.pause(reason, self._used_uj)
         if not self._turns:
-            self.end("budget" if self._policy.has_queued else "finished")
+            self.end("budget" if self._is_out_of_funds else "finished")
 
     async def _next_turn(self) -> Turn | None:
         """Asks the policy for a turn, and makes room if that starts a new trial."""
         resident = sum(not trial.progress.is_done for trial in self._started)
         is_full = resident >= self._config.resident or (resident and not self._has_free_memory)
-        evicted = self._worst_paused(only_stalled=True) if is_full else None
-        turn = self._policy.next_turn(self._turns, may_start=not is_full or evicted is not None)
+        evicted = self._worst_stalled() if is_full else None
+        may_start = not self._is_out_of_funds and (not is_full or evicted is not None)
+        turn = self._policy.next_turn(self._turns, may_start=may_start)
         if turn is not None and self._trials[turn.trial].turn is None:
             self._started.append(self._trials[turn.trial])
             if evicted is not None:
@@ -204,7 +209,7 @@ class RaceController:
             await self._judge(trial)
         judged_uj = trial.progress.effort_uj
         while self._ending is None and not trial.progress.is_done:
-            await self._when_funded(trial.run)
+            await self._when_funded(trial, trial.run)
             if trial.job is None:
                 return
             await trial.watch()
@@ -224,15 +229,16 @@ class RaceController:
         async def score() -> None:
             self._record(trial, [await trial.run_judge()])
 
-        await self._when_funded(score)
+        await self._when_funded(trial, score)
 
-    async def _when_funded(self, submit: Callable[[], Awaitable[None]]) -> None:
-        """Calls `submit` until the account can pay for it, or the race ends."""
-        while self._ending is None:
+    async def _when_funded(self, trial: Trial, submit: Callable[[], Awaitable[None]]) -> None:
+        """Calls `submit` until the account can pay for it, or the trial or the race ends."""
+        while self._ending is None and not trial.progress.is_done:
+            trial.was_refused = False
             try:
                 return await submit()
             except InsufficientEnergy:
-                self._awaits_funds = True
+                trial.was_refused = True
                 await asyncio.sleep(POLL_INTERVAL_S)
 
     def _record(self, trial: Trial, scores: Sequence[float] = ()) -> None:
@@ -261,12 +267,10 @@ class RaceController:
     def _is_stalled(self, trial: Trial) -> bool:
         return trial.turn is not None and self._policy.is_stalled(trial.turn.trial)
 
-    def _worst_paused(self, *, only_stalled: bool) -> Trial | None:
-        candidates = self._paused()
-        if only_stalled:
-            leader = self._leader
-            candidates = [t for t in candidates if t is not leader and self._is_stalled(t)]
-        return max(candidates, key=_rank, default=None)
+    def _worst_stalled(self) -> Trial | None:
+        leader = self._leader
+        stalled = [t for t in self._paused() if t is not leader and self._is_stalled(t)]
+        return max(stalled, key=_rank, default=None)
 
     async def _give_up(self) -> None:
         leader, warm_up_uj = self._leader, self._config.warm_up_uj
@@ -306,17 +310,19 @@ class RaceController:
         self._on_update(self.result())
 
     async def _release_funds(self) -> None:
-        """Stops the worst paused trial if a running one needs its balance."""
-        jobs = [self._trials[number].judge or self._trials[number].job for number in self._turns]
-        is_blocked = [job is None or job.status.paused for job in jobs]
-        awaits_funds, self._awaits_funds = self._awaits_funds, False
-        is_broke = any(job is not None and job.status.paused for job in jobs)
-        if not (awaits_funds or is_broke) or not await self._account.is_exhausted(self._funds_uj):
+        """Stops the least promising trial if the account stays too low for a running one."""
+        blocked = [self._trials[number] for number in self._turns]
+        blocked = [trial for trial in blocked if trial.needs_funds and not trial.progress.is_done]
+        is_short = bool(blocked) and await self._account.is_exhausted(self._funds_uj)
+        self._short_surveys = self._short_surveys + 1 if is_short else 0
+        if self._short_surveys < SHORT_SURVEYS_MIN:
             return
-        if worst := self._worst_paused(only_stalled=False):
-            await worst.stop("the race was almost out of budget, and better trials needed the rest")
-        elif awaits_funds or all(is_blocked):
-            self.end("budget")
+        self._short_surveys = 0
+        worst = self._worst_stalled()
+        if worst is None:
+            self._is_out_of_funds = True
+            worst = max([*self._paused(), *blocked], key=_rank)
+        await worst.stop("the race's remaining budget could not pay for it")
 
     def _collect_warnings(self) -> None:
         for kind, text in race_warnings(self._config, self._started):

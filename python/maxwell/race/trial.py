@@ -55,6 +55,7 @@ class Trial:
         stop_reason: why the race stopped the trial, if it did.
         turn: the current or latest turn.
         is_held: whether the job's bid is lowered so that it gets no CPU time.
+        was_refused: whether the account could not fund the latest submission.
         idle_s: how long the trial has been allowed to run without output or energy use.
         last_value: the latest value, multiplied by the race's sign.
         judge_uj: the metered energy of the latest run of the judge.
@@ -71,6 +72,7 @@ class Trial:
         self.judge: Job | None = None
         self.turn: Turn | None = None
         self.is_held = False
+        self.was_refused = False
         self.idle_s = 0.0
         self.last_value: float | None = None
         self.judge_uj = 0
@@ -96,6 +98,19 @@ class Trial:
     def has_succeeded(self) -> bool:
         status = None if self.job is None else self.job.status
         return status is not None and status.outcome == "finished" and not status.exit_code
+
+    @property
+    def needs_funds(self) -> bool:
+        """Whether the trial or its judge may be waiting for credits."""
+        job = self.judge or self.job
+        is_waiting = job is not None and (job.status.paused or job.status.state == "pending")
+        return self.was_refused or is_waiting
+
+    @property
+    def mean_call_uj(self) -> int:
+        """The mean energy of the trial's model calls; 0 without any."""
+        bills = () if self.job is None else self.job.status.models
+        return sum(bill.energy_uj for bill in bills) // max(1, sum(bill.calls for bill in bills))
 
     @property
     def used_uj(self) -> int:
@@ -210,8 +225,9 @@ class Trial:
         """Kills the trial and its judge, and reads their remaining output."""
         self.progress.is_done = True
         if not self.has_exited:
-            self.stop_reason = reason
-        await asyncio.gather(*(job.kill(reason) for job in (self.job, self.judge) if job))
+            self.stop_reason = self.stop_reason or reason
+        async with self.submitting:
+            await asyncio.gather(*(job.kill(reason) for job in (self.job, self.judge) if job))
 
     def result(self) -> TrialResult:
         state, reason = self._state()
