@@ -512,8 +512,9 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "for an account. `maxwell node rm` reports this error for a node that is still up."
     ),
     "MX2006": (
-        "`maxwell guest` could not reach the node that runs the calling program. The program was "
-        "not started by Maxwell, has no reward assigned, or has already exited."
+        "A `maxwell guest` call failed. Either the calling program was not started by Maxwell or "
+        "has already exited, or the guest API rejected the request. The message ends with the "
+        "API's error code; see `maxwell docs guest-api`."
     ),
     "MX2007": (
         "The node cannot write its state database, because the disk is full or another program has "

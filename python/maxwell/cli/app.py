@@ -117,7 +117,8 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
             "maxwell.cli.commands.sdk", "Print the directory of the C headers for Wasm guests."
         ),
         "guest": Subcommand(
-            "maxwell.cli.commands.guest_results", "Report results from inside a running command."
+            "maxwell.cli.commands.guest_results",
+            "Read the budget, bid and report results from inside a job.",
         ),
     },
     "Diagnostics and experiments": {
