@@ -23,6 +23,7 @@ OPTIONS = (
     "on_broke",
     "pause_reserve",
     "retries",
+    "model_servers",
 )
 
 
@@ -52,6 +53,7 @@ class Job:
     on_broke: str | None = None
     pause_reserve: str | None = None
     retries: int | None = None
+    model_servers: tuple[str, ...] = ()
 
     def options(self) -> dict[str, str | bool]:
         return {name: getattr(self, name) for name in OPTIONS if getattr(self, name)}
@@ -59,6 +61,9 @@ class Job:
     def flags(self) -> list[str]:
         flags = []
         for name, value in self.options().items():
+            if name == "model_servers":
+                flags += [f"--model-server={address}" for address in self.model_servers]
+                continue
             flag = "--budget" if name == "funds" else f"--{name.replace('_', '-')}"
             flags += [flag] if value is True else [flag, str(value)]
         return flags

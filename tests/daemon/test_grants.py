@@ -137,6 +137,8 @@ def test_remote_holder_can_run_only_uploaded_modules(
         assert list(guest.submit(module).logs()) == ["hello, world"]
         with pytest.raises(ConfigError, match=r"not permitted .*: command$"):
             guest.submit(["id"], env={})
+        with pytest.raises(ConfigError, match=r"not permitted .*: model_servers$"):
+            guest.submit(module, model_servers=[f"127.0.0.1:{guest.address.port}"])
         work = {"process": {"module": "/etc/hostname"}}
         headers = {"Authorization": f"Bearer {issued.token}"}
         from daemon.fake_engine import Client

@@ -2,10 +2,11 @@
 
 import fcntl
 import os
+import socket
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import httpx2
 import openai
@@ -52,8 +53,8 @@ class MeteringGateway(ThreadGateway):
 
 
 @contextmanager
-def metering(server, energy_uj=KILOJOULE, *, servers=None, tariff="/nonexistent"):
-    purse = Purse(energy_uj)
+def metering(server, purse=None, *, servers=None, tariff="/nonexistent"):
+    purse = purse or Purse(KILOJOULE)
     gateway = MeteringGateway(purse)
     gateway.servers = [server.address] if servers is None else servers
     try:
@@ -111,7 +112,7 @@ def test_cpu_time_between_calls_is_not_billed(server):
 
 
 def test_stream_is_cut_off_with_an_error_event(server):
-    with metering(server, JOULE // 2) as run:
+    with metering(server, Purse(JOULE // 2)) as run:
         with pytest.raises(openai.APIError, match="needs more server CPU time"):
             list(ask(run, 30, stream=True))
         with pytest.raises(openai.APIStatusError) as refused:
@@ -203,6 +204,28 @@ def test_listener_is_found_by_ip_address_and_port(server):
         for host, expected in (("localhost", server), ("127.0.0.2", other)):
             (root,) = find_server(parse_loopback_address(f"http://{host}:{server.port}/v1")).roots
             assert root.pid == expected.process.pid
+
+
+def test_server_that_started_maxwell_is_metered_without_its_children():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        address = parse_loopback_address(f"localhost:{listener.getsockname()[1]}")
+        (root,) = find_server(address).roots
+    assert (root.pid, root.includes_children) == (os.getpid(), False)
+
+
+def test_server_killed_during_a_stream_bills_the_time_so_far(server):
+    purse, first_uj = Purse(KILOJOULE), 100 * CORE_POWER_MW
+    with metering(server, purse) as run:
+        with ask(run, 30, stream=True) as stream:
+            # The gateway has read the server's clock once it extends the first reservation.
+            await_true("the reservation has grown", lambda: purse.energy.reserved > first_uj)
+            server.process.kill()
+            with suppress(openai.APIError, httpx2.HTTPError):
+                list(stream)
+        await_true("the call is settled", run.gateway.bill)
+    (bill,) = run.close()
+    assert bill.reserve_charged == 0
+    assert 0 < bill.energy_uj < 15_000 * CORE_POWER_MW
 
 
 def test_crashed_caller_takes_no_share(server):

@@ -1,0 +1,114 @@
+"""A command pays for the CPU time that a named local model server uses during its calls."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from conformance import only
+from conformance.deployment import cli
+from conformance.job import Job, millionths
+from conformance.steps import PAUSE, chat, parallel
+from support.model_server import MODEL, model_server
+from support.program import await_true
+
+TICKS_NS = 40_000_000
+"""The resolution of the kernel's figure."""
+
+
+@pytest.fixture
+def server():
+    with model_server() as started:
+        yield started
+
+
+def compute(cpu_s, **fields):
+    return chat(str(cpu_s), model=MODEL, **fields)
+
+
+def job_for(server, *steps, **options):
+    options.setdefault("model_servers", (f"localhost:{server.port}",))
+    return Job(list(steps), services=(), environ=server.environ, **options)
+
+
+def assert_bills_cover(server, *results):
+    billed_uj = sum(result.billed("energy_uj") for result in results)
+    used_uj, tolerance_uj = results[0].cpu_uj(server.cpu_ns()), results[0].cpu_uj(TICKS_NS)
+    assert billed_uj == pytest.approx(used_uj, rel=0.05, abs=tolerance_uj)
+
+
+@pytest.mark.parametrize(
+    "mode_name",
+    [
+        "command",
+        *(pytest.param(m, marks=pytest.mark.extended) for m in ("fleet", "node", "cluster")),
+    ],
+)
+def test_calls_are_billed_for_server_cpu_time(mode, server):
+    steps = parallel([compute(0.2)], [compute(0.2, stream=True)])
+    result = mode.run(job_for(server, steps, energy_max="100J"))
+    assert (result.record["outcome"], result.statuses) == ("finished", [200, 200]), result.summary
+    assert_bills_cover(server, result)
+    assert (result.billed("calls"), result.billed("input_tokens")) == (2, 40)
+    assert result.billed("cost_microusd") == 0
+    assert "any GPU energy of the model server" in " ".join(mode.why(result.run).split())
+    mode.audit(result.run)
+
+
+@pytest.mark.extended
+def test_call_is_cut_off_at_the_energy_limit(mode, server):
+    result = mode.run(job_for(server, compute(30), energy_max="4J"))
+    assert (result.record["outcome"], result.statuses) == ("bankrupt", [402]), result.summary
+    assert result.billed("truncated") == 1
+    assert 0 < result.billed("energy_uj") - result.billed("overrun_uj") <= millionths("4J")
+    assert server.cpu_ns() < 15_000_000_000
+    mode.audit(result.run)
+
+
+@pytest.mark.extended
+@only("command")
+def test_separate_runs_share_the_cost(mode, server, tmp_path):
+    def run(cpu_s):
+        return mode.run(job_for(server, PAUSE, compute(cpu_s)))
+
+    with ThreadPoolExecutor() as pool:
+        runs = pool.map(run, (0.4, 0.6))
+        await_true(
+            "both runs have paused",
+            lambda: sum("pause" in path.read_text() for path in tmp_path.glob("*.jsonl")) == 2,
+        )
+        for journal in tmp_path.glob("*.jsonl"):
+            (journal.with_suffix("") / "resume").touch()
+        results = list(runs)
+    assert [result.statuses for result in results] == [[200], [200]]
+    assert_bills_cover(server, *results)
+
+
+@pytest.mark.extended
+@only("node")
+def test_killed_job_pays_for_its_unfinished_call(mode, server):
+    run = mode.start(job_for(server, compute(30), energy_max="1kJ"))
+    await_true("the server is computing", lambda: server.cpu_ns() > 300_000_000)
+    mode.home.request("kill", run.name)
+    result = mode.wait(run)
+    assert result.record["outcome"] == "killed"
+    assert result.cpu_uj(200_000_000) < result.billed("energy_uj")
+    assert result.billed("energy_uj") <= result.cpu_uj(server.cpu_ns() + TICKS_NS)
+    mode.audit(run)
+
+
+@pytest.mark.extended
+def test_command_does_not_start_without_its_server(mode, mode_name, server):
+    server.process.kill()
+    server.process.wait()
+    job = job_for(server, compute(0))
+    if mode_name == "command":
+        run = mode.prepare(job)
+        done = cli("run", *job.flags(), *run.target, cwd=run.directory, environ=run.environ)
+        assert done.code != 0
+        assert "MX1062" in done.err
+        message = done.err
+    else:
+        result = mode.run(job)
+        run, message = result.run, result.record["reason"]
+    assert "nothing listens on that address" in message
+    assert not run.events()
