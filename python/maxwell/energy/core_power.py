@@ -99,7 +99,7 @@ def processor_core_power(host: HostPaths) -> CorePower:
         if (
             cpu.get("vendor_id") == generation.vendor
             and cpu.get("cpu family") == str(generation.family)
-            and cpu.get("model") in map(str, generation.models)
+            and cpu.get("model") in [*map(str, generation.models)]
         ):
             break
     else:

@@ -422,12 +422,16 @@ class Supervisor:
         if not rss_exceeds_limit and (needs_freeze or now_ns < self._memory_due_ns):
             if now_ns >= self._memory_due_ns:
                 self._estimate_memory(now_ns)
+            elif self._settings["erasure_tax"] and self._tree.memory is not None:
+                # Memory samples can be seconds apart, which would let unpaid tax pile up.
+                self._record_erasure(self._tree.memory.sample())
             return
         if needs_freeze:
             self._freeze(True)
         started_ns = time.process_time_ns()
-        self._measure_memory(pids)
+        sample = self._measure_memory(pids)
         elapsed_ns = time.process_time_ns() - started_ns
+        self._record_erasure(sample)
         # Cap the delay at the command's age, so that a slow first sample cannot hide its growth.
         delay_ns = min(MEMORY_SHARE * elapsed_ns, now_ns - self._created_ns)
         self._memory_due_ns = now_ns + max(POLL_NS, delay_ns)
@@ -437,8 +441,8 @@ class Supervisor:
         elif needs_freeze:
             self._freeze(False)
 
-    def _measure_memory(self, pids: Sequence[int]) -> None:
-        """Records the tree's memory use and erasure."""
+    def _measure_memory(self, pids: Sequence[int]) -> MemorySample:
+        """Records the tree's memory use and returns its counters."""
         if self._tree.memory is None:
             faults = minor_faults(pids if isinstance(self._tree, ProcessTree) else descendants())
             self._memory_bytes, sample = sample_processes(pids)
@@ -448,7 +452,7 @@ class Supervisor:
             sample = self._tree.memory.sample()
             # PSS omits unmapped memfd and tmpfs pages.
             self._memory_bytes = max(pss_bytes, sample.held_bytes)
-        self._record_erasure(sample)
+        return sample
 
     def _record_erasure(self, sample: MemorySample) -> None:
         """Records a sample, except one that would count the command's exit as a free."""
