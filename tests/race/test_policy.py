@@ -62,9 +62,19 @@ def test_slow_starter_is_revisited_and_overtakes():
     assert slow > early
 
 
-def test_expensive_first_value_is_reached_despite_many_trials():
-    taken = simulate([lambda step: 1.0 if step >= 40 else None] * 100, 100)
+@pytest.mark.parametrize("slots", [1, 8])
+def test_expensive_first_value_is_reached_despite_many_trials(slots):
+    taken = simulate([lambda step: 1.0 if step >= 40 else None] * 100, 140, slots=slots)
     assert max(taken) >= 40
+
+
+def test_idle_leader_does_not_hold_back_other_trials():
+    policy = Policy([Progress(), Progress()], step_uj=JOULE)
+    leader = policy.next_turn()
+    policy.record(leader, 3 * JOULE, [3, 2, 1])
+    policy.record(policy.next_turn([0], idle=[0]), 3 * JOULE, [9, 9, 9])
+    assert policy.next_turn([0]) is None
+    assert policy.next_turn([0], idle=[0]).trial == 1
 
 
 @pytest.mark.parametrize("seed", range(5))

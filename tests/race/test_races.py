@@ -61,6 +61,23 @@ def test_buffering_programs_reach_the_target_before_they_exit(race):
         assert (result.ending, result.best.state) == ("target", "stopped")
 
 
+def test_real_progress_bar_on_stdout_is_read(race):
+    program = """if True:
+        import sys, tqdm
+        for n in (bar := tqdm.trange(9, 0, -1, file=sys.stdout, desc="Epoch " * 12)):
+            bar.set_postfix(loss=n)
+    """
+    assert race([sys.executable, "-c", program]).best.value == 1
+
+
+def test_judged_leader_is_scored_again_when_the_race_ends(race, tmp_path):
+    (tmp_path / "score").write_text("loss=1")
+    result = race(
+        "echo loss=9 > score; sleep 9999", judge="cat score", duration="4 s", budget="9 kJ"
+    )
+    assert result.best.value == float((tmp_path / "score").read_text().removeprefix("loss="))
+
+
 def test_winner_can_save_its_work_when_the_target_is_reached(race, tmp_path):
     race("trap 'touch saved; exit 1' TERM; echo loss=1; sleep 9999 & wait", target=2)
     assert (tmp_path / "saved").exists()
@@ -195,10 +212,10 @@ def test_invalid_race_leaves_nothing_behind(tmp_path, arguments, message):
     assert not list(tmp_path.iterdir())
 
 
-def run_example(name, state, tmp_path):
+def run_example(name, state, tmp_path, *options):
     shutil.copytree(EXAMPLES, tmp_path / "with space")
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-    command = [tmp_path / "with space" / name, "--json", "--node", state, "--budget", "900J"]
+    command = [tmp_path / "with space" / name, "--json", "--node", state, *options]
     environ = {"PATH": path, "TMPDIR": str(tmp_path)}
     out = subprocess.check_output(command, cwd=tmp_path, env=environ, timeout=HANG_S)
     return json.loads(out)
@@ -206,7 +223,7 @@ def run_example(name, state, tmp_path):
 
 @pytest.mark.extended
 def test_example_starves_the_looping_agent(state, tmp_path):
-    productive, looping = run_example("agents.sh", state, tmp_path)["trials"]
+    productive, looping = run_example("agents.sh", state, tmp_path, "--budget", "200J")["trials"]
     assert (productive["state"], productive["value"]) == ("finished", 12)
     assert (looping["state"], looping["parameters"]) == ("stopped", {"agent": "looping"})
     assert looping["energy_uj"] < productive["energy_uj"]

@@ -8,6 +8,7 @@ import resource
 import socket
 import subprocess
 from contextlib import ExitStack, suppress
+from termios import tcsetwinsize
 from tty import setraw
 from typing import TYPE_CHECKING, Final
 
@@ -21,6 +22,8 @@ TIMEOUT_S: Final = 30.0
 """How long to wait for the fork server to accept a request or to exit."""
 _SEND_BUFFER_BYTES: Final = 16 << 10
 """Limits the queue to about 40 requests; queued descriptors count against the open-file limit."""
+_TTY_SIZE: Final = (50, 250)
+"""Rows and columns. Progress bars truncate their text to fit, and print nothing at size zero."""
 _VARIABLES: Final = (
     "DBUS_SESSION_BUS_ADDRESS",
     "LANG",
@@ -81,6 +84,7 @@ class ForkClient:
             stdout = _pipe(kept, sent, os.openpty if tty else os.pipe)
             if tty:
                 setraw(stdout[1])  # Output must pass through unchanged.
+                tcsetwinsize(stdout[1], _TTY_SIZE)
             descriptors = (reports[1], requests[0], directory, stdin, stdout[1], stderr[1])
             try:
                 self._send(descriptors)

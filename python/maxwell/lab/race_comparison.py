@@ -119,6 +119,7 @@ def compare(
     limits = (
         f"A complete trial costs {trial_uj / 1e6:.1f} J on average, of which start-up is "
         f"{100 * startup_uj / trial_uj:.1f} %. Joules are CPU time at 5 W, plus rent.",
+        "The replay switches trials instantly. A live trial overruns its turn by about 100 ms.",
         "All orders of a task share the same recorded curves, and say nothing about other tasks.",
         "Configurations are drawn at random, and one trial runs at a time. Optuna's adaptive "
         "samplers are not used.",

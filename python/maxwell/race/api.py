@@ -73,15 +73,17 @@ def run_race(
         ConfigError: an option is invalid. Nothing has been charged.
         MaxwellError: the node rejected the race or became unreachable.
     """
-    racing = run_race_async(
-        command, budget=budget, node=node, out=out, on_update=on_update, **options
-    )
+    race = Race(race_config(command, budget, options), node)
+    racing = race.run(None if out is None else RunDirectory(Path(out)), on_update)
     try:
         asyncio.get_running_loop()
     except RuntimeError:
         return asyncio.run(racing)
     with ThreadPoolExecutor(1) as executor:  # A notebook already runs an event loop.
-        return executor.submit(asyncio.run, racing).result()
+        try:
+            return executor.submit(asyncio.run, racing).result()
+        finally:
+            race.interrupt()
 
 
 async def run_race_async(

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 BUDGET_UJ_MIN: Final = 1_000_000
 RESIDENT_DEFAULT: Final = 64
-RESIDENT_MAX: Final = 512
+RESIDENT_MAX: Final = 256
 """The controller holds one connection for each resident trial."""
 JUDGE_TIMEOUT_DEFAULT: Final = "5 min"
 ORDERED_TRIALS_MAX: Final = 8

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import InsufficientEnergy, MaxwellError
@@ -153,6 +154,7 @@ class RaceController:
         config, used_uj = self._config, self._used_uj
         reserve_uj = min(config.budget_uj // 10, SHUTDOWN_UJ_PER_SLOT * self._slots)
         reserve_uj += max((trial.mean_call_uj for trial in self._started), default=0)
+        reserve_uj += self._leader.judge_uj
         if used_uj >= config.budget_uj - reserve_uj:
             self.end("budget")
         if config.duration_ns is not None and elapsed_s * 1e9 >= config.duration_ns:
@@ -173,7 +175,8 @@ class RaceController:
             return
         await self._give_up()
         assigned: list[Trial] = []
-        while len(self._turns) < self._slots and (turn := await self._next_turn()):
+        idle = {number for number in self._turns if stopping.is_idle(self._trials[number])}
+        while len(self._turns) - len(idle) < self._slots and (turn := await self._next_turn(idle)):
             assigned.append(self._trials[turn.trial])
             self._begin(turn)
         running = [*assigned, *(self._trials[number] for number in self._turns)]
@@ -185,13 +188,13 @@ class RaceController:
         if not self._turns:
             self.end("budget" if self._is_out_of_funds else "finished")
 
-    async def _next_turn(self) -> Turn | None:
+    async def _next_turn(self, idle: set[int]) -> Turn | None:
         """Asks the policy for a turn, and makes room if that starts a new trial."""
         resident = sum(not trial.progress.is_done for trial in self._started)
         is_full = resident >= self._config.resident or (resident and not self._has_free_memory)
         evicted = self._worst_stalled() if is_full else None
         may_start = not self._is_out_of_funds and (not is_full or evicted is not None)
-        turn = self._policy.next_turn(self._turns, may_start=may_start)
+        turn = self._policy.next_turn(self._turns, idle=idle, may_start=may_start)
         if turn is not None and self._trials[turn.trial].turn is None:
             self._started.append(self._trials[turn.trial])
             if evicted is not None:
@@ -227,7 +230,7 @@ class RaceController:
 
     async def _judge(self, trial: Trial) -> None:
         async def score() -> None:
-            self._record(trial, [await trial.run_judge()])
+            self._record(trial, await trial.run_judge())
 
         await self._when_funded(trial, score)
 
@@ -253,7 +256,7 @@ class RaceController:
                 del self._improvements[1::2]
             self._improvements.append(Improvement(self._used_uj, config.sign * best, trial.name))
         if config.target is not None and trial.score <= config.sign * config.target:
-            self.end("target")
+            self._ending = "interrupted" if self._ending == "interrupted" else "target"
 
     # Paused trials and funds.
 
@@ -274,7 +277,8 @@ class RaceController:
 
     async def _give_up(self) -> None:
         leader, warm_up_uj = self._leader, self._config.warm_up_uj
-        for trial in self._paused():
+        idle = [t for n in self._turns if stopping.is_idle(t := self._trials[n]) and not t.judge]
+        for trial in (*self._paused(), *idle):
             # While a target is unmet, even a stalled trial is worth the rest of the budget.
             is_stalled = self._config.target is None and self._is_stalled(trial)
             reason = stopping.reason_to_give_up(
@@ -335,11 +339,15 @@ class RaceController:
 
     async def _shut_down(self) -> None:
         assert self._ending is not None
-        reason, leader = _STOP_REASONS[self._ending], self._leader
         for number, task in self._turns.items():
             async with self._trials[number].submitting:
                 task.cancel()
         await asyncio.gather(*self._turns.values(), return_exceptions=True)
+        with suppress(MaxwellError):  # Stopping the trials reports a lost connection.
+            await self._rescore_leader()
+        reason, leader = _STOP_REASONS[self._ending], self._leader
+        if leader.spec.judge is not None and leader.job is not None and not leader.is_scored:
+            self.warn("stale", f"{leader.name} ran after its last score, which may be out of date")
         stops = [
             self._stop_gracefully(trial, reason) if trial is leader else trial.stop(reason)
             for trial in self._started
@@ -354,6 +362,29 @@ class RaceController:
                 await job.close()
             self._record(trial)
         self._collect_warnings()
+
+    async def _rescore_leader(self) -> None:
+        """Judges the leader if it ran after its last score, while the budget lasts."""
+        if self._leader.spec.judge is None or self._ending == "interrupted":
+            return
+        for number in self._turns:
+            await self._trials[number].hold("")
+        while (leader := self._leader).job is not None and not leader.is_scored:
+            if self._used_uj + leader.judge_uj > self._config.budget_uj:
+                return
+            if not (scores := await self._judge_within_budget(leader)):
+                return
+            self._record(leader, scores)
+
+    async def _judge_within_budget(self, trial: Trial) -> list[float]:
+        """Runs a judge without the main loop, and gives up if it cannot be paid for."""
+        judging = asyncio.create_task(trial.run_judge())
+        while not judging.done():
+            await asyncio.wait([judging], timeout=SURVEY_INTERVAL_S)
+            is_broke = trial.needs_funds and await self._account.is_exhausted(self._funds_uj)
+            if not judging.done() and (is_broke or self._used_uj >= self._config.budget_uj):
+                await trial.stop(_STOP_REASONS["budget"])
+        return judging.result()
 
     async def _stop_gracefully(self, trial: Trial, reason: str) -> None:
         """Lets the leader save its work after SIGTERM, while the budget lasts.

@@ -55,6 +55,7 @@ class Job:
         self._node = node
         self._process = process
         self.status = status
+        self._is_settled = False
         self._follower = asyncio.create_task(self._follow(on_output))
 
     @classmethod
@@ -107,8 +108,9 @@ class Job:
         if not self.has_exited:
             with _ignore_not_running():
                 self.update(await self._process.info())
-        if self.status.outcome is not None:
-            await asyncio.wait([self._follower], timeout=DRAIN_TIMEOUT_S)
+        if self.has_exited:
+            # A job on an unreachable node would otherwise resume unnoticed.
+            await self.kill("its node was unreachable")
         if self._follower.done() and not self._follower.cancelled():
             self._follower.result()
 
@@ -127,12 +129,15 @@ class Job:
 
     async def kill(self, reason: str) -> None:
         """Kills the job without a grace period, and waits for its final status and output."""
+        if self._is_settled:
+            return
         if self.status.outcome is None:
             for _ in range(2):
                 await self.terminate(reason)
         with _ignore_not_running():
             self.update(await self._process.wait())  # Also waits for a carried directory.
         await asyncio.wait([self._follower], timeout=DRAIN_TIMEOUT_S)
+        self._is_settled = True
         await self.close()
 
     async def close(self) -> None:

@@ -59,6 +59,8 @@ class Policy:
     def __init__(self, trials: Sequence[Progress], *, step_uj: int) -> None:
         self._trials = trials
         self._step_uj = step_uj
+        self._allowance_uj = step_uj
+        """The effort after which a trial's warm-up ends even if it has few values."""
         self._started: list[int] = []
         self._live: list[int] = []
         self._total_uj = 0
@@ -69,7 +71,12 @@ class Policy:
     def record(self, turn: Turn, effort_uj: int, values: Sequence[float] = ()) -> None:
         """Records effort that a trial spent during a turn, and the values that it reported."""
         progress = self._trials[turn.trial]
+        is_warming_up = not progress.is_warmed_up
         progress.advance(effort_uj, values)
+        if values and is_warming_up:
+            efforts = [uj for number in self._started if (uj := self._trials[number].warm_up_uj)]
+            allowance_uj = SILENT_ALLOWANCE_RATIO * round(median(efforts or [0]))
+            self._allowance_uj = max(self._step_uj, allowance_uj)
         self.best = min(self.best, progress.best)
         self._total_uj += effort_uj
         if turn.purpose == "explore":
@@ -80,18 +87,21 @@ class Policy:
         """Whether some trial has not started yet."""
         return len(self._started) < len(self._trials)
 
-    def next_turn(self, running: Collection[int] = (), *, may_start: bool = True) -> Turn | None:
+    def next_turn(
+        self, running: Collection[int] = (), *, idle: Collection[int] = (), may_start: bool = True
+    ) -> Turn | None:
         """Returns the next turn, or None if no further trial is worth running now.
 
         Args:
             running: the trials whose turns are in progress.
+            idle: those of them that have been asleep for long. They do not hold back other trials.
             may_start: whether there is room for a trial that has not started.
         """
         trials = self._trials
         self._live = [number for number in self._live if not trials[number].is_done]
         waiting = [number for number in self._live if number not in running]
-        priorities = {number: self._priority(number) for number in self._live}
-        top = max(self._live, key=priorities.__getitem__, default=None)
+        priorities = {n: trials[n].priority(self.best) for n in self._live if n not in idle}
+        top = max(priorities, key=priorities.__getitem__, default=None)
         if top is not None and priorities[top] == -math.inf:
             top = None
         if may_start and self.has_queued:
@@ -99,7 +109,12 @@ class Policy:
         if not waiting:
             return None
         if top is None:
-            return self._turn(self._least_served(waiting, by_rank=True), "explore")
+            choice = self._least_served(waiting, by_rank=True)
+            if not math.isfinite(self.best):
+                served = [self._service_uj(number) for number in running if number not in idle]
+                if served and self._service_uj(choice) > 2 * min(served):
+                    return None
+            return self._turn(choice, "explore")
         other = self._least_served(waiting, by_rank=False)
         is_behind = self._service_uj(other) < trials[top].effort_uj
         if is_behind and self._explored_uj < EXPLORATION_SHARE * self._total_uj:
@@ -117,16 +132,8 @@ class Policy:
         if not progress.is_started:
             return False
         if not progress.is_warmed_up:
-            return math.isfinite(self.best) and progress.effort_uj >= self._allowance_uj()
+            return math.isfinite(self.best) and progress.effort_uj >= self._allowance_uj
         return progress.gain <= 0 or progress.gain * CATCH_UP_WINDOWS < progress.best - self.best
-
-    def _priority(self, number: int) -> float:
-        return self._trials[number].priority(self.best)
-
-    def _allowance_uj(self) -> int:
-        """Returns the effort after which a trial's warm-up ends even if it has few values."""
-        efforts = [uj for number in self._started if (uj := self._trials[number].warm_up_uj)]
-        return max(self._step_uj, SILENT_ALLOWANCE_RATIO * round(median(efforts or [0])))
 
     def _service_uj(self, number: int) -> int:
         """Returns a trial's effort, weighted so that exploration prefers the lowest result."""
@@ -150,5 +157,5 @@ class Policy:
             self._live.append(number)
         until_uj = progress.effort_uj + max(self._step_uj, progress.effort_uj // 4)
         if not progress.is_warmed_up:
-            until_uj = max(until_uj, self._allowance_uj())
+            until_uj = max(until_uj, self._allowance_uj)
         return Turn(number, purpose, max(WARM_UP_REPORTS, progress.reports + 1), until_uj)

@@ -15,15 +15,24 @@ if TYPE_CHECKING:
     from maxwell.race.trial import Trial
 
 IDLE_TIMEOUT_S: Final = 30.0
-"""How long a trial may sleep without output after the best trial has exited."""
+"""How long a trial may sleep without output before it counts as idle."""
 MODEL_CALL_TIMEOUT_S: Final = 600.0
 """The same for a trial that calls models, because one call can take minutes."""
 FAIR_CHANCE_DIVISOR: Final = 4
 """A stalled trial gets at least a quarter of the effort that the best trial took."""
+JUDGED_FAIR_CHANCE_DIVISOR: Final = 2
+"""A judged trial gets half, because an agent's score rises in few large steps."""
+FAIR_CHANCE_REPORTS: Final = 5
 SILENT_SUCCESSES_MAX: Final = 3
 SILENT_EXITS_MAX: Final = 20
 MEMORY_HEADROOM: Final = 2
 """A new trial starts only if this multiple of the largest trial's memory is available."""
+
+
+def is_idle(trial: Trial) -> bool:
+    """Returns whether a trial has been asleep for long during its turns."""
+    calls_models = trial.job is not None and bool(trial.job.status.models)
+    return trial.idle_s >= (MODEL_CALL_TIMEOUT_S if calls_models else IDLE_TIMEOUT_S)
 
 
 def reason_to_give_up(trial: Trial, leader: Trial, *, is_stalled: bool, warm_up_uj: int) -> str:
@@ -33,12 +42,12 @@ def reason_to_give_up(trial: Trial, leader: Trial, *, is_stalled: bool, warm_up_
         return f"it reported no value in {joules(progress.effort_uj)} (see --warm-up)"
     if not (leader.progress.is_done and math.isfinite(leader.score)):
         return ""
-    calls_models = trial.job is not None and bool(trial.job.status.models)
-    if trial.idle_s >= (MODEL_CALL_TIMEOUT_S if calls_models else IDLE_TIMEOUT_S):
+    if is_idle(trial):
         return f"it was idle for {seconds(trial.idle_s)}, and {leader.name} has the best value"
     # A leader that never improved says nothing about how much effort a result takes.
-    is_comparable = leader.progress.has_improved and progress.is_warmed_up
-    had_chance = FAIR_CHANCE_DIVISOR * progress.effort_uj >= leader.progress.effort_uj
+    is_comparable = leader.progress.has_improved and progress.reports >= FAIR_CHANCE_REPORTS
+    divisor = FAIR_CHANCE_DIVISOR if trial.spec.judge is None else JUDGED_FAIR_CHANCE_DIVISOR
+    had_chance = divisor * progress.effort_uj >= leader.progress.effort_uj
     if is_comparable and is_stalled and had_chance:
         return f"it was not on course to beat {leader.name}, which has exited"
     return ""

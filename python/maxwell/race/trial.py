@@ -55,6 +55,7 @@ class Trial:
         stop_reason: why the race stopped the trial, if it did.
         turn: the current or latest turn.
         is_held: whether the job's bid is lowered so that it gets no CPU time.
+        is_scored: whether the judge has scored the trial since it last ran.
         was_refused: whether the account could not fund the latest submission.
         idle_s: how long the trial has been allowed to run without output or energy use.
         last_value: the latest value, multiplied by the race's sign.
@@ -72,6 +73,7 @@ class Trial:
         self.judge: Job | None = None
         self.turn: Turn | None = None
         self.is_held = False
+        self.is_scored = False
         self.was_refused = False
         self.idle_s = 0.0
         self.last_value: float | None = None
@@ -79,7 +81,7 @@ class Trial:
         self.judge_problem = ""
         self._context = context
         self._judges_metered_uj = self._judges_used_uj = self._judges_microusd = 0
-        self._running_s = 0.0
+        self._idle_effort_uj = 0
         self._active_uj = 0
         self._pauses: deque[Pause] = deque(maxlen=PAUSES_MAX)
         self._pause_count = 0
@@ -145,18 +147,19 @@ class Trial:
                 self.job = await Job.submit(node, self.spec.argv, terms, self._on_output)
         elif self.is_held:
             await self.job.resume()
-        self.is_held = False
+        self.is_held = self.is_scored = False
 
     async def watch(self) -> None:
         """Lets the trial run for one polling interval, then refreshes its status."""
         assert self.job is not None
-        start_s = time.monotonic()
+        start_s, start_uj = time.monotonic(), self.job.metered_uj
         await asyncio.sleep(POLL_INTERVAL_S)
         await self.job.refresh()
         status = self.job.status
         if status.state != "pending" and not status.paused:
             elapsed_s = time.monotonic() - start_s
-            self._running_s += elapsed_s
+            floor_uj = round(elapsed_s * IDLE_EFFORT_UJ_PER_S)
+            self._idle_effort_uj += max(0, floor_uj - (self.job.metered_uj - start_uj))
             self.idle_s += elapsed_s
         if self.job.metered_uj >= self._active_uj + ACTIVITY_UJ:
             self._active_uj, self.idle_s = self.job.metered_uj, 0.0
@@ -166,7 +169,7 @@ class Trial:
     def take_progress(self) -> tuple[int, list[float]]:
         """Returns the effort and the values that `progress` does not include yet."""
         metered_uj = self._judges_metered_uj + (0 if self.job is None else self.job.metered_uj)
-        effort_uj = max(metered_uj, round(self._running_s * IDLE_EFFORT_UJ_PER_S))
+        effort_uj = metered_uj + self._idle_effort_uj
         values = self.reader.take_values() if self.spec.judge is None else []
         if values:
             self.last_value = values[-1]
@@ -184,8 +187,10 @@ class Trial:
         self._pause_count += 1
         await self.hold(f"paused by its race: {reason}")
 
-    async def run_judge(self) -> float:
-        """Scores the trial's directory while the trial is held. Returns NaN without a score.
+    async def run_judge(self) -> list[float]:
+        """Scores the trial's directory while the trial is held, and returns the score to record.
+
+        The score is NaN if the judge printed none.
 
         Raises:
             InsufficientEnergy: the account cannot fund the judge.
@@ -193,6 +198,9 @@ class Trial:
         assert self.spec.judge is not None
         config = self._context.config
         await self.hold("")
+        if self.judge is not None:  # An earlier call was cancelled.
+            await self.judge.kill("a new judge replaces it")
+            self._retire_judge()
         reader = MetricReader(config.pattern, config.sign)
         name = f"{self.name}-judge"
 
@@ -210,21 +218,28 @@ class Trial:
             if judge.has_exited:
                 break
             await asyncio.sleep(POLL_INTERVAL_S)
-        await judge.close()
+        self._retire_judge()
+        if self.stop_reason and judge.status.outcome != "finished":
+            return []  # The race killed the judge, so the previous score stands.
         reader.finish()
-        self.reader, self.judge, self.judge_uj = reader, None, judge.metered_uj
-        self._judges_metered_uj += judge.metered_uj
-        self._judges_used_uj += judge.status.used_uj
-        self._judges_microusd += judge.cost_microusd
+        self.reader, self.judge_uj, self.is_scored = reader, judge.metered_uj, True
         # Test runners exit with an error when a test fails, so the exit code is not a problem.
         self.judge_problem = "" if judge.status.outcome == "finished" else exit_text(judge.status)
         self.last_value = (math.nan, *reader.take_values())[-1]
-        return self.last_value
+        return [self.last_value]
+
+    def _retire_judge(self) -> None:
+        """Adds the usage of an exited judge to the trial's totals."""
+        if (judge := self.judge) is not None:
+            self._judges_metered_uj += judge.metered_uj
+            self._judges_used_uj += judge.status.used_uj
+            self._judges_microusd += judge.cost_microusd
+            self.judge = None
 
     async def stop(self, reason: str) -> None:
         """Kills the trial and its judge, and reads their remaining output."""
         self.progress.is_done = True
-        if not self.has_exited:
+        if not self.has_exited or self.judge is not None:
             self.stop_reason = self.stop_reason or reason
         async with self.submitting:
             await asyncio.gather(*(job.kill(reason) for job in (self.job, self.judge) if job))
