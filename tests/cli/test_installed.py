@@ -94,6 +94,7 @@ def shell_environment(environment: Path, home: Path) -> dict[str, str]:
     variables = {
         "PATH": f"{environment}/bin:/usr/bin:/bin",
         "HOME": str(home),
+        "MAXWELL_CORE_POWER": os.environ["MAXWELL_CORE_POWER"],
         # Share only the download and C library caches between tests; they take minutes to fill.
         "PIP_CACHE_DIR": os.environ.get("PIP_CACHE_DIR") or str(caches / "pip"),
         "PIP_CONSTRAINT": str(REPOSITORY / "requirements/run.txt"),
