@@ -171,13 +171,11 @@ def test_fleet_shares_accounts_but_has_own_sponsors(
     assert names == ["default", "laboratory"]
 
 
-def test_unsupported_fleet_resolver_is_rejected(node: SyncNode, tmp_path: Path) -> None:
+def test_missing_fleet_resolver_is_rejected(node: SyncNode, tmp_path: Path) -> None:
     file = tmp_path / "fleet.toml"
     text = FLEET.replace("PAYS", "20 mJ").replace('"prime"', '"python:judge:judge"')
     file.write_text(text.replace("from = 2_000_000_000_000\nto = 2_000_000_000_300\n", ""))
-    with pytest.raises(
-        ConfigError, match=r'not supported .*: \[reward\] resolver = "python:judge:judge"'
-    ):
+    with pytest.raises(ConfigError, match="reward 'primes': failed to import 'judge'"):
         node.submit_fleet(file)
 
 
