@@ -82,7 +82,7 @@ def test_submitted_job_is_billed_from_rapl(mode_name, rapl, tmp_path, tmp_path_f
     output_of("audit", nodes.worker.state)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_existing_node_keeps_five_watts_until_calibrate(tmp_path):
     environ = {"MAXWELL_CORE_POWER": "", "MAXWELL_CACHE_DIR": str(tmp_path / "cache")}
     daemon = Daemon(tmp_path / "node", *AMPLE_SUPPLY, node={"core_power": None}, environ=environ)

@@ -10,7 +10,7 @@ import pytest
 from conformance import only
 from conformance.deployment import cli, deploy, output_of
 from conformance.job import toml_table
-from support.program import report_of
+from support.program import await_true, report_of
 
 MIB = 1 << 20
 FREE_128_MIB = """
@@ -79,3 +79,18 @@ def test_submit(mode_name, is_taxed, tmp_path, tmp_path_factory, shared_deployme
         verify_tax(nodes.home.request("why", "eraser"), is_taxed=is_taxed)
     for daemon in nodes.daemons:
         output_of("audit", daemon.state)
+
+
+@pytest.mark.slow
+def test_tax_pauses_a_job_until_it_is_funded(tmp_path):
+    command = (*COMMAND[:-1], FREE_128_MIB.replace("range(64)", "range(1024)"))
+    with deploy("node", tmp_path, node={"command_erasure_tax": True}) as nodes:
+        node = nodes.home
+        flags = ("--node", node.state, "--name", "job", "--funds", "1J", "--on-broke", "pause")
+        output_of("submit", *flags, "--", *command, cwd=tmp_path)
+        await_true("the job is paused", lambda: "paused" in node.request("ps"))
+        node.request("fund", "job", "100J")
+        assert json.loads(node.request("wait", "job", "--json"))[0]["exit_code"] == 0
+        why = " ".join(node.request("why", "job").split())
+    assert float(re.search(r"paid ([\d.]+) J of erasure tax\.", why)[1]) == pytest.approx(8.4, 0.2)
+    output_of("audit", node.state)
