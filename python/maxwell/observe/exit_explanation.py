@@ -420,7 +420,7 @@ def _information_facts(process: ProcessRecord) -> list[str]:
     if process.bits_q32 and not process.beliefs:
         facts.append(
             f"Its {_pluralize(process.results, 'result')} scored {bits(process.bits_q32)} bits "
-            f"relative to random guessing{per_joule}."
+            f"relative to the reward's baseline{per_joule}."
         )
     if process.beliefs:
         lost = (
