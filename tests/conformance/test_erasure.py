@@ -94,3 +94,14 @@ def test_tax_pauses_a_job_until_it_is_funded(tmp_path):
         why = " ".join(node.request("why", "job").split())
     assert float(re.search(r"paid ([\d.]+) J of erasure tax\.", why)[1]) == pytest.approx(8.4, 0.2)
     output_of("audit", node.state)
+
+
+@pytest.mark.extended
+def test_bill_of_a_job_that_exits_before_its_first_sample(tmp_path):
+    (tmp_path / "fleet.toml").write_text(
+        toml_table("[[process]]", {"name": "job", "command": ["true"], "funds": "1 J"})
+    )
+    output_of("run", "fleet.toml", "--cells", "1", "--out", "out", cwd=tmp_path)
+    why = " ".join(output_of("why", "job", "--run", tmp_path / "out").split())
+    assert "peak memory was 0 B" not in why
+    output_of("audit", tmp_path / "out")

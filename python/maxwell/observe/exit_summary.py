@@ -5,7 +5,7 @@ from __future__ import annotations
 from shlex import quote
 from typing import TYPE_CHECKING
 
-from maxwell.observe.explain_linux_process import counterfactuals, energy_method
+from maxwell.observe.explain_linux_process import counterfactuals, energy_method, peak_memory
 from maxwell.observe.model_call_format import call_lines
 from maxwell.observe.number_format import joules, price, uncertainty
 from maxwell.observe.status_text import exit_text
@@ -51,7 +51,7 @@ def bill_lines(process: ProcessRecord, accuracy: str, *, is_conserved: bool) -> 
     lines = [
         f"{process.name} {exit_text(process, after=format_duration(lifetime_ns))}",
         f"used {joules(process.energy_uj)} ({accuracy}) in {_usage_text(process)}; "
-        f"peak memory {format_bytes(process.memory_bytes_max)}{released}",
+        f"peak memory {peak_memory(process)}{released}",
         *([f"energy: {energy_method(process)}"] if basis else []),
         *call_lines(process),
         f"paid {_charges_text(process)}; {earned}{_refund_text(process)}; "

@@ -47,7 +47,7 @@ def what_happened(process: ProcessRecord) -> list[str]:
     facts = [
         f"The command ran for {lifetime} and used {used} in {format_elapsed(process.cpu_ns)} of "
         f"CPU time, including child processes (metered by {process.metered_by}).",
-        f"Its peak memory was {format_bytes(process.memory_bytes_max)}, and it paid {rent} of "
+        f"Its peak memory was {peak_memory(process)}, and it paid {rent} of "
         f"memory rent; {joules(process.returned_credits)} was refunded.",
     ]
     if process.energy_basis is not None:
@@ -57,6 +57,13 @@ def what_happened(process: ProcessRecord) -> list[str]:
     if process.uncollected_uj:
         facts.append(f"It exceeded its balance by {joules(process.uncollected_uj)}.")
     return facts + describe_model_calls(process)
+
+
+def peak_memory(process: ProcessRecord) -> str:
+    """Formats the peak memory, which is unknown if a command exited before its first sample."""
+    if process.metered_by and not process.memory_bytes_max:
+        return "not sampled"
+    return format_bytes(process.memory_bytes_max)
 
 
 def energy_method(process: ProcessRecord) -> str:

@@ -82,6 +82,8 @@ class ProcessEntry:
         """The mechanism that measures a command's CPU time."""
         self.main_pid: int | None = None
         """The Linux PID of a command's main process, once it exists."""
+        self.launched_ns: int | None = None
+        """When a command was allowed to execute, which precedes its registration with a worker."""
         self.energy_basis: EnergyBasis | None = None
         """How the process's energy is determined, if the node's provenance does not describe it."""
         self.is_scheduled = True
@@ -300,6 +302,7 @@ class ProcessEntry:
             return 0 if slot is None else cast("int", getattr(slot, name))
 
         freed_bits, discarded_bits = 8 * counter("freed_bytes"), 8 * counter("discarded_bytes")
+        born_ns = counter("born_ns") if self.is_scheduled else self.ended_ns
         record = ProcessRecord(
             name=self.name,
             account=self.config.account,
@@ -345,7 +348,7 @@ class ProcessEntry:
             proof_uj=self.proof_uj,
             claims_paid=self.claims_paid,
             claims_refused=self.claims_refused,
-            born_ns=counter("born_ns") if self.is_scheduled else self.ended_ns,
+            born_ns=born_ns if self.launched_ns is None else min(born_ns, self.launched_ns),
             died_ns=counter("died_ns") or self.ended_ns,
             cell=-1 if self.cell is None else self.cell,
             last_bid_ppm=counter("bid_ppm"),

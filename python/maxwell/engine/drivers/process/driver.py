@@ -236,6 +236,7 @@ class ProcessDriver(CommandDriver):
                 tree.settings = settings | {"erasure_tax": self._engine.config.command_erasure_tax}
                 entry.main_pid = main
                 entry.metered_by = metered_by
+                entry.launched_ns = self._engine.clock.elapsed_ns
                 tree.supervisor.allow(NO_CEILING_NS, 0)
             case ("started",):
                 assert tree.settings is not None
