@@ -266,3 +266,27 @@ def test_rewards_and_models_survive_a_restart(files: Path) -> None:
         assert "copier" not in {p.name for p in node.processes()}
         await_true("the escrows are refunded", lambda: node.supply().escrowed_credits == 0)
     assert maxwell("audit", "state", cwd=files).code == 0
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("source", ["stored", "configured"])
+def test_relative_price_uses_the_core_power_of_the_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str
+) -> None:
+    """At 1 kW per core, a price based on the processor table would cover 1 % of the cost."""
+    monkeypatch.delenv("MAXWELL_CORE_POWER")
+    config = 'node = { budget = "100 kJ", core_power = "1 kW" }'
+    if source == "stored":
+        config = NODE
+        (tmp_path / "state").mkdir(mode=0o700)
+        stored = {"power_mw": 1_000_000, "interval_ppm": 400_000, "origin": "test"}
+        (tmp_path / "state/core-power.json").write_text(json.dumps(stored))
+    search = {**sample("scientist", "2000000000000", "2000000000300"), "funds": "10 kJ"}
+    path = fleet(tmp_path, 'resolver = "prime"\npays = "2x"', search)
+    path.write_text(path.read_text().replace('escrow = "10 J"', 'escrow = "10 kJ"'))
+    with running_daemon(tmp_path, config) as node:
+        if node.info().provenance == "silicon":
+            pytest.skip("this machine has energy counters")
+        (job,) = node.submit_fleet(path)
+        ended = job.wait()
+    assert ended.earned_credits > ended.energy_uj // 10

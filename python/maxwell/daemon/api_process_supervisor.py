@@ -20,6 +20,7 @@ from maxwell.daemon.http.listeners import Listeners
 from maxwell.daemon.rpc.channel import RpcChannel
 from maxwell.daemon.rpc.messages import Ready, RpcRequest
 from maxwell.daemon.storage.uploads import CLUSTER_KEY_FILE, UPLOADS_DIR, UploadStore
+from maxwell.energy.core_power import CORE_POWER_VARIABLE, default_core_power
 from maxwell.engine.core.temp_dirs import child_environment
 
 if TYPE_CHECKING:
@@ -85,9 +86,12 @@ class ApiProcess:
             "logs": str(self._state.logs),
             "token": str(self._state.path / TOKEN_FILE),
         }
-        cluster_env: dict[str, str] = {}
+        # Pass secrets in the environment, because command lines are world-readable.
+        environ = {**child_environment(), TOKEN_VARIABLE: self._token}
+        # The API process prices rewards such as `pays = "2x"`, so it needs the node's core power.
+        environ[CORE_POWER_VARIABLE] = f"{default_core_power().power_mw} mW"
         if self._cluster is not None:
-            cluster_env[CLUSTER_VARIABLE] = msgspec.json.encode(self._cluster).decode()
+            environ[CLUSTER_VARIABLE] = msgspec.json.encode(self._cluster).decode()
         self._process = subprocess.Popen(  # noqa: S603 - runs our own module
             [
                 sys.executable,
@@ -99,8 +103,7 @@ class ApiProcess:
             pass_fds=[child_end.fileno(), *(listener.fileno() for listener in listening)],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
-            # Pass secrets in the environment, because command lines are world-readable.
-            env={**child_environment(), TOKEN_VARIABLE: self._token, **cluster_env},
+            env=environ,
             process_group=0,
         )
         child_end.close()

@@ -148,7 +148,7 @@ def command(
     from maxwell.daemon.http.bind_address import parse_bind_address
     from maxwell.daemon.http.listeners import Listeners
     from maxwell.daemon.main_loop import Daemon
-    from maxwell.energy.core_power import set_node_core_power
+    from maxwell.energy.core_power import MODELLED_INTERVAL_PPM, CorePower, set_node_core_power
     from maxwell.energy.stored_core_power import load_core_power
     from maxwell.records.segments import DAY_NS, RetentionPolicy
     from maxwell.units import parse_bytes
@@ -168,7 +168,10 @@ def command(
     state_dir = StateDirectory(state or default_state_dir())
     try:
         is_new = not state_dir.database.exists()
-        set_node_core_power(load_core_power(state_dir.path / CORE_POWER_FILE, is_new_node=is_new))
+        core_power = load_core_power(state_dir.path / CORE_POWER_FILE, is_new_node=is_new)
+        if fleet.node.core_power_mw is not None:
+            core_power = CorePower(fleet.node.core_power_mw, MODELLED_INTERVAL_PPM, "given")
+        set_node_core_power(core_power)
 
         def ready(url: str | None) -> None:
             if settings.quiet:
