@@ -1,10 +1,12 @@
 """Without energy counters, the core power comes from the processor, and nodes keep theirs."""
 
+import os
+
 import pytest
 
 from maxwell.energy import EnergyModel, HostPaths, core_power, stored_core_power
 from maxwell.energy.core_power import CorePower, processor_core_power
-from maxwell.energy.stored_core_power import load_core_power
+from maxwell.energy.stored_core_power import load_core_power, store_core_power
 from maxwell.errors import ConfigError
 
 AMD, INTEL = "AuthenticAMD", "GenuineIntel"
@@ -68,3 +70,11 @@ def test_corrupt_file_is_reported(tmp_path, text):
     (tmp_path / "power").write_text(text)
     with pytest.raises(ConfigError, match="failed to read the node's core power"):
         load_core_power(tmp_path / "power", is_new_node=False)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="changing a file's owner requires root")
+def test_file_stored_by_root_belongs_to_the_owner_of_the_node(tmp_path):
+    os.chown(tmp_path, 12_345, 12_346)
+    store_core_power(tmp_path / "power")
+    status = (tmp_path / "power").stat()
+    assert (status.st_uid, status.st_gid) == (12_345, 12_346)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -47,6 +49,10 @@ def store_core_power(path: Path) -> CorePower:
     power = processor_core_power(HostPaths())
     try:
         put_file(path, msgspec.json.encode(power), mode=0o600)
+        # After `sudo maxwell calibrate`, the node's user must still be able to read the file.
+        directory = path.parent.stat()
+        with suppress(PermissionError):
+            os.chown(path, directory.st_uid, directory.st_gid, follow_symlinks=False)
     except OSError as error:
         raise ConfigError(
             f"failed to write {path}: {error.strerror}",
