@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from maxwell.cluster.core.config import ClusterConfig
+from maxwell.cluster.http.account_home_lookup import HomeNodes
 from maxwell.cluster.http.accounts import AccountHandlers
 from maxwell.cluster.http.forwarding import HomeForwarder
 from maxwell.cluster.http.handlers import ClusterHandlers, LocalHandlers
 from maxwell.cluster.http.holders import HolderHandlers, route_by_credential
-from maxwell.cluster.http.home_nodes import HomeNodes
 from maxwell.cluster.http.nodes import NodeHandlers
 from maxwell.cluster.http.peer_endpoints import PeerHandlers
 from maxwell.cluster.http.proxy import ProxyClient, ProxyServer

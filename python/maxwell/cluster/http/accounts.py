@@ -13,7 +13,7 @@ from starlette.routing import Route
 from maxwell.api import models as api
 from maxwell.api.state_dir import TOKEN_LENGTH_MAX
 from maxwell.client import requests
-from maxwell.cluster.http.home_nodes import home_down_error
+from maxwell.cluster.http.account_home_lookup import home_down_error
 from maxwell.daemon.http.grant_auth import read_grant_terms
 from maxwell.daemon.http.responses import json_response
 from maxwell.daemon.http.routes import ROUTES
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from starlette.requests import Request
     from starlette.responses import Response
 
-    from maxwell.cluster.http.home_nodes import HomeNodes
+    from maxwell.cluster.http.account_home_lookup import HomeNodes
     from maxwell.cluster.member import Member
     from maxwell.daemon.http.engine_client import EngineClient
 

@@ -12,8 +12,8 @@ from starlette.requests import Request
 from starlette.routing import Route
 
 from maxwell.api import models as api
-from maxwell.cluster.http.home_nodes import home_down_error
-from maxwell.cluster.http.pinned_process_lookup import PEER_TIMEOUT_S, PeerProcesses
+from maxwell.cluster.http.account_home_lookup import home_down_error
+from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S, PeerProcesses
 from maxwell.cluster.http.submit import CarriedDirectory
 from maxwell.cluster.jobs.spec import is_portable, upload_files
 from maxwell.daemon.http.handlers import read_submit_body
@@ -24,8 +24,8 @@ from maxwell.errors import ConfigError, MaxwellError
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+    from maxwell.cluster.http.account_home_lookup import HomeNodes
     from maxwell.cluster.http.handlers import ClusterHandlers
-    from maxwell.cluster.http.home_nodes import HomeNodes
     from maxwell.cluster.http.proxy import ProxyClient
     from maxwell.cluster.member import Member
     from maxwell.daemon.storage.uploads import UploadStore

@@ -16,7 +16,7 @@ from maxwell.cluster.http.fund import JobFunding
 from maxwell.cluster.http.job_logs import ClusterLogs
 from maxwell.cluster.http.job_request_router import NODE_DOWN_REASON, JobLocator
 from maxwell.cluster.http.kill import JobKiller
-from maxwell.cluster.http.pinned_process_lookup import PEER_TIMEOUT_S
+from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
 from maxwell.cluster.http.samples import with_cluster_samples
 from maxwell.cluster.http.submit import SubmissionRouter
 from maxwell.cluster.node_api_models import NODES

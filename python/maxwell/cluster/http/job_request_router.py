@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from starlette.responses import Response
 
 from maxwell.cluster.core.state_schema import JobRow
-from maxwell.cluster.http.pinned_process_lookup import PEER_TIMEOUT_S, PeerProcesses
+from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S, PeerProcesses
 from maxwell.daemon.http.responses import ClosingStreamingResponse, encode
 from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError

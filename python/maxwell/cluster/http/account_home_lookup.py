@@ -10,7 +10,7 @@ import msgspec
 from starlette.routing import Route
 
 from maxwell.api import models as api
-from maxwell.cluster.http.pinned_process_lookup import PEER_TIMEOUT_S, PeerProcesses
+from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S, PeerProcesses
 from maxwell.daemon.http.grant_auth import issuer_key
 from maxwell.daemon.http.responses import json_response
 from maxwell.daemon.rpc import messages
