@@ -32,8 +32,16 @@ from maxwell.daemon.storage.process_status_views import (
     process_status,
 )
 from maxwell.daemon.storage.usage import final_usage, usage_account
+from maxwell.engine.core.clock import EPOCH_NS
 from maxwell.engine.core.spending_limits import headroom
-from maxwell.errors import ConfigError, InsufficientEnergy, MaxwellError, NodeError, choices_hint
+from maxwell.errors import (
+    ConfigError,
+    InsufficientEnergy,
+    MaxwellError,
+    NodeError,
+    choices_hint,
+    near_miss,
+)
 from maxwell.records.states import RESUMABLE_POLICIES
 from maxwell.units import format_energy
 from maxwell.version import __version__
@@ -82,6 +90,22 @@ _READ_ONLY_REQUESTS: Final = (
     ),
 )
 """Request types that do not modify the state database."""
+_BALANCE_REQUESTS: Final = (
+    messages.Submit,
+    messages.Give,
+    messages.ListAccounts,
+    messages.OpenAccount,
+    messages.CloseAccount,
+    messages.GetSupply,
+    messages.GetMetrics,
+    messages.MakeGrant,
+    messages.ExtendGrant,
+    messages.Settle,
+)
+"""Request types that read or spend account balances, or change income shares.
+
+Cluster heartbeats are excluded, so that they do not make an idle node write to its database.
+"""
 
 
 class RequestDispatcher:
@@ -161,6 +185,7 @@ class RequestDispatcher:
         self._shutdown_error: NodeError | None = None
         self._has_subscribers = False
         self._sampled_s = 0.0
+        self._income_paid_ns = 0
         journal.set_process_table(engine.processes)
 
     def resume(self, waiting: Mapping[int, ProcessRow], previous_pids: Mapping[int, int]) -> None:
@@ -200,6 +225,8 @@ class RequestDispatcher:
         """Handles pending requests and compile results, and publishes process events."""
         for request in self._channel.read():
             self._publish_and_reap()  # Reap or restart exited processes before a request sees them.
+            if self.is_idle and isinstance(request.operation, _BALANCE_REQUESTS):
+                self._pay_idle_income()
             response = self._dispatch(request)
             if response is not None:
                 self._respond(request.number, response)
@@ -212,6 +239,15 @@ class RequestDispatcher:
         self.batches.poll(is_writable=self.storage_error is None)
         if not self._is_shutting_down:  # The next boot needs the models of resumed jobs.
             self._resources.remove_unused_models(self._submissions.is_active)
+
+    def _pay_idle_income(self) -> None:
+        """Pays the income that accrued while the idle node ran no epochs, at most once an epoch."""
+        now_ns = self._engine.clock.elapsed_ns
+        if self._engine.config.power_mw is None or now_ns - self._income_paid_ns < EPOCH_NS:
+            return
+        self._income_paid_ns = now_ns
+        self._engine.settle_all()
+        self._accounts.expire_income()
 
     def _respond(self, number: int, response: messages.Result) -> None:
         """Queues a response to send after the next commit, or at once if commits are failing."""
@@ -374,16 +410,20 @@ class RequestDispatcher:
         entry = self._engine.processes.by_name.get(name)
         if entry is None or entry.exit_status is not None:
             self.batches.check_is_process(name)
-            names = [entry.name for entry in self._engine.processes.current.values()]
             known = name in self._exited_by_name
             raise NodeError(
                 f"process {name!r} has exited" if known else f"process {name!r} not found",
                 code="MX2002",
-                hint=f"run `maxwell why {name}` for details"
-                if known
-                else choices_hint(name, names),
+                hint=f"run `maxwell why {name}` for details" if known else self._name_hint(name),
             )
         return entry
+
+    def _name_hint(self, name: str) -> str:
+        """Returns the hint for an unknown process name."""
+        active = [entry.name for entry in self._engine.processes.current.values()]
+        if close := near_miss(name, [*active, *self._exited_by_name]):
+            return f"did you mean {close!r}?"
+        return choices_hint(name, active) if active else "list processes with `maxwell ps --all`"
 
     def _find(self, name: str) -> api.Process:
         entry = self._engine.processes.by_name.get(name)
