@@ -13,6 +13,7 @@ from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.jobs.remote_billing import Bill, RemoteBilling
 from maxwell.daemon.http.engine_client import EngineClient
 from maxwell.daemon.rpc import messages
+from maxwell.errors import InsufficientEnergy
 
 
 class FakeEngine:
@@ -23,6 +24,8 @@ class FakeEngine:
 
     async def request(self, message: object, _: type[object]) -> Any:
         match message:
+            case messages.MakeGrant(account="empty"):
+                raise InsufficientEnergy("insufficient funds")
             case messages.MakeGrant():
                 id_ = await self._home.reserve("", 0)
                 return SimpleNamespace(made=SimpleNamespace(grant=SimpleNamespace(id=id_)))
@@ -61,3 +64,21 @@ def test_reservation_survives_store_rollback(*, is_paid: bool) -> None:
     assert home.reconciler.jobs["rep"].grants == ()
     (grant,) = run_billing_pass(home, billing).grants
     assert home.open_grants == {grant}
+
+
+def test_unfunded_job_does_not_block_other_reservations() -> None:
+    home = FakeMember()
+    billing = RemoteBilling(home.member, cast("EngineClient", FakeEngine(home)))
+    for name, account in (("first", "empty"), ("rep", "default")):
+        row = JobRow(
+            name=name,
+            id=name,
+            home="a",
+            work="{}",
+            account=account,
+            restart="lost",
+            state="running",
+        )
+        home.store.write("job", row, 0)
+    home.deliver_updates()
+    assert run_billing_pass(home, billing).grants == ("grant-1",)

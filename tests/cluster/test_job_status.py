@@ -28,3 +28,10 @@ def test_job_on_failed_node_is_unknown(restart: Restart, then: str) -> None:
     description = describe_status(row, is_lost=True)
     assert "node b is down" in description
     assert then in description
+
+
+@pytest.mark.parametrize("grants", [(), ("reserved",)])
+def test_waiting_job_reports_a_missing_reservation(grants: tuple[str, ...]) -> None:
+    row = JobRow(name="one", id="1", home="a", work="{}", funds=100_000_000, grants=grants)
+    note = "waiting for account 'default' on node a to have 100 J"
+    assert (note in describe_status(row)) == (not grants)

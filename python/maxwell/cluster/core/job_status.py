@@ -12,6 +12,7 @@ from maxwell.api import models as api
 from maxwell.client import requests
 from maxwell.errors import MaxwellError, NodeError, error_of
 from maxwell.records.attempts import AttemptHistory
+from maxwell.units import format_energy
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import JobRow
@@ -33,7 +34,18 @@ def describe_status(row: JobRow, *, is_lost: bool = False) -> str:
     detail = f"; {row.reason}" if row.reason else ""
     if row.reason[:1] == "{":
         detail = f"; last start failure: {decode_error(row.reason).message}"
-    return f"{row.name} is waiting for an available node{detail}\n"
+    return f"{row.name} is waiting for an available node{detail}\n{describe_funding_wait(row)}"
+
+
+def describe_funding_wait(row: JobRow) -> str:
+    """Explains that a job lacks the funds to leave its home node; empty if they are reserved."""
+    if row.grants:
+        return ""
+    return (
+        f"It is waiting for account {row.account!r} on node {row.home} to have "
+        f"{format_energy(row.funds)} available, which must be reserved before the job can start "
+        "on another node.\n"
+    )
 
 
 def name_taken_error(name: str) -> NodeError:

@@ -11,7 +11,12 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from maxwell.api import models as api
-from maxwell.cluster.core.job_status import describe_status, failure_of, process_of
+from maxwell.cluster.core.job_status import (
+    describe_funding_wait,
+    describe_status,
+    failure_of,
+    process_of,
+)
 from maxwell.cluster.http.fund import JobFunding
 from maxwell.cluster.http.job_logs import ClusterLogs
 from maxwell.cluster.http.job_request_router import NODE_DOWN_REASON, JobLocator
@@ -58,6 +63,24 @@ class LocalHandlers(Handlers):
         super().__init__(engine, history, logs, uploads)
         self._member = member
         self.name = member.name
+
+    async def why(self, request: Request) -> Response:
+        """Explains a local process's state, and why it has not migrated off a draining node."""
+        response = await super().why(request)
+        row = self._member.jobs.get(request.path_params["name"])
+        if row is None or REQUEST_GRANT.get() or not self._needs_reservation_to_move(row):
+            return response
+        text = bytes(response.body) + describe_funding_wait(row).encode()
+        return Response(text, media_type="text/plain")
+
+    def _needs_reservation_to_move(self, row: JobRow) -> bool:
+        """Returns whether a job must leave this node and cannot return to its home node."""
+        reconciler = self._member.reconciler
+        is_here = row.node == self.name and row.state in ("reserved", "running")
+        if not (is_here and reconciler.is_draining and row.restart != "never"):
+            return False
+        home = reconciler.nodes.get(row.home)
+        return row.home == self.name or (home is not None and home.state == "draining")
 
     def _submission_warnings(self) -> tuple[str, ...]:
         if not self._member.reconciler.is_draining:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from maxwell.api.daily_usage import Used
 from maxwell.daemon.rpc import messages
-from maxwell.errors import MaxwellError, NodeError, choices_hint
+from maxwell.errors import InsufficientEnergy, MaxwellError, NodeError, choices_hint
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.actions import Amendment
@@ -136,7 +136,8 @@ class RemoteBilling:
         await self._bill_overdue()
         for row in list(self._member.jobs.values()):
             if row.home == self._member.name:
-                await self._maintain_reservation(row)
+                with suppress(InsufficientEnergy):  # The next pass retries this job.
+                    await self._maintain_reservation(row)
 
     async def _bill_overdue(self) -> None:
         """Sends the outstanding bills for job attempts that ended on this node.

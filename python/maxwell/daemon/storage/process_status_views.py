@@ -148,6 +148,8 @@ def _active_text(entry: ProcessEntry) -> str:
             f"waiting for account {process.account!r} to have {joules(entry.funds_credits)} "
             "available"
         )
+        if entry.config.home_account:
+            why += " on the node that runs the job, which advances its funds"
         if entry.placed:
             why = "starting now"
         elif left_ns > 0:
