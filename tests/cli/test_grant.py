@@ -11,8 +11,10 @@ import pytest
 from cli.conftest import Maxwell
 from daemon.conftest import child, served
 from daemon.fake_engine import ApiFixture
+from maxwell.api.models import Supply
 from maxwell.daemon.rpc import messages
 from maxwell.grants.token import GrantIssuer, Terms, read_grant
+from maxwell.observe.credit_supply_format import supply_lines
 
 __all__ = ["child", "served"]
 
@@ -83,6 +85,14 @@ def test_the_supply_is_shown(node: ApiFixture, maxwell: Maxwell) -> None:
     ]
     supply = json.loads(maxwell("mint", "--json").out)
     assert supply["cap_uj"] == 40_000_000
+
+
+def test_expired_credits_are_described_as_including_remote_jobs(
+    node: ApiFixture, maxwell: Maxwell
+) -> None:
+    """A home node records its payment for a job on another node as expired credits."""
+    supply = json.loads(maxwell("mint", "--json").out) | {"expired_credits": 2_610_000}
+    assert "jobs on other nodes" in supply_lines(Supply(**supply))[-1]
 
 
 def test_audit_rejects_invalid_checkpoint_file(maxwell: Maxwell, here: Path) -> None:

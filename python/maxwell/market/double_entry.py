@@ -34,7 +34,7 @@ It collects premiums (payments above cost price), rent, memory erasure tax and a
 """
 
 EXPIRED: Final[Key] = ("expired", "")
-"""Income that expired unspent."""
+"""Income that expired unspent, and payments for jobs that ran on other nodes."""
 BUILTIN_BALANCES: Final[tuple[Key, ...]] = (TREASURY, BURNED, COMMONS, REQUESTS, EXPIRED)
 """Built-in balances, which always exist."""
 DEFERRABLE_KINDS: Final = frozenset(

@@ -30,7 +30,11 @@ def supply_lines(supply: Supply) -> list[str]:
             supply.commons_credits,
             "premiums, rent, taxes and calls, minus basic income",
         ),
-        ("  expired", supply.expired_credits, "income left unspent for an hour"),
+        (
+            "  expired",
+            supply.expired_credits,
+            "income above one hour's worth, and payments for jobs on other nodes",
+        ),
     ]
     lines: list[str] = []
     for name, credits, note in rows:
