@@ -200,6 +200,31 @@ def test_submit_forwards_options(node: ApiFixture, maxwell: Maxwell, tmp_path: P
 @pytest.mark.parametrize(
     ("arguments", "error"),
     [
+        ("--retries 2 -- true", "--retries requires --restart on-failure"),
+        ("--retries 0 --restart lost a.wasm", "--retries requires --restart on-failure"),
+        ("--parallel 2 -- true", "--parallel requires --count"),
+        ("--pause-reserve 1J a.wasm", "--pause-reserve requires --on-broke pause"),
+        ("--count 3 --parallel 2 --restart always -- true", "with --restart always"),
+        ("--cores 1 a.wasm", "--cores applies only to commands"),
+        ("--spend-max 1USD a.wasm", "--spend-max applies only to commands"),
+        ("--allow-host example.com a.wasm", "--allow-host applies only to commands"),
+        ("--request x -- true", "--request applies only to modules"),
+        ("--model x -- true", "--model applies only to modules"),
+    ],
+)
+def test_conflicting_options_are_named_as_flags(
+    node: ApiFixture, maxwell: Maxwell, arguments: str, error: str
+) -> None:
+    result = maxwell("submit", *arguments.split())
+    assert result.code == 2
+    assert error in result.err
+    assert "MX1009" in result.err
+    assert not node.engine.requests
+
+
+@pytest.mark.parametrize(
+    ("arguments", "error"),
+    [
         (("f.toml", "--funds", "5J"), "--funds/--budget cannot be used with a fleet file"),
         (("a.wasm", "--bid", "1", "--urgency", "0"), "mutually exclusive"),
         (("a.py",), "no such file: a.py"),
@@ -317,7 +342,7 @@ def test_why_and_logs_select_newer_of_daemon_process_and_run(
     assert maxwell("logs", "leech").out == "out\n"
     result = maxwell("why", "leech")
     assert result.out == "leech lives\n"
-    assert result.err.startswith("node: leech, submitted at 2020-01-01 ")
+    assert result.err.startswith("process leech on the node, submitted at 2020-01-01 ")
     assert json.loads(maxwell("why", "leech", "--json").out)["process"]["name"] == "leech"
     run = here / "runs/demo-1"
     run.mkdir(parents=True)

@@ -172,6 +172,20 @@ def test_local_directories_and_missing_files_are_rejected(
     assert after == before
 
 
+@pytest.mark.parametrize("line", ["--wait -- true", "a.py", "a.wasm --dir data:/data"])
+def test_grant_holder_is_not_advised_to_use_forbidden_options(
+    node: ApiFixture, maxwell: Maxwell, here: Path, monkeypatch: pytest.MonkeyPatch, line: str
+) -> None:
+    (here / "a.wasm").write_bytes(b"\0asm")
+    (here / "a.py").write_text("")
+    monkeypatch.setenv("MAXWELL_GRANT", "g" * 1_000)
+    result = maxwell("submit", *line.split())
+    assert "MX2023" in result.err
+    assert "ask the node's owner" in " ".join(result.err.split())
+    assert "--folder" not in result.err
+    assert not node.engine.requests
+
+
 def test_remote_command_uses_daemon_directory_and_environment(
     node: ApiFixture, maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch
 ) -> None:

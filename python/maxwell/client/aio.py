@@ -98,7 +98,9 @@ class AsyncNode:
         if self.address.requires_upload or work.inputs:
             from maxwell.client.upload_selection import pack
 
-            work, files = await asyncio.to_thread(pack, work, is_away=self.address.requires_upload)
+            work, files = await asyncio.to_thread(
+                pack, work, is_away=self.address.requires_upload, has_grant=bool(self.address.grant)
+            )
             for digest, content in files.items():
                 await self._upload(digest, content)
         names = (await self.ask(requests.submit(work))).processes

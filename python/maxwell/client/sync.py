@@ -102,7 +102,9 @@ class SyncNode:
         if self.address.requires_upload or work.inputs:
             from maxwell.client.upload_selection import pack
 
-            work, files = pack(work, is_away=self.address.requires_upload)
+            work, files = pack(
+                work, is_away=self.address.requires_upload, has_grant=bool(self.address.grant)
+            )
             for digest, content in files.items():
                 self._upload(digest, content)
         return [SyncProcess(self, name) for name in self.ask(requests.submit(work)).processes]

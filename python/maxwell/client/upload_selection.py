@@ -34,6 +34,10 @@ _COMMAND_HINT: Final = (
     "pass `--folder /remote/path`; the command uses the programs and environment of the node's "
     "machine"
 )
+GRANT_HINT: Final = (
+    "a remote grant holder can run only Wasm modules, without mounted directories; ask the node's "
+    "owner to submit this job"
+)
 
 
 class UploadFile(NamedTuple):
@@ -66,8 +70,10 @@ class UploadBundle(NamedTuple):
     """Files to upload before submitting, keyed by SHA-256."""
 
 
-def pack(submission: Submission, *, is_away: bool) -> UploadBundle:
+def pack(submission: Submission, *, is_away: bool, has_grant: bool = False) -> UploadBundle:
     """Collects the files that a submission needs. `is_away` is true for a remote node.
+
+    `has_grant` is true if the client authenticates with a grant.
 
     Raises:
         ConfigError: MX2023 if a remote job needs a local directory, MX1101 if a file is missing.
@@ -101,7 +107,8 @@ def pack(submission: Submission, *, is_away: bool) -> UploadBundle:
                 if isinstance(name, str) and not name.startswith("cache:"):
                     add(name, resolve_file(name, base))
     for process in processes:
-        _check(process, "" if fleet is None else f"{fleet}: process {process.get('name')!r}: ")
+        where = "" if fleet is None else f"{fleet}: process {process.get('name')!r}: "
+        _check(process, where, has_grant=has_grant)
         module, stdin = (process.get(key) for key in FILE_KEYS)
         if isinstance(module, str) and module and _KIND.match(module) is None:
             add(module, resolve_module(module, base))
@@ -117,7 +124,7 @@ def tables_of(tables: Mapping[str, object], kind: str) -> list[dict[str, object]
     return [cast("dict[str, object]", one) for one in items if isinstance(one, dict)]
 
 
-def _check(process: Mapping[str, object], where: str) -> None:
+def _check(process: Mapping[str, object], where: str, *, has_grant: bool) -> None:
     """Rejects directory settings that would be meaningless on a remote node."""
     dirs = process.get("dirs") or ()
     hosts = cast("dict[str, object]", dirs).values() if isinstance(dirs, dict) else dirs
@@ -128,10 +135,16 @@ def _check(process: Mapping[str, object], where: str) -> None:
                 f"{where}{'dirs' if where else '--dir'}: cannot mount the local directory "
                 f"{host!r} on a remote node",
                 code="MX2023",
-                hint=_DIRECTORY_HINT,
+                hint=GRANT_HINT if has_grant else _DIRECTORY_HINT,
             )
     directory = process.get("folder")
     if "command" in process and not (isinstance(directory, str) and os.path.isabs(directory)):
+        if has_grant:
+            raise ConfigError(
+                f"{where}cannot run a command on a remote node with a grant",
+                code="MX2023",
+                hint=GRANT_HINT,
+            )
         raise ConfigError(
             f"{where}a command on a remote node requires an absolute working directory on that "
             "node",

@@ -166,7 +166,7 @@ def process_of_node(
             raise NodeError(
                 f"process {name!r} not found on the node or in {run_dir.path}",
                 code="MX2002",
-                hint=choices_hint(name, sorted(known)),
+                hint=choices_hint(name, known) if known else "neither has any processes",
             ) from error
         return None
     submitted_ns = int(datetime.fromisoformat(found.submitted_at).timestamp() * 1e9)
@@ -177,7 +177,7 @@ def process_of_node(
     ):
         return None
     if not settings.quiet:
-        print_note(f"node: {name}, submitted at {format_timestamp(submitted_ns)}")
+        print_note(f"process {name} on the node, submitted at {format_timestamp(submitted_ns)}")
     return process
 
 

@@ -23,6 +23,7 @@ from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
     from maxwell.api.models import Submission
+    from maxwell.client.submission import Terms
     from maxwell.client.upload_selection import UploadFile
 
 UPLOAD_NOTICE_BYTES: Final = 16 << 20
@@ -198,7 +199,7 @@ def command(
       maxwell submit --count 500 --parallel 4 -- sh -c 'gzip $MAXWELL_INDEX.csv'
       sort < big.txt | maxwell submit --wait filter.wasm
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
-    from maxwell.client.submission import Terms, fleet_submission, submission
+    from maxwell.client.submission import fleet_submission, submission
 
     if urgency is not None and bid is not None:
         raise click.UsageError("--urgency and --bid are mutually exclusive")
@@ -255,6 +256,8 @@ def command(
         raise click.UsageError(
             "--carry applies only to commands; modules are transferred automatically"
         )
+    if is_command or is_script or not is_fleet(target):
+        _check_option_combinations(terms, is_command=is_command or is_script)
     client = connect(node)
     is_remote = client.address.is_remote
     work: Submission
@@ -267,10 +270,14 @@ def command(
             from maxwell.cli.script_resolver import find_python, find_script
 
             if is_remote:
+                from maxwell.client.upload_selection import GRANT_HINT
+
                 raise ConfigError(
                     f"cannot run local script {target} on a remote node",
                     code="MX2023",
-                    hint="copy the script to the node's machine, then submit it with `--folder "
+                    hint=GRANT_HINT
+                    if client.address.grant
+                    else "copy the script to the node's machine, then submit it with `--folder "
                     f"DIR -- python3 {shlex.quote(os.path.basename(target))}`",
                 )
             words = [str(find_python(os.environ)), find_script(target)]
@@ -317,6 +324,38 @@ def command(
     else:
         sys.stdout.writelines(f"{name}\n" for name in names)
     return 0
+
+
+def _check_option_combinations(terms: Terms, *, is_command: bool) -> None:
+    """Rejects options that conflict. The node would also reject them, but by their TOML keys.
+
+    Raises:
+        ConfigError: MX1009.
+    """
+    restart, count, parallel = terms.get("restart"), terms.get("count"), terms.get("parallel")
+    conflicts = {
+        "--retries requires --restart on-failure": terms.get("retries") is not None
+        and restart != "on-failure",
+        "--pause-reserve requires --on-broke pause": terms.get("pause_reserve") is not None
+        and terms.get("on_broke") != "pause",
+        "--parallel requires --count": parallel is not None and count is None,
+        "--parallel cannot be less than --count with --restart always: queued jobs would never "
+        "start": restart == "always" and parallel is not None and parallel < (count or 0),
+    }
+    if is_command:
+        unsupported = {"--request": terms.get("requests"), "--model": terms.get("models")}
+    else:
+        unsupported = {
+            "--cores": terms.get("cores"),
+            "--spend-max": terms.get("spend_max"),
+            "--allow-host": terms.get("allow_hosts"),
+            "--model-server": terms.get("model_servers"),
+        }
+    for flag, value in unsupported.items():
+        conflicts[f"{flag} applies only to {'modules' if is_command else 'commands'}"] = bool(value)
+    for message, applies in conflicts.items():
+        if applies:
+            raise ConfigError(message, code="MX1009")
 
 
 def _process_options(context: click.Context) -> list[str]:
