@@ -56,7 +56,8 @@ def open_and_recover(
         stack: closes the opened resources.
         state: the state directory.
         opening_uj: opening balance, minted on the first boot only.
-        budget_uj: total additional budget, including budget minted by earlier boots.
+        budget_uj: the `--budget` value, a total over all boots. Only the part that earlier boots
+            have not minted is added to the default account.
         sponsors: the sponsors in the node's configuration file.
         usage_days: days of usage history to retain.
         retention: retention policy for audit records.

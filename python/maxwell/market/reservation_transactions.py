@@ -109,7 +109,12 @@ class ReservationLedger(LeaseLedger):
         self._exclude_from_income(price)
 
     def _exclude_from_income(self, credits: int) -> None:
-        """Excludes credits from basic income, because they paid for energy used off the node."""
+        """Keeps a model call charge out of the fees that are redistributed as basic income.
+
+        `basic_income` pays out part of `commons_inflow - income_paid_up_to`. The caller has added
+        `credits` to the first sum, so adding them to the second cancels that. Otherwise, accounts
+        would get back part of what they paid for energy that a model provider used.
+        """
         self._sums.income_paid_up_to += credits
 
     def charge_lost(self) -> int:

@@ -103,7 +103,9 @@ class SponsorManager:
     def open(
         self, work: Submit, processes: Sequence[ProcessConfig], loaded: LoadedResources
     ) -> None:
-        """Opens a submission's sponsors, which the default account funds.
+        """Creates the sponsors that a submitted fleet file declares, and registers their rewards.
+
+        A sponsor is a balance that pays rewards. Its credits come from the default account.
 
         Args:
             work: the result of `with_unique_names`.

@@ -121,7 +121,10 @@ class Messages(ApiAdapter):
     def read_usage(self, request: ModelRequest, response: Json) -> Usage | None:
         """Extracts token usage from a Messages response.
 
-        Top-level counts omit compaction and declined attempts, so `iterations` is used if present.
+        One request can run a model several times: to summarize a long context (compaction), or to
+        retry with a fallback model after a refusal. The token counts directly under `usage` leave
+        out the summaries and the refused runs. `usage.iterations` has an entry for each run, so
+        it is used if present.
         """
         top = _counts(request, as_object(response.get("usage")))
         if top is None:
