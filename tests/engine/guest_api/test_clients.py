@@ -13,6 +13,8 @@ import pytest
 
 from engine.guest_api.programs import PREDICATE, SPONSORS, run_programs
 from executor.sandbox import skip_without_sandbox
+from maxwell import run
+from maxwell.executor.confine import guest_access
 from maxwell.executor.guest_environment import guest_variables
 from support.program import assert_refused, maxwell
 
@@ -110,3 +112,22 @@ def test_report_under_a_nested_run_pays_the_outer_command(tmp_path):
         rewards=[PREDICATE | {"resolver": "prime"}],
     )
     assert (found["outer"].exit_code, found["outer"].results) == (0, 1)
+
+
+@pytest.mark.extended
+def test_launcher_works_if_the_installer_dropped_its_execute_permission(tmp_path, monkeypatch):
+    skip_without_sandbox()
+    launcher = shutil.copyfile(guest_access.LAUNCHER_SOURCE, tmp_path / "launcher")
+    monkeypatch.setattr(guest_access, "LAUNCHER_SOURCE", launcher)
+    command = ["sh", "-c", "maxwell guest status --json"]
+    done = run(command, confine=True, cwd=tmp_path, name="job", capture_output=True)
+    assert done.returncode == 0, done.stderr
+    assert json.loads(done.stdout)["name"] == "job"
+
+
+@pytest.mark.extended
+def test_confined_subcommand_does_not_need_maxwell_on_the_hosts_path(tmp_path):
+    skip_without_sandbox()
+    command, env = ["maxwell", "guest", "status"], {"PATH": "/usr/bin:/bin"}
+    done = run(command, confine=True, cwd=tmp_path, env=env, capture_output=True)
+    assert done.returncode == 0, done.stderr

@@ -18,6 +18,7 @@ _LIBRARY: Final = _ROOT / "lib"
 _BIN: Final = _ROOT / "bin"
 LAUNCHER: Final = _BIN / "maxwell"
 """Runs `maxwell guest` with Maxwell's own interpreter and packages, whatever the command uses."""
+LAUNCHER_SOURCE: Final = Path(__file__).with_name("bin") / "maxwell"
 
 
 def expose_guest_api(
@@ -35,7 +36,7 @@ def expose_guest_api(
     assert click is not None, "BUG: click is not installed"
     mounts.mount(Path(click.origin or "").parent, _LIBRARY / "click")
     mounts.mount(Path(PACKAGE_DIRECTORY), _LIBRARY / "maxwell")
-    mounts.link(_BIN, _LIBRARY / "maxwell/executor/confine/bin")
+    mounts.mount_executable(LAUNCHER_SOURCE, LAUNCHER)
     mounts.link(_ROOT / "python", python)
     paths = {name: _ROOT / f"{name.lower()}.sock" for name in sockets}
     for name, path in paths.items():

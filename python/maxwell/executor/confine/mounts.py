@@ -151,6 +151,14 @@ class MountPlan:
         """Mounts a file or directory read-only at a different path."""
         self._rules[target] = ("--ro-bind", str(source), str(target))
 
+    def mount_executable(self, source: Path, target: Path) -> None:
+        """Mounts a script read-only, or an executable copy if it lacks execute permission."""
+        if os.access(source, os.X_OK):
+            self.mount(source, target)
+        else:
+            self.replace(target, source.read_bytes())
+            self._rules[target] = ("--perms", "0555", *self._rules[target])
+
     def link(self, path: Path, target: Path) -> None:
         """Creates a symlink in the sandbox."""
         self._rules[path] = ("--symlink", str(target), str(path))
@@ -189,7 +197,8 @@ class MountPlan:
             self._protect_mount_parents(scratch)
         parts: list[str] = []
         for _, rule in sorted(self._rules.items(), key=lambda rule: rule[0].parts):
-            parts += rule[2:] if rule[0] == "--size" and not supports_size else rule
+            # Every bubblewrap that supports --size also supports --perms.
+            parts += rule[2:] if rule[0] in {"--size", "--perms"} and not supports_size else rule
         for directory in (*self._read_only, Path("/")):
             parts += ("--remount-ro", str(directory))
         return [*parts, "--chdir", str(self.cwd)]

@@ -152,7 +152,7 @@ def _open(path: Path) -> int:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
         try:
             if os.fstat(descriptor).st_uid != os.geteuid():
-                raise PermissionError(errno.EPERM, "the accounting file belongs to another user")
+                raise PermissionError(errno.EPERM, f"{path} belongs to another user")
             _lock(descriptor)
             # The previous last call may have removed the file in the meantime.
             if os.fstat(descriptor).st_nlink:

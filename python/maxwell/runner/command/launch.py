@@ -100,7 +100,9 @@ def run_command(
         ModuleError: MX1105 if the program is not found.
     """
     environ = os.environ if command.environ is None else command.environ
-    check_program(command.argv[0], environ, command.cwd)
+    # A sandbox provides `maxwell guest` itself.
+    if command.confinement is None or tuple(command.argv[:2]) != ("maxwell", "guest"):
+        check_program(command.argv[0], environ, command.cwd)
     with ExitStack() as stack:
         # Start the supervisor first, so that its startup overlaps with the setup below.
         supervisor = SupervisorHandle(
