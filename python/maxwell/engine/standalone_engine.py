@@ -17,6 +17,7 @@ from maxwell.engine.engine import Engine
 from maxwell.engine.subsystems.credit_distribution import DirectIncome
 from maxwell.engine.subsystems.guest_api.listener import GuestListener
 from maxwell.engine.subsystems.stats import StatsSampler
+from maxwell.executor.process_tree import parent_pid
 
 if TYPE_CHECKING:
     import select
@@ -92,7 +93,7 @@ class DirectEngine(Engine):
         fields: Message = {}
         self.driver.start(self.entry, (), fields.update)
         self.main_pid: Final = cast("int", fields["main"])
-        self.entry.main_pid = self.main_pid
+        self.entry.supervisor_pid = parent_pid(self.main_pid)
 
     def _create_guest_server(self, epoll: select.epoll) -> GuestServer:
         from maxwell.engine.subsystems.guest_api.routes import Router

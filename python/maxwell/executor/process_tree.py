@@ -193,6 +193,14 @@ def stat_fields(pid: int) -> list[bytes]:
     return text[text.rfind(b")") + 1 :].split()
 
 
+def parent_pid(pid: int) -> int | None:
+    """Returns a process's parent: 0 if it has none in this PID namespace, None if it has exited."""
+    if not pid:
+        return 0  # The kernel reports 0 for a process outside this PID namespace.
+    fields = stat_fields(pid)
+    return int(fields[1]) if fields else None
+
+
 def is_alive(pid: int) -> bool:
     """Returns whether a process exists and is not a zombie."""
     return stat_fields(pid)[:1] not in ([], [b"Z"], [b"X"])

@@ -112,3 +112,16 @@ def test_stalled_and_malformed_requests_do_not_affect_other_jobs(tmp_path):
     statuses = [400, 413, 413, 411, 400, 400, 405, 404]
     assert shown(found, "careless") == {"statuses": statuses, "over_limit": "busy"}
     assert shown(found, "patient") == {"name": "patient"}
+
+
+def test_first_request_is_identified_after_the_main_process_has_exited(tmp_path):
+    code = """
+    import signal
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    main = os.getpid()
+    if os.fork() == 0:
+        wait_for(lambda: not os.path.exists(f"/proc/{main}"))
+        show(error=failure(guest.status))
+    """
+    found = run_programs(tmp_path, program("parent", code))
+    assert shown(found, "parent") == {"error": None}

@@ -80,8 +80,8 @@ class ProcessEntry:
         self.started = False
         self.metered_by = ""
         """The mechanism that measures a command's CPU time."""
-        self.main_pid: int | None = None
-        """The Linux PID of a command's main process, once it exists."""
+        self.supervisor_pid: int | None = None
+        """The Linux PID of a command's supervisor, once the command's main process exists."""
         self.launched_ns: int | None = None
         """When a command was allowed to execute, which precedes its registration with a worker."""
         self.energy_basis: EnergyBasis | None = None

@@ -33,6 +33,7 @@ from maxwell.engine.drivers.process.launch_setup import (
 from maxwell.engine.drivers.process.state_machine import CommandMonitor, start_failure
 from maxwell.errors import MaxwellError
 from maxwell.executor.fork_client import ForkClient, ForkedSupervisor
+from maxwell.executor.process_tree import parent_pid
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
@@ -234,7 +235,7 @@ class ProcessDriver(CommandDriver):
                     tree.monitor.abort(ExitStatus(outcome="trapped", reason=reason))
                     return
                 tree.settings = settings | {"erasure_tax": self._engine.config.command_erasure_tax}
-                entry.main_pid = main
+                entry.supervisor_pid = parent_pid(main)
                 entry.metered_by = metered_by
                 entry.launched_ns = self._engine.clock.elapsed_ns
                 tree.supervisor.allow(NO_CEILING_NS, 0)

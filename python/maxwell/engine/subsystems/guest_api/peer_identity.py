@@ -10,7 +10,7 @@ import socket
 import struct
 from typing import TYPE_CHECKING, Final
 
-from maxwell.executor.process_tree import stat_fields
+from maxwell.executor.process_tree import parent_pid
 
 if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
@@ -28,8 +28,6 @@ class PeerIdentity:
     def __init__(self, processes: ProcessTable) -> None:
         self._processes = processes
         self._by_supervisor: dict[int, ProcessEntry] = {}
-        self._supervisors: dict[int, int] = {}
-        """The Linux PID of each command's supervisor, by `ProcessEntry.pid`."""
 
     def owner_of_connection(self, connection: socket.socket) -> ProcessEntry | None:
         """Returns the command that opened a connection; None if no live command did."""
@@ -47,27 +45,19 @@ class PeerIdentity:
         """
         ancestors = _ancestors(pid)
         if self._by_supervisor.keys().isdisjoint(ancestors):
-            self._find_supervisors()
+            self._by_supervisor = {e.supervisor_pid: e for e in self._processes if e.supervisor_pid}
         return next(filter(None, map(self._by_supervisor.get, ancestors)), None)
-
-    def _find_supervisors(self) -> None:
-        for entry in self._processes:
-            if entry.main_pid is None or entry.pid in self._supervisors:
-                continue
-            if supervisor := _parent_of(entry.main_pid):
-                self._supervisors[entry.pid] = supervisor
-                self._by_supervisor[supervisor] = entry
 
     def forget(self, entry: ProcessEntry) -> None:
         """Discards an exiting command, whose supervisor's PID may be reused."""
-        self._by_supervisor.pop(self._supervisors.pop(entry.pid, 0), None)
+        self._by_supervisor.pop(entry.supervisor_pid or 0, None)
 
 
 def _ancestors(pid: int) -> list[int]:
     """Returns a process's ancestors, nearest first."""
     chain = [pid]
     for _ in range(DEPTH_MAX):
-        parent = _parent_of(chain[-1])
+        parent = parent_pid(chain[-1])
         if parent is None:
             chain.pop()  # It has exited, so its child has a new parent.
             if not chain:
@@ -77,11 +67,3 @@ def _ancestors(pid: int) -> list[int]:
         else:
             break
     return chain[1:]
-
-
-def _parent_of(pid: int) -> int | None:
-    """Returns a process's parent: 0 if it has none in this PID namespace, None if it has exited."""
-    if not pid:
-        return 0  # The kernel reports 0 for a peer outside this PID namespace.
-    fields = stat_fields(pid)
-    return int(fields[1]) if fields else None
