@@ -28,6 +28,7 @@ from maxwell.config import NodeConfig
 from maxwell.engine.drivers.process.single_command_fleet import command_model
 from maxwell.errors import ConfigError
 from maxwell.observe.exit_explanation import explain_process, explain_unfinished
+from maxwell.observe.model_call_format import call_lines
 from maxwell.observe.report import Report
 
 SCHEMA = Path(__file__).parents[2] / "docs/reference/report.schema.json"
@@ -137,6 +138,18 @@ def test_cli_prints_model_bill(provider: Provider) -> None:
     assert "0.00045 USD (genai-prices" in model
     omission = "not counted: the energy of 1,000 input tokens, which ecologits ignores"
     assert f"maxwell: {omission}" in lines
+
+
+@pytest.mark.parametrize("input_energy", ["", ', input_energy = "0 J"'], ids=["unset", "zero"])
+def test_bill_names_input_tokens_that_the_tariff_leaves_out(
+    provider: Provider, tmp_path: Path, input_energy: str
+) -> None:
+    tariff = tmp_path / "tariff.toml"
+    tariff.write_text(f'"gpt-4o-mini" = {{ output_energy = "1 mJ"{input_energy} }}')
+    code = ASK + "ask({'messages': [{'role': 'user', 'content': '2+2?'}]})"
+    done = run(provider, code, env={"MAXWELL_TARIFF": str(tariff)})
+    omission = "not counted: the energy of 1,000 input tokens, for which the tariff file has no"
+    assert (omission in call_lines(done.bill)[-1]) == (not input_energy)
 
 
 def test_call_exceeding_default_budget_suggests_option(provider: Provider) -> None:

@@ -31,6 +31,8 @@ class TariffEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     output_microusd: int = 0
     input_uj: int | None = None
     """Energy per input token, or None if the entry has no energy values."""
+    ignores_input: bool = False
+    """Whether the entry sets `output_energy` but not `input_energy`."""
     output_uj: int = 0
     call_uj: int = 0
     model: str = ""

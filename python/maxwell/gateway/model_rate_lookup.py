@@ -173,7 +173,9 @@ class Tariff:
                 prices=prices_from_tariff(name, entry, tiers), is_user_priced=True
             )
         if entry.input_uj is not None:
-            joules = EnergyRates(entry.call_uj, entry.output_uj, entry.source, entry.input_uj)
+            joules = EnergyRates(
+                entry.call_uj, entry.output_uj, entry.source, entry.input_uj, entry.ignores_input
+            )
             terms = terms._replace(joules=joules)
         return terms._replace(output_max=entry.output_tokens_max or terms.output_max)
 

@@ -56,6 +56,8 @@ class EnergyRates(msgspec.Struct, frozen=True):
     token_uj: int
     source: str
     input_uj: int = 0
+    ignores_input: bool = False
+    """Whether these rates come from a tariff entry that leaves out input tokens."""
 
 
 def load() -> None:

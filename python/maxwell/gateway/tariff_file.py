@@ -119,6 +119,7 @@ def _read_model(
         output_tokens_max=table.integer("output_tokens_max", default=0, minimum=0, maximum=10**9),
         output_microusd=prices["output"] or 0,
         input_uj=(energies["input_energy"] or 0) if has_energy else None,
+        ignores_input=table.has("output_energy") and not table.has("input_energy"),
         output_uj=energies["output_energy"] or 0,
         call_uj=energies["call_energy"] or 0,
         source=f"own table: {source_label[:200]}" if source_label else "own table",

@@ -47,7 +47,7 @@ def price_usage(
         ValueError: the counts contradict each other, or a fallback model has no price.
     """
     model, terms = _resolve(upstream, request, usage.model)
-    energy_uj, cost = 0, Decimal(0)
+    energy_uj, unrated_tokens, cost = 0, 0, Decimal(0)
     speeds = {entry.model: {"speed": entry.speed} for entry in request.attempts if entry.speed}
     for name, counts in usage.passes:
         pass_model, rates = _resolve(upstream, request, name) if name else (model, terms)
@@ -56,6 +56,8 @@ def price_usage(
         context |= {k: v for k, v in usage.context.items() if k != "speed" or pass_model == model}
         tokens = counts["input_tokens"], counts.get("output_tokens", 0)
         energy_uj += rates.energy_uj(*tokens, request.choices)
+        if rates.joules is not None and rates.joules.ignores_input:
+            unrated_tokens += counts["input_tokens"]
         if rates.prices is not None:
             cost += rates.prices.cost_microusd(counts, context, at)
     cost_source = terms.cost_source
@@ -71,6 +73,7 @@ def price_usage(
         input_tokens=usage.total("input_tokens"),
         cached_tokens=usage.total("cache_read_tokens"),
         output_tokens=usage.total("output_tokens"),
+        unrated_tokens=unrated_tokens,
         energy_source=terms.energy_source,
         cost_source=cost_source,
     )

@@ -78,9 +78,13 @@ def _omissions(models: Sequence[ModelBill]) -> list[str]:
     """Returns a line that names the energy that the bill leaves out, if there is any."""
     omitted: list[str] = []
     estimated = total(m for m in models if m.energy_source.startswith(f"{ESTIMATE_SOURCE} "))
-    if tokens := estimated.input_tokens:
-        noun = "token" if tokens == 1 else "tokens"
-        omitted.append(f"the energy of {tokens:,} input {noun}, which {ESTIMATE_SOURCE} ignores")
+    for tokens, cause in (
+        (estimated.input_tokens, f"which {ESTIMATE_SOURCE} ignores"),
+        (total(models).unrated_tokens, "for which the tariff file has no input_energy"),
+    ):
+        if tokens:
+            noun = "token" if tokens == 1 else "tokens"
+            omitted.append(f"the energy of {tokens:,} input {noun}, {cause}")
     if any(is_local_server(model.energy_source) for model in models):
         omitted.append("any GPU energy of the model server")
     return [f"not counted: {'; '.join(omitted)}"] if omitted else []

@@ -37,6 +37,8 @@ class CallRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Input tokens served from the provider's prompt cache."""
     output_tokens: int = 0
     """Output tokens, including reasoning tokens."""
+    unrated_tokens: int = 0
+    """Input tokens whose energy is left out because the tariff file has no `input_energy`."""
     energy_source: str = ""
     cost_source: str = ""
     counted: bool = True
@@ -84,6 +86,7 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
         input_tokens: input tokens reported by the provider, including cached tokens.
         cached_tokens: input tokens served from the provider's prompt cache.
         output_tokens: output tokens reported by the provider, including reasoning tokens.
+        unrated_tokens: input tokens for which the tariff file has no `input_energy`.
         energy_uj: the energy of the calls, according to `energy_source`.
         cost_microusd: the cost of the calls, according to `cost_source`.
         energy_source: the source of the energy estimate; empty if there is none.
@@ -105,6 +108,7 @@ class ModelBill(msgspec.Struct, frozen=True, kw_only=True):
     input_tokens: int = 0
     cached_tokens: int = 0
     output_tokens: int = 0
+    unrated_tokens: int = 0
     energy_uj: int = 0
     cost_microusd: int = 0
     energy_source: str = ""
@@ -158,6 +162,7 @@ class Bill:
                 input_tokens=call.input_tokens,
                 cached_tokens=call.cached_tokens,
                 output_tokens=call.output_tokens,
+                unrated_tokens=call.unrated_tokens,
                 energy_uj=cost.energy_uj,
                 cost_microusd=cost.cost_microusd,
                 energy_source=call.energy_source,
