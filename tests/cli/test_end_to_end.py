@@ -265,6 +265,8 @@ def test_unwritable_cache_is_a_configuration_error(tmp_path: Path, kind: str) ->
     measured = subprocess_maxwell("calibrate", cwd=tmp_path, env=environment)
     for text in (measured.stdout, doctor.stdout):
         assert "but not cached" in " ".join(text.split())
+        if "no energy counter" in " ".join(text.split()):
+            assert "mW idle (1000 mW per core)" in " ".join(text.split())
     assert doctor.returncode == 125
 
 

@@ -192,8 +192,11 @@ def model_text(found: Calibration) -> str:
         "and cached" if is_cached(found) else "but not cached (the cache is not writable)"
     )
     model = found.model(cells=len(os.sched_getaffinity(0)))
+    # An assumed idle power scales with the core count; `calibrate --json` reports it for one core.
+    per_core = "" if found.fitted else f" ({found.model().idle_power_mw} mW per core)"
     return (
-        f"{model.provenance}, {uncertainty(model.relative_interval_ppm / 1e6)}: {model.source}; "
+        f"{model.provenance}, {uncertainty(model.relative_interval_ppm / 1e6)}: "
+        f"{model.source}{per_core}; "
         f"measured {format_timestamp(found.measured_s * 1_000_000_000)} {cache_status}: "
         f"α {model.alpha_pj_per_fuel} pJ/fuel, β {model.beta_pj_per_ns} pJ/ns, "
         f"{model.picoseconds_per_fuel} ps/fuel, switch {model.switch_pj / 1e6:.2f} µJ"

@@ -79,6 +79,7 @@ def command(
 
     Without energy counters, the power of a busy core is estimated from the processor's generation.
     A node keeps its estimate until this command updates it, and uses the new one after a restart.
+    Idle power is then assumed to be 1 W per core, and --json reports it for one core.
 
     With --thermal, alternates one core between 30 s of load and 30 s of idle time, reads the CPU
     temperature every second, and fits the thermal resistance R and capacity C. Power is modelled as
