@@ -51,3 +51,11 @@ def test_command_stopped_early_shows_remaining_balance() -> None:
 def test_unplaced_process_pays_nothing() -> None:
     _, line = bill("hello", "1 uJ")
     assert line.startswith("paid 0 µJ; nothing left; ")
+
+
+def test_peak_memory_of_a_command_is_marked_as_sampled() -> None:
+    report = run([process("guest", "samples:hello.wasm", funds="1 J")], budget="5 J").report
+    assert "sampled" not in exit_summary_lines(report)[1]
+    command = msgspec.structs.replace(report.record.processes[0], metered_by="control group v2")
+    record = msgspec.structs.replace(report.record, processes=(command,))
+    assert re.search(r"peak memory \S+ \S+ \(sampled\)", exit_summary_lines(Report(record))[1])

@@ -60,10 +60,11 @@ def what_happened(process: ProcessRecord) -> list[str]:
 
 
 def peak_memory(process: ProcessRecord) -> str:
-    """Formats the peak memory, which is unknown if a command exited before its first sample."""
-    if process.metered_by and not process.memory_bytes_max:
-        return "not sampled"
-    return format_bytes(process.memory_bytes_max)
+    """Formats the peak memory. For a command, this is the largest periodic sample, if any."""
+    peak = format_bytes(process.memory_bytes_max)
+    if not process.metered_by:
+        return peak
+    return f"{peak} (sampled)" if process.memory_bytes_max else "not sampled"
 
 
 def energy_method(process: ProcessRecord) -> str:
