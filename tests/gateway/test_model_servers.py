@@ -13,11 +13,14 @@ import openai
 import pytest
 
 from maxwell.config.model_servers import parse_model_servers
+from maxwell.engine.drivers.process.state_machine import start_failure
 from maxwell.errors import ConfigError
 from maxwell.gateway.budget import Purse
 from maxwell.gateway.model_servers import cpu_share, processes
 from maxwell.gateway.model_servers.cpu_share import CpuShare
 from maxwell.gateway.model_servers.processes import find_server
+from maxwell.gateway.model_servers.selection import with_model_servers
+from maxwell.observe.status_text import reason_text
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.model_bill import is_local_server, total
 from maxwell.util.loopback_address import parse_loopback_address
@@ -265,3 +268,11 @@ print(server.roots[0].pid, server.cpu_ns() > 0)
         with model_server(uid=uid):
             found = subprocess.run(argv, capture_output=True, text=True, check=False)
         assert f"cannot identify which process of user {uid}" in found.stderr
+
+
+def test_start_failure_without_a_base_url_suggests_env_option():
+    with pytest.raises(ConfigError) as raised:
+        with_model_servers({}, ["localhost:8080"], 5_000)
+    assert "--env OPENAI_BASE_URL" in (raised.value.hint or "")
+    stored = start_failure(raised.value)
+    assert "--env OPENAI_BASE_URL" in reason_text(stored.outcome, stored.reason)

@@ -78,6 +78,9 @@ _REASONS: Final[dict[str, dict[str, str]]] = {
         "could not start: nothing here can hold it": (
             "could not start: this host provides no way to pause and resume the command"
         ),
+        "(could not start: cannot meter model server .+ environment points to it)": (
+            "{1}; pass the URL with --env OPENAI_BASE_URL, or --env OLLAMA_HOST for Ollama"
+        ),
         "its input could not be opened: (.+)": "could not open standard input: {1}",
         "it could not run: (.+)": "failed to execute the module: {1}",
     },

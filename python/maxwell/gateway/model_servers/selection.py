@@ -39,7 +39,8 @@ def with_model_servers(
                 f"cannot meter model server {server}: no provider's base URL in the command's "
                 "environment points to it",
                 code="MX1062",
-                hint=f"set OPENAI_BASE_URL=http://{server}/v1, or OLLAMA_HOST={server} for Ollama",
+                hint=f"pass --env OPENAI_BASE_URL=http://{server}/v1, or --env "
+                f"OLLAMA_HOST={server} for Ollama",
             )
         for name, address in matches.items():
             find_server(address)
