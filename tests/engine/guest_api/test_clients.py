@@ -92,7 +92,7 @@ def test_subcommands_work_in_a_sandbox_without_an_installation(tmp_path):
         rewards=[PREDICATE, stream | {"name": "text", "pays": "1 mJ"}],
     )
     errors = found.output["shell", "stderr"].decode()
-    assert "error: `bid_ppm` must be from" in errors
+    assert "error: the bid must be from 1 to 256 credits/µJ" in errors
     assert "Traceback" not in errors
     assert found.output["shell", "stdout"].startswith(b'a{"error": {"code": "invalid_request"')
     assert (found["shell"].exit_code, found["shell"].earned_credits) == (0, 847)

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from maxwell.config.validation import BID_CAP_FACTOR
 from maxwell.engine.subsystems.guest_api.messages import ApiError
+from maxwell.units import PPM
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -46,7 +47,11 @@ class GuestBids:
         # A lower bid would pause the command, which could then never raise it again.
         least, most = self._reserve_ppm, BID_CAP_FACTOR * self._reserve_ppm
         if bid_ppm is not None and not least <= bid_ppm <= most:
-            raise ApiError("invalid_request", f"`bid_ppm` must be from {least} to {most}")
+            raise ApiError(
+                "invalid_request",
+                f"the bid must be from {least / PPM:g} to {most / PPM:g} credits/µJ "
+                f"(`bid_ppm` from {least} to {most})",
+            )
         if self._is_paused(entry):
             raise ApiError(
                 "paused_by_owner",
