@@ -107,8 +107,7 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
         processes = node.send(msgspec.structs.replace(work, attach=forwards_stdin))
         interruption.watch(processes)
         names = [process.name for process in processes]
-        if not settings.quiet:
-            announce(node, work, names, settings)
+        announced = {} if settings.quiet else announce(node, work, names, settings)
         if is_fleet or (work.process or {}).get("on_broke") == "pause":
             stack.enter_context(warn_when_paused(node, names))
         output_delivered = True
@@ -118,7 +117,7 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
             output_delivered = _forward_output(processes[0], all_attempts=retries)
         results = [process.wait() for process in processes]
     for exited in results:
-        print_bill(node, exited, settings)
+        print_bill(node, exited, settings, announced.get(exited.name, ()))
     if not output_delivered:
         return EXIT_PIPE
     if interruption.interrupted:

@@ -2,22 +2,30 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.client import requests
 from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Collection, Sequence
 
     from maxwell.api.models import Process, Submission
     from maxwell.cli.options.output_flags import Settings
     from maxwell.client.sync import SyncNode
 
+_FLEET_WARNING_PREFIX: Final = "the fleet file's "
+"""Identifies warnings about a whole fleet file, which the node stores with its first process."""
 
-def announce(node: SyncNode, work: Submission, names: Sequence[str], settings: Settings) -> None:
-    """Prints default budget notes and warnings for newly submitted processes."""
+
+def announce(
+    node: SyncNode, work: Submission, names: Sequence[str], settings: Settings
+) -> dict[str, Sequence[str]]:
+    """Prints default budget notes and warnings for newly submitted processes.
+
+    Returns the printed warnings by process name.
+    """
     try:
         if len(names) == 1:
             processes = [node.ask(requests.process(names[0]))]
@@ -25,21 +33,29 @@ def announce(node: SyncNode, work: Submission, names: Sequence[str], settings: S
             latest = {process.name: process for process in node.processes(ended=True)}
             processes = [latest[name] for name in names if name in latest]
     except MaxwellError:
-        return  # the submission itself succeeded, and the bill repeats the warnings
+        return {}  # The submission succeeded, and `print_bill` prints the warnings.
     is_module = work.process is not None and "command" not in work.process
     if is_module and not any(process.warnings for process in processes):
-        return
+        return {}
     from maxwell.engine.drivers.process.model_call_warnings import budget_notes, fleet_wide
 
     if not settings.quiet:
         for note in fleet_wide((process.name, budget_notes(process)) for process in processes):
             print_note(f"maxwell: {note}")
-    for text in fleet_wide((process.name, process.warnings) for process in processes):
+    warnings = [(process.name, text) for process in processes for text in process.warnings]
+    for text in dict.fromkeys(text for _, text in warnings if _is_fleet_warning(text)):
         print_warning(text)
+    for text in fleet_wide(
+        (name, [text]) for name, text in warnings if not _is_fleet_warning(text)
+    ):
+        print_warning(text)
+    return {process.name: process.warnings for process in processes}
 
 
-def print_bill(node: SyncNode, process: Process, settings: Settings) -> None:
-    """Prints the bill and the warnings of an exited process."""
+def print_bill(
+    node: SyncNode, process: Process, settings: Settings, announced: Collection[str]
+) -> None:
+    """Prints the bill of an exited process, and its warnings that are not in `announced`."""
     from maxwell.observe.process_list_format import bill_text, exit_status_text
 
     if not settings.quiet:
@@ -51,4 +67,9 @@ def print_bill(node: SyncNode, process: Process, settings: Settings) -> None:
         for line in lines:
             print_note(f"maxwell: {line}")
     for text in process.warnings:
-        print_warning(f"{process.name}: {text}")
+        if text not in announced:
+            print_warning(text if _is_fleet_warning(text) else f"{process.name}: {text}")
+
+
+def _is_fleet_warning(text: str) -> bool:
+    return text.startswith(_FLEET_WARNING_PREFIX)

@@ -1,0 +1,27 @@
+"""`submit --wait` prints each warning once."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from maxwell.cli.ui.process_notices import announce, print_bill
+from maxwell.daemon.http.validation import _ignored_keys
+
+
+@pytest.mark.parametrize("is_announced", [True, False])
+def test_fleet_file_warning_is_printed_once_without_a_process_name(capsys, is_announced):
+    warnings = _ignored_keys({"node": {"budget": "5 J"}})
+    job: Any = SimpleNamespace(name="job", warnings=warnings)
+    node: Any = SimpleNamespace(ask=lambda _: job)
+    work: Any = SimpleNamespace(process=None)
+    settings: Any = SimpleNamespace(quiet=True)
+    announced = announce(node, work, ["job"], settings) if is_announced else {}
+    job.warnings = (*warnings, "output was lost")
+    print_bill(node, job, settings, announced.get("job", ()))
+    errors = " ".join(capsys.readouterr().err.split())
+    assert errors.count("settings are ignored") == 1
+    assert errors.startswith("warning: the fleet file's")
+    assert errors.endswith("warning: job: output was lost")
