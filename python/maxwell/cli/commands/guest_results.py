@@ -212,13 +212,14 @@ def _report(batches: Iterable[list[bytes]]) -> dict[str, Any]:
         try:
             response = maxwell_guest.report(*(line.decode(errors="replace") for line in lines))
         except maxwell_guest.GuestError as error:
-            if error.code == "reward_closed":
-                continue  # A pipeline that outlasts its sponsor's escrow has not failed.
-            if "MAXWELL_GUEST" not in os.environ:
-                raise
-            # Under a nested `maxwell run`, the rewards belong to the outer command.
-            _send_datagrams(os.environ["MAXWELL_GUEST"], lines)
-            response = {"submitted": len(lines)}
+            response = error.partial
+            # A pipeline that outlasts its sponsor's escrow has not failed.
+            if error.code != "reward_closed":
+                if error.is_outcome_unknown or "MAXWELL_GUEST" not in os.environ:
+                    raise
+                # Under a nested `maxwell run`, the rewards belong to the outer command.
+                _send_datagrams(os.environ["MAXWELL_GUEST"], lines[response["submitted"] :])
+                response["submitted"] = len(lines)
         for key, value in response.items():
             total[key] += value
     return total

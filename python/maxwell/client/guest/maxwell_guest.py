@@ -42,12 +42,17 @@ class GuestError(Exception):
 
     Attributes:
         code: the API's error code, such as `no_auction`; `unavailable` if it cannot be reached.
+        is_outcome_unknown: whether the request was sent but got no response. It may have taken
+            effect, so a retry is not safe.
+        partial: for `report`, the response for the leading results that were submitted.
     """
 
     def __init__(self, code: str, message: str) -> None:
         super().__init__(code, message)
         self.code = code
         self.message = message
+        self.is_outcome_unknown = False
+        self.partial: dict[str, Any] = {}
 
     def __str__(self) -> str:
         return f"{self.message} ({self.code})"
@@ -79,7 +84,11 @@ def report(*results: object) -> dict[str, Any]:
     size = _SHORT_RESULTS_PER_REQUEST if is_short else _RESULTS_PER_REQUEST
     total: dict[str, Any] = {"submitted": 0, "earned_credits": 0, "claims": []}
     for start in range(0, len(lines), size):
-        response = request("POST", "/v1/report", {"results": lines[start : start + size]})
+        try:
+            response = request("POST", "/v1/report", {"results": lines[start : start + size]})
+        except GuestError as error:
+            error.partial = total
+            raise
         for key in total:
             total[key] += response[key]
     return total
@@ -150,7 +159,9 @@ def request(method: str, path: str, body: Mapping[str, Any] | None = None) -> di
     try:
         value = json.loads(response.partition(b"\r\n\r\n")[2])
     except ValueError:
-        raise GuestError("unavailable", "the guest API closed the connection") from None
+        closed = GuestError("unavailable", "the guest API closed the connection")
+        closed.is_outcome_unknown = True
+        raise closed from None
     if "error" in value:
         raise GuestError(value["error"]["code"], value["error"]["message"])
     return value
