@@ -301,7 +301,7 @@ class Supply(msgspec.Struct, kw_only=True, frozen=True):
     commons_credits: int
     """Credits paid to the commons."""
     expired_credits: int
-    """Credits that expired unspent."""
+    """Credits that expired unspent, plus payments for jobs that ran on other nodes."""
 
 
 class Moment(msgspec.Struct, kw_only=True, frozen=True):

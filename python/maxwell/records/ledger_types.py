@@ -20,7 +20,7 @@ class Credits(msgspec.Struct, frozen=True, kw_only=True):
     commons: int
     """The shared fee pool, which holds the fees collected minus the basic income paid out."""
     expired: int
-    """Income that expired unspent. Only a daemon expires income."""
+    """A daemon's income that expired unspent, plus its payments for jobs on other nodes."""
 
     @property
     def conserved(self) -> bool:
