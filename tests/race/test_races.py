@@ -99,7 +99,7 @@ def test_silent_trials_do_not_keep_the_race_alive(race, monkeypatch):
     sleeper, spinner, _ = by_number(result)
     assert result.ending == "finished"
     assert (sleeper.state, spinner.state) == ("stopped", "stopped")
-    assert "no value" in spinner.reason
+    assert "no finite value" in spinner.reason
 
 
 @pytest.mark.extended

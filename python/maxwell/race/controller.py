@@ -348,6 +348,11 @@ class RaceController:
         reason, leader = _STOP_REASONS[self._ending], self._leader
         if leader.spec.judge is not None and leader.job is not None and not leader.is_scored:
             self.warn("stale", f"{leader.name} ran after its last score, which may be out of date")
+        if math.isfinite(leader.score) and (best := leader.result()).state == "failed":
+            self.warn(
+                "failed",
+                f"the best value came from {leader.name}, which did not succeed: {best.reason}",
+            )
         stops = [
             self._stop_gracefully(trial, reason) if trial is leader else trial.stop(reason)
             for trial in self._started

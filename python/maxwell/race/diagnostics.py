@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, Final
 
-from maxwell.observe.number_format import joules
+from maxwell.observe.number_format import joules, seconds
 from maxwell.race.progress import WARM_UP_REPORTS
 
 if TYPE_CHECKING:
@@ -22,17 +22,25 @@ def value_text(value: float) -> str:
     return f"{value:.6g}"
 
 
+def effort_text(trial: Trial, effort_uj: int) -> str:
+    """Describes part of a trial's effort: as energy, or as time if the trial mostly sleeps."""
+    share = effort_uj / max(1, trial.progress.effort_uj)
+    if 2 * trial.metered_uj >= trial.progress.effort_uj:
+        return joules(round(share * trial.metered_uj))
+    return seconds(share * trial.asleep_s)
+
+
 def pause_reason(trial: Trial, group_best: float, sign: int, instead: Sequence[Trial]) -> str:
     """Describes a trial's progress, and the trials that run in its place."""
     progress = trial.progress
     if not progress.reports:
-        why = f"it reported no value in {joules(progress.effort_uj)}"
+        why = f"it reported no value in {effort_text(trial, progress.effort_uj)}"
     elif not math.isfinite(progress.best):
         why = "it reported no finite value"
     else:
         trend = f"improved by {value_text(progress.gain)}" if progress.gain else "did not improve"
         why = f"its best value, {value_text(sign * progress.best)}, {trend} in its last "
-        why += joules(progress.window_uj)
+        why += effort_text(trial, progress.window_uj)
         if progress.best > group_best:
             why += f" and is behind {value_text(sign * group_best)}"
         if trial.last_value is not None and not math.isfinite(trial.last_value):

@@ -7,7 +7,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.cgroup_limits import group_limits
-from maxwell.observe.number_format import joules, seconds
+from maxwell.observe.number_format import seconds
+from maxwell.race.diagnostics import effort_text
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -38,8 +39,10 @@ def is_idle(trial: Trial) -> bool:
 def reason_to_give_up(trial: Trial, leader: Trial, *, is_stalled: bool, warm_up_uj: int) -> str:
     """Returns why a trial should get no more turns, or an empty string."""
     progress = trial.progress
-    if not math.isfinite(progress.best) and progress.effort_uj >= warm_up_uj:
-        return f"it reported no value in {joules(progress.effort_uj)} (see --warm-up)"
+    counted_uj = progress.effort_uj if trial.asleep_s >= IDLE_TIMEOUT_S else trial.metered_uj
+    if not math.isfinite(progress.best) and counted_uj >= warm_up_uj:
+        effort = effort_text(trial, progress.effort_uj)
+        return f"it reported no finite value in {effort} (see --warm-up)"
     if not (leader.progress.is_done and math.isfinite(leader.score)):
         return ""
     if is_idle(trial):

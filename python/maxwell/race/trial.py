@@ -102,6 +102,16 @@ class Trial:
         return status is not None and status.outcome == "finished" and not status.exit_code
 
     @property
+    def asleep_s(self) -> float:
+        """The time that counts towards `progress.effort_uj` although it used no energy."""
+        return self._idle_effort_uj / IDLE_EFFORT_UJ_PER_S
+
+    @property
+    def metered_uj(self) -> int:
+        """The energy of the CPU time and model calls of the trial and its judge."""
+        return self._judges_metered_uj + (0 if self.job is None else self.job.metered_uj)
+
+    @property
     def needs_funds(self) -> bool:
         """Whether the trial or its judge may be waiting for credits."""
         job = self.judge or self.job
@@ -168,8 +178,7 @@ class Trial:
 
     def take_progress(self) -> tuple[int, list[float]]:
         """Returns the effort and the values that `progress` does not include yet."""
-        metered_uj = self._judges_metered_uj + (0 if self.job is None else self.job.metered_uj)
-        effort_uj = metered_uj + self._idle_effort_uj
+        effort_uj = self.metered_uj + self._idle_effort_uj
         values = self.reader.take_values() if self.spec.judge is None else []
         if values:
             self.last_value = values[-1]
@@ -272,7 +281,7 @@ class Trial:
             if self.stop_reason:
                 return "stopped", self.stop_reason
             if status.state == "unknown":
-                return "failed", "its node is down"
+                return "failed", "lost: its node is down"
             if status.outcome in ("killed", "bankrupt"):
                 return "stopped", exit_text(status).removeprefix("stopped: ")
             last_line = self.reader.last_line if self.spec.judge is None else ""

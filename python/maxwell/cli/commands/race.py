@@ -269,16 +269,23 @@ def _exit_code(result: RaceResult) -> int:
     if result.ending == "interrupted":
         return EXIT_INTERRUPTED
     if result.winner is None:
-        failed = next((trial for trial in result.trials if trial.state == "failed"), None)
-        print_error(
-            f"no trial reported a finite value that matches '{result.pattern}'",
-            "compare the pattern with a trial's output; if the first value takes long, raise "
-            "--budget or --warm-up"
-            if failed is None
-            else f"{failed.name} {failed.reason}",
-        )
+        print_error(*_no_winner_error(result))
         return EXIT_NO_RESULT
     if result.target is not None and result.ending != "target":
         print_warning(f"no trial reached the target of {result.target:g}")
         return EXIT_NO_RESULT
     return 0
+
+
+def _no_winner_error(result: RaceResult) -> tuple[str, str]:
+    """Returns the message and the hint for a race without a value."""
+    started = [trial for trial in result.trials if trial.state != "queued"]
+    hint = f"read a trial's output with `maxwell logs {result.trials[0].name}`"
+    if started and all(trial.state == "failed" for trial in started):
+        return f"every trial failed; {started[0].name}: {started[0].reason}", hint
+    if any(trial.reports for trial in started):
+        return "every value was NaN or infinite, or the judge printed none", hint
+    return (
+        f"no trial printed a value that matches '{result.pattern}'",
+        f"{hint}; if the first value takes long, raise --budget or --warm-up",
+    )

@@ -77,11 +77,14 @@ def summary_text(result: RaceResult) -> str:
 def trial_explanation(result: RaceResult, trial: TrialResult) -> str:
     """Describes a trial's rank and state, and the reason for each pause."""
     rank = f"rank {result.trials.index(trial) + 1} of {len(result.trials)}"
-    value = "no value" if trial.value is None else f"value {value_text(trial.value)}, {rank}"
+    value = "no finite value" if trial.value is None else f"value {value_text(trial.value)}, {rank}"
+    status = trial.state + (trial.reason and f": {trial.reason}")
+    if trial.state == "failed":
+        status = trial.reason  # It starts with the kind of failure.
     lines = [
-        f"{trial.name}: {_state_text(trial)}" + (trial.reason and f": {trial.reason}"),
+        f"{trial.name}: {status}",
         f"command: {trial.command}",
-        f"{value}; reported {trial.reports:,} values; used {joules(trial.energy_uj)} of the race's "
+        f"{value}; reports: {trial.reports:,}; used {joules(trial.energy_uj)} of the race's "
         f"{joules(result.energy_uj)}",
     ]
     if trial.pauses:
