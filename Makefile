@@ -245,7 +245,7 @@ lab-thinker: $(DEV_STAMP) build ## Measures thinker versus miner: table and figu
 	@$(DOCGEN)
 
 .PHONY: lab-race
-lab-race: $(DEV_STAMP) build ## Compares `maxwell race` with Optuna: table and figure, six minutes.
+lab-race: $(DEV_STAMP) build ## Compares `maxwell race` with Optuna: table and figure, eight minutes.
 	$(BIN)/maxwell lab race --out docs/experiments/race
 	@$(DOCGEN)
 

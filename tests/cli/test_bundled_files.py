@@ -125,9 +125,11 @@ def test_sdk_prints_header_directory(maxwell: Maxwell) -> None:
 
 def test_examples_never_overwrite_files(maxwell: Maxwell, here: Path) -> None:
     listed = maxwell("examples").out
-    assert [line.split()[0] for line in listed.splitlines()] == sorted(
-        file.name for file in (REPOSITORY / "examples").glob("*.toml")
-    )
+    assert [line.split()[0] for line in listed.splitlines()] == [
+        *sorted(file.name for file in (REPOSITORY / "examples").glob("*.toml")),
+        "race/agents.sh",
+        "race/sweep.sh",
+    ]
     assert maxwell("examples", "mine").code == 0
     assert (here / "mine/fleet/agent.py").is_file()
     (here / "mine/fleet.toml").write_text("my own")

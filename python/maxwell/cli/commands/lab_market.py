@@ -166,7 +166,7 @@ def race(settings: Settings, *, seeds: str, out: Path | None, json: bool, **keys
 
     Records the learning curves of three tasks on this machine, and measures the energy that each
     strategy needs to match the third-best configuration, including start-up and rent. Requires the
-    `lab` extra. Takes about six minutes.
+    `lab` extra. Takes about eight minutes.
     """
     from maxwell.lab.race_comparison import compare
 
