@@ -93,7 +93,7 @@ def test_every_subcommand_has_help_and_common_options(maxwell: Maxwell, name: st
     for option in ("--debug", "--no-progress", "--quiet", "--verbose"):
         assert option in result.out
     # A raw docstring would print click's no-rewrap marker literally.
-    assert "\\" not in result.out
+    assert "\\b" not in result.out
 
 
 @pytest.mark.parametrize("name", SUBCOMMANDS)

@@ -66,6 +66,7 @@ def test_limit_spans_a_daemon_restart(mode_name, private_mode, call, limit, stop
     mode = private_mode()
     run = mode.start(interruptible(call, limit))
     run.await_pause()
+    mode.why(run)  # The reply follows the commit of the last call, which a crash would overcharge.
     mode.worker.restart(stop)
     result = mode.wait(run).verify("bankrupt", crashed=stop == signal.SIGKILL)
     # A job may lose part of its limit when a cluster node dies.
