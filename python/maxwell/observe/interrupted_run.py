@@ -166,6 +166,7 @@ def unfinished_process(events: Path, name: str) -> ProcessRecord:
         requests=sum(model.calls for model in models),
         request_credits=replay.calls.paid_credits,
         larger_purse="",
+        energy_basis=None,
         **replay.counters,
         admission_credits=replay.admission_credits,
         cpu_ns=0,
