@@ -60,7 +60,7 @@ fn top_level_modules_are_acyclic() -> io::Result<()> {
     }
     assert_eq!(cyclic_modules(graph.clone()), [""; 0], "dependency cycle in {graph:#?}");
 
-    graph.entry("purse".to_owned()).or_default().insert("cell".to_owned());
+    graph.entry("purse".to_owned()).or_default().insert("scheduler".to_owned());
     assert!(!cyclic_modules(graph).is_empty(), "the check must detect an injected cycle");
     Ok(())
 }
