@@ -131,6 +131,7 @@ def test_workload_that_exhausts_its_funds_is_bankrupt(node):
 
 
 def test_stop_and_destroy_after_exit_change_nothing(node):
+    node.wait(node.start("hello"))  # The first job opens descriptors that the driver keeps.
     descriptors = len(os.listdir("/proc/self/fd"))
     entry = node.start("hello")
     record = node.wait(entry)
