@@ -8,7 +8,7 @@ import sys
 from itertools import product
 from pathlib import Path
 
-from test_solution import EXAMPLES
+from check_solution import EXAMPLES
 
 COEFFICIENTS = range(-16, 17)
 

@@ -7,5 +7,5 @@ work=$(mktemp -d)
 mkdir "$work/looping" "$work/productive"
 exec maxwell race --budget 100J --maximize '(\d+) passed' \
     --vary agent=looping,productive --folder "$work/{agent}" --env "EXAMPLE=$EXAMPLE" \
-    --judge 'python3 -B "$EXAMPLE/test_solution.py"' "$@" \
+    --judge 'python3 -B "$EXAMPLE/check_solution.py"' "$@" \
     -- python3 -B "$EXAMPLE/agent.py" '{agent}'

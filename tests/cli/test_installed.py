@@ -26,6 +26,7 @@ PACKAGED_FILES = (
     "maxwell/_native.pyi",
     "maxwell/py.typed",
     "maxwell/cli/demo.toml",
+    "maxwell/executor/confine/bin/maxwell",
     "maxwell/prepare/guests.txt",
     *(
         f"maxwell/{folder}/{file.relative_to(REPOSITORY / source)}"
