@@ -1,4 +1,4 @@
-"""`submit --wait` prints each warning once."""
+"""`submit --wait` prints a warning about a fleet file once."""
 
 from __future__ import annotations
 

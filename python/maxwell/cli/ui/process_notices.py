@@ -55,7 +55,11 @@ def announce(
 def print_bill(
     node: SyncNode, process: Process, settings: Settings, announced: Collection[str]
 ) -> None:
-    """Prints the bill of an exited process, and its warnings that are not in `announced`."""
+    """Prints the bill of an exited process, and its warnings.
+
+    The bill repeats a process's warnings, because its output may have buried them. It omits
+    warnings about the whole fleet file that are in `announced`.
+    """
     from maxwell.observe.process_list_format import bill_text, exit_status_text
 
     if not settings.quiet:
@@ -67,8 +71,10 @@ def print_bill(
         for line in lines:
             print_note(f"maxwell: {line}")
     for text in process.warnings:
-        if text not in announced:
-            print_warning(text if _is_fleet_warning(text) else f"{process.name}: {text}")
+        if not _is_fleet_warning(text):
+            print_warning(f"{process.name}: {text}")
+        elif text not in announced:
+            print_warning(text)
 
 
 def _is_fleet_warning(text: str) -> bool:
