@@ -2,7 +2,7 @@
 
 Codes are grouped by category: MX10xx configuration, MX11xx modules, MX12xx guests, MX13xx ledger
 and rewards, MX14xx energy, MX15xx auction, MX16xx receipts, MX17xx proofs, MX18xx thermal control,
-MX19xx internal errors (experiments from MX1950), MX20xx daemon and cluster.
+MX19xx internal errors (experiments from MX1950), MX20xx daemon and cluster, MX21xx microVMs.
 """
 
 from typing import Final
@@ -588,6 +588,45 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "A node failed to prepare a job's files. Its disk is full, its file system rejected a "
         "file name, or the `--carry` archive is invalid. The job fails once every available node "
         "has failed. Fix the cause shown in the message and submit the job again."
+    ),
+    "MX2100": (
+        "The VM stopped or broke the agent protocol before its command exited, for example after a "
+        "guest kernel panic. The message has the end of the guest's console output. Files that "
+        "were not yet copied back are lost."
+    ),
+    "MX2101": (
+        "A program that VMs need is not installed, or the selected monitor cannot run on this "
+        "machine. The hint names the package. `maxwell doctor` shows which monitor would be used."
+    ),
+    "MX2102": (
+        "The VM image does not exist. `maxwell image ls` lists the images; `maxwell image build` "
+        "and `maxwell image import` add one."
+    ),
+    "MX2103": (
+        "A VM image or boot file does not match its digest. Remove the image with `maxwell image "
+        "rm` and build or import it again."
+    ),
+    "MX2104": (
+        "Building or importing a VM image failed. The message has the output of the tool that "
+        "failed. Existing images are unchanged."
+    ),
+    "MX2105": (
+        "A VM snapshot could not be written, or is corrupt. If writing failed, for example because "
+        "the disk is full, the VM keeps running."
+    ),
+    "MX2106": (
+        "A VM snapshot cannot be restored on this machine, because its processor, monitor or image "
+        "differs. The message names the difference."
+    ),
+    "MX2107": (
+        "Files could not be copied into or out of a VM. A directory may be too large, the disk may "
+        "be full, or the guest may have sent a path outside the directory. Each host file is "
+        "either replaced completely or left unchanged."
+    ),
+    "MX2108": (
+        "The node has no working KVM and does not run a grant holder's commands under emulation, "
+        "which isolates less. The operator can allow it with `maxwell up --allow-emulated- "
+        "tenants`."
     ),
 }
 """Explanations by error code. A test checks that every code in the sources has one."""

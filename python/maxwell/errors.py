@@ -106,6 +106,12 @@ class GuestOutOfMemory(GuestError):
     exit_code = 137
 
 
+class VmError(MaxwellError):
+    """A microVM, or an image or snapshot that it needs, is unusable."""
+
+    default_code = "MX2100"
+
+
 class LedgerError(MaxwellError):
     """The ledger rejected an entry and is unchanged."""
 

@@ -1,0 +1,1 @@
+"""MicroVMs: images, monitors, snapshots and the host side of the guest agent."""

@@ -1,0 +1,1 @@
+"""Copies directories into a VM, and copies the changes back."""

@@ -1,0 +1,1 @@
+"""Root images and boot files."""

@@ -1,0 +1,105 @@
+"""Describes a VM and the command that it runs."""
+
+from __future__ import annotations
+
+from typing import Final, Literal
+
+import msgspec
+
+Accelerator = Literal["kvm", "tcg"]
+
+
+class Backend(msgspec.Struct, frozen=True, kw_only=True):
+    """A virtual machine monitor and the processor that it presents to guests."""
+
+    monitor: Literal["qemu", "firecracker"]
+    accelerator: Accelerator
+    executable: str
+    version: str
+    cpu: str
+    """Identifies the guest's processor. A snapshot can be restored only on the same one."""
+    tsc_khz: int
+    """The rate of the host's time stamp counter, which is the guest's clock."""
+
+    @property
+    def is_emulated(self) -> bool:
+        return self.accelerator == "tcg"
+
+    @property
+    def description(self) -> str:
+        """The monitor's name, with the drawbacks of emulation if it is used."""
+        name = f"{'QEMU' if self.monitor == 'qemu' else 'Firecracker'} {self.version}"
+        if self.is_emulated:
+            return f"{name} with emulation, which is slow and isolates less than KVM"
+        return f"{name} with KVM"
+
+
+class Machine(msgspec.Struct, frozen=True, kw_only=True):
+    """The virtual hardware and software of a VM."""
+
+    backend: Backend
+    kernel: str
+    initramfs: str
+    boot_digest: str
+    """Identifies the kernel and initramfs, including the agent."""
+    root: str
+    """The path of the read-only root image."""
+    image_digest: str
+    memory_mib: int
+    vcpus: int
+
+
+class Share(msgspec.Struct, frozen=True, kw_only=True):
+    """A host directory that is copied into the guest. Paths are absolute."""
+
+    host: str
+    guest: str
+    read_only: bool = False
+    """Whether the guest's changes are discarded instead of copied back."""
+    excluded: tuple[str, ...] = ()
+    """Host paths that are neither copied in nor written back."""
+    replaced: tuple[tuple[str, bytes], ...] = ()
+    """Host paths whose content in the guest is replaced. They are never written back."""
+
+
+class Services(msgspec.Struct, frozen=True, kw_only=True):
+    """The host endpoints that the guest can reach. They may differ after a restore."""
+
+    gateway: str = ""
+    """The model gateway's Unix socket."""
+    guest_api: str = ""
+    reports: str = ""
+    """The datagram socket for results."""
+    proxy: str = ""
+    """The settings of the HTTP proxy for allowed hosts; see `HttpProxy.from_json`."""
+
+
+class GuestCommand(msgspec.Struct, frozen=True, kw_only=True):
+    """A command, as the guest sees it."""
+
+    argv: tuple[str, ...]
+    environ: dict[str, str]
+    cwd: str
+    memory_max_bytes: int
+    gateway_port: int = 0
+    proxy_ports: tuple[int, ...] = ()
+    """The HTTP proxy's port, followed by the forwarded loopback ports."""
+
+
+class RunnerSpec(msgspec.Struct, frozen=True, kw_only=True):
+    """Everything that the runner process needs."""
+
+    machine: Machine
+    sandbox: tuple[str, ...]
+    """Bubblewrap's path and isolation options."""
+    command: GuestCommand
+    shares: tuple[Share, ...]
+    services: Services
+    template: str = ""
+    """The snapshot to start from; empty boots the kernel."""
+    checkpoint: str = ""
+    """A checkpoint to resume instead of starting `command`."""
+
+
+GUEST_RUNTIME: Final = "/run/maxwell"
+"""The guest directory that holds `bin/maxwell`, `lib/maxwell_guest.py` and the API sockets."""

@@ -1,0 +1,43 @@
+"""Locates the VM data directory and verifies the files in it."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import time
+from pathlib import Path
+from typing import Final
+
+from maxwell.measurement_cache import load_measurement, store_measurement
+
+DIRECTORY_VARIABLE: Final = "MAXWELL_VM_DIR"
+_SETTLED_NS: Final = 50_000_000
+"""File times have a coarse resolution, so a file that is younger could change unnoticed."""
+
+
+def vm_directory() -> Path:
+    """Returns the directory of images, boot files and templates. It may not exist yet."""
+    if configured := os.environ.get(DIRECTORY_VARIABLE):
+        return Path(configured).absolute()
+    import platformdirs
+
+    return Path(platformdirs.user_data_dir("maxwell"), "vm")
+
+
+def file_digest(path: Path) -> str:
+    """Returns `sha256:` and the digest of a file's content."""
+    with path.open("rb") as file:
+        return f"sha256:{hashlib.file_digest(file, 'sha256').hexdigest()}"
+
+
+def cached_digest(path: Path) -> str:
+    """Returns `file_digest`, reading the file only if it has changed since the last call."""
+    status = path.stat()
+    key = f"{status.st_dev} {status.st_ino} {status.st_size} {status.st_ctime_ns}"
+    digest = load_measurement("digest", key, str)
+    if digest is None:
+        is_settled = time.time_ns() - status.st_ctime_ns > _SETTLED_NS
+        digest = file_digest(path)
+        if is_settled:
+            store_measurement("digest", key, digest)
+    return digest
