@@ -45,3 +45,12 @@ def test_job_with_new_options_is_not_placed_on_a_version_1_node() -> None:
     upgraded = NodeRow(name="old", id="1", epoch=2, cells=1, schema_max=SCHEMA_VERSION)
     reconciler.on_node_update(upgraded, 2, 0)
     assert reconciler.pick_node(job(on_broke="pause")) == "old"
+
+
+@pytest.mark.parametrize("keys", [{"vm": True}, {"image": "alpine"}, {"emulate": True}])
+def test_vm_job_is_not_placed_on_a_version_2_node(keys: dict[str, object]) -> None:
+    reconciler = Reconciler("a", "id-a", rng=Random(1))
+    reconciler.on_node_update(NodeRow(name="old", id="1", epoch=1, cells=1, schema_max=2), 1, 0)
+    assert reconciler.pick_node(job(on_broke="pause")) == "old"
+    assert reconciler.pick_node(job(**keys)) == ""
+    assert row_versions.with_required_schema(job(**keys)).schema == 3

@@ -20,10 +20,12 @@ from maxwell.config.schema import (
     MEMORY_MAX_BYTES_DEFAULT,
     RETRIES_DEFAULT,
     URGENCY_MILLIS_DEFAULT,
+    VM_MEMORY_MAX_BYTES,
     OnBroke,
     ProcessConfig,
     Restart,
 )
+from maxwell.config.vm_options import VM_KEYS, read_vm_options
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -67,12 +69,16 @@ PROCESS_KEYS: Final = (
     "allow_hosts",
     "tty",
     "model_servers",
+    *VM_KEYS,
 )
 _COMMAND_KEYS: Final = (
     "confine", "folder", "env_only", "spend_max", "cores", "umask", "tty", "model_servers",
+    *VM_KEYS,
 )  # fmt: skip
 RESTARTS: Final = get_args(Restart)
 RETRIES_MAX: Final = 1_000
+VM_MEMORY_LIMIT_BYTES: Final = 512 << 30
+"""The largest `memory_max` of a VM. QEMU's default processor addresses 1 TiB."""
 
 
 class ProcessDraft(NamedTuple):
@@ -115,7 +121,8 @@ def read_process(
     start_after = table.duration_ns("start_after", default=0)
     assert funds is not None
     assert start_after is not None
-    confine = table.boolean("confine", default=False)
+    vm, image, emulate = read_vm_options(table)
+    confine = vm or table.boolean("confine", default=False)
     env_files, env = _read_environment(table, base_dir)
     config = ProcessConfig(
         name=name,
@@ -123,6 +130,9 @@ def read_process(
         module=module,
         command=table.texts("command"),
         confine=confine,
+        vm=vm,
+        image=image,
+        emulate=emulate,
         folder=_read_working_directory(table, base_dir),
         env_only=table.boolean("env_only", default=False),
         spend_max_microusd=table.cost_microusd("spend_max"),
@@ -140,7 +150,7 @@ def read_process(
         rewards=table.texts("rewards"),
         requests=table.texts("requests"),
         models=table.texts("models"),
-        memory_max_bytes=_read_memory_max(table, confine=confine),
+        memory_max_bytes=_read_memory_max(table, confine=confine, vm=vm),
         start_after_ns=start_after,
         deadline_ns=table.duration_ns("deadline", default=None, minimum=1),
         top_up=table.boolean("top_up", default=False),
@@ -291,7 +301,10 @@ def _read_environment(
     return tuple(map(str, paths)), tuple(sorted(variables.items()))
 
 
-def _read_memory_max(table: Table, *, confine: bool) -> int:
+def _read_memory_max(table: Table, *, confine: bool, vm: bool) -> int:
+    if vm:
+        default, maximum = VM_MEMORY_MAX_BYTES, VM_MEMORY_LIMIT_BYTES
+        return table.memory_bytes("memory_max", default=default, minimum=1 << 20, maximum=maximum)
     if table.has("command"):
         maximum = COMMAND_MEMORY_MAX_BYTES
         default = CONFINED_MEMORY_MAX_BYTES if confine else maximum

@@ -18,6 +18,8 @@ COMMAND_MEMORY_MAX_BYTES: Final = 1 << 62
 """Effectively unlimited: by default, a command can use as much memory as it can pay for."""
 CONFINED_MEMORY_MAX_BYTES: Final = 4 << 30
 """The default memory limit of a confined command."""
+VM_MEMORY_MAX_BYTES: Final = 512 << 20
+"""The default memory limit of a command in a VM."""
 CPU_BUDGET_UJ_DEFAULT: Final = 10_000_000_000
 """10 kJ, about half an hour of one core: the budget of a command with only a dollar limit."""
 URGENCY_MILLIS_DEFAULT: Final = 500
@@ -197,6 +199,12 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Linux command to run, with its arguments."""
     confine: bool = False
     """Whether the command is sandboxed to its working directory and system directories."""
+    vm: bool = False
+    """Whether the command runs in a microVM. Requires `confine`, which parsing sets."""
+    image: str = ""
+    """The name or digest of the VM's root image; empty selects the default image."""
+    emulate: bool = False
+    """Whether the VM uses emulation even if KVM works."""
     folder: Path | None = None
     """The command's working directory; None means the fleet file's directory."""
     env_only: bool = False

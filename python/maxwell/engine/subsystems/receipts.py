@@ -74,6 +74,9 @@ OPTIONAL_PROCESS_KEYS: Final = (
     "has_default_funds",
     "job_id",
     "result_streams",
+    "vm",
+    "image",
+    "emulate",
 )
 """Newer process keys, omitted from the fleet hash when unset so old hashes stay valid."""
 LEGACY_PROCESS_VALUES: Final = {"retries": 3, "cores": 1, "on_broke": "kill", "umask": None}
