@@ -1,0 +1,57 @@
+"""Reads and writes image files.
+
+An image is an EROFS file system followed by a trailer that the guest ignores: JSON metadata, padded
+with spaces to a whole block, then its length and a magic number. One digest therefore covers the
+files and the environment, and one file is all that a peer needs.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from maxwell.errors import VmError
+
+_FOOTER: Final = struct.Struct("<Q8s")
+_MAGIC: Final = b"MXIMAGE1"
+_BLOCK_BYTES: Final = 4096
+METADATA_BYTES_MAX: Final = 1 << 20
+
+
+class Metadata(msgspec.Struct, frozen=True, kw_only=True):
+    """The contents of an image's trailer."""
+
+    env: dict[str, str] = {}
+    description: str = ""
+
+
+def append_metadata(path: Path, metadata: Metadata) -> None:
+    data = msgspec.json.encode(metadata)
+    data += b" " * (-(path.stat().st_size + len(data) + _FOOTER.size) % _BLOCK_BYTES)
+    if len(data) > METADATA_BYTES_MAX:
+        raise VmError(
+            f"the image's environment has {len(data)} bytes; the limit is {METADATA_BYTES_MAX}",
+            code="MX2104",
+            hint="shorten the image's ENV instructions",
+        )
+    with path.open("ab") as file:
+        file.write(data + _FOOTER.pack(len(data), _MAGIC))
+
+
+def read_metadata(path: Path) -> Metadata | None:
+    """Returns an image's metadata, or None if the file has no valid trailer."""
+    with path.open("rb") as file:
+        end = file.seek(0, os.SEEK_END) - _FOOTER.size
+        if end < 0:
+            return None
+        length, magic = _FOOTER.unpack(os.pread(file.fileno(), _FOOTER.size, end))
+        if magic != _MAGIC or length > min(end, METADATA_BYTES_MAX):
+            return None
+        try:
+            return msgspec.json.decode(os.pread(file.fileno(), length, end - length), type=Metadata)
+        except (msgspec.DecodeError, ValueError, RecursionError):
+            return None

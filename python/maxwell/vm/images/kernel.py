@@ -1,0 +1,132 @@
+"""Caches the guest kernel and the modules that the agent loads."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from maxwell.errors import VmError
+from maxwell.vm.images.staging import (
+    Progress,
+    locked,
+    remove_tree,
+    staging_directory,
+    subdirectory,
+    sync_file,
+)
+from maxwell.vm.storage import cached_digest, file_digest, vm_directory
+
+KERNEL_VARIABLE: Final = "MAXWELL_VM_KERNEL"
+"""Names a kernel package, a directory of packages, or a directory with a kernel and modules."""
+MODULES: Final = (
+    "virtio_mmio",
+    "virtio_blk",
+    "virtio_console",
+    "virtio_balloon",
+    "erofs",
+    "overlay",
+    "vmw_vsock_virtio_transport",
+)
+
+
+class Kernel(msgspec.Struct, frozen=True, kw_only=True):
+    """A cached kernel. Its files never change; an update creates another directory."""
+
+    name: str
+    """The directory's name, which is a digest of `files`."""
+    files: dict[str, str]
+    """The digests of `vmlinux` and `modules/NN-name.ko`."""
+
+    @property
+    def directory(self) -> Path:
+        return vm_directory() / "kernels" / self.name
+
+    @property
+    def path(self) -> Path:
+        return self.directory / "vmlinux"
+
+
+def cached_kernel() -> Kernel | None:
+    """Returns the configured kernel if it is cached and intact."""
+    with suppress(OSError, msgspec.DecodeError):
+        kernel = msgspec.json.decode(_index_path().read_bytes(), type=Kernel)
+        if all(cached_digest(kernel.directory / x) == kernel.files[x] for x in kernel.files):
+            return kernel
+    return None
+
+
+def ensure_kernel(progress: Progress, *, update: bool = False) -> Kernel:
+    """Returns the configured kernel, fetching it if it is missing or corrupt, or on `update`."""
+    if not update and (kernel := cached_kernel()):
+        return kernel
+    with locked("kernel", lambda: progress("Waiting for another download of the guest kernel")):
+        if not update and (kernel := cached_kernel()):
+            return kernel
+        with staging_directory() as staging:
+            kernel = _extract(staging, progress)
+            subdirectory("kernels")
+            kernel.directory.mkdir(exist_ok=True)
+            (kernel.directory / "modules").mkdir(exist_ok=True)
+            try:
+                for name in kernel.files:
+                    (staging / "kernel" / name).replace(kernel.directory / name)
+                (staging / "index").write_bytes(msgspec.json.encode(kernel))
+            except OSError:
+                remove_tree(kernel.directory)
+                raise
+            (staging / "index").replace(_index_path())
+        return kernel
+
+
+def _extract(staging: Path, progress: Progress) -> Kernel:
+    from maxwell.vm.images import kernel_package
+
+    source = _custom_source()
+    if source is None:
+        packages = kernel_package.download_kernel(staging, progress)
+    else:
+        packages = sorted(source.glob("*.deb")) if source.is_dir() else [source]
+    progress("Unpacking the guest kernel")
+    tree = source if source is not None and not packages else staging / "tree"
+    kernel_package.unpack_packages(packages, tree)
+    contents = {"vmlinux": kernel_package.read_kernel(tree, staging)}
+    for index, (name, code) in enumerate(
+        kernel_package.read_modules(tree, MODULES, staging).items()
+    ):
+        contents[f"modules/{index:02}-{name}.ko"] = code
+    output = staging / "kernel"
+    (output / "modules").mkdir(parents=True)
+    for name, data in contents.items():
+        (output / name).write_bytes(data)
+        sync_file(output / name)
+    files = {name: file_digest(output / name) for name in contents}
+    return Kernel(name=hashlib.sha256(msgspec.json.encode(files)).hexdigest()[:32], files=files)
+
+
+def _custom_source() -> Path | None:
+    if not (value := os.environ.get(KERNEL_VARIABLE)):
+        return None
+    if not os.path.exists(value):
+        raise VmError(
+            f"{KERNEL_VARIABLE} names a path that does not exist: {value}",
+            code="MX2101",
+            hint="set it to a kernel package or directory, or unset it to use Debian's kernel",
+        )
+    return Path(value).absolute()
+
+
+def _index_path() -> Path:
+    """Returns the file that records which kernel the current configuration resolves to."""
+    key = list(MODULES)
+    if (source := _custom_source()) is not None:
+        files = [source]
+        if source.is_dir():
+            files = [x for p in ("*.deb", "vmlinu*", "boot/vmlinu*") for x in source.glob(p)]
+        key += [str(source), *(f"{x.name} {x.lstat().st_ctime_ns}" for x in sorted(files))]
+    name = hashlib.sha256(os.fsencode("\0".join(key))).hexdigest()[:16]
+    return vm_directory() / "kernels" / f"{name}.json"

@@ -1,0 +1,46 @@
+"""Parses image names, which follow Docker's `[registry/]repository[:tag]` syntax."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from maxwell.errors import VmError
+
+DEFAULT_NAME: Final = "default:latest"
+_NAME_LENGTH_MAX: Final = 200
+"""A name is stored as a file name, which has at most 255 bytes."""
+_COMPONENT: Final = r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*"
+_NAME: Final = re.compile(
+    rf"(?P<repository>(?:[a-z0-9][a-z0-9.-]*:[0-9]+/)?{_COMPONENT}(?:/{_COMPONENT})*)"
+    r"(?::(?P<tag>\w[\w.-]{0,127}))?",
+    re.ASCII,
+)
+_DIGEST_PREFIX: Final = re.compile(r"sha256:([0-9a-f]{1,64})|([0-9a-f]{4,64})")
+
+
+def parse_name(text: str) -> str | None:
+    """Returns a name with its tag and without Docker Hub's prefix, or None if it is invalid."""
+    if len(text) > _NAME_LENGTH_MAX or (match := _NAME.fullmatch(text)) is None:
+        return None
+    repository = re.sub(r"^(index\.)?docker\.io/(library/(?=[^/]+$))?", "", match["repository"])
+    if repository == "sha256" or re.fullmatch(r"[0-9a-f]{64}", repository):
+        return None
+    return f"{repository}:{match['tag'] or 'latest'}"
+
+
+def require_name(text: str) -> str:
+    """Returns `parse_name`, or raises MX2104."""
+    if (name := parse_name(text)) is None:
+        raise VmError(
+            f"invalid image name: {text!r}",
+            code="MX2104",
+            hint="use lowercase letters, digits and `._-/`, with an optional tag, as in `agent:v2`",
+        )
+    return name
+
+
+def parse_digest_prefix(text: str) -> str | None:
+    """Returns the hexadecimal digits of a digest or of the start of one."""
+    match = _DIGEST_PREFIX.fullmatch(text)
+    return None if match is None else match[1] or match[2]

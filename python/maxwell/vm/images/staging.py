@@ -1,0 +1,128 @@
+"""Locks and temporary directories for building files in the VM data directory."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import shutil
+import stat
+from collections.abc import Callable, Generator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from maxwell.errors import VmError
+from maxwell.vm.storage import DIRECTORY_VARIABLE, vm_directory
+
+Progress = Callable[[str], None]
+"""Receives a description of each step as it starts."""
+
+
+def no_progress(_step: str) -> None:
+    """Discards progress reports."""
+
+
+def subdirectory(name: str) -> Path:
+    """Creates a directory in the VM data directory if needed, and returns it."""
+    vm_directory().mkdir(mode=0o700, parents=True, exist_ok=True)
+    path = vm_directory() / name
+    path.mkdir(exist_ok=True)
+    return path
+
+
+@contextmanager
+def locked(name: str, on_wait: Callable[[], None] | None = None) -> Generator[None]:
+    """Holds an exclusive lock against other threads and processes."""
+    with (subdirectory("locks") / name).open("ab") as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            if on_wait is not None:
+                on_wait()
+            fcntl.flock(file, fcntl.LOCK_EX)
+        yield
+
+
+@contextmanager
+def staging_directory() -> Generator[Path]:
+    """Yields a temporary directory from which files can be renamed into the store.
+
+    The directory is locked while in use, so that one left by a killed process can be deleted.
+    """
+    remove_abandoned_directories()
+    with locked("staging"):
+        path = subdirectory("staging") / os.urandom(8).hex()
+        path.mkdir(mode=0o700)
+        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+    try:
+        yield path
+    finally:
+        remove_tree(path)
+        os.close(descriptor)
+
+
+def remove_abandoned_directories() -> None:
+    """Deletes the staging directories of processes that were killed."""
+    with locked("staging"):
+        for path in subdirectory("staging").iterdir():
+            with suppress(OSError):
+                descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+                try:
+                    fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    remove_tree(path)
+                finally:
+                    os.close(descriptor)
+
+
+def remove_tree(path: Path) -> None:
+    """Deletes a directory tree if it exists, including read-only directories."""
+    shutil.rmtree(path, ignore_errors=True)
+    if path.exists():
+        with suppress(OSError):
+            grant_owner_access(path)
+        shutil.rmtree(path, ignore_errors=True)
+
+
+def grant_owner_access(root: Path) -> None:
+    """Lets the owner read each file and modify each directory. Does not follow links."""
+    pending = [str(root)]
+    while pending:
+        path = pending.pop()
+        mode = os.lstat(path).st_mode
+        needed = stat.S_IRWXU if stat.S_ISDIR(mode) else stat.S_IRUSR if stat.S_ISREG(mode) else 0
+        if mode & needed != needed:
+            os.chmod(path, stat.S_IMODE(mode) | needed)
+        if stat.S_ISDIR(mode):
+            pending += (os.path.join(path, name) for name in os.listdir(path))
+
+
+def sync_file(path: Path) -> None:
+    """Writes a file to disk, so that a power failure after a rename cannot truncate it."""
+    with path.open("rb") as file:
+        os.fsync(file.fileno())
+
+
+def disk_full_error(action: str) -> VmError:
+    return VmError(
+        f"cannot {action}: no space left in {vm_directory()}",
+        code="MX2104",
+        hint=f"free some space, for example with `maxwell image rm`, or set {DIRECTORY_VARIABLE} "
+        "to a directory on another disk",
+    )
+
+
+@contextmanager
+def translate_os_errors(action: str) -> Generator[None]:
+    """Raises MX2104 instead of an `OSError`."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            raise disk_full_error(action) from error
+        path = f": {error.filename}" if error.filename else ""
+        raise VmError(
+            f"cannot {action}: {error.strerror or error}{path}",
+            code="MX2104",
+            hint=f"check the permissions of {vm_directory()}, or set {DIRECTORY_VARIABLE}",
+        ) from error

@@ -1,0 +1,200 @@
+"""Stores root images by digest, and resolves references to them.
+
+`images/HEX.erofs` is an image, and `names/NAME` is a symbolic link to one. Both are replaced
+atomically, so readers take no lock.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from maxwell.errors import VmError
+from maxwell.vm.images.image_file import read_metadata
+from maxwell.vm.images.names import DEFAULT_NAME, parse_digest_prefix, parse_name, require_name
+from maxwell.vm.images.staging import (
+    Progress,
+    locked,
+    no_progress,
+    staging_directory,
+    subdirectory,
+    sync_file,
+    translate_os_errors,
+)
+from maxwell.vm.storage import cached_digest, file_digest, vm_directory
+
+SHORT_DIGEST_LENGTH: Final = 12
+
+
+class Image(msgspec.Struct, frozen=True, kw_only=True):
+    """A read-only root file system."""
+
+    digest: str
+    """`sha256:` and the digest of the file at `path`, which includes `env`."""
+    path: Path
+    size_bytes: int
+    env: dict[str, str]
+    """The default environment of commands."""
+    names: tuple[str, ...] = ()
+    description: str = ""
+    created_unix_s: int = 0
+
+    @property
+    def hex_digest(self) -> str:
+        return self.digest.removeprefix("sha256:")
+
+    @property
+    def short_digest(self) -> str:
+        return self.hex_digest[:SHORT_DIGEST_LENGTH]
+
+    @property
+    def label(self) -> str:
+        """The first name, or the short digest of an unnamed image."""
+        return self.names[0] if self.names else self.short_digest
+
+
+def resolve_image(reference: str, progress: Progress | None = None) -> Image:
+    """Returns a verified image by name, digest or digest prefix. Thread-safe.
+
+    The default image, which an empty reference also selects, is built on first use.
+
+    Raises:
+        VmError: MX2102 if the image does not exist, MX2103 if it is corrupt, and MX2101 or MX2104
+            if the default image cannot be built.
+    """
+    reference = reference or DEFAULT_NAME
+    with translate_os_errors(f"read the image {reference}"):
+        image = find_image(reference)
+        if image is None and parse_name(reference) == DEFAULT_NAME:
+            image = _build_default(progress or no_progress)
+        if image is None:
+            raise not_found_error(reference)
+        if not is_intact(image):
+            raise VmError(
+                f"the image {reference} is corrupt: {image.path} does not match its digest",
+                code="MX2103",
+                hint=f"run `maxwell image rm --force {image.short_digest}`, then build or import "
+                "it again",
+            )
+    return image
+
+
+def find_image(reference: str) -> Image | None:
+    """Looks up an image without building or verifying it. A name precedes a digest prefix."""
+    name = parse_name(reference or DEFAULT_NAME)
+    if name is not None and (path := name_link(name)).exists():
+        return _load(path.readlink().stem)
+    if (prefix := parse_digest_prefix(reference)) is None:
+        return None
+    matches = sorted(path.stem for path in (vm_directory() / "images").glob(f"{prefix}*.erofs"))
+    if len(matches) > 1:
+        raise VmError(
+            f"{len(matches)} images have a digest that starts with {prefix}",
+            code="MX2102",
+            hint="give more digits; `maxwell image ls` lists the images",
+        )
+    return _load(matches[0]) if matches else None
+
+
+def list_images() -> list[Image]:
+    """Returns all images, newest first, without verifying them."""
+    images = (_load(path.stem) for path in (vm_directory() / "images").glob("*.erofs"))
+    return sorted(filter(None, images), key=lambda image: (-image.created_unix_s, image.digest))
+
+
+def is_intact(image: Image) -> bool:
+    return cached_digest(image.path) == image.digest
+
+
+def add_image(path: Path, *, digest: str | None = None, names: Sequence[str] = ()) -> Image:
+    """Moves an image file into the store, such as a copy of a peer's `Image.path`.
+
+    A file in `staging_directory()` is renamed; one on another file system is copied.
+
+    Args:
+        digest: the expected digest.
+        names: names to give to the image. Images that had them lose them.
+
+    Raises:
+        VmError: MX2103 if the file is not the expected image, MX2104 if it cannot be stored.
+    """
+    names = [require_name(name) for name in names]
+    with translate_os_errors("store the image"), staging_directory() as staging:
+        actual = file_digest(path)
+        if digest not in (None, actual) or read_metadata(path) is None:
+            raise VmError(
+                f"the file is not the image {digest or 'that was expected'}: its digest is {actual}",
+                code="MX2103",
+                hint="copy the image again",
+            )
+        staged = Path(shutil.move(path, staging / "image"))
+        staged.chmod(0o444)
+        sync_file(staged)
+        hex_digest = actual.removeprefix("sha256:")
+        target = subdirectory("images") / f"{hex_digest}.erofs"
+        subdirectory("names")
+        with locked("images"):
+            # Running VMs hold a lock on the existing file.
+            if not target.exists() or cached_digest(target) != actual:
+                staged.replace(target)
+            for name in names:
+                (staging / "link").symlink_to(f"../images/{target.name}")
+                (staging / "link").replace(name_link(name))
+            image = _load(hex_digest)
+    assert image is not None, "BUG: an image disappeared while the store was locked"
+    return image
+
+
+def name_link(name: str) -> Path:
+    """Returns the path of a normalized name's symbolic link."""
+    return vm_directory() / "names" / name.replace("/", "+")
+
+
+def not_found_error(reference: str) -> VmError:
+    source = reference if parse_name(reference) and not parse_digest_prefix(reference) else "SOURCE"
+    return VmError(
+        f"no such image: {reference}",
+        code="MX2102",
+        hint=f"`maxwell image ls` lists the images, and `maxwell image import {source}` adds one",
+    )
+
+
+def _build_default(progress: Progress) -> Image:
+    from maxwell.vm.images.build import build_image
+
+    with locked("default-image", lambda: progress("Waiting for another build of the image")):
+        return find_image(DEFAULT_NAME) or build_image([DEFAULT_NAME], progress=progress)
+
+
+def _load(hex_digest: str) -> Image | None:
+    path = vm_directory() / "images" / f"{hex_digest}.erofs"
+    try:
+        status = path.stat()
+        metadata = read_metadata(path)
+    except FileNotFoundError:
+        return None
+    return Image(
+        digest=f"sha256:{hex_digest}",
+        path=path,
+        size_bytes=status.st_size,
+        env=metadata.env if metadata else {},
+        names=_names_of(path),
+        description=metadata.description if metadata else "",
+        created_unix_s=int(status.st_mtime),
+    )
+
+
+def _names_of(image: Path) -> tuple[str, ...]:
+    names: list[str] = []
+    with suppress(FileNotFoundError), os.scandir(vm_directory() / "names") as links:
+        for link in links:
+            with suppress(OSError):
+                if os.path.basename(os.readlink(link)) == image.name:
+                    names.append(link.name.replace("+", "/"))
+    return tuple(sorted(names))

@@ -1,0 +1,143 @@
+"""Finds and runs the programs that build images."""
+
+from __future__ import annotations
+
+import os
+import platform
+import shutil
+import signal
+import subprocess
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from maxwell.errors import VmError
+from maxwell.vm.images.staging import disk_full_error
+from maxwell.vm.storage import vm_directory
+
+PACKAGES: Final = {
+    "apt-cache": "apt",
+    "apt-get": "apt",
+    "bwrap": "bubblewrap",
+    "dpkg-deb": "dpkg",
+    "mkfs.erofs": "erofs-utils",
+    "skopeo": "skopeo",
+    "umoci": "umoci",
+    "zstd": "zstd",
+}
+"""The Debian package of each program."""
+BUILD_TOOLS: Final = ("apt-get", "dpkg-deb", "bwrap", "mkfs.erofs")
+IMPORT_TOOLS: Final = ("skopeo", "umoci", "mkfs.erofs")
+KERNEL_TOOLS: Final = ("apt-get", "dpkg-deb", "zstd")
+
+_OUTPUT_LINES_MAX: Final = 2000
+_LINE_BYTES_MAX: Final = 4096
+_ERROR_LINES: Final = 12
+_FULL_DISK_BYTES: Final = 1 << 20
+"""With less free space, a failure is attributed to the disk. Not every tool reports ENOSPC."""
+
+
+def require_x86_64() -> None:
+    """Raises MX2101 on other processors."""
+    if (machine := platform.machine()) != "x86_64":
+        raise VmError(
+            f"VMs need an x86-64 host, and this one is {machine}",
+            code="MX2101",
+            hint="use --confine to isolate a command without a VM",
+        )
+
+
+def find_tool(name: str) -> str | None:
+    # Debian installs some of the tools in a directory that is only on root's PATH.
+    return shutil.which(name) or shutil.which(name, path="/usr/sbin:/sbin")
+
+
+def missing_packages(tools: Iterable[str]) -> list[str]:
+    """Returns the packages of the tools that are not installed."""
+    return sorted({PACKAGES[name] for name in tools if find_tool(name) is None})
+
+
+def require_tools(tools: Iterable[str], action: str) -> None:
+    """Raises MX2101, naming all missing packages at once."""
+    if missing := [name for name in tools if find_tool(name) is None]:
+        raise VmError(
+            f"cannot {action}: {', '.join(missing)} {'is' if len(missing) == 1 else 'are'} "
+            "not installed",
+            code="MX2101",
+            hint=f"run `sudo apt-get install {' '.join(missing_packages(missing))}`",
+        )
+
+
+def run_tool(
+    argv: Sequence[str | Path],
+    action: str,
+    *,
+    hint: str | None = None,
+    check: bool = True,
+    cwd: Path | None = None,
+    environ: Mapping[str, str] | None = None,
+    inherit_environ: bool = True,
+    pass_fds: Sequence[int] = (),
+    on_line: Callable[[str], None] | None = None,
+) -> list[str]:
+    """Runs a program and returns the last lines of its output and error streams.
+
+    Args:
+        action: completes the error message "cannot ...".
+        environ: variables to set for the program.
+
+    Raises:
+        VmError: MX2101 if the program is missing, MX2104 if it fails and `check` is set.
+    """
+    name = str(argv[0])
+    require_tools([name], action)
+    lines: deque[str] = deque(maxlen=_OUTPUT_LINES_MAX)
+    with (
+        subprocess.Popen(  # noqa: S603
+            [find_tool(name) or name, *argv[1:]],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            cwd=cwd,
+            env={**(os.environ if inherit_environ else {}), "LC_ALL": "C.UTF-8", **(environ or {})},
+            pass_fds=pass_fds,
+            umask=0o022,
+            start_new_session=True,
+        ) as process
+    ):
+        assert process.stdout is not None
+        try:
+            while data := process.stdout.readline(_LINE_BYTES_MAX):
+                if line := data.decode(errors="replace").rstrip():
+                    lines.append(line)
+                    if on_line is not None:
+                        on_line(line)
+        except BaseException:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            raise
+    if process.returncode != 0:
+        if any("no space left on device" in line.lower() for line in lines) or _is_disk_full():
+            raise disk_full_error(action)
+        if check:
+            raise VmError(
+                f"cannot {action}: {name} exited with status {process.returncode}"
+                + format_output(list(lines)),
+                code="MX2104",
+                hint=hint,
+            )
+    return list(lines)
+
+
+def format_output(lines: Sequence[str]) -> str:
+    """Formats the end of a tool's output as the continuation of an error message."""
+    printable = ("".join(c if c.isprintable() else " " for c in x) for x in lines[-_ERROR_LINES:])
+    return "".join(f"\n  {line}" for line in printable)
+
+
+def _is_disk_full() -> bool:
+    with suppress(OSError):
+        return shutil.disk_usage(vm_directory()).free < _FULL_DISK_BYTES
+    return False

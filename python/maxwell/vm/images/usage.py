@@ -1,0 +1,55 @@
+"""Records which images are in use, so that `maxwell image rm` does not break a VM."""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import os
+from contextlib import suppress
+from pathlib import Path
+
+
+def hold_image(image: str | Path) -> int:
+    """Marks an image file as used by a running VM until the returned descriptor is closed."""
+    descriptor = os.open(image, os.O_RDONLY)
+    fcntl.flock(descriptor, fcntl.LOCK_SH)
+    return descriptor
+
+
+def is_held(image: Path) -> bool:
+    with image.open("rb") as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return True
+    return False
+
+
+def pin_image(image: str | Path, checkpoint: str | Path) -> None:
+    """Marks an image file as needed for as long as a checkpoint directory exists.
+
+    Call it again after moving the checkpoint. Errors are ignored: a pin is only a safeguard.
+    """
+    directory = pin_directory(Path(image))
+    target = os.path.abspath(checkpoint)
+    with suppress(OSError):
+        directory.mkdir(exist_ok=True)
+        pinned_checkpoints(Path(image))
+        (directory / hashlib.sha256(os.fsencode(target)).hexdigest()[:32]).symlink_to(target)
+
+
+def pinned_checkpoints(image: Path) -> list[Path]:
+    """Returns the checkpoints that need an image, and deletes the pins of those that are gone."""
+    checkpoints: list[Path] = []
+    with suppress(FileNotFoundError):
+        for pin in pin_directory(image).iterdir():
+            with suppress(OSError):
+                if pin.exists():
+                    checkpoints.append(pin.readlink())
+                else:
+                    pin.unlink()
+    return sorted(checkpoints)
+
+
+def pin_directory(image: Path) -> Path:
+    return image.with_suffix(".pins")
