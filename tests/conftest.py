@@ -12,6 +12,10 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, Phase, settings
 
+from support.vm import vm_environment
+
+__all__ = ["vm_environment"]
+
 REPOSITORY = Path(__file__).resolve().parents[1]
 
 # Cache pytest's rewritten test modules even if PYTHONDONTWRITEBYTECODE is set.
@@ -27,6 +31,10 @@ signal.signal(signal.SIGHUP, signal.SIG_DFL)
 os.environ.setdefault("MAXWELL_CACHE_DIR", str(REPOSITORY / ".cache/maxwell"))
 # Do not sign test receipts with the user's key.
 os.environ.setdefault("MAXWELL_DATA_DIR", str(REPOSITORY / ".cache/maxwell-data"))
+# Do not use the user's VM images. `make test-vm-setup` fills this directory.
+os.environ.setdefault("MAXWELL_VM_DIR", str(REPOSITORY / ".cache/maxwell-vm"))
+# Emulation works on every host, whereas nested KVM is often missing or broken.
+os.environ["MAXWELL_VM_MONITOR"] = "emulation"
 # Make joules independent of the processor that runs the tests.
 os.environ["MAXWELL_CORE_POWER"] = "5 W"
 # Prevent tests from connecting to a real daemon on this host.
