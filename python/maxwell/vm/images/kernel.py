@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -51,24 +52,26 @@ class Kernel(msgspec.Struct, frozen=True, kw_only=True):
         return self.directory / "vmlinux"
 
 
-def cached_kernel() -> Kernel | None:
+def cached_kernel(modules: Sequence[str] = MODULES) -> Kernel | None:
     """Returns the configured kernel if it is cached and intact."""
     with suppress(OSError, msgspec.DecodeError):
-        kernel = msgspec.json.decode(_index_path().read_bytes(), type=Kernel)
+        kernel = msgspec.json.decode(_index_path(modules).read_bytes(), type=Kernel)
         if all(cached_digest(kernel.directory / x) == kernel.files[x] for x in kernel.files):
             return kernel
     return None
 
 
-def ensure_kernel(progress: Progress, *, update: bool = False) -> Kernel:
+def ensure_kernel(
+    progress: Progress, *, modules: Sequence[str] = MODULES, update: bool = False
+) -> Kernel:
     """Returns the configured kernel, fetching it if it is missing or corrupt, or on `update`."""
-    if not update and (kernel := cached_kernel()):
+    if not update and (kernel := cached_kernel(modules)):
         return kernel
     with locked("kernel", lambda: progress("Waiting for another download of the guest kernel")):
-        if not update and (kernel := cached_kernel()):
+        if not update and (kernel := cached_kernel(modules)):
             return kernel
         with staging_directory() as staging:
-            kernel = _extract(staging, progress)
+            kernel = _extract(staging, modules, progress)
             subdirectory("kernels")
             kernel.directory.mkdir(exist_ok=True)
             (kernel.directory / "modules").mkdir(exist_ok=True)
@@ -79,11 +82,11 @@ def ensure_kernel(progress: Progress, *, update: bool = False) -> Kernel:
             except OSError:
                 remove_tree(kernel.directory)
                 raise
-            (staging / "index").replace(_index_path())
+            (staging / "index").replace(_index_path(modules))
         return kernel
 
 
-def _extract(staging: Path, progress: Progress) -> Kernel:
+def _extract(staging: Path, modules: Sequence[str], progress: Progress) -> Kernel:
     from maxwell.vm.images import kernel_package
 
     source = _custom_source()
@@ -96,7 +99,7 @@ def _extract(staging: Path, progress: Progress) -> Kernel:
     kernel_package.unpack_packages(packages, tree)
     contents = {"vmlinux": kernel_package.read_kernel(tree, staging)}
     for index, (name, code) in enumerate(
-        kernel_package.read_modules(tree, MODULES, staging).items()
+        kernel_package.read_modules(tree, modules, staging).items()
     ):
         contents[f"modules/{index:02}-{name}.ko"] = code
     output = staging / "kernel"
@@ -120,9 +123,9 @@ def _custom_source() -> Path | None:
     return Path(value).absolute()
 
 
-def _index_path() -> Path:
+def _index_path(modules: Sequence[str]) -> Path:
     """Returns the file that records which kernel the current configuration resolves to."""
-    key = list(MODULES)
+    key = list(modules)
     if (source := _custom_source()) is not None:
         files = [source]
         if source.is_dir():
