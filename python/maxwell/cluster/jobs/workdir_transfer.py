@@ -12,13 +12,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from maxwell.cluster.jobs.directory_tarball import SkippedPaths, is_larger_than, write_archive
-from maxwell.cluster.jobs.directory_walk import remove_tree
 from maxwell.cluster.jobs.error_boundary import as_job_error
-from maxwell.cluster.jobs.extract import extract_all, extract_changes
 from maxwell.daemon.storage.uploads import FILE_BYTES_MAX
 from maxwell.errors import ConfigError, NodeError
 from maxwell.records.run_directory import file_name
+from maxwell.util.archive.directory_tarball import SkippedPaths, is_larger_than, write_archive
+from maxwell.util.archive.directory_walk import remove_tree
+from maxwell.util.archive.extract import extract_all, extract_changes
 from maxwell.util.user_file_io import size_text
 
 if TYPE_CHECKING:

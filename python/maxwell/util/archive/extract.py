@@ -16,13 +16,13 @@ import tarfile
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from maxwell.cluster.jobs.directory_tarball import (
+from maxwell.util.archive.directory_tarball import (
     OUTSIDE_LINK,
     SPECIAL_FILE,
     SkippedPaths,
     is_internal_link,
 )
-from maxwell.cluster.jobs.directory_walk import TreeEntry, open_directory, open_parent, walk
+from maxwell.util.archive.directory_walk import TreeEntry, open_directory, open_parent, walk
 from maxwell.util.user_file_io import CHUNK_BYTES
 
 if TYPE_CHECKING:

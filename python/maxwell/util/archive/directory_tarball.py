@@ -10,7 +10,7 @@ import tarfile
 from collections import Counter
 from typing import IO, TYPE_CHECKING, Final
 
-from maxwell.cluster.jobs.directory_walk import TreeEntry, open_directory, walk
+from maxwell.util.archive.directory_walk import TreeEntry, open_directory, walk
 from maxwell.util.user_file_io import CHUNK_BYTES, size_text
 
 if TYPE_CHECKING:

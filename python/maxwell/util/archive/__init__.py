@@ -1,0 +1,1 @@
+"""Packs directories into tar archives and extracts them without following symlinks."""
