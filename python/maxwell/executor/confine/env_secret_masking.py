@@ -10,7 +10,7 @@ import re
 from contextlib import suppress
 from itertools import chain, islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from maxwell.config.env_file import find_assignments
 from maxwell.errors import ConfigError
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from maxwell.config.env_file import Assignment
-    from maxwell.executor.confine.mounts import MountPlan
 
 ENTRIES_MAX: Final = 50_000
 """Limit on directory entries searched below the working directory, breadth first."""
@@ -53,7 +52,19 @@ A shorter key, such as `ollama`, is a placeholder that other settings may equal 
 """
 
 
-def mask_env_files(mounts: MountPlan, explicit: Sequence[str], gateway: Mapping[str, str]) -> None:
+class FileLayout(Protocol):
+    """The host files that a sandbox or a VM can see. `MountPlan` documents the members."""
+
+    cwd: Path
+    directories: tuple[Path, ...]
+    files: list[bytes]
+
+    def is_visible(self, path: Path) -> bool: ...
+    def follow(self, path: Path) -> Path: ...
+    def replace(self, path: Path, content: bytes) -> None: ...
+
+
+def mask_env_files(mounts: FileLayout, explicit: Sequence[str], gateway: Mapping[str, str]) -> None:
     """Covers every visible `.env` file that sets a provider variable with a masked copy.
 
     Args:

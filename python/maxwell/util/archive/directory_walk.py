@@ -8,6 +8,8 @@ import stat
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from maxwell.util.user_file_io import CHUNK_BYTES
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
     from pathlib import Path
@@ -37,8 +39,8 @@ def open_directory(path: Path | str, parent_fd: int | None = None) -> Generator[
 
 
 @contextmanager
-def open_parent(root_fd: int, path: str) -> Generator[int]:
-    """Opens the parent of a path below a root, creating missing directories."""
+def open_parent(root_fd: int, path: str, *, create: bool = True) -> Generator[int]:
+    """Opens the parent of a path below a root, by default creating missing directories."""
     parts = path.split("/")
     if {"", ".", ".."} & set(parts) or "\0" in path:
         raise OSError(errno.EINVAL, "invalid path")
@@ -48,6 +50,8 @@ def open_parent(root_fd: int, path: str) -> Generator[int]:
             try:
                 fd = _enter(fd, name)
             except FileNotFoundError:
+                if not create:
+                    raise
                 os.mkdir(name, dir_fd=fd)
                 fd = _enter(fd, name)
         yield fd
@@ -61,6 +65,7 @@ def walk(
     *,
     prefix: str = "",
     state: os.stat_result | None = None,
+    is_excluded: Callable[[TreeEntry], bool] | None = None,
 ) -> Generator[TreeEntry]:
     """Yields a tree in sorted order, each directory before its contents.
 
@@ -69,6 +74,7 @@ def walk(
         on_error: called for each path that is skipped.
         prefix: prepended to every path.
         state: the node's state directory, which is skipped because it holds secrets.
+        is_excluded: selects entries that are skipped silently, with their contents.
     """
     for name in sorted(os.listdir(fd)):
         path = prefix + name
@@ -78,12 +84,35 @@ def walk(
             status = os.lstat(name, dir_fd=fd)
             if state is not None and os.path.samestat(status, state):
                 raise OSError(errno.EPERM, "the node's state directory")
-            yield TreeEntry(path, fd, name, status)
+            entry = TreeEntry(path, fd, name, status)
+            if is_excluded is not None and is_excluded(entry):
+                continue
+            yield entry
             if stat.S_ISDIR(status.st_mode):
                 with open_directory(name, fd) as child:
-                    yield from walk(child, on_error, prefix=f"{path}/", state=state)
+                    yield from walk(
+                        child, on_error, prefix=f"{path}/", state=state, is_excluded=is_excluded
+                    )
         except OSError as error:
             on_error(path, error)
+
+
+def is_identical(parent_fd: int, first: str, second: str) -> bool:
+    """Returns whether two files or symlinks have the same content and executable bit."""
+
+    def opener(name: str, flags: int) -> int:
+        return os.open(name, flags | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent_fd)
+
+    statuses = [os.lstat(name, dir_fd=parent_fd) for name in (first, second)]
+    if len({(stat.S_IFMT(s.st_mode), s.st_mode & stat.S_IXUSR, s.st_size) for s in statuses}) > 1:
+        return False
+    if stat.S_ISLNK(statuses[0].st_mode):
+        return os.readlink(first, dir_fd=parent_fd) == os.readlink(second, dir_fd=parent_fd)
+    with open(first, "rb", opener=opener) as left, open(second, "rb", opener=opener) as right:
+        while chunk := left.read(CHUNK_BYTES):
+            if chunk != right.read(CHUNK_BYTES):
+                return False
+    return True
 
 
 def remove_tree(path: Path) -> None:

@@ -16,14 +16,15 @@ import tarfile
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from maxwell.util.archive.directory_tarball import (
-    OUTSIDE_LINK,
-    SPECIAL_FILE,
-    SkippedPaths,
-    is_internal_link,
+from maxwell.util.archive.directory_tarball import is_internal_link
+from maxwell.util.archive.directory_walk import (
+    TreeEntry,
+    is_identical,
+    open_directory,
+    open_parent,
+    walk,
 )
-from maxwell.util.archive.directory_walk import TreeEntry, open_directory, open_parent, walk
-from maxwell.util.user_file_io import CHUNK_BYTES
+from maxwell.util.archive.skipped_paths import OUTSIDE_LINK, SPECIAL_FILE, SkippedPaths
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -168,29 +169,11 @@ def _save_conflict(parent_fd: int, temporary: str, name: str, suffix: str) -> st
         if _lstat(candidate, parent_fd) is None:
             os.rename(temporary, candidate, src_dir_fd=parent_fd, dst_dir_fd=parent_fd)
             break
-        if _is_identical(parent_fd, temporary, candidate):
+        if is_identical(parent_fd, temporary, candidate):
             os.unlink(temporary, dir_fd=parent_fd)
             break
         candidate = f"{name}.{suffix}" if number == 1 else f"{name}.{suffix}-{number}"
     return candidate
-
-
-def _is_identical(parent_fd: int, first: str, second: str) -> bool:
-    """Returns whether two files or symlinks have the same content and executable bit."""
-
-    def opener(name: str, flags: int) -> int:
-        return os.open(name, flags | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent_fd)
-
-    statuses = [os.lstat(name, dir_fd=parent_fd) for name in (first, second)]
-    if len({(stat.S_IFMT(s.st_mode), s.st_mode & stat.S_IXUSR, s.st_size) for s in statuses}) > 1:
-        return False
-    if stat.S_ISLNK(statuses[0].st_mode):
-        return os.readlink(first, dir_fd=parent_fd) == os.readlink(second, dir_fd=parent_fd)
-    with open(first, "rb", opener=opener) as left, open(second, "rb", opener=opener) as right:
-        while chunk := left.read(CHUNK_BYTES):
-            if chunk != right.read(CHUNK_BYTES):
-                return False
-    return True
 
 
 def _create(archive: tarfile.TarFile, member: tarfile.TarInfo, parent_fd: int, name: str) -> None:
