@@ -1,0 +1,91 @@
+"""Records the versions of host files that a guest may replace or delete."""
+
+from __future__ import annotations
+
+import os
+import stat
+import zlib
+from typing import Final, NamedTuple
+
+import msgspec
+
+_TIME_TOLERANCE_NS: Final = 1_000
+"""A job's archive stores times as floats, which changes them by a fraction of this."""
+
+
+class Fingerprint(NamedTuple):
+    """Identifies a version of an entry.
+
+    It has no inode number, so it also matches a copy of the directory on another node.
+    """
+
+    mode: int
+    size: int = 0
+    mtime_ns: int = 0
+    target_checksum: int = 0
+
+    def matches(self, other: Fingerprint | None) -> bool:
+        """Returns whether the type and content are the same. Permissions are ignored."""
+        return (
+            other is not None
+            and stat.S_IFMT(self.mode) == stat.S_IFMT(other.mode)
+            and (self.size, self.target_checksum) == (other.size, other.target_checksum)
+            and abs(self.mtime_ns - other.mtime_ns) < _TIME_TOLERANCE_NS
+        )
+
+
+def fingerprint(status: os.stat_result, target: bytes = b"") -> Fingerprint:
+    """Returns the fingerprint of an entry. `target` is the target of a symlink."""
+    if stat.S_ISREG(status.st_mode):
+        mtime_ns = max(-(1 << 63), min(status.st_mtime_ns, (1 << 63) - 1))
+        return Fingerprint(status.st_mode, status.st_size, mtime_ns)
+    return Fingerprint(status.st_mode, len(target), 0, zlib.crc32(target))
+
+
+def read_fingerprint(name: str, parent_fd: int) -> Fingerprint | None:
+    """Returns the fingerprint of a directory entry, or None if it does not exist."""
+    try:
+        status = os.lstat(name, dir_fd=parent_fd)
+        is_link = stat.S_ISLNK(status.st_mode)
+        return fingerprint(
+            status, os.readlink(os.fsencode(name), dir_fd=parent_fd) if is_link else b""
+        )
+    except FileNotFoundError:
+        return None
+
+
+class Baseline(msgspec.Struct):
+    """What the guest knows about one share. Keys are relative paths."""
+
+    copied: dict[bytes, Fingerprint] = {}
+    """The entries that were copied in."""
+    written: dict[bytes, Fingerprint] = {}
+    """The entries that were written back and have not been deleted."""
+    renamed: dict[bytes, bytes] = {}
+    """The host names of entries that were saved under another name because of a conflict."""
+    protected: set[bytes] = set()
+    """The paths that are never written back, in lower case for case-insensitive file systems."""
+
+    def is_unchanged(self, path: str, current: Fingerprint) -> bool:
+        """Returns whether a host entry is a version that the guest has seen."""
+        key = os.fsencode(path)
+        return current.matches(self.written.get(key)) or current.matches(self.copied.get(key))
+
+    def versions(self, path: str) -> list[Fingerprint]:
+        """Returns the versions of an entry that the guest has seen, newest first."""
+        key = os.fsencode(path)
+        return [known[key] for known in (self.written, self.copied) if key in known]
+
+    def host_path(self, path: str) -> str:
+        """Returns where a guest's entry is stored, which differs below a conflict."""
+        if not self.renamed:
+            return path
+        parts = os.fsencode(path).split(b"/")
+        names = (self.renamed.get(b"/".join(parts[: n + 1]), name) for n, name in enumerate(parts))
+        return os.fsdecode(b"/".join(names))
+
+    def forget_missing_conflicts(self, root: str) -> None:
+        """Drops the conflict copies that do not exist, as in a fresh copy of the directory."""
+        for key in sorted(self.renamed):
+            if not os.path.lexists(os.path.join(root, self.host_path(os.fsdecode(key)))):
+                del self.renamed[key]

@@ -1,0 +1,153 @@
+"""Decides which host files a VM receives, by the rules of `--confine`.
+
+Paths that a sandbox mounts read-only because the user later trusts their content, such as `.git`,
+are left out of a VM.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from maxwell.executor.confine.env_secret_masking import mask_env_files
+from maxwell.executor.confine.git_repository import find_repository
+from maxwell.executor.confine.mounts import check_directories, check_working_directory
+from maxwell.util.cache_dir import cache_dir
+from maxwell.vm.files.share_tree import SizeCounter, originals, walk_share
+from maxwell.vm.spec import Share
+from maxwell.vm.storage import vm_directory
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+
+    from maxwell.config.schema import DirConfig
+    from maxwell.executor.confine.bubblewrap_sandbox import Confinement
+    from maxwell.util.archive.directory_walk import TreeEntry
+
+
+def plan_shares(
+    cwd: str | os.PathLike[str],
+    dirs: Sequence[DirConfig],
+    environ: Mapping[str, str],
+    confinement: Confinement | None = None,
+    gateway_variables: Mapping[str, str] | None = None,
+) -> tuple[Share, ...]:
+    """Returns the working directory, followed by the additional directories.
+
+    Each directory has its resolved host path in the guest. Any other name for it is a further
+    share of the same host directory. This lists every file, which can take a second.
+
+    Args:
+        cwd: the working directory.
+        dirs: additional directories.
+        environ: the caller's environment.
+        confinement: the paths to protect and the additional files to mask.
+        gateway_variables: the values for provider variables in `.env` files.
+
+    Raises:
+        ConfigError: MX1060 if a directory is unsafe or conflicts with another.
+        VmError: MX2107 if the directories are too large or cannot be read.
+    """
+    directory = Path(os.path.realpath(cwd))
+    check_working_directory(directory, environ)
+    check_directories(dirs, directory, environ)
+    layout = _Layout(directory, dirs)
+    kept = confinement.kept if confinement else ()
+    layout.exclude(directory / path for path in (sys.prefix, *kept))
+    layout.exclude([cache_dir(os.environ), vm_directory()])
+    for root in layout.directories:
+        layout.exclude(filter(None, (root / ".git", find_repository(root))))
+    counter = SizeCounter()
+    for root in layout.directories:
+        layout.exclude(_find_environments(layout.share(root), counter))
+    mask_env_files(layout, confinement.env_files if confinement else (), gateway_variables or {})
+    shares = {root: layout.share(root) for root in layout.directories}
+    for entry in dirs:
+        share = shares[Path(os.path.realpath(entry.host))]
+        for name in (entry.host, Path(entry.guest)):
+            if ".." not in name.parts and not any(map(name.is_relative_to, shares)):
+                shares[name] = msgspec.structs.replace(share, guest=str(name))
+    return tuple(shares.values())
+
+
+def share_bytes(shares: Sequence[Share]) -> int:
+    """Returns the guest memory that the copies of the shares need.
+
+    Raises:
+        VmError: MX2107 if the directories are too large or cannot be read.
+    """
+    counter = SizeCounter()
+    for index in originals(shares).values():
+        for _ in walk_share(shares[index], counter):
+            pass
+    return counter.memory_bytes
+
+
+class _Layout:
+    """Assigns excluded and replaced paths to the innermost share. Implements `FileLayout`."""
+
+    def __init__(self, cwd: Path, dirs: Sequence[DirConfig]) -> None:
+        requested = {Path(os.path.realpath(entry.host)): entry.read_only for entry in dirs}
+        self._is_read_only = {cwd: False} | requested
+        self.cwd = cwd
+        self.directories = tuple(self._is_read_only)
+        self.files: list[bytes] = []
+        self._excluded: set[Path] = set()
+        self._replaced: dict[Path, bytes] = {}
+
+    def exclude(self, paths: Iterable[Path]) -> None:
+        """Leaves out paths, unless the user has named them as directories to share."""
+        self._excluded |= {Path(os.path.realpath(path)) for path in paths} - {*self.directories}
+
+    def is_visible(self, path: Path) -> bool:
+        for directory in (path, *path.parents):
+            if directory in self._is_read_only:
+                return True
+            if directory in self._excluded or directory.name == ".git":
+                break
+        return False
+
+    def follow(self, path: Path) -> Path:
+        """Returns the symlink itself, so that a copy of its target replaces it in the guest."""
+        return Path(os.path.realpath(path.parent), path.name)
+
+    def replace(self, path: Path, content: bytes) -> None:
+        self._replaced[path] = content
+        self.files.append(content)
+
+    def share(self, root: Path) -> Share:
+        def is_inside(path: Path) -> bool:
+            return next((p for p in path.parents if p in self._is_read_only), None) == root
+
+        return Share(
+            host=str(root),
+            guest=str(root),
+            read_only=self._is_read_only[root],
+            excluded=tuple(
+                sorted(map(str, filter(is_inside, {*self._excluded, *self.directories})))
+            ),
+            replaced=tuple((str(p), data) for p, data in self._replaced.items() if is_inside(p)),
+        )
+
+
+def _find_environments(share: Share, counter: SizeCounter) -> list[Path]:
+    """Returns the virtual and conda environments in a share, and counts all other entries."""
+    found: list[Path] = []
+
+    def is_environment(entry: TreeEntry) -> bool:
+        is_match = stat.S_ISDIR(entry.status.st_mode) and any(
+            os.access(f"{entry.name}/{marker}", os.F_OK, dir_fd=entry.parent_fd)
+            for marker in ("pyvenv.cfg", "conda-meta")
+        )
+        if is_match:
+            found.append(Path(share.host, entry.path))
+        return is_match
+
+    for _ in walk_share(share, counter, is_excluded=is_environment):
+        pass
+    return found

@@ -1,0 +1,256 @@
+"""Applies a guest's changes to one host directory.
+
+No symlink is followed, and each file is replaced atomically. Deletions wait for the end of the
+change set, so a renamed file always exists under at least one name. If an entry has also changed on
+the host, the host's version stays and the guest's is saved as `NAME.vm`.
+"""
+
+from __future__ import annotations
+
+import errno
+import itertools
+import os
+import stat
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Final
+
+from maxwell.util.archive.directory_walk import is_identical, open_directory, open_parent
+from maxwell.vm.files.baseline import Fingerprint, read_fingerprint
+from maxwell.vm.files.staged_file import StagedFile, temporary_name
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator
+
+    from maxwell.vm.files.baseline import Baseline
+    from maxwell.vm.files.stream import Record
+
+_CONFLICT: Final = "also changed on the host, so the VM's version has this name"
+_KEPT: Final = "changed on the host, so the host's version was kept"
+_NOT_EMPTY: Final = "not deleted, because it contains files that the VM does not have"
+_STEM_BYTES_MAX: Final = 240
+"""Leaves room for a suffix in a name of 255 bytes."""
+
+
+class WriteBack:
+    """Applies changes to one share. Methods raise OSError if one entry cannot be written.
+
+    Args:
+        root: the share's host directory.
+        baseline: the share's baseline, which is kept up to date.
+        warn: called with a path and the reason why it was not changed as in the guest.
+
+    Attributes:
+        written_bytes: the size of the files in `baseline.written`.
+        path_bytes: the length of its paths.
+    """
+
+    def __init__(self, root: str, baseline: Baseline, warn: Callable[[str, str], None]) -> None:
+        self.root = root
+        self.baseline = baseline
+        self.written_bytes = sum(version.size for version in baseline.written.values())
+        self.path_bytes = sum(map(len, baseline.written))
+        self._warn = warn
+        self._deleted: set[str] = set()
+        self._displaced: dict[str, tuple[str, Fingerprint]] = {}
+        """The old name and version of entries that change from or to a directory."""
+        self._protected_parents = {
+            path[:end] for path in baseline.protected for end, c in enumerate(path) if c == ord("/")
+        }
+
+    def is_protected(self, path: str, *, is_directory: bool) -> bool:
+        """Returns whether an entry must not be written.
+
+        The parents of a protected path must remain directories, or a symlink could redirect it.
+        """
+        key = os.fsencode(path.lower())
+        parts = key.split(b"/")
+        prefixes = (b"/".join(parts[: n + 1]) for n in range(len(parts)))
+        return (
+            b".git" in parts
+            or not self.baseline.protected.isdisjoint(prefixes)
+            or (not is_directory and key in self._protected_parents)
+        )
+
+    def stage_file(self, path: str) -> StagedFile:
+        """Creates the file that `put_file` later moves into place."""
+        with self._parent(path) as (fd, _):
+            return StagedFile(fd)
+
+    def put_file(self, record: Record, file: StagedFile) -> None:
+        name, mode = os.path.basename(self.baseline.host_path(record.path)), record.mode
+        current = read_fingerprint(name, file.parent_fd)
+        if current is not None and stat.S_ISREG(current.mode):
+            file.inherit(name)
+            mode = self._merge_mode(record, current)
+        self._install(record.path, file.parent_fd, file.finish(mode, record.mtime_ns), name)
+
+    def put_symlink(self, record: Record, target: bytes) -> None:
+        with self._parent(record.path) as (fd, name):
+            temporary = temporary_name()
+            os.symlink(target, temporary, dir_fd=fd)
+            try:
+                self._install(record.path, fd, temporary, name)
+            finally:
+                with suppress(FileNotFoundError):
+                    os.unlink(temporary, dir_fd=fd)
+
+    def put_directory(self, record: Record) -> None:
+        # The owner keeps full access, which later changes inside the directory need.
+        mode = record.mode | stat.S_IRWXU
+        with self._parent(record.path) as (fd, name):
+            with suppress(FileExistsError):
+                os.mkdir(name, mode, dir_fd=fd)
+            current = read_fingerprint(name, fd)
+            if current is not None and not stat.S_ISDIR(current.mode):
+                other = self._unused_name(record.path, fd)
+                os.mkdir(other, mode, dir_fd=fd)
+                self._set_aside(record.path, name, current, other)
+                name = other
+            with open_directory(name, fd) as directory, suppress(PermissionError):
+                os.fchmod(directory, os.fstat(directory).st_mode & 0o7000 | mode)
+            self._record(record.path, Fingerprint(stat.S_IFDIR | mode))
+
+    def put_metadata(self, record: Record) -> None:
+        with (
+            suppress(FileNotFoundError),
+            self._parent(record.path, create=False) as (fd, name),
+        ):
+            current = read_fingerprint(name, fd)
+            if current is None or not stat.S_ISREG(current.mode):
+                return
+            if not self.baseline.is_unchanged(record.path, current):
+                self._warn(record.path, _KEPT)
+                return
+            # Changing the file by name would follow a symlink that replaced it.
+            file = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=fd)
+            try:
+                os.chmod(f"/proc/self/fd/{file}", self._merge_mode(record, current))
+                os.utime(f"/proc/self/fd/{file}", ns=(record.mtime_ns, record.mtime_ns))
+            finally:
+                os.close(file)
+            self._record(record.path, read_fingerprint(name, fd))
+
+    def delete(self, path: str) -> None:
+        """Schedules a deletion for `commit`."""
+        if self.baseline.versions(path):
+            self._deleted.add(path)
+
+    def commit(self) -> None:
+        """Applies the deletions and type changes of a change set that was written completely."""
+        displaced, self._displaced = self._displaced, {}
+        new_names = {path: self.baseline.renamed[os.fsencode(path)] for path in displaced}
+        # Deletions refer to the content of the old entries.
+        for path, (name, _) in displaced.items():
+            self._rename(path, name)
+        for path in sorted(self._deleted - displaced.keys(), reverse=True):
+            self._delete(path)
+        self._deleted.clear()
+        for path, (_, old) in displaced.items():
+            new_name = os.fsdecode(new_names[path])
+            try:
+                with self._parent(path, create=False) as (fd, name):
+                    if (current := read_fingerprint(name, fd)) is not None:
+                        if not current.matches(old):
+                            raise FileExistsError
+                        _remove(name, fd, current)
+                    os.rename(new_name, name, src_dir_fd=fd, dst_dir_fd=fd)
+            except OSError:
+                self._rename(path, new_name)
+                self._warn(self.baseline.host_path(path), _CONFLICT)
+
+    def _delete(self, path: str) -> None:
+        try:
+            with (
+                suppress(FileNotFoundError, NotADirectoryError),
+                self._parent(path, create=False) as (fd, name),
+            ):
+                if (current := read_fingerprint(name, fd)) is not None:
+                    if not self.baseline.is_unchanged(path, current):
+                        self._warn(path, _KEPT)
+                        return
+                    _remove(name, fd, current)
+                self._record(path, None)
+                self.baseline.renamed.pop(os.fsencode(path), None)
+        except OSError as error:
+            is_in_use = error.errno == errno.ENOTEMPTY
+            self._warn(path, _NOT_EMPTY if is_in_use else f"not deleted: {error.strerror}")
+
+    def _install(self, path: str, fd: int, temporary: str, name: str) -> None:
+        """Renames a new file or symlink to its name, or to another name in case of a conflict."""
+        version = read_fingerprint(temporary, fd)
+        current = read_fingerprint(name, fd)
+        if current is None or (
+            not stat.S_ISDIR(current.mode) and self.baseline.is_unchanged(path, current)
+        ):
+            os.rename(temporary, name, src_dir_fd=fd, dst_dir_fd=fd)
+        elif _is_identical(fd, temporary, name):
+            version = current
+        else:
+            other = self._unused_name(path, fd)
+            os.rename(temporary, other, src_dir_fd=fd, dst_dir_fd=fd)
+            self._set_aside(path, name, current, other)
+        self._record(path, version)
+
+    def _set_aside(self, path: str, name: str, current: Fingerprint, other: str) -> None:
+        """Notes that the guest's entry was created as `other`, because `name` is in use."""
+        self._rename(path, other)
+        if not self.baseline.is_unchanged(path, current):
+            self._warn(self.baseline.host_path(path), _CONFLICT)
+            return
+        if path in self._displaced:
+            raise OSError(errno.EINVAL, "sent more than once")
+        self._displaced[path] = (name, current)
+
+    def _unused_name(self, path: str, fd: int) -> str:
+        parent, name = os.path.split(path)
+        stem = os.fsdecode(os.fsencode(name)[:_STEM_BYTES_MAX])
+        names = (f"{stem}.vm" if n == 1 else f"{stem}.vm-{n}" for n in itertools.count(1))
+        return next(
+            name
+            for name in names
+            if read_fingerprint(name, fd) is None
+            and not self.is_protected(os.path.join(parent, name), is_directory=False)
+        )
+
+    def _merge_mode(self, record: Record, current: Fingerprint) -> int:
+        """Returns the guest's permissions if it has changed them, and otherwise the host's."""
+        modes = {version.mode & 0o777 for version in self.baseline.versions(record.path)}
+        return current.mode & 0o777 if modes == {record.mode} else record.mode
+
+    def _rename(self, path: str, name: str) -> None:
+        if name == os.path.basename(path):
+            self.baseline.renamed.pop(os.fsencode(path), None)
+        else:
+            self.baseline.renamed[os.fsencode(path)] = os.fsencode(name)
+
+    def _record(self, path: str, version: Fingerprint | None) -> None:
+        key = os.fsencode(path)
+        if (old := self.baseline.written.pop(key, None)) is not None:
+            self.written_bytes -= old.size
+            self.path_bytes -= len(key)
+        if version is not None:
+            self.baseline.written[key] = version
+            self.written_bytes += version.size
+            self.path_bytes += len(key)
+
+    @contextmanager
+    def _parent(self, path: str, *, create: bool = True) -> Generator[tuple[int, str]]:
+        """Opens the directory of an entry, and yields it with the entry's name on the host."""
+        if create and (parent := os.path.dirname(path)):
+            versions = self.baseline.versions(parent)
+            if not versions or not stat.S_ISDIR(versions[0].mode):
+                raise OSError(errno.ENOTDIR, "its parent is not a directory")
+        path = self.baseline.host_path(path)
+        with open_directory(self.root) as root, open_parent(root, path, create=create) as fd:
+            yield fd, os.path.basename(path)
+
+
+def _remove(name: str, parent_fd: int, version: Fingerprint) -> None:
+    (os.rmdir if stat.S_ISDIR(version.mode) else os.unlink)(name, dir_fd=parent_fd)
+
+
+def _is_identical(parent_fd: int, first: str, second: str) -> bool:
+    try:
+        return is_identical(parent_fd, first, second)
+    except OSError:
+        return False
