@@ -18,6 +18,9 @@ API: Final = "/v1"
 """Path prefix of the API."""
 LOGS_TYPE: Final = "application/vnd.maxwell.logs"
 """Content type of the framed log format in `maxwell.api.log_files`."""
+TAR_TYPE: Final = "application/x-tar"
+DIRECTORY_BYTES_MAX: Final = 256 << 20
+"""The size limit of an uploaded working directory, which the guest keeps in memory."""
 
 
 class Submission(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -44,6 +47,8 @@ class Submission(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknow
     masked_files: list[str] = []
     """Files, besides `.env`, whose provider keys a confined command must not see. Relative paths
     start from the command's directory."""
+    directory: str = ""
+    """The SHA-256 of an uploaded tar archive that becomes the working directory of a VM."""
 
 
 class Upload(msgspec.Struct, kw_only=True, frozen=True):
@@ -130,6 +135,16 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     limit_reached: bool = False
     """Whether the process reached a lifetime limit and will not be restarted."""
     warnings: tuple[str, ...] = ()
+    vm_backend: str = ""
+    """The monitor of a command that runs in a VM, and whether it uses KVM; otherwise empty."""
+    image: str = ""
+    """The image of a VM, as submitted."""
+    vm_state: str = ""
+    """`running`, `suspended` (paused on disk) or `held` (on disk while it is being moved)."""
+    checkpoint_bytes: int = 0
+    """The size of a suspended VM on disk."""
+    directory_id: str = ""
+    """Identifies the uploaded working directory, from which results can be downloaded."""
     batch: BatchProgress | msgspec.UnsetType = msgspec.UNSET
     """Set if this record describes a batch. Its energy and credits total the exited attempts."""
 
@@ -273,6 +288,18 @@ class Node(msgspec.Struct, kw_only=True, frozen=True):
     """Path of the state directory."""
     temperature_mc: int | None = None
     """Temperature in millidegrees Celsius; None without a valid sensor reading."""
+    vm_progress: str = ""
+    """The current step while the node prepares a VM image or template; otherwise empty."""
+
+
+class VmSupport(msgspec.Struct, kw_only=True, frozen=True):
+    """How a node runs VMs."""
+
+    backend: str
+    """The monitor, and whether it uses KVM."""
+    is_emulated: bool
+    progress: str = ""
+    """The current step while the node prepares an image or template; otherwise empty."""
 
 
 class Supply(msgspec.Struct, kw_only=True, frozen=True):

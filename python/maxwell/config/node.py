@@ -10,11 +10,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.error_collector import ErrorCollector
+from maxwell.config.sandbox import read_allow_hosts
 from maxwell.config.schema import (
     QUANTUM_FUEL_DEFAULT,
     RESERVE_PPM_DEFAULT,
     SLICE_QUANTA_DEFAULT,
     TEMPERATURE_LOG2_DEFAULT,
+    TENANT_MEMORY_MAX_BYTES_DEFAULT,
     NodeConfig,
 )
 from maxwell.config.table_reader import Source, Table
@@ -42,6 +44,9 @@ NODE_KEYS: Final = (
     "metering",
     "slice",
     "command_erasure_tax",
+    "allow_emulated_tenants",
+    "tenant_memory_max",
+    "tenant_hosts",
 )
 SLICE_NS_MIN: Final = 50_000
 SLICE_NS_MAX: Final = 100_000_000
@@ -126,6 +131,11 @@ def read_node(table: Table, cpus: int) -> NodeConfig:
         metering="timed" if timed else "counted",
         slice_ns=slice_ns,
         command_erasure_tax=table.boolean("command_erasure_tax", default=False),
+        allow_emulated_tenants=table.boolean("allow_emulated_tenants", default=False),
+        tenant_memory_max_bytes=table.memory_bytes(
+            "tenant_memory_max", default=TENANT_MEMORY_MAX_BYTES_DEFAULT, minimum=0, maximum=1 << 50
+        ),
+        tenant_hosts=read_allow_hosts(table, "tenant_hosts"),
     )
 
 

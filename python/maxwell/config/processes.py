@@ -20,12 +20,11 @@ from maxwell.config.schema import (
     MEMORY_MAX_BYTES_DEFAULT,
     RETRIES_DEFAULT,
     URGENCY_MILLIS_DEFAULT,
-    VM_MEMORY_MAX_BYTES,
     OnBroke,
     ProcessConfig,
     Restart,
 )
-from maxwell.config.vm_options import VM_KEYS, read_vm_options
+from maxwell.config.vm_options import VM_KEYS, read_vm_memory_max, read_vm_options
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -77,8 +76,6 @@ _COMMAND_KEYS: Final = (
 )  # fmt: skip
 RESTARTS: Final = get_args(Restart)
 RETRIES_MAX: Final = 1_000
-VM_MEMORY_LIMIT_BYTES: Final = 512 << 30
-"""The largest `memory_max` of a VM. QEMU's default processor addresses 1 TiB."""
 
 
 class ProcessDraft(NamedTuple):
@@ -166,6 +163,9 @@ def read_process(
         model_servers=read_model_servers(table),
     )
     _check_prerequisites(table, config)
+    if vm and config.tty:
+        hint = "remove tty; for Python, set PYTHONUNBUFFERED=1 in env"
+        table.report_error("tty", "tty: not supported in a VM", code="MX1009", hint=hint)
     is_template = keep_template and table.has("parallel")
     config = _read_batch(table, config, BATCH_COUNT_MAX if is_template else COUNT_MAX)
     with table.collecting():
@@ -303,8 +303,7 @@ def _read_environment(
 
 def _read_memory_max(table: Table, *, confine: bool, vm: bool) -> int:
     if vm:
-        default, maximum = VM_MEMORY_MAX_BYTES, VM_MEMORY_LIMIT_BYTES
-        return table.memory_bytes("memory_max", default=default, minimum=1 << 20, maximum=maximum)
+        return read_vm_memory_max(table)
     if table.has("command"):
         maximum = COMMAND_MEMORY_MAX_BYTES
         default = CONFINED_MEMORY_MAX_BYTES if confine else maximum

@@ -17,23 +17,23 @@ ALLOW_HOSTS_MAX: Final = 128
 """Each entry may need a listening socket, and one message can pass at most 253 descriptors."""
 
 
-def read_allow_hosts(table: Table) -> tuple[str, ...]:
-    """Returns a process's `allow_hosts` and reports invalid entries as MX1006."""
-    if not table.has("allow_hosts"):
+def read_allow_hosts(table: Table, key: str = "allow_hosts") -> tuple[str, ...]:
+    """Returns a list of allowed hosts and reports invalid entries as MX1006."""
+    if not table.has(key):
         return ()
     from maxwell.util.host_port import parse_allowlist
 
-    entries = table.texts("allow_hosts")
+    entries = table.texts(key)
     if len(entries) > ALLOW_HOSTS_MAX:
-        message = f"allow_hosts: too many entries (maximum {ALLOW_HOSTS_MAX})"
-        table.report_error("allow_hosts", message, code="MX1006")
+        message = f"{key}: too many entries (maximum {ALLOW_HOSTS_MAX})"
+        table.report_error(key, message, code="MX1006")
     for entry in entries[:ALLOW_HOSTS_MAX]:
         try:
             parse_allowlist([entry])
         except ValueError as error:
             table.report_error(
-                "allow_hosts",
-                f"allow_hosts: invalid host {entry[:80]!r}: {error}",
+                key,
+                f"{key}: invalid host {entry[:80]!r}: {error}",
                 code="MX1006",
                 hint="use a value such as pypi.org, 10.0.0.5:8080 or localhost:5432",
             )

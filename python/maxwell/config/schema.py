@@ -20,6 +20,10 @@ CONFINED_MEMORY_MAX_BYTES: Final = 4 << 30
 """The default memory limit of a confined command."""
 VM_MEMORY_MAX_BYTES: Final = 512 << 20
 """The default memory limit of a command in a VM."""
+VM_MEMORY_LIMIT_BYTES: Final = 512 << 30
+"""The largest `memory_max` of a VM. QEMU's default processor addresses 1 TiB."""
+TENANT_MEMORY_MAX_BYTES_DEFAULT: Final = 2 << 30
+"""Enough for four VMs with the default memory limit."""
 CPU_BUDGET_UJ_DEFAULT: Final = 10_000_000_000
 """10 kJ, about half an hour of one core: the budget of a command with only a dollar limit."""
 URGENCY_MILLIS_DEFAULT: Final = 500
@@ -74,6 +78,12 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Slice length for timed guests; None derives it from the number of guests."""
     command_erasure_tax: bool = False
     """Whether commands pay the erasure tax on the memory that they release, as modules do."""
+    allow_emulated_tenants: bool = False
+    """Whether remote grant holders may run VMs under emulation."""
+    tenant_memory_max_bytes: int = TENANT_MEMORY_MAX_BYTES_DEFAULT
+    """Limit on the total `memory_max` of the VMs that one grant's remote holders run."""
+    tenant_hosts: tuple[str, ...] = ()
+    """The hosts that remote grant holders may list in `allow_hosts`."""
 
 
 SIMULATED: Final = "simulated"
@@ -263,6 +273,12 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Maximum number of restarts under the `on-failure` policy."""
     holder: str = ""
     """The holder of the grant that pays. Set by the daemon."""
+    is_tenant: bool = False
+    """Whether a client whose only credential is a grant submitted this VM. Set by the daemon."""
+    guest_env: tuple[tuple[str, str], ...] = ()
+    """A tenant's variables. Unlike `env`, they affect no host process. Set by the daemon."""
+    directory_id: str = ""
+    """Identifies the uploaded working directory, if there is one. Set by the daemon."""
     has_default_funds: bool = False
     """Whether a grant's job omitted `funds` and so may start with less. Set by the daemon."""
     cores: int = 1

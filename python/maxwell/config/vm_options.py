@@ -5,10 +5,11 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from maxwell.config.schema import VM_MEMORY_LIMIT_BYTES, VM_MEMORY_MAX_BYTES
+from maxwell.config.table_reader import Source, Table
+
 if TYPE_CHECKING:
     from collections.abc import Mapping
-
-    from maxwell.config.table_reader import Table
 
 VM_KEYS: Final = ("vm", "image", "emulate")
 _IMAGE_REFERENCE: Final = r"[A-Za-z0-9][A-Za-z0-9._:/@+-]{0,254}"
@@ -25,6 +26,25 @@ class VmOptions(NamedTuple):
 def requests_vm(process: Mapping[str, object]) -> bool:
     """Returns whether an unparsed process table selects a VM."""
     return any(process.get(key) for key in VM_KEYS)
+
+
+def parse_vm_options(options: VmOptions, memory_max: str | None) -> tuple[VmOptions, int]:
+    """Validates the options of a standalone VM, and returns them with its memory limit in bytes.
+
+    Raises:
+        ConfigError: a value is invalid.
+    """
+    values = {**options._asdict(), "memory_max": memory_max}
+    data = {key: value for key, value in values.items() if value}
+    table = Table(data, source=Source("command line"), path="", known=(*values, "confine"))
+    return read_vm_options(table), read_vm_memory_max(table)
+
+
+def read_vm_memory_max(table: Table) -> int:
+    """Returns the memory limit of a command in a VM, in bytes."""
+    return table.memory_bytes(
+        "memory_max", default=VM_MEMORY_MAX_BYTES, minimum=1 << 20, maximum=VM_MEMORY_LIMIT_BYTES
+    )
 
 
 def read_vm_options(table: Table) -> VmOptions:

@@ -50,6 +50,8 @@ EVENTS: Final = frozenset(
         "repeated",
         "income",
         "heat",
+        "vm_suspended",
+        "vm_resumed",
         "died",
         "cell_lost",
         "cell_restarted",

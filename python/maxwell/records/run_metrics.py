@@ -20,6 +20,16 @@ REPORT_SCHEMA: Final = "maxwell.report/1"
 """Schema name and version of `report.json`. The version increases on breaking changes."""
 
 
+class VmRecord(msgspec.Struct, frozen=True, kw_only=True):
+    """What a VM ran, and on which monitor."""
+
+    image: str
+    """The image as submitted. Its digest is the process's `module_digest`."""
+    command: str
+    backend: str
+    """The monitor, and whether it used KVM."""
+
+
 class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     """The outcome, resource usage and charges of an exited process."""
 
@@ -117,6 +127,8 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     """Warnings about the process's limits and bill."""
     energy_basis: EnergyBasis | None = None
     """How `energy_uj` was determined; None if the node's provenance and uncertainty apply."""
+    vm: VmRecord | None = None
+    """Set if the process is a command that ran in a VM."""
 
     @property
     def used_uj(self) -> int:
@@ -139,6 +151,7 @@ OPTIONAL_FIELDS: Final = (
     "prior",
     "warnings",
     "energy_basis",
+    "vm",
 )
 """Fields of `ProcessRecord` that `report.json` omits when they are empty."""
 

@@ -14,6 +14,7 @@ import msgspec
 
 from maxwell._native import ENGINE_VERSION, PRICE_TABLE_VERSION
 from maxwell.config.batches import INDEX_VARIABLE
+from maxwell.config.schema import TENANT_MEMORY_MAX_BYTES_DEFAULT
 from maxwell.engine.core.receipt_hooks import Accounting
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.temp_dirs import encode_sorted_json
@@ -77,11 +78,21 @@ OPTIONAL_PROCESS_KEYS: Final = (
     "vm",
     "image",
     "emulate",
+    "is_tenant",
+    "guest_env",
+    "directory_id",
 )
 """Newer process keys, omitted from the fleet hash when unset so old hashes stay valid."""
 LEGACY_PROCESS_VALUES: Final = {"retries": 3, "cores": 1, "on_broke": "kill", "umask": None}
 """Newer process keys and their default values, which are omitted from the fleet hash."""
-LEGACY_NODE_VALUES: Final = {"metering": "counted", "slice_ns": None, "command_erasure_tax": False}
+LEGACY_NODE_VALUES: Final = {
+    "metering": "counted",
+    "slice_ns": None,
+    "command_erasure_tax": False,
+    "allow_emulated_tenants": False,
+    "tenant_memory_max_bytes": TENANT_MEMORY_MAX_BYTES_DEFAULT,
+    "tenant_hosts": (),
+}
 """Newer node keys and their legacy values, which are omitted from the fleet hash."""
 
 
