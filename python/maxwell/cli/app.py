@@ -110,6 +110,9 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
         ),
     },
     "Writing workloads": {
+        "image": Subcommand(
+            "maxwell.cli.commands.image", "Build, import, list and remove VM images."
+        ),
         "examples": Subcommand(
             "maxwell.cli.commands.examples", "List the example fleets, or copy them to a directory."
         ),

@@ -5,14 +5,16 @@ from __future__ import annotations
 import os
 import re
 import shutil
-from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from urllib.parse import unquote
 
 from maxwell.errors import VmError
 from maxwell.vm.images.tools import format_output, run_tool
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
 
 SOURCES_VARIABLE: Final = "MAXWELL_VM_APT_SOURCES"
 """Names a `.list` or `.sources` file to use instead of the system's package sources."""

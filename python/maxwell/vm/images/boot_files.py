@@ -6,10 +6,9 @@ import hashlib
 import os
 import stat
 import time
-from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
@@ -25,6 +24,9 @@ from maxwell.vm.images.staging import (
     translate_os_errors,
 )
 from maxwell.vm.storage import cached_digest, file_digest, vm_directory
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
 
 _PACKAGE: Final = Path(__file__).parents[2]
 AGENT: Final = _PACKAGE / "vm" / "bin" / "maxwell-vm-agent"

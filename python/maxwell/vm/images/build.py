@@ -4,26 +4,24 @@ from __future__ import annotations
 
 import re
 import shutil
-from collections.abc import Sequence
-from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import VmError
 from maxwell.vm.images.apt import Apt
 from maxwell.vm.images.chroot import PATH, run_in_tree
 from maxwell.vm.images.erofs import pack_image
-from maxwell.vm.images.image_file import Metadata
 from maxwell.vm.images.names import require_name
+from maxwell.vm.images.pip import pip_install
 from maxwell.vm.images.staging import Progress, no_progress, staging_directory, translate_os_errors
 from maxwell.vm.images.store import Image, add_image
 from maxwell.vm.images.tools import BUILD_TOOLS, find_tool, require_tools, require_x86_64, run_tool
 
-_ESSENTIAL: Final = (
-    "?narrow(?essential,?architecture(amd64))",
-    "?narrow(?essential,?architecture(all))",
-    "mawk",
-)
-"""Packages may use these without declaring a dependency."""
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from pathlib import Path
+
+_ESSENTIAL: Final = ("?or(?essential,?exact-name(usr-is-merged))", "mawk")
+"""Packages may use these without declaring a dependency. `usr-is-merged` avoids installing Perl."""
 DEFAULT_PACKAGES: Final = (
     "python3",
     "python-is-python3",
@@ -35,26 +33,27 @@ DEFAULT_PACKAGES: Final = (
 _PACKAGE: Final = re.compile(r"[a-z0-9][a-z0-9+.-]*[a-z0-9+]([=/][\w.+:~-]+)?", re.ASCII)
 _PACKAGE_MOUNT: Final = "/run/packages"
 _MERGED_DIRECTORIES: Final = ("bin", "sbin", "lib", "lib64")
+_EXCLUDED: Final = (
+    "usr/share/doc/*/*",
+    "usr/share/info/*",
+    "usr/share/locale/*/*",
+    "usr/share/man/man*/*",
+    "usr/share/man/*/man*/*",
+)
 _CONFIGURATION: Final = {
     "etc/dpkg/dpkg.cfg.d/maxwell": (
-        "path-exclude=/usr/share/doc/*\n"
-        "path-include=/usr/share/doc/*/copyright\n"
-        "path-exclude=/usr/share/info/*\n"
-        "path-exclude=/usr/share/locale/*/*\n"
-        "path-exclude=/usr/share/man/man*/*\n"
-        "path-exclude=/usr/share/man/*/man*/*\n"
+        "".join(f"path-exclude=/{pattern}\n" for pattern in _EXCLUDED)
+        + "path-include=/usr/share/doc/*/copyright\n"
     ),
-    "etc/hostname": "maxwell\n",
-    "etc/hosts": "127.0.0.1\tlocalhost maxwell\n::1\tlocalhost\n",
     "usr/sbin/policy-rc.d": "#!/bin/sh\n# Keeps packages from starting services.\nexit 101\n",
     "var/lib/dpkg/status": "",
 }
 _INSTALL_SCRIPT: Final = """
 set -e
 cd /run/packages
-dpkg --install --force-depends base-passwd_*.deb
-dpkg --install --force-depends mawk_*.deb base-files_*.deb
-dpkg --install --force-depends dpkg_*.deb libc6_*.deb
+for package in base-passwd mawk base-files dpkg libc6; do
+    dpkg --install --force-depends "$package"_*.deb
+done
 dpkg --unpack --force-depends --skip-same-version ./*.deb
 dpkg --configure --pending
 rm -rf /var/log/*.log /var/cache/debconf/*-old /var/lib/dpkg/*-old /tmp/*
@@ -65,28 +64,35 @@ def build_image(
     names: Sequence[str],
     *,
     packages: Sequence[str] = (),
+    pip_packages: Sequence[str] = (),
+    requirements: Sequence[Path] = (),
     progress: Progress = no_progress,
 ) -> Image:
     """Builds and stores an image of the host's distribution with Python.
 
     Args:
         packages: packages to install in addition to `DEFAULT_PACKAGES`.
+        pip_packages: requirement specifiers for pip.
+        requirements: requirements files for pip.
 
     Raises:
         VmError: MX2101 if a tool is missing, MX2104 if the build fails.
     """
     names = [require_name(name) for name in names]
-    _check_packages(packages)
-    _check_host()
+    check_build(packages)
+    if pip_packages or requirements:
+        packages = [*packages, "python3-pip"]
     with translate_os_errors("build the image"), staging_directory() as staging:
         root = staging / "root"
         _install_packages(staging, root, [*DEFAULT_PACKAGES, *packages], progress)
-        metadata = Metadata(env={"PATH": PATH, "LANG": "C.UTF-8"}, description=_distribution(root))
-        pack_image(root, staging / "image", metadata, progress)
+        if pip_packages or requirements:
+            pip_install(root, pip_packages, requirements, progress)
+        pack_image(root, staging / "image", {"PATH": PATH, "LANG": "C.UTF-8"}, progress)
         return add_image(staging / "image", names=names)
 
 
-def _check_packages(packages: Sequence[str]) -> None:
+def check_build(packages: Sequence[str]) -> None:
+    """Rejects invalid package names and unsuitable hosts before anything is downloaded."""
     for package in packages:
         if _PACKAGE.fullmatch(package) is None:
             raise VmError(
@@ -94,9 +100,6 @@ def _check_packages(packages: Sequence[str]) -> None:
                 code="MX2104",
                 hint="give a name such as `git`, `git=VERSION` or `git/RELEASE`",
             )
-
-
-def _check_host() -> None:
     require_x86_64()
     if find_tool("apt-get") is None:
         raise VmError(
@@ -117,13 +120,15 @@ def _install_packages(
     essential = apt.download_with_dependencies(_ESSENTIAL)
     archives = apt.download_with_dependencies([*_ESSENTIAL, *packages])
     _bootstrap(root, essential, progress)
-    configured: set[str] = set()
-    unpacked: set[str] = set()
+    steps: set[str] = set()
+    reported = -1
 
     def report(line: str) -> None:
-        if match := re.match(r"(Unpacking|Setting up) (\S+)", line):
-            (unpacked if match[1] == "Unpacking" else configured).add(match[2])
-            percent = 50 * (len(unpacked) + len(configured)) // len(archives)
+        nonlocal reported
+        if match := re.match(r"(Unpacking|Setting up) \S+", line):
+            steps.add(match[0])
+        if (percent := min(100, 5 * len(steps) // len(archives) * 10)) > reported:
+            reported = percent
             progress(f"Installing {len(archives)} packages: {percent}%")
 
     run_in_tree(
@@ -131,6 +136,7 @@ def _install_packages(
         ["sh", "-c", _INSTALL_SCRIPT],
         "install the packages",
         options=["--ro-bind", archives[0].parent, _PACKAGE_MOUNT],
+        hint="the packages are installed under bubblewrap; `maxwell doctor` checks that it works",
         on_line=report,
     )
     shutil.rmtree(staging / "apt")
@@ -142,17 +148,17 @@ def _bootstrap(root: Path, archives: Sequence[Path], progress: Progress) -> None
     for archive in archives:
         run_tool(["dpkg-deb", "--extract", archive, root], f"extract {archive.name}")
     for name in _MERGED_DIRECTORIES:
-        if not (root / name).is_symlink():
+        if (root / name).is_dir() and not (root / name).is_symlink():
             shutil.copytree(root / name, root / "usr" / name, symlinks=True, dirs_exist_ok=True)
             shutil.rmtree(root / name)
+        if not (root / name).is_symlink():
             (root / name).symlink_to(f"usr/{name}")
+    for path in [path for pattern in _EXCLUDED for path in root.glob(pattern)]:
+        if path.is_dir() and not path.is_symlink():
+            shutil.rmtree(path)
+        else:
+            path.unlink(missing_ok=True)
     for name, text in _CONFIGURATION.items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(text)
         (root / name).chmod(0o755 if text.startswith("#!") else 0o644)
-
-
-def _distribution(root: Path) -> str:
-    text = (root / "usr/lib/os-release").read_text(errors="replace")
-    match = re.search(r'^PRETTY_NAME="(.*)"', text, re.MULTILINE)
-    return match[1] if match else ""

@@ -9,12 +9,14 @@ from __future__ import annotations
 
 import os
 import struct
-from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from maxwell.errors import VmError
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 _FOOTER: Final = struct.Struct("<Q8s")
 _MAGIC: Final = b"MXIMAGE1"

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -19,8 +18,12 @@ from maxwell.vm.images.staging import (
     staging_directory,
     subdirectory,
     sync_file,
+    translate_os_errors,
 )
 from maxwell.vm.storage import cached_digest, file_digest, vm_directory
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
 
 KERNEL_VARIABLE: Final = "MAXWELL_VM_KERNEL"
 """Names a kernel package, a directory of packages, or a directory with a kernel and modules."""
@@ -67,7 +70,10 @@ def ensure_kernel(
     """Returns the configured kernel, fetching it if it is missing or corrupt, or on `update`."""
     if not update and (kernel := cached_kernel(modules)):
         return kernel
-    with locked("kernel", lambda: progress("Waiting for another download of the guest kernel")):
+    with (
+        translate_os_errors("store the guest kernel"),
+        locked("kernel", lambda: progress("Waiting for another download of the guest kernel")),
+    ):
         if not update and (kernel := cached_kernel(modules)):
             return kernel
         with staging_directory() as staging:

@@ -6,14 +6,17 @@ import lzma
 import re
 import struct
 import zlib
-from collections.abc import Iterable, Sequence
-from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import VmError
 from maxwell.vm.images.apt import SOURCES_VARIABLE, Apt
-from maxwell.vm.images.staging import Progress
 from maxwell.vm.images.tools import KERNEL_TOOLS, find_tool, require_tools, run_tool
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+    from pathlib import Path
+
+    from maxwell.vm.images.staging import Progress
 
 _METAPACKAGES: Final = ("linux-image-6.12-cloud-amd64", "linux-image-cloud-amd64")
 """In order of preference. Debian 12 has both, and its default kernel is older."""

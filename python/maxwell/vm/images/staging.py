@@ -9,10 +9,13 @@ import shutil
 import stat
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
-from pathlib import Path
+from typing import TYPE_CHECKING
 
 from maxwell.errors import VmError
 from maxwell.vm.storage import DIRECTORY_VARIABLE, vm_directory
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 Progress = Callable[[str], None]
 """Receives a description of each step as it starts."""

@@ -8,10 +8,9 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -28,6 +27,9 @@ from maxwell.vm.images.staging import (
     translate_os_errors,
 )
 from maxwell.vm.storage import cached_digest, file_digest, vm_directory
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
 
 SHORT_DIGEST_LENGTH: Final = 12
 
@@ -76,12 +78,7 @@ def resolve_image(reference: str, progress: Progress | None = None) -> Image:
         if image is None:
             raise not_found_error(reference)
         if not is_intact(image):
-            raise VmError(
-                f"the image {reference} is corrupt: {image.path} does not match its digest",
-                code="MX2103",
-                hint=f"run `maxwell image rm --force {image.short_digest}`, then build or import "
-                "it again",
-            )
+            raise corrupt_error(image)
     return image
 
 
@@ -129,7 +126,7 @@ def add_image(path: Path, *, digest: str | None = None, names: Sequence[str] = (
         actual = file_digest(path)
         if digest not in (None, actual) or read_metadata(path) is None:
             raise VmError(
-                f"the file is not the image {digest or 'that was expected'}: its digest is {actual}",
+                f"the image file is corrupt: expected {digest or 'an image'}, found {actual}",
                 code="MX2103",
                 hint="copy the image again",
             )
@@ -165,11 +162,22 @@ def not_found_error(reference: str) -> VmError:
     )
 
 
+def corrupt_error(image: Image) -> VmError:
+    return VmError(
+        f"the image {image.label} is corrupt: {image.path} does not match its digest",
+        code="MX2103",
+        hint=f"run `maxwell image rm {image.short_digest}`, then build or import it again",
+    )
+
+
 def _build_default(progress: Progress) -> Image:
     from maxwell.vm.images.build import build_image
 
     with locked("default-image", lambda: progress("Waiting for another build of the image")):
-        return find_image(DEFAULT_NAME) or build_image([DEFAULT_NAME], progress=progress)
+        if (image := find_image(DEFAULT_NAME)) is not None:
+            return image
+        progress("Building the default VM image, which later runs reuse")
+        return build_image([DEFAULT_NAME], progress=progress)
 
 
 def _load(hex_digest: str) -> Image | None:
@@ -177,7 +185,7 @@ def _load(hex_digest: str) -> Image | None:
     try:
         status = path.stat()
         metadata = read_metadata(path)
-    except FileNotFoundError:
+    except (FileNotFoundError, NotADirectoryError):
         return None
     return Image(
         digest=f"sha256:{hex_digest}",

@@ -8,14 +8,16 @@ import shutil
 import signal
 import subprocess
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import VmError
 from maxwell.vm.images.staging import disk_full_error
 from maxwell.vm.storage import vm_directory
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from pathlib import Path
 
 PACKAGES: Final = {
     "apt-cache": "apt",

@@ -1,0 +1,92 @@
+"""Removes images and their names."""
+
+from __future__ import annotations
+
+import msgspec
+
+from maxwell.errors import VmError
+from maxwell.vm.images.names import parse_name
+from maxwell.vm.images.staging import (
+    locked,
+    remove_abandoned_directories,
+    remove_tree,
+    translate_os_errors,
+)
+from maxwell.vm.images.store import Image, find_image, list_images, name_link, not_found_error
+from maxwell.vm.images.usage import is_held, pin_directory, pinned_checkpoints
+from maxwell.vm.storage import vm_directory
+
+
+class Removal(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of `remove_image`."""
+
+    digest: str
+    untagged: tuple[str, ...]
+    deleted: bool
+    """False if the image is kept because it has other names."""
+    warnings: tuple[str, ...] = ()
+
+
+def remove_image(reference: str, *, force: bool = False) -> Removal:
+    """Removes a name, and deletes the image and its templates unless it has other names.
+
+    Args:
+        reference: a name, or a digest or digest prefix, which removes all names.
+        force: delete the image even if a VM needs it.
+
+    Raises:
+        VmError: MX2102 if the image does not exist, MX2109 if it is in use.
+    """
+    with translate_os_errors(f"remove the image {reference}"):
+        remove_abandoned_directories()
+        with locked("images"):
+            image = find_image(reference) if reference else None
+            if image is None:
+                raise not_found_error(reference)
+            name = parse_name(reference)
+            if name is not None and name in image.names and len(image.names) > 1:
+                name_link(name).unlink()
+                return Removal(digest=image.digest, untagged=(name,), deleted=False)
+            return _delete(image, force=force)
+
+
+def remove_untagged() -> list[Removal]:
+    """Deletes the images that have no name and that no VM uses."""
+    with translate_os_errors("remove images"):
+        remove_abandoned_directories()
+        with locked("images"):
+            images = [image for image in list_images() if not image.names and not _users(image)]
+            return [_delete(image, force=False) for image in images]
+
+
+def _users(image: Image) -> dict[str, str]:
+    """Describes the VMs that use an image, and what happens to each if it is deleted."""
+    users = {
+        f"the suspended VM in {path}": "cannot resume without it"
+        for path in pinned_checkpoints(image.path)
+    }
+    if is_held(image.path):
+        users["a running VM"] = "continues, but can no longer be suspended or moved"
+    return users
+
+
+def _delete(image: Image, *, force: bool) -> Removal:
+    users = _users(image)
+    if users and not force:
+        raise VmError(
+            f"the image {image.label} is used by {' and '.join(users)}",
+            code="MX2109",
+            hint="stop the VMs first (`maxwell ps` lists a node's processes), or use --force",
+        )
+    for name in image.names:
+        name_link(name).unlink()
+    for path in (vm_directory() / "templates").glob(f"{image.hex_digest}-*"):
+        if path.is_dir():
+            remove_tree(path)
+        else:
+            path.unlink(missing_ok=True)
+    image.path.unlink()
+    if not users:  # Otherwise the pins apply again if the same image is imported.
+        remove_tree(pin_directory(image.path))
+    warnings = tuple(f"deleted {image.label}: {user} {effect}" for user, effect in users.items())
+    return Removal(digest=image.digest, untagged=image.names, deleted=True, warnings=warnings)
