@@ -1,0 +1,202 @@
+//! Starts the command in a cgroup, signals it, and ends the processes that outlive it.
+
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::process;
+use std::time::{Duration, Instant};
+
+use nix::fcntl::{FcntlArg, FdFlag, fcntl};
+use nix::sys::signal::{Signal, kill};
+use nix::sys::stat::{Mode, umask};
+use nix::sys::termios::{SetArg, cfmakeraw, tcgetattr, tcsetattr};
+use nix::unistd::Pid;
+
+use crate::frame::{self, Frame, Outbox};
+use crate::streams::{STDERR, STDIN, STDOUT, Streams};
+use crate::sys;
+
+const CGROUP: &str = "/sys/fs/cgroup/command";
+const PROCESSES_MAX: &str = "4096";
+// The same delays as the host's supervisor uses for orphaned processes.
+const TERM_DELAY: Duration = Duration::from_millis(100);
+const KILL_DELAY: Duration = Duration::from_secs(5);
+
+// Flags of a START frame.
+const STDOUT_IS_TERMINAL: u32 = 1;
+const STDERR_IS_TERMINAL: u32 = 2;
+const STDERR_IS_STDOUT: u32 = 4;
+// Targets of a SIGNAL frame. Any other value selects the main process.
+const PROCESS_GROUP: u8 = 1;
+const ALL_PROCESSES: u8 = 2;
+
+#[derive(Default)]
+pub(crate) struct Command {
+    arguments: Vec<OsString>,
+    variables: Vec<(OsString, OsString)>,
+    directory: OsString,
+    /// The standard streams, until the command starts.
+    stdio: Option<[OwnedFd; 3]>,
+    pid: Option<i32>,
+    /// The main process's exit code or negated signal number, and the time of its exit.
+    exit: Option<(i32, Instant)>,
+    is_terminating: bool,
+    orphan_count: usize,
+}
+
+pub(crate) fn create_cgroup() -> io::Result<()> {
+    fs::create_dir(CGROUP)?;
+    write_cgroup("pids.max", PROCESSES_MAX)?;
+    write_cgroup("memory.oom.group", "1")
+}
+
+pub(crate) fn set_frozen(is_frozen: bool) -> io::Result<()> {
+    write_cgroup("cgroup.freeze", if is_frozen { "1" } else { "0" })
+}
+
+fn write_cgroup(name: &str, value: &str) -> io::Result<()> {
+    fs::write(format!("{CGROUP}/{name}"), value)
+}
+
+fn read_cgroup(name: &str) -> String {
+    fs::read_to_string(format!("{CGROUP}/{name}")).unwrap_or_default()
+}
+
+impl Command {
+    pub(crate) fn add_argument(&mut self, argument: &[u8]) {
+        self.arguments.push(OsStr::from_bytes(argument).into());
+    }
+
+    pub(crate) fn add_variable(&mut self, entry: &[u8]) {
+        let mut parts = entry.splitn(2, |&byte| byte == b'=').map(OsStr::from_bytes);
+        if let (Some(name), Some(value)) = (parts.next(), parts.next()) {
+            self.variables.push((name.into(), value.into()));
+        }
+    }
+
+    /// Applies a START frame, and opens the standard streams.
+    pub(crate) fn configure(&mut self, mut frame: Frame, streams: &mut Streams) -> io::Result<()> {
+        let flags = frame.argument;
+        write_cgroup("memory.max", &u64::from_le_bytes(frame.take()?).to_string())?;
+        umask(Mode::from_bits_truncate(u32::from_le_bytes(frame.take()?)));
+        self.directory = OsStr::from_bytes(frame.payload).into();
+        let (stdin, writer) = io::pipe()?;
+        streams.add(STDIN, OwnedFd::from(writer).into())?;
+        let stdout = open_output(streams, STDOUT, flags & STDOUT_IS_TERMINAL != 0)?;
+        let stderr = match flags & STDERR_IS_STDOUT {
+            0 => open_output(streams, STDERR, flags & STDERR_IS_TERMINAL != 0)?,
+            _ => stdout.try_clone()?,
+        };
+        self.stdio = Some([stdin.into(), stdout, stderr]);
+        Ok(())
+    }
+
+    /// Executes the command and reports STARTED, with the error number if that fails.
+    pub(crate) fn start(&mut self, outbox: &mut Outbox) {
+        let errno = self.spawn().err().map(|error| error.raw_os_error().unwrap_or(libc::EINVAL));
+        outbox.push(frame::STARTED, errno.unwrap_or(0).unsigned_abs(), &[]);
+    }
+
+    fn spawn(&mut self) -> io::Result<()> {
+        let [stdin, stdout, stderr] = self.stdio.take().ok_or_else(frame::malformed)?;
+        let (program, arguments) = self.arguments.split_first().ok_or_else(frame::malformed)?;
+        let mut command = process::Command::new(program);
+        command.args(arguments).env_clear().envs(self.variables.drain(..));
+        command.current_dir(&self.directory).stdin(stdin).stdout(stdout).stderr(stderr);
+        let procs = File::options().write(true).open(format!("{CGROUP}/cgroup.procs"))?;
+        sys::isolate_child(&mut command, procs.into());
+        self.pid = Some(command.spawn()?.id().cast_signed());
+        Ok(())
+    }
+
+    pub(crate) fn signal(&mut self, mut frame: Frame) -> io::Result<()> {
+        let signal = Signal::try_from(frame.argument.cast_signed())?;
+        let [target] = frame.take()?;
+        match self.pid {
+            Some(_) if target == ALL_PROCESSES => self.terminate_all(),
+            Some(pid) if self.exit.is_none() => {
+                let _ =
+                    kill(Pid::from_raw(if target == PROCESS_GROUP { -pid } else { pid }), signal);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Sends SIGTERM only once, because many programs treat a second one as a forced exit.
+    fn terminate_all(&mut self) {
+        if !std::mem::replace(&mut self.is_terminating, true) {
+            signal_all(Signal::SIGTERM);
+            signal_all(Signal::SIGCONT);
+        }
+    }
+
+    /// Whether `reap` must be called periodically, to end orphaned processes.
+    pub(crate) fn has_orphans(&self) -> bool {
+        self.pid.is_some() && self.exit.is_some()
+    }
+
+    /// Reaps children. Returns the payload of EXITED once, when no process remains.
+    pub(crate) fn reap(&mut self, outbox: &mut Outbox) -> Option<Vec<u8>> {
+        let main = self.pid?;
+        let has_children = loop {
+            match sys::wait_any() {
+                Ok(Some((pid, status))) if pid == main => self.on_status(status, outbox),
+                Ok(Some(_)) => {}
+                result => break result.is_ok(),
+            }
+        };
+        let (status, exited_at) = self.exit?;
+        if !has_children {
+            self.pid = None;
+            let is_oom = |line: &str| line.starts_with("oom_kill ") && line != "oom_kill 0";
+            let was_oom_killed = read_cgroup("memory.events").lines().any(is_oom);
+            let counts = [status.to_le_bytes(), frame::length_field(self.orphan_count)];
+            return Some([counts.as_flattened(), &[was_oom_killed.into()]].concat());
+        }
+        if exited_at.elapsed() > TERM_DELAY + KILL_DELAY {
+            signal_all(Signal::SIGKILL);
+        } else if exited_at.elapsed() > TERM_DELAY && !self.is_terminating {
+            self.orphan_count = read_cgroup("cgroup.procs").lines().count();
+            self.terminate_all();
+        }
+        None
+    }
+
+    fn on_status(&mut self, status: i32, outbox: &mut Outbox) {
+        if libc::WIFSTOPPED(status) {
+            outbox.push(frame::STOPPED, 0, &[]);
+        } else if libc::WIFSIGNALED(status) {
+            self.exit = Some((-libc::WTERMSIG(status), Instant::now()));
+        } else {
+            self.exit = Some((libc::WEXITSTATUS(status), Instant::now()));
+        }
+    }
+}
+
+/// Signals every process except init.
+fn signal_all(signal: Signal) {
+    let _ = kill(Pid::from_raw(-1), signal);
+}
+
+/// Adds an output stream and returns the command's end of it.
+fn open_output(streams: &mut Streams, id: u32, is_terminal: bool) -> io::Result<OwnedFd> {
+    let (reader, writer) = if is_terminal {
+        let terminal = nix::pty::openpty(None, None)?;
+        // The host's terminal translates line endings.
+        let mut settings = tcgetattr(&terminal.slave)?;
+        cfmakeraw(&mut settings);
+        tcsetattr(&terminal.slave, SetArg::TCSANOW, &settings)?;
+        for fd in [&terminal.master, &terminal.slave] {
+            fcntl(fd, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC))?;
+        }
+        (terminal.master, terminal.slave)
+    } else {
+        let (reader, writer) = io::pipe()?;
+        (reader.into(), writer.into())
+    };
+    streams.add(id, reader.into())?;
+    Ok(writer)
+}

@@ -1,0 +1,56 @@
+//! Runs the blocking file transfers on a thread, so that signals and output are not delayed.
+
+use std::io::{self, BufReader, BufWriter, Write};
+use std::os::unix::net::UnixStream;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::thread;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::getpid;
+
+use crate::files::Shares;
+
+const BUFFER_BYTES: usize = 64 << 10;
+
+pub(crate) struct FileWorker {
+    requests: Sender<()>,
+    events: Receiver<io::Result<()>>,
+}
+
+impl FileWorker {
+    /// Starts receiving the shares from `stream`. The worker announces each event with SIGCHLD.
+    pub(crate) fn start(stream: UnixStream) -> Self {
+        let (requests, request_receiver) = mpsc::channel();
+        let (event_sender, events) = mpsc::channel();
+        thread::spawn(move || {
+            let announce = |event| {
+                let _ = event_sender.send(event);
+                let _ = kill(getpid(), Signal::SIGCHLD);
+            };
+            let result = (|| {
+                let mut shares = Shares::receive(BufReader::with_capacity(BUFFER_BYTES, &stream))?;
+                announce(Ok(()));
+                for () in request_receiver {
+                    let mut writer = BufWriter::with_capacity(BUFFER_BYTES, &stream);
+                    shares.send_changes(&mut writer)?;
+                    writer.flush()?;
+                }
+                Ok(())
+            })();
+            if result.is_err() {
+                announce(result);
+            }
+        });
+        Self { requests, events }
+    }
+
+    /// Requests one change set.
+    pub(crate) fn sync(&self) {
+        let _ = self.requests.send(()); // A worker that has failed has reported its error.
+    }
+
+    /// Returns `Ok` once, when the shares are ready, and `Err` if a transfer fails.
+    pub(crate) fn next_event(&self) -> Option<io::Result<()>> {
+        self.events.try_recv().ok()
+    }
+}
