@@ -14,13 +14,19 @@ from maxwell.util.archive.skipped_paths import OUTSIDE_LINK, SPECIAL_FILE, Skipp
 from maxwell.util.user_file_io import CHUNK_BYTES, size_text
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from pathlib import Path
 
 _END_MARKER: Final = bytes(2 * tarfile.BLOCKSIZE)
 
 
 def write_archive(
-    root: Path, out: IO[bytes], bytes_max: int, state: os.stat_result
+    root: Path,
+    out: IO[bytes],
+    bytes_max: int,
+    state: os.stat_result | None = None,
+    *,
+    is_excluded: Callable[[TreeEntry], bool] | None = None,
 ) -> SkippedPaths:
     """Archives a directory. Equal trees give equal archives; hard links become copies.
 
@@ -29,6 +35,7 @@ def write_archive(
         out: a seekable file.
         bytes_max: entries that would grow the archive past this size are skipped.
         state: the node's state directory, which is never archived.
+        is_excluded: selects entries to omit. If it raises `OSError`, the omission is reported.
 
     Raises:
         OSError: the root cannot be read, or the archive cannot be written.
@@ -36,7 +43,7 @@ def write_archive(
     skipped = SkippedPaths()
     real_root = os.path.realpath(root)
     with open_directory(root) as fd:
-        for entry in walk(fd, skipped.add, state=state):
+        for entry in walk(fd, skipped.add, state=state, is_excluded=is_excluded):
             start = out.tell()
             try:
                 member = _member(entry, real_root)
@@ -59,13 +66,19 @@ def write_archive(
     return skipped
 
 
-def is_larger_than(root: Path, bytes_max: int, state: os.stat_result) -> bool:
+def is_larger_than(
+    root: Path,
+    bytes_max: int,
+    state: os.stat_result | None = None,
+    *,
+    is_excluded: Callable[[TreeEntry], bool] | None = None,
+) -> bool:
     """Returns whether a directory's archive would exceed a size, without reading any file."""
     overhead = 4 * tarfile.BLOCKSIZE  # Headers and padding.
     with open_directory(root) as fd:
         sizes = (
             overhead + (entry.status.st_size if stat.S_ISREG(entry.status.st_mode) else 0)
-            for entry in walk(fd, SkippedPaths().add, state=state)
+            for entry in walk(fd, SkippedPaths().add, state=state, is_excluded=is_excluded)
         )
         return any(total > bytes_max for total in itertools.accumulate(sizes))
 

@@ -14,6 +14,7 @@ import shutil
 import stat
 import tarfile
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from maxwell.util.archive.directory_tarball import is_internal_link
@@ -27,8 +28,7 @@ from maxwell.util.archive.directory_walk import (
 from maxwell.util.archive.skipped_paths import OUTSIDE_LINK, SPECIAL_FILE, SkippedPaths
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
-    from pathlib import Path
+    from collections.abc import Callable, Iterator, Mapping
 
 Fingerprint: TypeAlias = tuple[int | float | str, ...]
 """A file type, followed by the attributes that reveal a change."""
@@ -37,8 +37,8 @@ _CONFLICT: Final = "conflicts with a local file of another type"
 _BOTH_CHANGED: Final = "also changed locally or by another job"
 
 
-def extract_all(source: Path, root: Path) -> None:
-    """Extracts an archive into an empty directory.
+def extract_all(source: Path, root: Path) -> dict[str, Fingerprint]:
+    """Extracts an archive into an empty directory, and returns the fingerprint of each path.
 
     Raises:
         OSError: an entry cannot be written; `filename` is its path in the archive.
@@ -51,14 +51,21 @@ def extract_all(source: Path, root: Path) -> None:
             except OSError as error:
                 error.filename = path
                 raise
+        return {path: _fingerprint(member) for path, member in _members(archive)}
 
 
 def extract_changes(
-    source: Path, baseline: Path, root: Path, suffix: str
+    source: Path,
+    baseline: Path | Mapping[str, Fingerprint],
+    root: Path,
+    suffix: str,
+    *,
+    is_protected: Callable[[str], bool] = lambda path: False,
 ) -> tuple[SkippedPaths, SkippedPaths]:
     """Extracts the entries that differ from a baseline archive, skipping those that fail.
 
     A file that also changed in `root` is kept, and the archive's version is saved as `NAME.suffix`.
+    `baseline` may also be the result of `extract_all`. Protected paths are never written.
 
     Returns:
         The entries that failed, and the paths of the conflict copies.
@@ -67,14 +74,19 @@ def extract_changes(
         OSError: the directory or an archive cannot be opened.
         tarfile.TarError: an archive is invalid.
     """
-    with tarfile.open(baseline, "r:") as archive:
-        before = {path: _fingerprint(member) for path, member in _members(archive)}
+    if isinstance(baseline, Path):
+        with tarfile.open(baseline, "r:") as archive:
+            before = {path: _fingerprint(member) for path, member in _members(archive)}
+    else:
+        before = baseline
     skipped, copies = SkippedPaths(), SkippedPaths()
     with tarfile.open(source, "r:") as archive, open_directory(root) as fd:
         for path, member in _members(archive):
             if before.get(path) == _fingerprint(member):
                 continue
             try:
+                if is_protected(path):
+                    raise OSError(errno.EPERM, "protected directory")
                 if member.issym() and not is_internal_link(path, member.linkname):
                     raise OSError(errno.EINVAL, OUTSIDE_LINK)
                 written = _extract(archive, member, fd, path, before, suffix=suffix)
@@ -101,7 +113,8 @@ def _fingerprint(member: tarfile.TarInfo) -> Fingerprint:
     return (stat.S_IFREG, member.size, member.mtime, _file_mode(member.mode))
 
 
-def _local_fingerprint(entry: TreeEntry) -> Fingerprint:
+def local_fingerprint(entry: TreeEntry) -> Fingerprint:
+    """Returns the fingerprint that a directory entry would have in an archive."""
     status = entry.status
     kind = stat.S_IFMT(status.st_mode)
     if kind == stat.S_IFLNK:
@@ -156,7 +169,7 @@ def _lstat(name: str, parent_fd: int) -> os.stat_result | None:
 def _is_modified(local: TreeEntry, before: Mapping[str, Fingerprint]) -> bool:
     """Returns whether a local entry changed after submission. Ignores Python bytecode caches."""
     is_cache = local.name.endswith(".pyc") and "__pycache__" in local.path.split("/")
-    return not is_cache and before.get(local.path) != _local_fingerprint(local)
+    return not is_cache and before.get(local.path) != local_fingerprint(local)
 
 
 def _save_conflict(parent_fd: int, temporary: str, name: str, suffix: str) -> str:
@@ -199,7 +212,7 @@ def _remove_unchanged(top: TreeEntry, root_fd: int, before: Mapping[str, Fingerp
     """Removes a file or tree that the job replaced, unless it differs from what was submitted."""
 
     def check(entry: TreeEntry) -> str:
-        if before.get(entry.path) != _local_fingerprint(entry):
+        if before.get(entry.path) != local_fingerprint(entry):
             raise OSError(errno.EEXIST, _CONFLICT)
         return entry.path
 
