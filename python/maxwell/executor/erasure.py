@@ -89,6 +89,29 @@ class ErasureMeter:
         self._allocated_bytes = max(self._allocated_bytes, counted_bytes, sample.held_bytes)
 
 
+class ResidentErasureMeter(ErasureMeter):
+    """Counts the decreases in a VM's resident memory.
+
+    A guest reuses freed pages without the host's knowledge, and its reports of free pages repeat
+    pages, so only memory that the monitor returns to the host is counted.
+
+    Attributes:
+        is_counting: False while the VM starts, is suspended or is shut down.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.is_counting = False
+
+    def update(self, sample: MemorySample) -> None:
+        if self.is_counting:
+            self.freed_bytes += max(0, self.held_bytes - sample.held_bytes)
+            self.held_bytes = sample.held_bytes
+
+    def finish(self, memory: MemoryController | None) -> None:
+        """Keeps the last sample as the memory that the exit releases."""
+
+
 class HugePageEstimate:
     """Estimates a tree's transparent huge page faults, which only cgroup v2 counts separately.
 

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
     from maxwell.executor.cgroups import Cgroup
+    from maxwell.executor.runner_link import RunnerLink
 else:
     import _signal as signal  # The public module's enum conversions slow down every launch.
 
@@ -38,6 +39,7 @@ def exec_command(
     tree: Cgroup | ProcessTree,
     mask: Collection[int],
     pipes: tuple[int, int, int],
+    runner: RunnerLink | None,
 ) -> NoReturn:
     """Prepares this process and execs the command.
 
@@ -48,6 +50,7 @@ def exec_command(
         pipes: three descriptors. The first reports that this process has joined the cgroup,
             followed by its page fault count. The second delivers the start request, and the third
             reports the errno of a failed exec.
+        runner: the link to pass on, if the command is a VM's runner.
     """
     joined_fd, start_fd, error_fd = pipes
     code = errno.EIO
@@ -75,9 +78,12 @@ def exec_command(
         except OSError:
             reply = b"-"
             _set_rlimits(*limits, ProcessTree())
-        if settings["erasure_tax"] and (reply == b"-" or not (tree.memory and tree.memory.is_v2())):
+        taxes_faults = settings["erasure_tax"] and runner is None
+        if taxes_faults and (reply == b"-" or not (tree.memory and tree.memory.is_v2())):
             # Only cgroup v2 counts huge page faults, and a tax must not rest on an estimate.
             prctl(_PR_SET_THP_DISABLE, 1)
+        launch = cast("bytes", settings["runner_spec"])
+        runner_arguments = [] if runner is None else runner.runner_arguments(launch)
         os.write(joined_fd, b"%b%d" % (reply, resource.getrusage(resource.RUSAGE_SELF).ru_minflt))
         if not os.read(start_fd, 1):
             os._exit(1)
@@ -92,8 +98,9 @@ def exec_command(
             from maxwell.executor.confine.signal_proxy import run_signal_proxy
 
             run_signal_proxy(argv[1:], environ, error_fd)
-        signal.pthread_sigmask(signal.SIG_SETMASK, set(mask).difference(_NEVER_INHERITED))
-        execute(argv, environ)
+        if runner is None:  # A runner unblocks signals once it can forward them.
+            signal.pthread_sigmask(signal.SIG_SETMASK, set(mask).difference(_NEVER_INHERITED))
+        execute([*argv, *runner_arguments], environ)
     except OSError as error:
         code = error.errno or code
     finally:

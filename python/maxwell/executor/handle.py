@@ -65,6 +65,7 @@ class SupervisorChannel:
         is_held: bool = False,
         umask: int | None = None,
         erasure_tax: bool = False,
+        runner_spec: bytes | None = None,
     ) -> None:
         """Prepares the command, which starts on the first call to `allow`.
 
@@ -80,6 +81,7 @@ class SupervisorChannel:
             is_held: whether a worker process schedules the command instead of the supervisor.
             umask: the file mode creation mask; inherited by default.
             erasure_tax: whether the command is taxed on the memory that it releases.
+            runner_spec: the input of a VM's runner, if `argv` starts one.
         """
         request = {
             "argv": list(argv),
@@ -94,6 +96,7 @@ class SupervisorChannel:
             "meter": meter,
             "umask": umask,
             "erasure_tax": erasure_tax,
+            "runner_spec": runner_spec,
         }
         self._send(request)
 
@@ -167,6 +170,10 @@ class SupervisorChannel:
                 self.kill()
             else:
                 self.signal(number, whole_tree=True)
+
+    def send_to_runner(self, *request: object) -> None:
+        """Sends a request to a VM's runner; see `maxwell.vm.runner`."""
+        self._send("vm", request)
 
     def kill(self) -> None:
         """Kills the command and all of its descendants."""

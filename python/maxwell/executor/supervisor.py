@@ -50,6 +50,7 @@ if TYPE_CHECKING:
 
     from maxwell.executor.cgroups import Cgroup
     from maxwell.executor.memory_usage import MemorySample
+    from maxwell.executor.runner_link import RunnerLink
     from maxwell.executor.supervisor_protocol import Message
 
 POLL_NS: Final = 100_000_000
@@ -122,7 +123,8 @@ class Supervisor:
         self._cpu_ns = 0
         self._memory_bytes = 0
         self._memory_due_ns = 0
-        self._erasure = ErasureMeter()
+        self._runner = None if settings["runner_spec"] is None else _open_runner_link()
+        self._erasure = ErasureMeter() if self._runner is None else self._runner.erasure
         self._saw_exit = False
         """Whether a memory sample has found the main process without an address space."""
         self._created_ns = time.monotonic_ns()
@@ -154,6 +156,8 @@ class Supervisor:
         probe = self._signal_probe
         if probe is not None:
             poller.register(probe, select.POLLIN)
+        if self._runner is not None:
+            poller.register(self._runner, select.POLLIN)
         for descriptor in (self._requests.fileno(), self._wakeup_reader, *self._owner_pidfds):
             poller.register(descriptor, select.POLLIN)
         while not self._is_finished():
@@ -166,6 +170,10 @@ class Supervisor:
                 number, delivered = probe.read()
                 if self._status is None and not delivered:
                     self._signal(number, [self._command_pid])
+            if self._runner is not None and self._runner.fileno() in ready:
+                self._relay_runner_reports()
+                if self._runner.is_closed:
+                    poller.unregister(self._runner)
             if self._wakeup_reader in ready:
                 with suppress(BlockingIOError):
                     os.read(self._wakeup_reader, 4_096)
@@ -195,7 +203,8 @@ class Supervisor:
         entered, start, failed = os.pipe(), os.pipe(), os.pipe()
         pid = os.fork()
         if pid == 0:
-            exec_command(self._settings, self._tree, self._mask, (entered[1], start[0], failed[1]))
+            pipes = (entered[1], start[0], failed[1])
+            exec_command(self._settings, self._tree, self._mask, pipes, self._runner)
         for descriptor in (entered[1], start[0], failed[1]):
             os.close(descriptor)
         # Setup after the fork overlaps with the child's, and causes fewer copy-on-write faults.
@@ -208,6 +217,9 @@ class Supervisor:
         }
         if self._signal_probe is not None:
             keep_open |= self._signal_probe.descriptors
+        if self._runner is not None:
+            self._runner.close_runner_end()
+            keep_open.add(self._runner.fileno())
         close_files_except({*keep_open, entered[0], start[1], failed[0]})
         self._is_realtime = raise_priority()
         lower_oom_score()
@@ -268,6 +280,8 @@ class Supervisor:
                     self._signal_probe.query(number)
                 elif self._status is None:
                     self._signal(number, [self._command_pid])
+            case ("vm", tuple()) if self._runner is not None:
+                self._runner.send(cast("Message", request[1]))
             case ("kill",):
                 self._kill()
             case _:
@@ -284,7 +298,16 @@ class Supervisor:
         """Sends SIGTERM to the tree once; many programs treat a second one as a forced exit."""
         if not self._is_terminating:
             self._is_terminating = True
-            self._signal(signal.SIGTERM, self._live_pids())
+            if self._runner is None:
+                self._signal(signal.SIGTERM, self._live_pids())
+            elif self._status is None:
+                self._signal(self._runner.warning_signal, [self._command_pid])
+
+    def _relay_runner_reports(self) -> None:
+        for report in () if self._runner is None else self._runner.read():
+            self._report(*report)
+            # Starting and suspending a VM change its memory at once.
+            self._memory_due_ns = self._next_sample_ns = self._reported_ns = 0
 
     def _signal(self, number: int, pids: Sequence[int]) -> None:
         for pid in pids:
@@ -313,6 +336,7 @@ class Supervisor:
 
     def _on_command_exit(self) -> None:
         """Reports the command's exit and schedules termination of its descendants."""
+        self._relay_runner_reports()
         is_out_of_memory = self._report_oom_kill()
         self._report("ended", self._status)
         self._term_at_ns = time.monotonic_ns() + TERM_DELAY_NS
@@ -456,6 +480,7 @@ class Supervisor:
 
     def _record_erasure(self, sample: MemorySample) -> None:
         """Records a sample, except one that would count the command's exit as a free."""
+        self._relay_runner_reports()  # The sample may show a suspension that was just reported.
         if not self._saw_exit and not resident_bytes(self._command_pid):
             self._saw_exit = True
         else:
@@ -499,6 +524,12 @@ class Supervisor:
     def _report(self, *report: object) -> None:
         with suppress(OSError):
             send(self._reports, *report)
+
+
+def _open_runner_link() -> RunnerLink:
+    from maxwell.executor.runner_link import RunnerLink
+
+    return RunnerLink()
 
 
 def open_wakeup_pipe() -> tuple[int, int]:

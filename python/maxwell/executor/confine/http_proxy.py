@@ -71,6 +71,12 @@ class HttpProxy:
             listener = socket.socket(fileno=descriptor)
             threading.Thread(target=self._accept, args=(listener,), daemon=True).start()
 
+    def serve_connection(self, client: socket.socket, port: int) -> None:
+        """Serves a connection that a VM made to a loopback port. The caller limits their number."""
+        threading.stack_size(_STACK_BYTES)
+        arguments = (client, self._forwarded.get(port))
+        threading.Thread(target=self._serve, args=arguments, daemon=True).start()
+
     def addresses(self, target: Endpoint) -> list[str]:
         """Returns the addresses to connect to for a target.
 
@@ -207,7 +213,8 @@ def _relay(client: socket.socket, server: socket.socket) -> None:
     """Copies data in both directions until both reach EOF."""
     for connection in (client, server):
         connection.setblocking(False)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if connection.family != socket.AF_UNIX:
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     flows = [Flow(client, server), Flow(server, client)]
     while flows := [flow for flow in flows if not flow.at_eof]:
         poller = select.poll()

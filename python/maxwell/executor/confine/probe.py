@@ -107,6 +107,17 @@ class SandboxProbe:
         return output.removeprefix("bwrap: ") or f"exit code {self._process.returncode}"
 
 
+def checked_bubblewrap() -> tuple[str, ...]:
+    """Returns bubblewrap's path and isolation options.
+
+    Raises:
+        ConfigError: MX1061 with the cause, if a sandbox cannot be created.
+    """
+    with SandboxProbe() as probe:
+        probe.check()
+        return probe.bubblewrap
+
+
 def _diagnose(output: str) -> tuple[str, str]:
     """Returns the reason that namespaces are unavailable, and a hint."""
     if not Path("/proc/self/ns/user").exists():

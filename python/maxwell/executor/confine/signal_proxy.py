@@ -100,7 +100,7 @@ def run_signal_proxy(argv: Sequence[str], environ: Mapping[str, str], error_fd: 
                     has_started = True
                 if has_started:
                     # Init was killed before it reported a status.
-                    _exit_with_signal(signal.SIGKILL)
+                    exit_with_signal(signal.SIGKILL)
                 os.write(2, b"maxwell: " + os.read(stderr_reader, _STDERR_BYTES))
                 _fail(errno.EPERM, error_fd)
         elif info.si_signo != signal.SIGIO:
@@ -137,7 +137,7 @@ def _exec_bubblewrap(
         os.write(filter_writer, seccomp_filter())
         environ = dict(environ)
         contents = environ.pop(FILES_VARIABLE).split(",") if FILES_VARIABLE in environ else []
-        files = [_memory_file(bytes.fromhex(content)) for content in contents]
+        files = [memory_file(bytes.fromhex(content)) for content in contents]
         sources = (devnull, devnull, stderr_fd, *passed, filter_reader, *files)
         duplicates = [
             fcntl.fcntl(descriptor, fcntl.F_DUPFD, len(sources)) for descriptor in sources
@@ -150,7 +150,8 @@ def _exec_bubblewrap(
         os._exit(126)
 
 
-def _memory_file(content: bytes) -> int:
+def memory_file(content: bytes) -> int:
+    """Returns the descriptor of an unnamed file with the given content."""
     if hasattr(os, "memfd_create"):
         descriptor = os.memfd_create("maxwell-file")
     else:  # Python built against glibc before 2.27
@@ -178,7 +179,7 @@ def _handle_events(control: socket.socket, error_fd: int) -> bool:
             elif kind == b"e":
                 os._exit(number)
             elif kind == b"k":
-                _exit_with_signal(number)
+                exit_with_signal(number)
             elif kind == b"f":
                 _fail(number, error_fd)
     return False
@@ -189,7 +190,7 @@ def _fail(number: int, error_fd: int) -> NoReturn:
     os._exit(127)
 
 
-def _exit_with_signal(number: int) -> NoReturn:
+def exit_with_signal(number: int) -> NoReturn:
     """Terminates this process with a signal, without dumping core."""
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     with suppress(OSError, ValueError):
