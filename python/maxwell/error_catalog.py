@@ -603,7 +603,7 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "and `maxwell image import` add one."
     ),
     "MX2103": (
-        "A VM image or boot file does not match its digest. Remove the image with `maxwell image "
+        "A VM image does not match its digest. Remove the image with `maxwell image "
         "rm` and build or import it again."
     ),
     "MX2104": (
@@ -627,6 +627,10 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "The node has no working KVM and does not run a grant holder's commands under emulation, "
         "which isolates less. The operator can allow it with `maxwell up --allow-emulated- "
         "tenants`."
+    ),
+    "MX2109": (
+        "The VM image is used by a running or suspended VM, so it was not removed. With `--force`, "
+        "a running VM continues but cannot be suspended, and a suspended VM cannot resume."
     ),
 }
 """Explanations by error code. A test checks that every code in the sources has one."""

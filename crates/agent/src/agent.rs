@@ -118,7 +118,7 @@ impl Agent {
                     sys::set_window_size(output, rows, columns);
                 }
             }
-            frame::SYNC => self.files.sync(),
+            frame::SYNC => self.files.sync(frame.argument != 0),
             _ => return Err(frame::malformed()),
         }
         Ok(())

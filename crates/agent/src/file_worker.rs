@@ -1,6 +1,6 @@
 //! Runs the blocking file transfers on a thread, so that signals and output are not delayed.
 
-use std::io::{self, BufReader, BufWriter, Write};
+use std::io;
 use std::os::unix::net::UnixStream;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
@@ -10,10 +10,8 @@ use nix::unistd::getpid;
 
 use crate::files::Shares;
 
-const BUFFER_BYTES: usize = 64 << 10;
-
 pub(crate) struct FileWorker {
-    requests: Sender<()>,
+    requests: Sender<bool>,
     events: Receiver<io::Result<()>>,
 }
 
@@ -28,12 +26,13 @@ impl FileWorker {
                 let _ = kill(getpid(), Signal::SIGCHLD);
             };
             let result = (|| {
-                let mut shares = Shares::receive(BufReader::with_capacity(BUFFER_BYTES, &stream))?;
+                let mut shares = Shares::receive(&stream)?;
                 announce(Ok(()));
-                for () in request_receiver {
-                    let mut writer = BufWriter::with_capacity(BUFFER_BYTES, &stream);
-                    shares.send_changes(&mut writer)?;
-                    writer.flush()?;
+                for repeats_all in request_receiver {
+                    if repeats_all {
+                        shares.mark_unsent();
+                    }
+                    shares.send_changes(&stream)?;
                 }
                 Ok(())
             })();
@@ -44,9 +43,9 @@ impl FileWorker {
         Self { requests, events }
     }
 
-    /// Requests one change set.
-    pub(crate) fn sync(&self) {
-        let _ = self.requests.send(()); // A worker that has failed has reported its error.
+    /// Requests one change set, which includes the earlier ones if `repeats_all` is set.
+    pub(crate) fn sync(&self, repeats_all: bool) {
+        let _ = self.requests.send(repeats_all); // A worker that has failed has reported its error.
     }
 
     /// Returns `Ok` once, when the shares are ready, and `Err` if a transfer fails.

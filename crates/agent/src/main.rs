@@ -1,7 +1,7 @@
 //! The guest agent of a Maxwell microVM. It is linked statically, so it runs in any image.
 //!
 //! The program has three roles: the guest's init process, `maxwell guest` inside the guest, and
-//! a small placeholder for a suspended VM on the host.
+//! a small placeholder for a suspended VM on the host. Tests also run its file transfer alone.
 
 #![allow(clippy::print_stderr, reason = "standard error is the guest's console")]
 
@@ -29,6 +29,7 @@ fn main() -> ExitCode {
     let result = match args.get(1..).unwrap_or_default() {
         rest if name.is_some_and(|name| name == "maxwell") => return guest_cli::main(rest),
         [role, rest @ ..] if role == "placeholder" => placeholder::run(rest),
+        [role] if role == "files" => files::serve_standard_streams(),
         _ if process::id() == 1 && name.is_some_and(|name| name == "init") => {
             boot::prepare_guest().and_then(|()| agent::Agent::new()?.run())
         }

@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from pathlib import Path
 from typing import Final, Literal
 
 import msgspec
 
+AGENT_PATH: Final = Path(__file__).with_name("bin") / "maxwell-vm-agent"
+GUEST_RUNTIME: Final = "/run/maxwell"
+"""The guest directory that holds `bin/maxwell`, `lib/maxwell_guest.py` and the API sockets."""
+
 Accelerator = Literal["kvm", "tcg"]
+Progress = Callable[[str], None]
+"""Receives a description of each slow step."""
 
 
 class Backend(msgspec.Struct, frozen=True, kw_only=True):
@@ -101,5 +109,10 @@ class RunnerSpec(msgspec.Struct, frozen=True, kw_only=True):
     """A checkpoint to resume instead of starting `command`."""
 
 
-GUEST_RUNTIME: Final = "/run/maxwell"
-"""The guest directory that holds `bin/maxwell`, `lib/maxwell_guest.py` and the API sockets."""
+class Launch(msgspec.Struct, frozen=True):
+    """The runner's input."""
+
+    spec: RunnerSpec
+    connections: dict[int, int] | None = None
+    """If this process suspended the VM, the descriptor of each connection that stayed open."""
+    snapshot_bytes: int = 0

@@ -1,0 +1,162 @@
+"""Reads and writes snapshot directories: templates, and checkpoints of running commands.
+
+A snapshot is a flat, private directory. `manifest.json` lists the other files with their digests.
+It is written last, so a directory without it is incomplete.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.errors import VmError
+from maxwell.vm.spec import GuestCommand, Machine
+from maxwell.vm.storage import file_digest
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from maxwell.vm.spec import Backend
+
+VERSION: Final = 1
+"""Covers the manifest, the session file, the virtual hardware and the agent protocol."""
+MANIFEST: Final = "manifest.json"
+SESSION: Final = "session"
+"""The file that holds the runner's state."""
+MANIFEST_BYTES_MAX: Final = 32 << 20
+"""Linux limits a command line to a few MiB, and JSON escapes can make it six times as long."""
+TSC_TOLERANCE_PPM: Final = 10_000
+"""A guest cannot recalibrate its clock, so it runs fast or slow by up to this much after a move."""
+_FILE_NAME: Final = re.compile(r"[a-z]{1,32}")
+
+
+class SnapshotFile(msgspec.Struct, frozen=True):
+    """The expected size and digest of a file."""
+
+    size_bytes: int
+    digest: str
+
+
+class Manifest(msgspec.Struct, frozen=True, kw_only=True):
+    """Describes a snapshot. The paths in `machine` are those of the node that wrote it."""
+
+    version: int
+    machine: Machine
+    files: dict[str, SnapshotFile]
+    command: GuestCommand
+    """The command as it was started; empty in a template."""
+
+    @property
+    def size_bytes(self) -> int:
+        return sum(file.size_bytes for file in self.files.values())
+
+
+def encode_json(value: object) -> bytes:
+    """Encodes a record, including strings that are not valid Unicode, such as file names."""
+    return json.dumps(msgspec.to_builtins(value), sort_keys=True).encode()
+
+
+def write_manifest(directory: Path, machine: Machine, command: GuestCommand) -> Manifest:
+    """Completes a snapshot: syncs its files, drops them from the page cache and lists them.
+
+    Raises:
+        OSError: a file could not be written.
+    """
+    files: dict[str, SnapshotFile] = {}
+    for path in sorted(directory.iterdir()):
+        files[path.name] = SnapshotFile(path.stat().st_size, file_digest(path))
+        _sync(path, drop_cache=bool(command.argv))
+    manifest = Manifest(version=VERSION, machine=machine, files=files, command=command)
+    draft = directory / f"{MANIFEST}.draft"
+    draft.write_bytes(encode_json(manifest))
+    _sync(draft)
+    draft.rename(directory / MANIFEST)
+    _sync(directory)
+    _sync(directory.parent)
+    return manifest
+
+
+def _sync(path: Path, *, drop_cache: bool = False) -> None:
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+        if drop_cache:
+            os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+    finally:
+        os.close(descriptor)
+
+
+def read_manifest(directory: Path) -> Manifest:
+    """Reads a snapshot's manifest without verifying its files.
+
+    Raises:
+        VmError: MX2105 if it is missing or corrupt; MX2106 if a newer release wrote it.
+    """
+    try:
+        with (directory / MANIFEST).open("rb") as file:
+            data = json.loads(file.read(MANIFEST_BYTES_MAX))
+        version = msgspec.convert(data, _Versioned).version
+        if version > VERSION:
+            raise VmError(
+                f"the VM snapshot has version {version}; this release reads up to {VERSION}",
+                code="MX2106",
+                hint="upgrade Maxwell on this node",
+            )
+        manifest = msgspec.convert(data, Manifest)
+    except OSError as error:
+        raise corrupt_snapshot(directory, f"{MANIFEST}: {error.strerror}") from error
+    except (ValueError, RecursionError, msgspec.ValidationError) as error:
+        raise corrupt_snapshot(directory, f"{MANIFEST}: {error}") from error
+    if not manifest.files or not all(map(_FILE_NAME.fullmatch, manifest.files)):
+        raise corrupt_snapshot(directory, f"{MANIFEST} has an invalid list of files")
+    return manifest
+
+
+class _Versioned(msgspec.Struct):
+    version: int
+
+
+def verify_snapshot(directory: Path, digest: Callable[[Path], str] = file_digest) -> Manifest:
+    """Reads a snapshot's manifest and checks every file against it.
+
+    Raises:
+        VmError: MX2105 or MX2106, as `read_manifest`.
+    """
+    manifest = read_manifest(directory)
+    for name, expected in manifest.files.items():
+        path = directory / name
+        try:
+            if path.stat().st_size != expected.size_bytes or digest(path) != expected.digest:
+                raise corrupt_snapshot(directory, f"the file {name} does not match its digest")
+        except OSError as error:
+            raise corrupt_snapshot(directory, f"{name}: {error.strerror}") from error
+    return manifest
+
+
+def corrupt_snapshot(directory: Path, reason: str) -> VmError:
+    return VmError(
+        f"the VM snapshot in {directory} is corrupt: {reason}",
+        code="MX2105",
+        hint="check the disk, and start the job again",
+    )
+
+
+def incompatibility(snapshot: Backend, host: Backend) -> str:
+    """Returns why a snapshot cannot be restored with the host's monitor, or `""` if it can."""
+    names = [
+        f"{backend.monitor} {'.'.join(backend.version.split('.')[:2])} ({backend.accelerator})"
+        for backend in (snapshot, host)
+    ]
+    if names[0] != names[1]:
+        return f"the snapshot needs {names[0]}, but the node has {names[1]}"
+    if snapshot.cpu != host.cpu:
+        return f"the snapshot needs the processor {snapshot.cpu}, but the node has {host.cpu}"
+    if abs(snapshot.tsc_khz - host.tsc_khz) * 1_000_000 > TSC_TOLERANCE_PPM * host.tsc_khz:
+        rates = snapshot.tsc_khz // 1_000, host.tsc_khz // 1_000
+        return f"the snapshot needs a {rates[0]} MHz processor clock, but the node has {rates[1]}"
+    return ""

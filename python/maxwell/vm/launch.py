@@ -1,0 +1,222 @@
+"""Prepares a VM for a command, and builds the input of its runner."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from maxwell.errors import VmError
+from maxwell.executor.confine.bubblewrap_sandbox import VARIABLES, Confinement
+from maxwell.executor.confine.probe import checked_bubblewrap
+from maxwell.executor.confine.signal_proxy import NETWORK_VARIABLE
+from maxwell.executor.guest_environment import API_VARIABLE, PACKAGE_DIRECTORY, REPORT_VARIABLE
+from maxwell.gateway.bypass_detection import gateway_variables, is_provider_key, retained_keys
+from maxwell.units import format_bytes
+from maxwell.vm.checkpoint import encode_json, incompatibility, verify_snapshot
+from maxwell.vm.files.shares import plan_shares, share_bytes
+from maxwell.vm.images.boot_files import boot_files
+from maxwell.vm.images.store import resolve_image
+from maxwell.vm.images.usage import pin_image
+from maxwell.vm.monitors.selection import select_backend
+from maxwell.vm.spec import GUEST_RUNTIME, GuestCommand, Launch, Machine, RunnerSpec, Services
+from maxwell.vm.templates import ensure_template
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from maxwell.config import ProcessConfig
+    from maxwell.executor.confine.bubblewrap_sandbox import GatewayAddress
+    from maxwell.executor.confine.network import NetworkPolicy
+    from maxwell.vm.images.store import Image
+    from maxwell.vm.spec import Backend, Progress
+
+KERNEL_MIB: Final = 128
+"""Guest memory for the kernel and the agent, and for files that grow before the VM starts."""
+MONITOR_MIB: Final = 384
+"""Host memory for the runner, its stream buffers, the monitor and its translated code."""
+VCPUS_MAX: Final = 32
+"""Firecracker's limit."""
+_DEFAULT_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+_RUNNER: Final = "import sys; sys.path += sys.argv[1:3]; from maxwell.vm.runner import main; main()"
+
+
+class PreparedVm(NamedTuple):
+    """A machine whose files exist and have been verified."""
+
+    machine: Machine
+    image: Image
+    template: str
+    sandbox: tuple[str, ...]
+
+
+class VmLaunch(NamedTuple):
+    """The runner that a supervisor executes."""
+
+    argv: tuple[str, ...]
+    environ: dict[str, str]
+    runner_spec: bytes
+    memory_max: int
+    """The limit for the runner and the monitor together."""
+
+
+def guest_memory_mib(needed_bytes: int) -> int:
+    """Returns the RAM of a guest that can hold `needed_bytes`.
+
+    Sizes are rounded up by at most a quarter, so that similar jobs share a template.
+
+    >>> [guest_memory_mib(mib << 20) for mib in (1, 512, 2_048)]
+    [256, 768, 2560]
+    """
+    mib = KERNEL_MIB + (needed_bytes * 103 // 100 >> 20)  # Page descriptors take 1.6 %.
+    step = max(128, 1 << (mib.bit_length() - 3))
+    return -(-mib // step) * step
+
+
+def prepare_vm(
+    spec: ProcessConfig, *, vcpus: int, cwd: str, progress: Progress | None = None
+) -> PreparedVm:
+    """Selects a monitor, and creates the image, boot files and template that are missing.
+
+    Raises:
+        MaxwellError: the VM cannot run on this machine.
+    """
+    progress = progress or (lambda text: None)
+    sandbox = checked_bubblewrap()
+    shares = plan_shares(cwd, spec.dirs, os.environ, Confinement(env_files=spec.env_files))
+    memory_mib = guest_memory_mib(spec.memory_max_bytes + share_bytes(shares))
+    _check_host_memory(memory_mib)
+    backend = select_backend(emulate=spec.emulate, progress=progress)
+    image = resolve_image(spec.image, progress)
+    machine = _machine(backend, image, memory_mib, min(vcpus, VCPUS_MAX), progress)
+    return PreparedVm(machine, image, str(ensure_template(machine, sandbox, progress)), sandbox)
+
+
+def prepare_restore(checkpoint: Path, spec: ProcessConfig) -> PreparedVm:
+    """Checks that this machine can resume a checkpoint.
+
+    Raises:
+        VmError: MX2105 if it is corrupt, MX2106 if it is incompatible, MX2102 without its image.
+    """
+    saved = verify_snapshot(checkpoint).machine
+    backend = select_backend(emulate=spec.emulate)
+    if reason := incompatibility(saved.backend, backend):
+        raise VmError(
+            f"the VM cannot resume on this machine: {reason}",
+            code="MX2106",
+            hint="use nodes with the same processor model and monitor version",
+        )
+    _check_host_memory(saved.memory_mib)
+    image = resolve_image(saved.image_digest)
+    pin_image(str(image.path), checkpoint)
+    # The guest's clock was calibrated on the machine that booted it.
+    backend = msgspec.structs.replace(backend, tsc_khz=saved.backend.tsc_khz)
+    machine = _machine(backend, image, saved.memory_mib, saved.vcpus, None)
+    return PreparedVm(machine, image, "", checked_bubblewrap())
+
+
+def _machine(
+    backend: Backend, image: Image, memory_mib: int, vcpus: int, progress: Progress | None
+) -> Machine:
+    boot = boot_files(progress)
+    return Machine(
+        backend=backend,
+        kernel=str(boot.kernel),
+        initramfs=str(boot.initramfs),
+        boot_digest=boot.digest,
+        root=str(image.path),
+        image_digest=image.digest,
+        memory_mib=memory_mib,
+        vcpus=vcpus,
+    )
+
+
+def _check_host_memory(memory_mib: int) -> None:
+    host_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGESIZE")
+    if memory_mib << 20 > host_bytes:
+        raise VmError(
+            f"the VM needs {format_bytes(memory_mib << 20)} of memory, but this machine has "
+            f"{format_bytes(host_bytes)}",
+            code="MX2101",
+            hint="lower --memory-max, or memory_max in a fleet file",
+        )
+
+
+def wrap(
+    prepared: PreparedVm,
+    spec: ProcessConfig,
+    *,
+    environ: Mapping[str, str],
+    cwd: str | None,
+    confinement: Confinement,
+    gateway_address: GatewayAddress | None,
+    network: NetworkPolicy | None,
+    sockets: Mapping[str, str],
+    checkpoint: Path | None = None,
+) -> VmLaunch:
+    """Returns the runner for a command. The arguments are those of `Confinement.wrap`.
+
+    Raises:
+        ConfigError: MX1060 if a directory cannot be shared.
+        VmError: MX2107 if the directories are too large.
+    """
+    gateway = {} if gateway_address is None else gateway_variables(environ) | retained_keys(environ)
+    shares = plan_shares(cwd or Path.cwd(), spec.dirs, environ, confinement, gateway)
+    gateway_port = gateway_address.port if gateway_address else 0
+    proxy_ports, proxy = network.proxy_settings(gateway_port) if network else ([], {})
+    services = Services(
+        gateway=str(gateway_address.socket) if gateway_address else "",
+        guest_api=sockets.get(API_VARIABLE, ""),
+        reports=sockets.get(REPORT_VARIABLE, ""),
+        proxy=proxy.pop(NETWORK_VARIABLE, ""),
+    )
+    # The host's PATH does not describe the image.
+    names = {*VARIABLES} - {"PATH"} | {*confinement.env}
+    passed = {name: value for name, value in environ.items() if name in names}
+    if confinement.env_files or network:
+        # Keys that are masked in a file, or that could be sent to a host, must not be passed.
+        passed |= dict.fromkeys(filter(is_provider_key, passed), "")
+    variables = {"HOME": "/root", "PATH": _DEFAULT_PATH, **prepared.image.env, **passed}
+    variables |= {**dict(spec.guest_env), **gateway, **proxy, "PWD": shares[0].guest}
+    command = GuestCommand(
+        argv=spec.command,
+        environ=variables | _guest_api_variables(variables, services),
+        cwd=shares[0].guest,
+        memory_max_bytes=spec.memory_max_bytes,
+        gateway_port=gateway_port,
+        proxy_ports=tuple(proxy_ports),
+    )
+    runner_spec = RunnerSpec(
+        machine=prepared.machine,
+        sandbox=prepared.sandbox,
+        command=command,
+        shares=shares,
+        services=services,
+        template=prepared.template,
+        checkpoint="" if checkpoint is None else str(checkpoint.absolute()),
+    )
+    packages = (Path(PACKAGE_DIRECTORY).parent, Path(msgspec.__file__).parents[1])
+    return VmLaunch(
+        argv=(sys.executable, "-I", "-S", "-c", _RUNNER, *map(str, packages)),
+        environ={name: value for name, value in os.environ.items() if _is_for_runner(name)},
+        runner_spec=encode_json(Launch(runner_spec)),
+        memory_max=(prepared.machine.memory_mib + MONITOR_MIB) << 20,
+    )
+
+
+def _is_for_runner(name: str) -> bool:
+    """Selects the variables that Python needs to start, and the daemon's mark on its children."""
+    return name in {"LD_LIBRARY_PATH", "LANG", "LC_ALL", "LC_CTYPE", "MAXWELL_NODE_MARK"}
+
+
+def _guest_api_variables(variables: Mapping[str, str], services: Services) -> dict[str, str]:
+    python_path = filter(None, (variables.get("PYTHONPATH"), f"{GUEST_RUNTIME}/lib"))
+    found = {
+        "PATH": f"{GUEST_RUNTIME}/bin:{variables['PATH']}",
+        "PYTHONPATH": ":".join(python_path),
+        API_VARIABLE: f"{GUEST_RUNTIME}/api.sock",
+    }
+    return found | ({REPORT_VARIABLE: f"{GUEST_RUNTIME}/results.sock"} if services.reports else {})

@@ -1,0 +1,196 @@
+"""Chooses the monitor: Firecracker or QEMU if KVM works, and otherwise QEMU with emulation."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+import shutil
+import subprocess
+from typing import TYPE_CHECKING, Final, Literal
+
+from maxwell.errors import ConfigError, VmError, choices_hint
+from maxwell.measurement_cache import load_measurement, store_measurement
+from maxwell.vm.monitors.qemu import EMULATED_CPU
+from maxwell.vm.spec import Backend, Machine
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from maxwell.vm.spec import Accelerator, Progress
+
+MONITOR_VARIABLE: Final = "MAXWELL_VM_MONITOR"
+FIRECRACKER_VARIABLE: Final = "MAXWELL_FIRECRACKER"
+CHOICES: Final = ("auto", "firecracker", "qemu", "kvm", "emulation")
+"""`qemu` probes KVM as `auto` does. `firecracker` and `kvm` (QEMU with KVM) skip the probe."""
+PROBE_TIMEOUT_S: Final = 20
+"""A boot with working KVM takes under a second. If it takes this long, emulation is faster."""
+PROBE_FAILURE_AGE_S_MAX: Final = 7 * 24 * 3_600
+_QEMU: Final = "qemu-system-x86_64"
+_KVM: Final = "/dev/kvm"
+
+_Monitor = Literal["qemu", "firecracker"]
+
+
+def select_backend(*, emulate: bool = False, progress: Progress | None = None) -> Backend:
+    """Returns the monitor to use. The first call on a machine with `/dev/kvm` boots a test VM.
+
+    Raises:
+        ConfigError: MX1001 if `MAXWELL_VM_MONITOR` is invalid.
+        VmError: MX2101 if no monitor is usable.
+    """
+    for backend, needs_probe in _candidates(emulate=emulate):
+        failure = _cached_failure(backend) if needs_probe else ""
+        if failure is None:
+            if progress is not None:
+                progress(f"checking whether {backend.description} boots a VM")
+            failure = _probe(backend, progress)
+            store_measurement("kvm", _probe_key(backend), failure)
+            if failure and progress is not None:
+                progress(f"not using {backend.description}: {failure}")
+        if not failure:
+            return backend
+    raise _missing_qemu()
+
+
+def known_backends() -> list[tuple[Backend, str | None]]:
+    """Returns the installed monitors in order of preference, without booting or downloading.
+
+    Each comes with the reason why it failed its probe: empty if it works, None if not yet probed.
+    """
+    return [
+        (backend, _cached_failure(backend) if needs_probe else "")
+        for backend, needs_probe in _candidates(emulate=False)
+    ]
+
+
+def _candidates(*, emulate: bool) -> Iterator[tuple[Backend, bool]]:
+    """Yields the monitors in order of preference, and whether each must be probed."""
+    choice = os.environ.get(MONITOR_VARIABLE) or "auto"
+    if choice not in CHOICES:
+        raise ConfigError(
+            f"invalid {MONITOR_VARIABLE}: unknown monitor {choice!r}",
+            code="MX1001",
+            hint=choices_hint(choice, CHOICES),
+        )
+    if (architecture := os.uname().machine) != "x86_64":
+        raise VmError(
+            f"VMs need an x86-64 machine, but this one is {architecture}",
+            code="MX2101",
+            hint="use --confine instead of --vm",
+        )
+    choice = "emulation" if emulate else choice
+    has_kvm = choice != "emulation" and os.access(_KVM, os.R_OK | os.W_OK)
+    if choice in {"firecracker", "kvm"} and not has_kvm:
+        raise VmError(
+            f"{MONITOR_VARIABLE} is {choice}, but {_KVM} is missing or not accessible",
+            code="MX2101",
+            hint="join the kvm group, or use --emulate",
+        )
+    if has_kvm and choice in {"auto", "firecracker"}:
+        name = os.environ.get(FIRECRACKER_VARIABLE)
+        if firecracker := shutil.which(name or "firecracker"):
+            yield _describe("firecracker", firecracker, "kvm"), choice == "auto"
+        elif name or choice == "firecracker":
+            raise VmError(
+                f"Firecracker was not found: {name or 'it is not on PATH'}",
+                code="MX2101",
+                hint=f"set {FIRECRACKER_VARIABLE} to the path of a Firecracker release binary",
+            )
+    if choice != "firecracker" and (qemu := shutil.which(_QEMU)):
+        if has_kvm:
+            yield _describe("qemu", qemu, "kvm"), choice != "kvm"
+        if choice != "kvm":
+            yield _describe("qemu", qemu, "tcg"), False
+
+
+def _missing_qemu() -> VmError:
+    return VmError(
+        f"no usable virtual machine monitor: {_QEMU} is not installed",
+        code="MX2101",
+        hint="install the qemu-system-x86 package, for example with `apt install qemu-system-x86`",
+    )
+
+
+def _describe(monitor: _Monitor, executable: str, accelerator: Accelerator) -> Backend:
+    with open("/proc/cpuinfo", encoding="utf-8", errors="replace") as file:
+        lines = iter(file.readline, "\n")
+        cpu = {key.strip(): value.strip() for key, _, value in (x.partition(":") for x in lines)}
+    flags = hashlib.sha256(" ".join(sorted(cpu["flags"].split())).encode()).hexdigest()[:8]
+    model = f"{cpu['vendor_id']}-{cpu['cpu family']}-{cpu['model']}-{flags}"
+    executable = os.path.realpath(executable)
+    return Backend(
+        monitor=monitor,
+        accelerator=accelerator,
+        executable=executable,
+        version=_version(executable),
+        cpu=EMULATED_CPU if accelerator == "tcg" else model,
+        # Linux derives BogoMIPS from the counter. Rounding hides the noise of its calibration.
+        tsc_khz=round(float(cpu["bogomips"]) * 5) * 100,
+    )
+
+
+def _version(executable: str) -> str:
+    status = os.stat(executable)
+    key = f"{executable} {status.st_size} {status.st_ctime_ns}"
+    version = load_measurement("monitor", key, str)
+    if version is None:
+        try:
+            result = subprocess.run(  # noqa: S603 - the user's monitor
+                [executable, "--version"], capture_output=True, check=False, timeout=120
+            )
+            output = (result.stdout + result.stderr).decode(errors="replace")
+        except (OSError, subprocess.TimeoutExpired) as error:
+            output = str(error)
+        match = re.search(r"(?:QEMU emulator version |Firecracker v)(\d+\.\d+\.\d+)", output)
+        if match is None:
+            raise VmError(
+                f"{executable} reported no QEMU or Firecracker version: {output[:200].strip()}",
+                code="MX2101",
+                hint=f"check that `{executable} --version` works",
+            )
+        version = match[1]
+        store_measurement("monitor", key, version)
+    return version
+
+
+def _probe_key(backend: Backend) -> str:
+    return f"{backend.executable} {backend.version} {os.uname().release}"
+
+
+def _cached_failure(backend: Backend) -> str | None:
+    key = _probe_key(backend)
+    failure = load_measurement("kvm", key, str)
+    # A probe can fail because of load, so a failure is not cached forever.
+    return failure and load_measurement("kvm", key, str, age_s_max=PROBE_FAILURE_AGE_S_MAX)
+
+
+def _probe(backend: Backend, progress: Progress | None) -> str:
+    """Boots a VM without an image; returns why that failed, or `""`."""
+    from maxwell.executor.confine.probe import checked_bubblewrap
+    from maxwell.vm.channel import AgentChannel
+    from maxwell.vm.images.boot_files import boot_files
+    from maxwell.vm.monitors.factory import create_monitor
+    from maxwell.vm.timeout import ActiveTimeout
+
+    boot = boot_files(progress)
+    machine = Machine(
+        backend=backend,
+        kernel=str(boot.kernel),
+        initramfs=str(boot.initramfs),
+        boot_digest=boot.digest,
+        root=str(boot.initramfs),  # Any file serves as the unused disk.
+        image_digest="",
+        memory_mib=256,
+        vcpus=1,
+    )
+    with create_monitor(machine, checked_bubblewrap(), "maxwell_probe=1") as monitor:
+        timeout = ActiveTimeout(PROBE_TIMEOUT_S, "boot")
+        try:
+            monitor.start(None, timeout)
+            channel = AgentChannel(monitor)
+            channel.wake(timeout)
+            channel.wait_until_awake(timeout)
+        except VmError as error:
+            return error.message
+    return ""

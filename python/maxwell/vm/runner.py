@@ -1,0 +1,313 @@
+"""The runner: the process that represents a VM's command on the host.
+
+The supervisor starts it in the job's cgroup, so its work is billed and paused with the job. It is
+the monitor's parent, forwards signals to the guest and exits with the command's status.
+
+It reads requests from the supervisor: `("suspend", directory)` and `("resume",)`. It sends reports
+that start with `"vm"`; `maxwell.executor.runner_link` lists them.
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+import marshal
+import os
+import shutil
+import signal
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NoReturn
+
+import msgspec
+
+from maxwell.errors import GuestError, MaxwellError, ModuleError, VmError
+from maxwell.executor.confine.signal_proxy import exit_with_signal, memory_file
+from maxwell.executor.runner_link import MESSAGE_BYTES_MAX, WARNING_SIGNAL
+from maxwell.vm import checkpoint
+from maxwell.vm.images.usage import hold_image, pin_image
+from maxwell.vm.monitors.base import BOOT_TIMEOUT_S
+from maxwell.vm.monitors.factory import create_monitor
+from maxwell.vm.protocol import Kind, SignalTarget
+from maxwell.vm.session import Session, SessionState
+from maxwell.vm.spec import AGENT_PATH, Launch
+from maxwell.vm.timeout import STEP_S, ActiveTimeout
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from maxwell.vm.session import CommandExit
+
+SUSPEND_TIMEOUT_S: Final = 300
+IDLE_S: Final = 1.0
+"""The interval at which a job in the background checks whether it may read the terminal."""
+_SIGNALS: Final[dict[int, SignalTarget]] = {
+    # A terminal sends these to the whole process group.
+    signal.SIGHUP: SignalTarget.GROUP,
+    signal.SIGINT: SignalTarget.GROUP,
+    signal.SIGQUIT: SignalTarget.GROUP,
+    signal.SIGTSTP: SignalTarget.GROUP,
+    signal.SIGWINCH: SignalTarget.GROUP,
+    signal.SIGTERM: SignalTarget.MAIN,
+    signal.SIGALRM: SignalTarget.MAIN,
+    signal.SIGUSR1: SignalTarget.MAIN,
+    signal.SIGUSR2: SignalTarget.MAIN,
+    WARNING_SIGNAL: SignalTarget.ALL,
+}
+
+
+class Runner:
+    """Runs one VM until its command exits.
+
+    Args:
+        launch: the VM and its command.
+        control: the socket to the supervisor.
+    """
+
+    def __init__(self, launch: Launch, control: int) -> None:
+        self._launch = launch
+        self._spec = launch.spec
+        self._command = launch.spec.command
+        self._control = control
+        self._monitor = create_monitor(launch.spec.machine, launch.spec.sandbox)
+        self._signals, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
+        self._is_stop_requested = False
+
+    def run(self) -> int:
+        """Returns the command's exit code or negated signal number."""
+        launch = self._launch
+        if launch.connections is not None and self._read_request() != ("resume",):
+            self._become_placeholder(launch)
+        with self._monitor:
+            try:
+                self._start()
+                try:
+                    return self._finish(self._serve())
+                finally:
+                    self._session.transfer.close()
+            except OSError as error:
+                name = f": {error.filename}" if error.filename else ""
+                raise VmError(f"failed to run the VM: {error.strerror}{name}") from error
+            finally:
+                self.report("stopping")
+
+    def report(self, *message: object) -> None:
+        os.write(self._control, marshal.dumps(("vm", *message)))  # type: ignore[arg-type]
+
+    def _start(self) -> None:
+        spec, state = self._spec, SessionState()
+        timeout = ActiveTimeout(BOOT_TIMEOUT_S, "start")
+        hold_image(spec.machine.root)
+        snapshot = Path(spec.checkpoint or spec.template)
+        if spec.checkpoint:
+            self._command = checkpoint.verify_snapshot(snapshot).command
+            data = (snapshot / checkpoint.SESSION).read_bytes()
+            state = msgspec.convert(json.loads(data), SessionState, str_keys=True)
+        # A template can be evicted between preparation and start.
+        exists = snapshot.name and (snapshot / checkpoint.MANIFEST).exists()
+        self._monitor.start(snapshot if exists else None, timeout)
+        session = self._session = Session(self._monitor, spec, self._command, state)
+        if spec.checkpoint:
+            # The command stays frozen until WAKE, so it can never run twice from this state.
+            (snapshot / checkpoint.MANIFEST).unlink()
+            shutil.rmtree(snapshot, ignore_errors=True)
+            session.restore(self._launch.connections)
+        for number in _SIGNALS:
+            if signal.getsignal(number) != signal.SIG_IGN:
+                signal.signal(number, lambda number, frame: None)
+        signal.pthread_sigmask(signal.SIG_SETMASK, [])
+        self._wake(timeout)
+        if not spec.checkpoint:
+            if not exists:
+                self._wake(timeout)  # The first WAKE's time was out of date by the end of the boot.
+            session.start()
+        self._wait_until(lambda: state.start_errno is not None, timeout)
+        if state.start_errno:
+            raise _exec_error(self._command.argv[0], state.start_errno)
+        self.report("running")
+        self._report_file_warnings()
+
+    def _wake(self, timeout: ActiveTimeout) -> None:
+        channel = self._session.channel
+        channel.wake(timeout)
+        self._wait_until(lambda: channel.is_awake, timeout)
+
+    def _serve(self) -> CommandExit:
+        session = self._session
+        while session.state.exit is None:
+            ready = session.poll(IDLE_S, (self._signals, self._control))
+            if self._signals in ready:
+                self._forward_signals()
+            if self._control in ready:
+                match self._read_request():
+                    case ("suspend", str(directory)):
+                        self._suspend(Path(directory))
+                    case _:
+                        self.report("running")
+            if session.is_stopped and self._is_stop_requested:
+                # Stop as the command did, so that the shell shows a stopped job.
+                self._is_stop_requested = False
+                os.kill(os.getpid(), signal.SIGSTOP)
+                self._signal(signal.SIGCONT, SignalTarget.GROUP)
+            session.is_stopped = False
+        return session.state.exit
+
+    def _finish(self, result: CommandExit) -> int:
+        """Copies the remaining output and files, and returns the command's status."""
+        session = self._session
+        if result.is_out_of_memory:
+            self.report("out_of_memory")
+        if count := result.orphan_count:
+            noun = "process" if count == 1 else "processes"
+            self.report("warning", f"{count} {noun} that it had left running ended with it")
+        session.sync_files()
+        while session.has_output or not session.is_synced:
+            # Copying continues through a warning, but the user can interrupt it.
+            if session.poll(IDLE_S, (self._signals,)) and signal.SIGINT in self._take_signals():
+                return -signal.SIGINT
+        self._report_file_warnings()
+        if session.state.files_error:
+            raise VmError(
+                session.state.files_error,
+                code="MX2107",
+                hint=f"the command exited with status {result.status}, but not all of its changes "
+                "were saved",
+            )
+        return result.status
+
+    def _report_file_warnings(self) -> None:
+        for text in self._session.transfer.take_warnings():
+            self.report("warning", text[:1_000])
+
+    def _wait_until(self, condition: Callable[[], bool], timeout: ActiveTimeout) -> None:
+        while not condition():
+            timeout.check()
+            if self._session.poll(STEP_S, (self._signals,)):
+                self._forward_signals()
+
+    def _read_request(self) -> object:
+        data = os.read(self._control, MESSAGE_BYTES_MAX)
+        if not data:
+            raise VmError("the VM's supervisor has exited")
+        return marshal.loads(data)  # noqa: S302 - a private socket
+
+    # Signals.
+
+    def _take_signals(self) -> bytes:
+        with suppress(BlockingIOError):
+            return os.read(self._signals, 4_096)
+        return b""
+
+    def _forward_signals(self) -> None:
+        session = self._session
+        for number in self._take_signals():
+            target = _SIGNALS[number]
+            number = signal.SIGTERM if number == WARNING_SIGNAL else number
+            if number == signal.SIGWINCH:
+                session.resize()
+            elif session.state.start_errno is None and number != signal.SIGTSTP:
+                raise _SignalledError(number)
+            self._is_stop_requested |= number == signal.SIGTSTP
+            self._signal(number, target)
+            if target is SignalTarget.ALL:
+                # A command that ignores the warning is killed, so save its files now.
+                session.sync_files()
+
+    def _signal(self, number: int, target: SignalTarget) -> None:
+        self._session.channel.send(Kind.SIGNAL, number, bytes([target]))
+
+    # Suspension.
+
+    def _suspend(self, directory: Path) -> None:
+        """Writes a checkpoint and replaces this process. Returns only if the VM keeps running."""
+        session, timeout = self._session, ActiveTimeout(SUSPEND_TIMEOUT_S, "suspend")
+        # Signals stay pending until the VM runs again.
+        signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
+        self._forward_signals()
+        # A suspended job may be ended without running again, so save its files first.
+        session.sync_files()
+        self._wait_until(lambda: session.is_synced, timeout)
+        self._report_file_warnings()
+        session.channel.quiesce()
+        self._wait_until(lambda: not session.channel.is_awake, timeout)
+        session.poll(0)
+        self.report("suspending")
+        try:
+            size_bytes = self._write_checkpoint(directory, timeout)
+        except OSError as error:
+            shutil.rmtree(directory, ignore_errors=True)
+            self._monitor.resume(timeout)
+            self._wake(timeout)
+            self.report("suspend_failed", f"failed to write the VM's snapshot: {error.strerror}")
+            signal.pthread_sigmask(signal.SIG_SETMASK, [])
+            return
+        self._monitor.close()
+        session.transfer.close()
+        spec = msgspec.structs.replace(self._spec, checkpoint=str(directory))
+        self._become_placeholder(Launch(spec, session.durable_connections(), size_bytes))
+
+    def _write_checkpoint(self, directory: Path, timeout: ActiveTimeout) -> int:
+        shutil.rmtree(directory, ignore_errors=True)
+        directory.mkdir(mode=0o700, parents=True)
+        (directory / checkpoint.SESSION).write_bytes(
+            checkpoint.encode_json(self._session.snapshot())
+        )
+        pin_image(self._spec.machine.root, directory)
+        self._monitor.save(directory, timeout)
+        return checkpoint.write_manifest(directory, self._spec.machine, self._command).size_bytes
+
+    def _become_placeholder(self, launch: Launch) -> NoReturn:
+        """Executes a small program that starts this one again when the next request arrives."""
+        launch_fd = memory_file(checkpoint.encode_json(launch))
+        report_fd = memory_file(marshal.dumps(("vm", "suspended", launch.snapshot_bytes)))
+        for descriptor in (
+            self._control,
+            launch_fd,
+            report_fd,
+            *(launch.connections or {}).values(),
+        ):
+            os.set_inheritable(descriptor, True)
+        runner = (*sys.orig_argv[:-2], str(self._control), str(launch_fd))
+        argv = ["maxwell-vm-agent", "placeholder", str(self._control), str(report_fd), *runner]
+        os.execv(AGENT_PATH, argv)  # noqa: S606 - Maxwell's own program
+
+
+class _SignalledError(Exception):
+    """A fatal signal arrived before the command had started."""
+
+
+def _exec_error(program: str, number: int) -> MaxwellError:
+    if number == errno.ENOENT:
+        return ModuleError(
+            f"command not found in the VM: {program}",
+            code="MX1105",
+            hint="the program, and the interpreter of a script, must be in the image or the "
+            "working directory; see `maxwell image --help`",
+        )
+    return GuestError(
+        f"failed to execute {program} in the VM: {os.strerror(number)}",
+        code="MX1208",
+        hint="check that the file is an executable for x86-64 Linux",
+    )
+
+
+def main() -> NoReturn:
+    """Runs a VM. The last two arguments are the control socket and a file with the `Launch`."""
+    control, launch_fd = map(int, sys.argv[-2:])
+    with open(launch_fd, "rb") as file:
+        launch = msgspec.convert(json.load(file), Launch, str_keys=True)
+    runner = Runner(launch, control)
+    try:
+        status = runner.run()
+    except _SignalledError as error:
+        status = -error.args[0]
+    except MaxwellError as error:
+        runner.report("failed", error.code, error.message[:2_000], error.hint or "")
+        status = error.exit_code
+    if status < 0:
+        # A stop signal would leave this process running, and a guest can claim any signal.
+        stops = {signal.SIGSTOP, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU}
+        exit_with_signal(signal.SIGKILL if -status in stops else -status)
+    os._exit(status)

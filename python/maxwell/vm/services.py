@@ -1,0 +1,61 @@
+"""Connects a guest to the host services that its job may use, and to nothing else."""
+
+from __future__ import annotations
+
+import socket
+from contextlib import suppress
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from maxwell.vm.endpoints import Connection
+from maxwell.vm.protocol import GUEST_API
+from maxwell.vm.streams import Endpoint
+
+if TYPE_CHECKING:
+    from maxwell.executor.confine.http_proxy import HttpProxy
+    from maxwell.vm.spec import GuestCommand, Services
+
+
+class ServiceConnector:
+    """Maps the guest's loopback ports and sockets to their endpoints on this host."""
+
+    def __init__(self, command: GuestCommand, services: Services) -> None:
+        self._command = command
+        self._services = services
+
+    def connect(self, service: int) -> Endpoint:
+        """Opens a connection. An unknown or unreachable service gives one that is closed."""
+        with suppress(OSError, RuntimeError):  # The proxy may be out of threads.
+            if service == GUEST_API:
+                return _connect_unix(self._services.guest_api)
+            if service == self._command.gateway_port:
+                return _connect_unix(self._services.gateway)
+            if service in self._command.proxy_ports and self._services.proxy:
+                near, far = socket.socketpair()
+                self._proxy.serve_connection(far, service)
+                return Connection(near, is_durable=False)
+        return Endpoint()
+
+    def send_result(self, result: bytes) -> None:
+        """Forwards a datagram. It is dropped if the job has no rewards."""
+        if self._services.reports:
+            with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
+                sender.sendto(result, self._services.reports)
+
+    @cached_property
+    def _proxy(self) -> HttpProxy:
+        from maxwell.executor.confine.http_proxy import HttpProxy
+
+        return HttpProxy.from_json(self._services.proxy)
+
+
+def _connect_unix(path: str) -> Endpoint:
+    if not path:
+        return Endpoint()
+    connection = socket.socket(socket.AF_UNIX)
+    try:
+        connection.connect(path)
+    except OSError:
+        connection.close()
+        raise
+    return Connection(connection)

@@ -1,0 +1,243 @@
+"""Runs one command through a guest agent, and relays its streams, connections and files."""
+
+from __future__ import annotations
+
+import os
+import select
+import socket
+import struct
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.errors import VmError
+from maxwell.vm import protocol
+from maxwell.vm.channel import AgentChannel
+from maxwell.vm.endpoints import Connection, Files, StandardInput, StandardOutput, output_mode
+from maxwell.vm.files.transfer import FileTransfer
+from maxwell.vm.protocol import (
+    FILES,
+    FIRST_CONNECTION,
+    STDERR,
+    STDIN,
+    STDOUT,
+    Kind,
+    OutputMode,
+    printable,
+    protocol_error,
+)
+from maxwell.vm.services import ServiceConnector
+from maxwell.vm.streams import Endpoint, Streams, StreamState
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+    from maxwell.vm.monitors.base import Monitor
+    from maxwell.vm.protocol import Frame
+    from maxwell.vm.spec import GuestCommand, RunnerSpec
+
+CONNECTIONS_MAX: Final = 512
+"""Twice the agent's limit, because a connection can close in the guest before it closes here."""
+_READABLE: Final = select.POLLIN | select.POLLHUP | select.POLLERR
+_WRITABLE: Final = select.POLLOUT | select.POLLHUP | select.POLLERR
+
+
+class CommandExit(msgspec.Struct, frozen=True):
+    """How the guest's command ended."""
+
+    status: int
+    """The exit code or negated signal number."""
+    orphan_count: int
+    is_out_of_memory: bool
+
+
+class SessionState(msgspec.Struct):
+    """The host's state of a running command. It is part of a checkpoint."""
+
+    start_errno: int | None = None
+    """The result of executing the command, or None until the agent reports it."""
+    exit: CommandExit | None = None
+    files_error: str = ""
+    """The reason why no more files can be copied."""
+    needs_all_files: bool = False
+    """Whether the host's directories may lack changes that were copied back before a move."""
+    streams: dict[int, StreamState] = {}
+    deferred: bytes = b""
+    files: bytes | None = None
+
+
+class Session:
+    """The host's side of one command in a VM.
+
+    Attributes:
+        is_stopped: set when the command is stopped by a signal; the caller clears it.
+    """
+
+    def __init__(
+        self, monitor: Monitor, spec: RunnerSpec, command: GuestCommand, state: SessionState
+    ) -> None:
+        self._monitor = monitor
+        self._command = command
+        self._services = ServiceConnector(command, spec.services)
+        self.state: Final = state
+        self.channel: Final = AgentChannel(monitor, state.deferred)
+        self._streams = Streams(self.channel.send)
+        # The guest's files are in its memory, so no honest change set is larger than that.
+        self.transfer: Final = FileTransfer(spec.shares, spec.machine.memory_mib << 20, state.files)
+        self._syncs_due = self.transfer.completed
+        self.is_stopped = False
+
+    def start(self) -> None:
+        """Sends the command and its files. The agent starts it once it has received them."""
+        command, send = self._command, self.channel.send
+        entries = [(Kind.ARGUMENT, argument) for argument in command.argv]
+        entries += [(Kind.VARIABLE, f"{name}={value}") for name, value in command.environ.items()]
+        for kind, text in entries:
+            if len(payload := os.fsencode(text)) >= protocol.PAYLOAD_BYTES_MAX:
+                raise VmError(f"{kind.name.lower()} is longer than 128 KiB: {text[:40]}...")
+            send(kind, 0, payload)
+        for port in filter(None, (command.gateway_port, *command.proxy_ports)):
+            send(Kind.LISTEN, 0, port.to_bytes(2, "little"))
+        mode, umask = output_mode(), os.umask(0o077)
+        os.umask(umask)
+        settings = protocol.START.pack(command.memory_max_bytes, umask)
+        send(Kind.START, mode, settings + os.fsencode(command.cwd))
+        self.resize()
+        for number in (STDOUT,) if mode & OutputMode.STDERR_IS_STDOUT else (STDOUT, STDERR):
+            self._streams.add(number, StandardOutput(number), StreamState(is_reading=False))
+        files = Files(self.transfer, self.transfer.outgoing(), self._on_files_error)
+        self._streams.add(FILES, files, StreamState())
+
+    def restore(self, inherited: Mapping[int, int] | None) -> None:
+        """Reopens the streams of a checkpoint.
+
+        Args:
+            inherited: the descriptor of each open connection, if this process wrote the checkpoint.
+        """
+        self.state.needs_all_files |= inherited is None
+        for number, state in self.state.streams.items():
+            endpoint = Endpoint()
+            if number == STDIN:
+                endpoint = StandardInput(state.read_bytes if inherited is None else 0)
+            elif number in {STDOUT, STDERR}:
+                endpoint = StandardOutput(number)
+            elif number == FILES:
+                endpoint = Files(self.transfer, iter(()), self._on_files_error)
+            elif inherited is not None and number in inherited:
+                os.set_inheritable(inherited[number], False)
+                endpoint = Connection(socket.socket(fileno=inherited[number]))
+            self._streams.add(number, endpoint, state)
+        self.resize()
+
+    def snapshot(self) -> SessionState:
+        """Returns the state to store with the VM. The agent must be quiescent."""
+        return msgspec.structs.replace(
+            self.state,
+            streams=self._streams.states,
+            deferred=bytes(self.channel.deferred),
+            files=self.transfer.state(),
+        )
+
+    def durable_connections(self) -> dict[int, int]:
+        """Returns the descriptors of the connections that can stay open during a pause."""
+        return {
+            number: endpoint.fd
+            for number, endpoint in self._streams.endpoints.items()
+            if isinstance(endpoint, Connection) and endpoint.is_durable and endpoint.fd is not None
+        }
+
+    def resize(self) -> None:
+        """Sends the size of the host's terminal, if there is one."""
+        for number in (STDOUT, STDERR):
+            with suppress(OSError):
+                columns, rows = os.get_terminal_size(number)
+                self.channel.send(Kind.RESIZE, 0, struct.pack("<HH", rows, columns))
+                return
+
+    def sync_files(self) -> None:
+        """Asks the guest for the files that have changed."""
+        self._syncs_due += 1
+        self.channel.send(Kind.SYNC, self.state.needs_all_files)
+        self.state.needs_all_files = False
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether every requested change set has been applied, or none can be."""
+        return bool(self.state.files_error) or self.transfer.completed >= self._syncs_due
+
+    @property
+    def has_output(self) -> bool:
+        """Whether standard output or error is still open."""
+        return not self._streams.states.keys().isdisjoint((STDOUT, STDERR))
+
+    def poll(self, timeout_s: float, others: Collection[int] = ()) -> set[int]:
+        """Waits for I/O and handles it; returns the readable descriptors among `others`.
+
+        Raises:
+            VmError: MX2100 if the VM has stopped or broken the protocol; MX2107 if the shared
+                directories could not be copied in.
+        """
+        process, channel = self._monitor.process, self.channel
+        channel.flush()
+        masks: dict[int | None, int] = dict.fromkeys((*others, process.console_fd), select.POLLIN)
+        for descriptor, events in (
+            channel.interest(),
+            *self._streams.interests(may_read=channel.has_room),
+        ):
+            masks[descriptor] = masks.get(descriptor, 0) | events
+        poller = select.poll()
+        for descriptor, events in masks.items():
+            if descriptor is not None:
+                poller.register(descriptor, events)
+        ready = dict(poller.poll(0 if None in masks else timeout_s * 1_000))
+        if channel.interest()[0] in ready:
+            for frame in channel.exchange():
+                self._handle(frame)
+        if process.console_fd in ready:
+            process.read_console()
+        self._streams.serve(
+            {None, *(descriptor for descriptor, events in ready.items() if events & _READABLE)},
+            {None, *(descriptor for descriptor, events in ready.items() if events & _WRITABLE)},
+            may_read=channel.has_room,
+        )
+        return ready.keys() & set(others)
+
+    def _handle(self, frame: Frame) -> None:
+        state = self.state
+        match frame.kind:
+            case Kind.DATA | Kind.EOF | Kind.CREDIT | Kind.RESET:
+                self._streams.receive(frame)
+            case Kind.FILES_FAILED:
+                direction = "into" if state.start_errno is None else "out of"
+                reason = printable(frame.payload)
+                self._on_files_error(VmError(f"failed to copy files {direction} the VM: {reason}"))
+            case Kind.STARTED if state.start_errno is None and frame.argument < 4_096:
+                state.start_errno = frame.argument
+                self._streams.add(STDIN, StandardInput(), StreamState(is_writing=False))
+            case Kind.OPEN:
+                self._open(frame.argument, int.from_bytes(frame.payload, "little"))
+            case Kind.DATAGRAM:
+                self._services.send_result(frame.payload)
+            case Kind.STOPPED:
+                self.is_stopped = True
+            case Kind.EXITED if state.start_errno == 0 and state.exit is None:
+                state.exit = CommandExit(*protocol.EXITED.unpack(frame.payload))
+                if not -64 <= state.exit.status <= 255:
+                    raise protocol_error(f"invalid exit status {state.exit.status}")
+            case _:
+                raise protocol_error(f"unexpected {frame.kind.name} frame")
+
+    def _open(self, number: int, service: int) -> None:
+        if number < FIRST_CONNECTION or number in self._streams.states:
+            raise protocol_error(f"stream {number} is already open")
+        if len(self._streams.states) < CONNECTIONS_MAX:
+            self._streams.add(number, self._services.connect(service), StreamState())
+        else:
+            self.channel.send(Kind.RESET, number)
+            self.channel.send(Kind.EOF, number)
+
+    def _on_files_error(self, error: VmError) -> None:
+        if self.state.start_errno is None:
+            raise VmError(error.message, code="MX2107", hint="run from a smaller directory")
+        self.state.files_error = self.state.files_error or error.message

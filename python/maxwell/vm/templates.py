@@ -1,0 +1,107 @@
+"""Caches a snapshot of each freshly booted machine, from which VMs start without booting.
+
+A template contains no command, file or secret of any job.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import os
+import shutil
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.errors import VmError
+from maxwell.vm.channel import AgentChannel
+from maxwell.vm.checkpoint import VERSION, encode_json, verify_snapshot, write_manifest
+from maxwell.vm.monitors.base import BOOT_TIMEOUT_S
+from maxwell.vm.monitors.factory import create_monitor
+from maxwell.vm.spec import GuestCommand
+from maxwell.vm.storage import cached_digest, vm_directory
+from maxwell.vm.timeout import ActiveTimeout
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from pathlib import Path
+
+    from maxwell.vm.spec import Machine, Progress
+
+TEMPLATES_MAX: Final = 16
+"""The least recently used templates beyond this number are deleted. Each takes about 100 MiB."""
+_NO_COMMAND: Final = GuestCommand(argv=(), environ={}, cwd="/", memory_max_bytes=0)
+
+
+def template_path(machine: Machine) -> Path:
+    identity = msgspec.structs.replace(machine, kernel="", initramfs="", root="")
+    key = hashlib.sha256(encode_json([VERSION, identity])).hexdigest()[:16]
+    return vm_directory() / "templates" / f"{machine.image_digest.partition(':')[2]}-{key}"
+
+
+def ensure_template(machine: Machine, sandbox: Sequence[str], progress: Progress) -> Path:
+    """Returns a verified template, booting the machine first if there is none.
+
+    Raises:
+        VmError: MX2100 if the machine does not boot; MX2105 if the template cannot be written.
+    """
+    path = template_path(machine)
+    if _is_usable(path):
+        return path
+    try:
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with (path.parent / ".lock").open("wb") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if not _is_usable(path):
+                problem = "replacing a corrupt" if path.exists() else "creating a"
+                cores = f"{machine.vcpus} core{'s' * (machine.vcpus > 1)}"
+                progress(f"{problem} VM template with {machine.memory_mib} MiB and {cores}")
+                _build(path, machine, sandbox)
+    except OSError as error:
+        raise VmError(
+            f"failed to write a VM template to {path.parent}: {error.strerror}",
+            code="MX2105",
+            hint="free some disk space, or set MAXWELL_VM_DIR to another directory",
+        ) from error
+    return path
+
+
+def _is_usable(path: Path) -> bool:
+    try:
+        verify_snapshot(path, cached_digest)
+    except VmError:
+        return False
+    with suppress(OSError):
+        os.utime(path)
+    return True
+
+
+def _build(path: Path, machine: Machine, sandbox: Sequence[str]) -> None:
+    """Boots and snapshots a machine. The caller holds the lock."""
+    draft = path.with_name(".draft")
+    for stale in (draft, path, *_least_recently_used(path.parent)):
+        shutil.rmtree(stale, ignore_errors=True)
+    try:
+        draft.mkdir(mode=0o700)
+        with create_monitor(machine, sandbox) as monitor:
+            timeout = ActiveTimeout(BOOT_TIMEOUT_S, "boot")
+            monitor.start(None, timeout)
+            channel = AgentChannel(monitor)
+            channel.wake(timeout)
+            channel.wait_until_awake(timeout)
+            channel.quiesce()
+            channel.wait_until_awake(timeout, is_awake=False)
+            monitor.save(draft, timeout)
+        write_manifest(draft, machine, _NO_COMMAND)
+        draft.rename(path)
+    finally:
+        shutil.rmtree(draft, ignore_errors=True)
+
+
+def _least_recently_used(directory: Path) -> list[Path]:
+    used_ns: dict[Path, int] = {}
+    for path in directory.glob("[!.]*"):
+        with suppress(FileNotFoundError):  # `maxwell image rm` takes no lock here.
+            used_ns[path] = path.stat().st_mtime_ns
+    return sorted(used_ns, key=used_ns.__getitem__, reverse=True)[TEMPLATES_MAX - 1 :]
