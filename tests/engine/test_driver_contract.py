@@ -1,88 +1,41 @@
-"""The contract that every driver fulfils, checked on an engine with real cells."""
+"""The contract that every driver fulfils, checked on an engine with real cells.
+
+Select the VM driver with `-k vm`. `MAXWELL_VM_MONITOR` chooses its monitor.
+"""
 
 import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from itertools import count
 
 import pytest
 
-from maxwell.config.schema import AccountConfig, FleetConfig, NodeConfig, ProcessConfig
-from maxwell.engine.auction_engine import AuctionEngine
-from maxwell.engine.core.clock import RunClock
+from engine.driver_harness import SLOWDOWN, Harness
 from maxwell.engine.core.driver import CAPABILITIES
-from maxwell.engine.core.event_log_writer import Journal
+from maxwell.engine.drivers.vm.driver import HOLD_TIMEOUTS_NS
 from maxwell.errors import MaxwellError
-from support.program import await_true
+from support.program import HANG_S
 
 pytestmark = pytest.mark.native
 
-WORKLOADS = {
-    "wasm": {
-        "hello": {"module": "samples:hello.wasm", "args": ("Ada",)},
-        "spin": {"module": "samples:spin.wasm"},
-        "missing": {"module": "missing.wasm"},
-    },
-    "process": {
-        "hello": {"command": ("echo", "hello, Ada")},
-        "spin": {"command": ("sh", "-c", "while :; do :; done")},
-        "missing": {"command": ("./missing",)},
-    },
-}
+DRIVERS = [
+    pytest.param(name, marks=[pytest.mark.extended] if name == "vm" else [])
+    for name in sorted(CAPABILITIES)
+]
 
 
-class Harness:
-    """An engine with one cell, and a minimal event loop."""
-
-    def __init__(self, stack, base, driver):
-        node = NodeConfig(cells=1, budget_uj=10**12, core_power_mw=5_000, idle_power_mw=1_000)
-        account = AccountConfig(name="a", funds_uj=10**12)
-        fleet = FleetConfig(node=node, accounts=(account,), processes=(), base_dir=base)
-        self.base, self.stdout, self._numbers = base, {}, count()
-        journal = Journal(None, None, self._on_output)
-        self.engine = AuctionEngine(
-            stack, fleet, journal, clock=RunClock(is_virtual=False), processes_max=32
-        )
-        self.engine.announce()
-        self.driver = self.engine.drivers[driver]
-
-    def _on_output(self, name, stream, data, _lost):
-        if stream == "stdout":
-            self.stdout[name] = self.stdout.get(name, b"") + data
-
-    def spec(self, workload, **settings):
-        defaults = {"funds_uj": 10**9, "bid_ppm": 2_000_000} | WORKLOADS[self.driver.name][workload]
-        return ProcessConfig(name=f"p{next(self._numbers)}", account="a", **defaults | settings)
-
-    def start(self, workload, **settings):
-        spec = self.spec(workload, **settings)
-        entry = self.engine.add(spec, self.driver.prepare([spec], self.base)[spec.name])
-        self.engine.placement.place(entry)
-        return entry
-
-    def run_until(self, condition):
-        def step():
-            self.engine.cell_pool.flush()
-            self.engine.poll(0.02)
-            self.engine.end_epoch()  # Also checks that credits are conserved.
-            return bool(condition())
-
-        await_true("the engine reaches the expected state", step)
-
-    def wait(self, entry):
-        self.run_until(lambda: entry.exit_status)
-        record = entry.record()
-        assert record.paid_credits + record.returned_credits == entry.config.funds_uj
-        return record
-
-
-@pytest.fixture(scope="module", params=sorted(CAPABILITIES))
+@pytest.fixture(scope="module", params=DRIVERS)
 def node(request, tmp_path_factory):
+    if request.param == "vm":
+        request.getfixturevalue("vm_environment")
     with ExitStack() as stack:
         harness = Harness(stack, tmp_path_factory.mktemp("driver"), request.param)
         yield harness
         harness.engine.stop("killed", "the test is over")
+
+
+def await_running(node, entry):
+    node.run_until(lambda: entry.energy_uj and (entry.vm is None or entry.vm.state))
 
 
 def test_driver_is_selected_for_its_workloads(node):
@@ -95,7 +48,9 @@ def test_prepare_identifies_workloads_by_content_on_any_thread(node):
     with ThreadPoolExecutor(1) as pool:
         admitted = pool.submit(node.driver.prepare, specs, node.base).result()
     first, second, other = (admitted[spec.name].digest for spec in specs)
-    assert first == second != other
+    assert first == second
+    # All of these VMs have the same image.
+    assert (first == other) == (node.driver.name == "vm")
 
 
 def test_workload_runs_to_completion_and_is_billed(node):
@@ -119,7 +74,7 @@ def test_missing_workload_fails_with_the_not_found_code(node):
 def test_stop_ends_the_workload_with_the_given_reason(node, is_running, requests):
     entry = node.start("spin")
     if is_running:
-        node.run_until(lambda: entry.energy_uj)
+        await_running(node, entry)
     for _ in range(requests):
         node.driver.stop(entry, "requested")
     record = node.wait(entry)
@@ -148,9 +103,29 @@ def test_only_movable_workloads_can_migrate_after_placement(node):
     node.wait(entry)
 
 
+def test_suspended_workload_resumes_where_it_was(node, monkeypatch):
+    if not node.driver.capabilities.suspendable:
+        pytest.skip("the driver cannot suspend workloads")
+    monkeypatch.setitem(HOLD_TIMEOUTS_NS, "move", HANG_S * SLOWDOWN * 10**9)
+    entry = node.start("hello", command=("sh", "-c", "i=0; while :; do echo $((i += 1)); done"))
+    node.run_until(lambda: node.stdout.get(entry.name))
+    results = []
+    node.driver.hold(entry, "move", results.append)
+    node.run_until(lambda: results)
+    assert results == [None]
+    node.driver.release(entry)
+    node.run_until(lambda: entry.vm.state == "running" and entry.vm.checkpoint is None)
+    length = len(node.stdout[entry.name])
+    node.run_until(lambda: len(node.stdout[entry.name]) > length)
+    node.driver.stop(entry, "requested")
+    node.wait(entry)
+    lines = node.stdout[entry.name].split(b"\n")[:-1]
+    assert lines == [b"%d" % number for number in range(1, len(lines) + 1)]
+
+
 def test_cell_crash_loses_the_workload_and_the_driver_continues(node):
     entry = node.start("spin")
-    node.run_until(lambda: entry.energy_uj)
+    await_running(node, entry)
     node.engine.cell_pool.send_signal(signal.SIGKILL)
     assert node.wait(entry).outcome == "lost"
     assert node.wait(node.start("hello")).outcome == "finished"

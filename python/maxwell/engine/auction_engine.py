@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from maxwell.config import fleet_warnings
 from maxwell.config.cores import check_cores
 from maxwell.engine.core.clock import EPOCH_NS
-from maxwell.engine.core.driver import driver_name
+from maxwell.engine.core.driver import CAPABILITIES, driver_name
 from maxwell.engine.core.economy import Economy
 from maxwell.engine.core.energy_attribution import NodeEnergy
 from maxwell.engine.core.process_state import ExitStatus
@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from maxwell.engine.drivers.process.driver import ProcessDriver
     from maxwell.engine.drivers.process.gateway_manager import CommandCalls
     from maxwell.engine.drivers.process.result_socket import Reports
+    from maxwell.engine.drivers.vm.driver import VmDriver
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
     from maxwell.engine.subsystems.guest_api.auction_router import AuctionRouter
     from maxwell.engine.subsystems.guest_api.listener import GuestListener
@@ -72,6 +73,8 @@ class RecoveredState(NamedTuple):
     meters: Path
     """Path of the shared usage counters file, chosen so that it survives a daemon restart."""
     last_pid: int
+    checkpoints: Path | None = None
+    """The directory for VM checkpoints, which also survives a restart."""
 
 
 class AuctionEngine(Engine):
@@ -133,7 +136,9 @@ class AuctionEngine(Engine):
         self.model_calls: CommandCalls | None = None
         self._result_sockets: Reports | None = None
         self._guest_api: GuestListener | None = None
-        process_driver = self._open_process_driver(stack)
+        self._checkpoints = None if recovered is None else recovered.checkpoints
+        self.vms: VmDriver | None = None
+        command_drivers = self._open_command_drivers(stack)
         wasm = WasmDriver(
             self,
             fleet,
@@ -143,9 +148,7 @@ class AuctionEngine(Engine):
             is_cancelled=is_cancelled,
         )
         stack.callback(wasm.close)
-        self.drivers = {
-            driver.name: driver for driver in (wasm, process_driver) if driver is not None
-        }
+        self.drivers = {driver.name: driver for driver in (wasm, *command_drivers)}
         for driver in self.drivers.values():
             driver.probe()
         admitted = self.prepare(fleet.processes, fleet.base_dir)
@@ -277,10 +280,11 @@ class AuctionEngine(Engine):
         stack.callback(inputs.close)
         return inputs
 
-    def _open_process_driver(self, stack: ExitStack) -> ProcessDriver | None:
-        """Creates the driver for Linux commands; returns None for a fleet run without commands."""
-        if self._is_run and "process" not in map(driver_name, self._fleet.processes):
-            return None
+    def _open_command_drivers(self, stack: ExitStack) -> list[ProcessDriver]:
+        """Creates the drivers for Linux commands and VMs, if a fleet run has any."""
+        needed = set(map(driver_name, self._fleet.processes) if self._is_run else CAPABILITIES)
+        if needed.isdisjoint({"process", "vm"}):
+            return []
         from maxwell.engine.drivers.process.driver import ProcessDriver
         from maxwell.engine.drivers.process.gateway_manager import CommandCalls
         from maxwell.engine.drivers.process.result_socket import Reports
@@ -309,8 +313,35 @@ class AuctionEngine(Engine):
             reports=self._result_sockets,
         )
         stack.callback(commands.close)
-        self.energy.watch_trees(lambda: commands.cpu_ns, lambda: commands.overhead_ns)
-        return commands
+        drivers = [commands]
+        if "vm" in needed:
+            from maxwell.engine.drivers.vm.driver import VmDriver
+
+            self.vms = VmDriver(
+                self,
+                self.model,
+                self._fleet.base_dir,
+                inputs=self.inputs,
+                calls=self.model_calls,
+                reports=self._result_sockets,
+                checkpoints=self._checkpoint_directory,
+            )
+            stack.callback(self.vms.close)
+            drivers.append(self.vms)
+        self.energy.watch_trees(
+            lambda: sum(driver.cpu_ns for driver in drivers),
+            lambda: sum(driver.overhead_ns for driver in drivers),
+        )
+        return drivers
+
+    def _checkpoint_directory(self) -> Path:
+        if self._checkpoints is not None:
+            self._checkpoints.mkdir(mode=0o700, exist_ok=True)
+            return self._checkpoints
+        from maxwell.vm.storage import vm_directory
+
+        # The temporary directory is often a tmpfs, where a checkpoint would still use RAM.
+        return self._workdir.on_disk(vm_directory() / "checkpoints")
 
     def _create_guest_server(self, epoll: select.epoll) -> GuestServer:
         from maxwell.engine.subsystems.guest_api.server import GuestServer
@@ -446,9 +477,24 @@ class AuctionEngine(Engine):
                 entry, self.economy.ledger.lease_balance(entry.pid) - entry.parked_credits, cell
             )
 
+    def _drain_vms(self, outcome: Outcome, reason: str) -> None:
+        """Kills all other processes, and gives VMs their grace period to copy files back."""
+        if self.vms is None or not self.vms.terminate_all(outcome, reason):
+            return
+        for entry in self.processes:
+            if entry.vm is None and entry.is_scheduled:
+                fields = {"pid": entry.pid, "outcome": outcome, "reason": reason}
+                self.send(entry, {"op": "kill", **fields})
+        deadline_ns = self.clock.elapsed_ns + self.vms.monitor_type.grace_ns
+        while self.clock.elapsed_ns < deadline_ns and self.vms.terminate_all(outcome, reason):
+            self.cell_pool.flush()
+            self.poll(EPOCH_NS / 1e9)
+
     def stop(self, outcome: Outcome, reason: str) -> None:
         """Stops all processes and records their final charges and rewards in the ledger."""
         self.stopping = reason
+        if self._is_run:
+            self._drain_vms(outcome, reason)
         self.broadcast({"op": "stop", "outcome": outcome, "reason": reason})
         self.cell_pool.flush()
         for report in self.cell_pool.await_last():

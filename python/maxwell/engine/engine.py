@@ -122,6 +122,11 @@ class Engine(ABC):
         """
         check_memory(process, admitted)
         entry = ProcessEntry(self.processes.new_pid(), process, admitted)
+        if (vm := admitted.vm) is not None:
+            from maxwell.engine.core.vm_status import VmStatus
+
+            image = process.image or "default"
+            entry.vm = VmStatus(backend=vm.backend, is_emulated=vm.is_emulated, image=image)
         entry.registered_ns = entry.seen_ns = self.clock.elapsed_ns
         if self._is_run or not process.batch:  # A daemon checks a batch once, on submission.
             entry.warnings = self.driver_of(process).start_warnings(process)
@@ -181,6 +186,7 @@ class Engine(ABC):
             module_bytes=info.module_bytes,
             functions=info.functions,
             admission_credits=entry.admitted.admission_credits,
+            **({} if entry.vm is None else {"vm": entry.vm.backend}),
         )
 
     # Services for subsystems.

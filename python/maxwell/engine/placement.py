@@ -91,7 +91,7 @@ class Placement(Subsystem):
     def place(self, entry: ProcessEntry) -> None:
         """Starts a process on the least loaded workers, if its account has sufficient funds."""
         cells = self._cells.open
-        if not cells:
+        if not cells or self._engine.stopping is not None:
             return
         usable = sum(not cell.is_abandoned for cell in self._cells)
         cores = usable if entry.config.cores == ALL_CORES else entry.config.cores
@@ -110,7 +110,8 @@ class Placement(Subsystem):
         if (balance := economy.ledger.balance(config.account)) < entry.funds_credits:
             if config.batch and any(e.config.batch == config.batch for e in self._processes):
                 return  # The batch's running jobs refund their balances when they exit.
-            if config.has_default_funds:
+            is_continued = entry.continuation is not None and not economy.may_wait(entry)
+            if config.has_default_funds or is_continued:
                 entry.reduced_funds_uj = max(1, balance)
         try:
             credits = economy.open_lease(entry)

@@ -71,7 +71,12 @@ class DirectEngine(Engine):
         command = command._replace(
             environ={**command.environ, **guest_api.variables(command.environ)}
         )
-        self.driver: Final = DirectDriver(self, fleet, self.direct, command, calls)
+        driver_type = DirectDriver
+        if spec.vm:
+            from maxwell.engine.drivers.vm.direct_driver import DirectVmDriver
+
+            driver_type = DirectVmDriver
+        self.driver: Final = driver_type(self, fleet, self.direct, command, calls)
         self.drivers = {self.driver.name: self.driver}
         self.entry: Final = self.add(spec, self.prepare([spec], fleet.base_dir)[spec.name])
         self.direct.place(self.entry)

@@ -103,6 +103,17 @@ def new_key() -> str:
     return KEY_PREFIX + secrets.token_hex(24)
 
 
+def gateway_key(environ: Mapping[str, str]) -> str:
+    """Returns the gateway key in an environment built by `variables`, or an empty string."""
+    address = environ.get(GATEWAY_VARIABLE)
+    prefix = f"{address}/"
+    for name in sorted(_TABLE_VARIABLES.intersection(environ) if address else ()):
+        key = environ[name].removeprefix(prefix).partition("/")[0]
+        if key.startswith(KEY_PREFIX):
+            return key
+    return ""
+
+
 def key_variables(key: str, environ: Mapping[str, str], names: Iterable[str]) -> dict[str, str]:
     """Returns environment variables that set the named providers' credentials to `key`."""
     found: dict[str, str] = {}

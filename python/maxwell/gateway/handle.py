@@ -74,6 +74,8 @@ class Gateway:
         on_step: Called from `poll` for each reservation, settlement and refusal.
         has_socket: Whether the program is sandboxed, with a Unix socket and no real keys.
         owner: Hooks for a shared or persisted budget.
+        key: The API key, if the program already has one, as a restored VM does.
+        guest_port: The port at which such a program reaches the gateway.
 
     Attributes:
         port: TCP port on 127.0.0.1.
@@ -92,6 +94,8 @@ class Gateway:
         on_step: Callable[[CallStep], None] | None = None,
         has_socket: bool = True,
         owner: PurseOwner | None = None,
+        key: str = "",
+        guest_port: int = 0,
     ) -> None:
         self._purses: dict[int, Purse] = {0: purse}
         self._tariff = tariff
@@ -114,7 +118,8 @@ class Gateway:
         self._exited_cpu_ns = 0
         self.port = 0
         self.socket_path = Path()
-        self.key = new_key()
+        self._guest_port = guest_port
+        self.key = key or new_key()
         self.providers: tuple[str, ...] = ()
         self.failure: OSError | None = None
 
@@ -161,9 +166,12 @@ class Gateway:
         found = variables(self.port, self.key, environ, self.providers)
         if self._has_socket:
             found |= key_variables(self.key, environ, self.providers)
+        seen = found
+        if self._guest_port:
+            seen = found | variables(self._guest_port, self.key, environ, self.providers)
         self._setup = Setup(
             key=self.key,
-            variables={name: value for name, value in found.items() if self.key in value},
+            variables={name: value for name, value in seen.items() if self.key in value},
             is_confined=self._has_socket,
             requires=(requires_energy, limits_cost),
             providers=known,

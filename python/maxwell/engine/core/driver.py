@@ -32,14 +32,26 @@ class Capabilities(NamedTuple):
     """A workload is asked to exit before it is killed, and keeps an energy reserve to do so."""
     model_gateway: bool
     """A workload can call models through a gateway."""
+    isolated: bool = False
+    """A workload has no access to the host's kernel."""
+    suspendable: bool = False
+    """A workload can be written to disk. Its driver manages its pause reserve."""
 
 
 CAPABILITIES: Final = {
     "wasm": Capabilities(
-        deterministic=True, movable=True, graceful_stop=False, model_gateway=False
+        deterministic=True, movable=True, graceful_stop=False, model_gateway=False, isolated=True
     ),
     "process": Capabilities(
         deterministic=False, movable=False, graceful_stop=True, model_gateway=True
+    ),
+    "vm": Capabilities(
+        deterministic=False,
+        movable=False,
+        graceful_stop=True,
+        model_gateway=True,
+        isolated=True,
+        suspendable=True,
     ),
 }
 """Capabilities by driver name. Crash recovery reads them before any driver exists."""
@@ -47,6 +59,8 @@ CAPABILITIES: Final = {
 
 def driver_name(spec: ProcessConfig) -> str:
     """Returns the name of the driver that runs a process."""
+    if spec.vm:
+        return "vm"
     return "process" if spec.command else "wasm"
 
 

@@ -45,6 +45,7 @@ class Journal:
     Attributes:
         receipts: the receipt writer, if the journal's owner has set one.
         warnings: warnings for the run report.
+        on_progress: called, on any thread, with each step of a VM's slow preparation.
     """
 
     def __init__(
@@ -60,6 +61,7 @@ class Journal:
         self._log: EventLog | None = None
         self.receipts: Accounting | None = None
         self.warnings: list[str] = []
+        self.on_progress: Callable[[str], None] = lambda _: None
         self._on_start = on_start
         self._on_view = on_view
         self._on_output = on_output

@@ -26,14 +26,37 @@ class ModuleInfo(msgspec.Struct, frozen=True):
     cached: bool
 
 
+NO_MODULE: Final = ModuleInfo(
+    module_bytes=0,
+    functions=0,
+    function_bytes_max=0,
+    memory_bytes_min=0,
+    memory_bytes_max=None,
+    has_start=True,
+    imports=[],
+    counted=[],
+    artifact_bytes=0,
+    cached=True,
+)
+"""The metadata of a workload that is not a Wasm module, and so pays no compilation fee."""
+
+
+class AdmittedVm(msgspec.Struct, frozen=True):
+    """The virtual machine monitor that was selected for a VM."""
+
+    backend: str
+    is_emulated: bool
+
+
 class Admitted(msgspec.Struct, frozen=True):
-    """A validated and compiled module, or the executable of a command."""
+    """A validated and compiled module, the executable of a command, or the image of a VM."""
 
     path: Path
     digest: str
     """`sha256:` and hex digits."""
     artifact: Path
     info: ModuleInfo
+    vm: AdmittedVm | None = None
 
     @property
     def admission_credits(self) -> int:

@@ -12,7 +12,7 @@ import msgspec
 from maxwell.engine.core.driver import capabilities_of
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
 from maxwell.records.job_usage import NO_USAGE, JobUsage
-from maxwell.records.run_metrics import ProcessRecord
+from maxwell.records.run_metrics import ProcessRecord, VmRecord
 from maxwell.records.states import Outcome, ProcessState
 from maxwell.records.status_snapshot import ProcessView
 from maxwell.rent import rent_per_second
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from maxwell.energy import EnergyBasis
     from maxwell.engine.core.model_call_interface import CallAccount
     from maxwell.engine.core.prepared_workload import Admitted
+    from maxwell.engine.core.vm_status import Continuation, VmStatus
     from maxwell.records.model_bill import ModelBill
 
 PAUSED_STATE: Final = 7
@@ -75,6 +76,11 @@ class ProcessEntry:
         self.config = config
         self.admitted = admitted
         self.capabilities: Final = capabilities_of(config)
+        self.vm: VmStatus | None = None
+        self.continuation: Continuation | None = None
+        """Set for a VM that has survived a restart of the daemon."""
+        self.current_bid_ppm = config.bid_ppm
+        """The explicit bid that the owner or the process itself has set last, if any."""
         self.cell: int | None = None
         self.placed = False
         self.started = False
@@ -174,6 +180,7 @@ class ProcessEntry:
         """Sets an explicit bid, or the urgency used for automatic bidding."""
         if urgency_millis is None:
             urgency_millis = self.config.urgency_millis
+        self.current_bid_ppm = bid_ppm
         self.config = msgspec.structs.replace(
             self.config, bid_ppm=bid_ppm, urgency_millis=urgency_millis
         )
@@ -237,6 +244,25 @@ class ProcessEntry:
         return (
             funds_uj if limit_uj is None else max(0, min(funds_uj, limit_uj - self.prior.used_uj))
         )
+
+    @property
+    def earlier_usage(self) -> ProcessRecord | None:
+        """The usage of a VM before the daemon restarted."""
+        return None if self.continuation is None else self.continuation.usage
+
+    @property
+    def carried_uj(self) -> int:
+        """The charges of a VM before the daemon restarted, excluding model calls."""
+        if (usage := self.earlier_usage) is None:
+            return 0
+        return usage.paid_credits - usage.request_credits + usage.uncollected_uj
+
+    @property
+    def initial_credits(self) -> int:
+        """The funds that the job started with, even if the daemon has restarted since."""
+        if self.continuation is None:
+            return self.funds_credits
+        return min(self.config.funds_uj, self.funds_credits + self.carried_uj)
 
     def update_meter(self, now_ns: int, slot: Slot) -> None:
         """Stores the latest usage counters and adds a sample to the one-second power average."""
@@ -360,5 +386,17 @@ class ProcessEntry:
             prior=None if self.prior == NO_USAGE else self.prior,
             warnings=tuple(self.warnings),
             energy_basis=self.energy_basis,
+            vm=self._vm_record(),
         )
         return record if self.calls is None else self.calls.annotate(record)
+
+    def _vm_record(self) -> VmRecord | None:
+        if not self.config.vm:
+            return None
+        import shlex
+
+        return VmRecord(
+            image=self.config.image or "default",
+            command=shlex.join(self.config.command),
+            backend="" if self.vm is None else self.vm.backend,
+        )

@@ -13,13 +13,35 @@ from msgspec.structs import replace
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
+    from maxwell.config import NodeConfig
     from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
     from maxwell.market.ledger import Ledger
 
 SHUTDOWN_DIVISOR: Final = 10
 """A command gets SIGTERM with a tenth of its energy left. Model calls cannot use that tenth."""
+VM_SHUTDOWN_DIVISOR: Final = 3
+"""A VM has to copy its files back, and keeps up to a third of its energy for that."""
 GRACE_NS: Final = 5_000_000_000
 """Time between SIGTERM and SIGKILL."""
+
+
+def shutdown_reserve(entry: ProcessEntry, total: int) -> int:
+    """Returns the part of a budget of `total` credits that a command keeps for its shutdown."""
+    needed = 0 if entry.vm is None else entry.vm.shutdown_credits
+    return max(total // SHUTDOWN_DIVISOR, min(needed, total // VM_SHUTDOWN_DIVISOR))
+
+
+def budget_used_reason(budget_uj: int, reserve_uj: int) -> str:
+    """Returns the exit reason of a command that has only its shutdown reserve left."""
+    return (
+        f"used {format_energy(budget_uj - reserve_uj)} of its {format_energy(budget_uj)} budget "
+        "(the rest is reserved for shutdown)"
+    )
+
+
+def taxes_erasure(entry: ProcessEntry, node: NodeConfig) -> bool:
+    """Returns whether a command pays the erasure tax. A VM always does."""
+    return node.command_erasure_tax or entry.vm is not None
 
 
 def received_credits(ledger: Ledger, entry: ProcessEntry) -> int:
@@ -56,7 +78,7 @@ def refill_max(ledger: Ledger, entry: ProcessEntry) -> int | None:
     room = headroom(ledger, entry)
     budget_uj = entry.config.default_budget_uj
     if room is None and budget_uj is not None:
-        room = budget_uj - entry.local_uj - ledger.statement(entry.pid).balance
+        room = budget_uj - entry.carried_uj - entry.local_uj - ledger.statement(entry.pid).balance
     return None if room is None else max(0, room)
 
 
@@ -92,7 +114,7 @@ def energy_exhausted(entry: ProcessEntry) -> str:
     limit_uj = entry.config.energy_max_uj
     if limit_uj is None:
         return ""
-    reserve_uj = limit_uj // SHUTDOWN_DIVISOR if entry.capabilities.graceful_stop else 0
+    reserve_uj = shutdown_reserve(entry, limit_uj) if entry.capabilities.graceful_stop else 0
     return _energy_reason(entry, limit_uj) if entry.usage.used_uj >= limit_uj - reserve_uj else ""
 
 
@@ -109,9 +131,10 @@ def stop_reason(entry: ProcessEntry, now_ns: int) -> str:
         return reason
     # `maxwell fund` extends a default budget, so a pausable job pauses at the end of it.
     budget_uj = None if entry.config.on_broke == "pause" else entry.config.default_budget_uj
-    if budget_uj is not None and entry.local_uj >= budget_uj - budget_uj // SHUTDOWN_DIVISOR:
+    used_uj = 0 if budget_uj is None else entry.carried_uj + entry.local_uj
+    if budget_uj is not None and used_uj >= budget_uj - shutdown_reserve(entry, budget_uj):
         return (
-            f"used {format_energy(entry.local_uj)} of its default budget of "
+            f"used {format_energy(used_uj)} of its default budget of "
             f"{format_energy(budget_uj)} (the rest is reserved for shutdown)"
         )
     return "" if entry.calls is None else entry.calls.stop_reason(now_ns)

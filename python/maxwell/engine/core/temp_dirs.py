@@ -59,11 +59,25 @@ class WorkDir:
         self.directory = Path(tempfile.mkdtemp(prefix=prefix, dir=temporary))
         self.shared = Path(tempfile.mkdtemp(prefix=prefix, dir=shared))
         """A directory in shared memory, if the host has any."""
+        self._disk: Path | None = None
         self._marker_fds = [
             _create_marker(directory) for directory in (self.directory, self.shared)
         ]
         self.slots: Final = self.shared / "slots" if meters is None else meters
         """The memory-mapped file that holds each process's usage counters."""
+
+    def on_disk(self, parent: Path) -> Path:
+        """Returns a private directory in `parent`, for data that must not be kept in memory.
+
+        Raises:
+            OSError: the directory cannot be created.
+        """
+        if self._disk is None:
+            parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            _remove_stale(parent)
+            self._disk = Path(tempfile.mkdtemp(prefix=f"{_PREFIX}{os.getpid()}-", dir=parent))
+            self._marker_fds.append(_create_marker(self._disk))
+        return self._disk
 
     def utf8_path(self, path: Path) -> str:
         """Returns a UTF-8 path for use in messages, creating a symlink if `path` is not UTF-8."""
@@ -76,7 +90,7 @@ class WorkDir:
 
     def close(self) -> None:
         """Removes the temporary directories."""
-        for directory in (self.directory, self.shared):
+        for directory in filter(None, (self.directory, self.shared, self._disk)):
             shutil.rmtree(directory, ignore_errors=True)
         while self._marker_fds:
             os.close(self._marker_fds.pop())

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.energy import CpuTimes
 from maxwell.engine.core.clock import EPOCH_NS
 from maxwell.engine.core.energy_attribution import command_tariff
-from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR
+from maxwell.engine.core.spending_limits import shutdown_reserve, taxes_erasure
 from maxwell.engine.direct.usage_counters import CommandSlot
 from maxwell.errors import InternalError
 from maxwell.records.run_metrics import CellRecord
@@ -90,6 +90,11 @@ class DirectScheduler:
     # Balance.
 
     @property
+    def power_mw(self) -> int:
+        """The power at which CPU time is charged."""
+        return self._tariff.power_mw
+
+    @property
     def balance(self) -> int:
         """Unspent credits, including those reserved for model calls and sub-budgets."""
         return (
@@ -127,7 +132,8 @@ class DirectScheduler:
         if self.has_power_cap:
             # Reserve one second of rent, so that the command survives until its next income.
             return slot.affordable_ns(power_mw, max(0, slot.purse - self._rent_per_second())), 0
-        before_warning = max(0, self.balance - self.entry.funds_credits // SHUTDOWN_DIVISOR)
+        reserve = shutdown_reserve(self.entry, self.entry.funds_credits)
+        before_warning = max(0, self.balance - reserve)
         return (
             slot.affordable_ns(power_mw, slot.purse),
             slot.affordable_ns(power_mw, min(slot.purse, before_warning + 1)),
@@ -165,12 +171,12 @@ class DirectScheduler:
     def charge_exit(self) -> None:
         """Records the memory that the command's exit released, and collects the remaining tax."""
         self.slot.erased_bits = 8 * self.slot.held_bytes
-        if self._engine.config.command_erasure_tax:
+        if taxes_erasure(self.entry, self._engine.config):
             self.slot.tax_unpaid = self.slot.pay_tax(0)
 
     def _collect_tax(self) -> None:
         """Collects erasure tax, keeping one second of rent. Later funds pay for any shortfall."""
-        if self._engine.config.command_erasure_tax and not self.slot.tax_unpaid:
+        if taxes_erasure(self.entry, self._engine.config) and not self.slot.tax_unpaid:
             self.slot.pay_tax(self._rent_per_second())
 
     def cpu_times(self) -> CpuTimes:

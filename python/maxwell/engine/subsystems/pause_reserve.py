@@ -31,6 +31,19 @@ def default_reserve(funds_credits: int, memory_bytes: int) -> int:
     return min(max(rent_credits, funds_credits // SHUTDOWN_DIVISOR), funds_credits // 2)
 
 
+def rent_reserve(engine: EngineContext, entry: ProcessEntry, memory_bytes: int) -> int:
+    """Returns the credits that a pausable job keeps for the rent of `memory_bytes`."""
+    if entry.kill_reason is not None or stop_reason(entry, engine.clock.elapsed_ns):
+        return 0  # The command needs CPU time to handle SIGTERM.
+    room = headroom(engine.economy.ledger, entry)
+    if room is not None and room <= 0:
+        return 0  # `energy_max` allows no more funding, so a pause could never end.
+    # A grant can reduce the funds after the configured reserve was validated against them.
+    if (reserve := entry.config.pause_reserve_uj) and reserve < entry.initial_credits:
+        return reserve
+    return default_reserve(entry.initial_credits, memory_bytes)
+
+
 class PauseReserves(Subsystem):
     """Tells workers how many credits each pausable job must keep for rent while it is paused.
 
@@ -42,7 +55,7 @@ class PauseReserves(Subsystem):
         self._entries: dict[int, ProcessEntry] = {}
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
-        if entry.config.on_broke != "pause":
+        if entry.config.on_broke != "pause" or entry.capabilities.suspendable:
             return {}
         self._entries[entry.pid] = entry
         entry.pause_reserve_credits = self._reserve(entry)
@@ -60,13 +73,5 @@ class PauseReserves(Subsystem):
         self._entries.pop(entry.pid, None)
 
     def _reserve(self, entry: ProcessEntry) -> int:
-        if entry.kill_reason is not None or stop_reason(entry, self._engine.clock.elapsed_ns):
-            return 0  # The command needs CPU time to handle SIGTERM.
-        room = headroom(self._engine.economy.ledger, entry)
-        if room is not None and room <= 0:
-            return 0  # `energy_max` allows no more funding, so a pause could never end.
-        # A grant can reduce the funds after the configured reserve was validated against them.
-        if (reserve := entry.config.pause_reserve_uj) and reserve < entry.funds_credits:
-            return reserve
         memory_bytes = 0 if entry.slot is None else entry.slot.memory_bytes_max
-        return default_reserve(entry.funds_credits, memory_bytes)
+        return rent_reserve(self._engine, entry, memory_bytes)

@@ -7,9 +7,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR, stop_reason
+from maxwell.engine.core.spending_limits import (
+    budget_used_reason,
+    shutdown_reserve,
+    stop_reason,
+    taxes_erasure,
+)
 from maxwell.engine.drivers.process.launch_setup import CommandDriver, prepare_launch
-from maxwell.engine.drivers.process.state_machine import CommandMonitor
 from maxwell.errors import MaxwellError
 from maxwell.executor.handle import chosen_meter
 from maxwell.units import format_energy
@@ -23,6 +27,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.engine.direct.single_command_scheduler import DirectScheduler
     from maxwell.engine.drivers.process.gateway_manager import CommandCalls
+    from maxwell.engine.drivers.process.launch_setup import LaunchSpec
     from maxwell.executor.confine.bubblewrap_sandbox import Confinement
     from maxwell.executor.handle import SupervisorHandle
 
@@ -59,7 +64,7 @@ class DirectDriver(CommandDriver):
         self._command = command
         self._supervisor = command.supervisor
         self._calls = calls
-        self.monitor: Final = CommandMonitor(fleet.processes[0].memory_max_bytes, on_cell=False)
+        self.monitor: Final = self.monitor_type(fleet.processes[0].memory_max_bytes, on_cell=False)
         self.on_suspend: Callable[[], None] = lambda: None
 
     def _environment(self, spec: ProcessConfig) -> Mapping[str, str]:
@@ -86,21 +91,24 @@ class DirectDriver(CommandDriver):
         The engine has no other workload, so this method can block and raise startup errors
         directly.
         """
-        command = self._command
-        launch = prepare_launch(
-            entry, self._calls, command.environ, cwd=command.cwd, confinement=command.confinement
-        )
+        launch = self._prepare_launch(entry)
         self._supervisor.prepare(
             launch.argv,
             environ=launch.environ,
-            cores=command.cores,
+            cores=self._command.cores,
             cpus=cpus,
             memory_max=launch.memory_max,
             meter=chosen_meter(),
-            erasure_tax=self._engine.config.command_erasure_tax,
+            erasure_tax=taxes_erasure(entry, self._engine.config),
         )
         pid, entry.metered_by = _await_ready(self._supervisor)
         ready({"main": pid})
+
+    def _prepare_launch(self, entry: ProcessEntry) -> LaunchSpec:
+        command = self._command
+        return prepare_launch(
+            entry, self._calls, command.environ, cwd=command.cwd, confinement=command.confinement
+        )
 
     def send_ceiling(self) -> None:
         """Sends the supervisor a CPU time limit based on the command's remaining credits."""
@@ -176,8 +184,10 @@ class DirectDriver(CommandDriver):
                 monitor.kill("bankrupt", "the purse could not pay its rent")
             return
         budget, balance = entry.funds_credits, scheduler.balance
-        if balance <= budget // SHUTDOWN_DIVISOR:
+        if balance <= (reserve := shutdown_reserve(entry, budget)):
             reason = f"a tenth of its budget of {format_energy(budget)} was left"
+            if entry.vm is not None:
+                reason = budget_used_reason(budget, reserve)
             monitor.terminate("bankrupt", reason, self._engine.clock.elapsed_ns)
         if scheduler.is_spent:
             held = f", but for {format_energy(balance)} of its helpers" if balance else ""

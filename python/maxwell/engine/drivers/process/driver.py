@@ -18,8 +18,11 @@ from maxwell.engine.core.energy_attribution import command_tariff
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.spending_limits import (
     SHUTDOWN_DIVISOR,
+    budget_used_reason,
     received_credits,
+    shutdown_reserve,
     stop_reason,
+    taxes_erasure,
     within_reservation,
 )
 from maxwell.engine.core.temp_dirs import MARK_VARIABLE
@@ -30,7 +33,7 @@ from maxwell.engine.drivers.process.launch_setup import (
     command_environment,
     prepare_launch,
 )
-from maxwell.engine.drivers.process.state_machine import CommandMonitor, start_failure
+from maxwell.engine.drivers.process.state_machine import start_failure
 from maxwell.errors import MaxwellError
 from maxwell.executor.fork_client import ForkClient, ForkedSupervisor
 from maxwell.executor.process_tree import parent_pid
@@ -47,7 +50,9 @@ if TYPE_CHECKING:
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.engine.drivers.process.gateway_manager import CommandCalls
     from maxwell.engine.drivers.process.result_socket import Reports
+    from maxwell.engine.drivers.process.state_machine import CommandMonitor
     from maxwell.engine.subsystems.stdin import StdinSubsystem
+    from maxwell.executor.confine.bubblewrap_sandbox import Confinement
 
 OUTPUT_BYTES: Final = 1 << 18
 """Read limit per output stream and event-loop iteration."""
@@ -57,11 +62,15 @@ NO_CEILING_NS: Final = 1 << 62
 """An unlimited CPU allowance for the supervisor, since the cell throttles the tree."""
 
 
-class _Tree:
+class CommandTree:
     """The state of a running command's process tree."""
 
     def __init__(
-        self, entry: ProcessEntry, supervisor: ForkedSupervisor, ready: Callable[[Message], None]
+        self,
+        entry: ProcessEntry,
+        supervisor: ForkedSupervisor,
+        monitor: CommandMonitor,
+        ready: Callable[[Message], None],
     ) -> None:
         self.entry = entry
         self.supervisor = supervisor
@@ -69,7 +78,7 @@ class _Tree:
         """Callback that registers the command with its worker after startup."""
         self.settings: Message | None = None
         """The settings that the worker uses to pause and meter the process tree."""
-        self.monitor = CommandMonitor(entry.config.memory_max_bytes, on_cell=True)
+        self.monitor = monitor
         self.is_over = False
         """Whether the exit has been reported."""
         self.labelled_uj = 0
@@ -106,10 +115,10 @@ class ProcessDriver(CommandDriver):
         self._engine = engine
         self._tariff = command_tariff(model, engine.config)
         self._base = base
-        self._trees: dict[int, _Tree] = {}
+        self._trees: dict[int, CommandTree] = {}
         self._ended_ns = 0
         self._ended_supervisors_ns = 0
-        self._unreaped: list[_Tree] = []
+        self._unreaped: list[CommandTree] = []
         self._selector = selectors.EpollSelector()
         self._fork_client = ForkClient([MARK_VARIABLE])
 
@@ -137,10 +146,11 @@ class ProcessDriver(CommandDriver):
             memory_max=launch.memory_max,
             is_held=True,
             umask=entry.config.umask,
-            erasure_tax=self._engine.config.command_erasure_tax,
+            erasure_tax=taxes_erasure(entry, self._engine.config),
         )
         entry.energy_basis = self._tariff.constant_basis
-        tree = self._trees[entry.pid] = _Tree(entry, supervisor, ready)
+        monitor = self.monitor_type(entry.config.memory_max_bytes, on_cell=True)
+        tree = self._trees[entry.pid] = CommandTree(entry, supervisor, monitor, ready)
         self._selector.register(supervisor.fileno(), selectors.EVENT_READ, (tree, 0))
         for number, descriptor in supervisor.outputs.items():
             os.set_blocking(descriptor, False)
@@ -167,7 +177,7 @@ class ProcessDriver(CommandDriver):
             out = self._engine.journal.run_directory
             kept = () if out is None else (str(out.absolute()),)
             confinement = Confinement(env=names, kept=kept, env_files=config.env_files)
-        launch = prepare_launch(entry, self._calls, environ, cwd=cwd, confinement=confinement)
+        launch = self._prepare_launch(entry, environ, cwd, confinement)
         if self._inputs is None or self._inputs.socket_path(entry) is None:
             with open(config.stdin or os.devnull, "rb", buffering=0) as stdin:
                 return launch, self._fork_client.spawn(cwd, stdin.fileno(), tty=config.tty)
@@ -179,6 +189,15 @@ class ProcessDriver(CommandDriver):
             os.close(reader)
             os.close(writer)
         return launch, supervisor
+
+    def _prepare_launch(
+        self,
+        entry: ProcessEntry,
+        environ: Mapping[str, str],
+        cwd: str,
+        confinement: Confinement | None,
+    ) -> LaunchSpec:
+        return prepare_launch(entry, self._calls, environ, cwd=cwd, confinement=confinement)
 
     @property
     def cpu_ns(self) -> int:
@@ -198,20 +217,25 @@ class ProcessDriver(CommandDriver):
         for key, _ in self._selector.select(0):
             if self._selector.get_map().get(key.fd) != key:
                 continue  # an earlier event in this batch ended the command
+            if key.data is None:
+                continue  # A subclass has registered the descriptor.
             tree, number = key.data
             if number:
                 self._read_output(tree, key.fd, number)
             else:
                 for report in tree.supervisor.read():
-                    if not tree.monitor.is_done:
-                        self._schedule(tree, report)
-                    tree.monitor.on_report(report)
+                    self._on_report(tree, report)
                 if tree.supervisor.closed:
                     self._unwatch(key.fd)
                     tree.monitor.on_disconnect()
                 self._apply(tree)
 
-    def _read_output(self, tree: _Tree, descriptor: int, number: int) -> None:
+    def _on_report(self, tree: CommandTree, report: tuple[object, ...]) -> None:
+        if not tree.monitor.is_done:
+            self._schedule(tree, report)
+        tree.monitor.on_report(report)
+
+    def _read_output(self, tree: CommandTree, descriptor: int, number: int) -> None:
         try:
             data = os.read(descriptor, OUTPUT_BYTES)
         except BlockingIOError:
@@ -223,7 +247,7 @@ class ProcessDriver(CommandDriver):
             return
         self._engine.dispatch(tree.entry, Output(pid=tree.entry.pid, stream=number, data=data))
 
-    def _schedule(self, tree: _Tree, report: tuple[object, ...]) -> None:
+    def _schedule(self, tree: CommandTree, report: tuple[object, ...]) -> None:
         """Forwards a supervisor's startup and usage reports to the command's worker."""
         entry = tree.entry
         match report:
@@ -234,7 +258,9 @@ class ProcessDriver(CommandDriver):
                     reason = "could not start: nothing here can hold it"
                     tree.monitor.abort(ExitStatus(outcome="trapped", reason=reason))
                     return
-                tree.settings = settings | {"erasure_tax": self._engine.config.command_erasure_tax}
+                tree.settings = settings | {
+                    "erasure_tax": taxes_erasure(entry, self._engine.config)
+                }
                 entry.supervisor_pid = parent_pid(main)
                 entry.metered_by = metered_by
                 entry.launched_ns = self._engine.clock.elapsed_ns
@@ -256,7 +282,7 @@ class ProcessDriver(CommandDriver):
             case _:
                 pass
 
-    def _apply(self, tree: _Tree) -> None:
+    def _apply(self, tree: CommandTree) -> None:
         """Sends the signals queued by `CommandMonitor`, and reports the exit status once final."""
         entry, monitor = tree.entry, tree.monitor
         tree.supervisor.signal_tree(monitor.take_signals())
@@ -304,13 +330,14 @@ class ProcessDriver(CommandDriver):
         for pid, tree in self._trees.items():
             if pid not in slots or tree.is_over:
                 continue
-            entry, monitor = tree.entry, tree.monitor
-            monitor.tick(now_ns)
-            if monitor.is_running and (
-                reason := stop_reason(entry, now_ns) or self._low_purse(entry)
-            ):
-                monitor.terminate("bankrupt", reason, now_ns)
+            tree.monitor.tick(now_ns)
+            if tree.monitor.is_running:
+                self._check_limits(tree, now_ns)
             self._apply(tree)
+
+    def _check_limits(self, tree: CommandTree, now_ns: int) -> None:
+        if reason := stop_reason(tree.entry, now_ns) or self._low_purse(tree.entry):
+            tree.monitor.terminate("bankrupt", reason, now_ns)
 
     def _update_tariff(self, now_ns: int) -> None:
         """Measures the power of a busy core and sends it to the workers."""
@@ -320,7 +347,7 @@ class ProcessDriver(CommandDriver):
         if self._trees:
             self._engine.broadcast({"op": "tree_power", "core_pj_per_ns": self._tariff.power_mw})
 
-    def _label_energy(self, tree: _Tree) -> None:
+    def _label_energy(self, tree: CommandTree) -> None:
         """Attributes a command's energy since the last call to the current tariff."""
         entry = tree.entry
         energy_uj = 0 if entry.slot is None else entry.slot.energy_uj
@@ -330,12 +357,13 @@ class ProcessDriver(CommandDriver):
         entry.energy_basis = self._tariff.basis(energy_uj, tree.measured_uj)
 
     def _low_purse(self, entry: ProcessEntry) -> str:
-        """Returns a reason to stop a command with at most 10% of its funds left, or else `""`."""
+        """Returns a reason to stop a command that has only its shutdown reserve, or `""`."""
         economy, config = self._engine.economy, entry.config
         if config.on_broke == "pause":
             return ""
         left = economy.ledger.statement(entry.pid).balance - entry.parked_credits
-        funded = received_credits(economy.ledger, entry)
+        funded = received_credits(economy.ledger, entry) + entry.carried_uj
+        least = shutdown_reserve(entry, funded)
         if config.top_up or config.default_budget_uj is not None:
             available = economy.ledger.balance(config.account) - entry.account_reserved_credits
             left += within_reservation(entry, max(0, available))
@@ -343,11 +371,13 @@ class ProcessDriver(CommandDriver):
             account = config.home_account or config.account
             # Small initial funds would leave no time to exit, so reserve up to one CPU-second.
             reserve = max(entry.funds_credits // SHUTDOWN_DIVISOR, self._tariff.power_mw * 1_000)
-            reserve = min(reserve, funded // SHUTDOWN_DIVISOR)
+            reserve = min(reserve, least)
             is_low = left <= reserve and not expects_income
             return f"account {account!r} could not refill its purse" if is_low else ""
-        if left > funded // SHUTDOWN_DIVISOR:
+        if left > least:
             return ""
+        if entry.vm is not None:
+            return budget_used_reason(funded, least)
         return f"a tenth of the {format_energy(funded)} that it was given was left"
 
     def before_exit(self, entry: ProcessEntry) -> None:
@@ -377,7 +407,7 @@ class ProcessDriver(CommandDriver):
         """Reaps supervisors that were slow to exit."""
         self._unreaped = [tree for tree in self._unreaped if not self._reap(tree, 0)]
 
-    def _reap(self, tree: _Tree, timeout_s: float) -> bool:
+    def _reap(self, tree: CommandTree, timeout_s: float) -> bool:
         """Waits for a supervisor and records its warnings; returns whether it has exited."""
         has_exited = tree.supervisor.close(timeout_s, tree.monitor.on_report)
         for text in tree.monitor.take_warnings():

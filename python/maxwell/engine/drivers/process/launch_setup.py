@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, ClassVar, NamedTuple
 
 from maxwell.config.schema import COMMAND_MEMORY_MAX_BYTES
 from maxwell.engine.core.driver import Driver
 from maxwell.engine.drivers.process.model_call_warnings import start_warnings
 from maxwell.engine.drivers.process.single_command_fleet import admitted_program
+from maxwell.engine.drivers.process.state_machine import CommandMonitor
 from maxwell.executor.guest_environment import API_VARIABLE, REPORT_VARIABLE
 from maxwell.executor.handle import chosen_meter
 from maxwell.gateway.environment import is_set_up
@@ -33,6 +34,17 @@ class LaunchSpec(NamedTuple):
     host_environ: Mapping[str, str]
     """The environment before the sandbox filters it."""
     memory_max: int | None
+    runner_spec: bytes = b""
+    """The settings of a VM's runner; empty for other commands."""
+
+
+class HostServices(NamedTuple):
+    """The services that a command can reach, and the environment that points to them."""
+
+    environ: Mapping[str, str]
+    network: NetworkPolicy | None
+    sockets: dict[str, str]
+    """The paths of the guest API's sockets, by environment variable."""
 
 
 def command_environment(spec: ProcessConfig) -> dict[str, str]:
@@ -45,6 +57,24 @@ def command_environment(spec: ProcessConfig) -> dict[str, str]:
 def needs_gateway(spec: ProcessConfig, environ: Mapping[str, str]) -> bool:
     """Returns whether a command has a dollar limit, a model server or a configured provider."""
     return spec.spend_max_microusd is not None or bool(spec.model_servers) or is_set_up(environ)
+
+
+def open_services(
+    entry: ProcessEntry, calls: CommandCalls | None, environ: Mapping[str, str], *, cwd: str | None
+) -> HostServices:
+    """Opens the command's model gateway if it needs one.
+
+    Raises:
+        MaxwellError: an allowed host is invalid, or a limit cannot be enforced.
+    """
+    network = _network_policy(entry.config, environ)
+    if calls is not None and needs_gateway(entry.config, environ):
+        environ = calls.start(entry, environ)
+    if "PWD" in environ and not _is_path_of(environ["PWD"], cwd or "."):
+        environ = {**environ, "PWD": os.path.realpath(cwd or "/proc/self/cwd")}
+    # Only variables that the engine has set may select a socket to mount.
+    names = (API_VARIABLE, REPORT_VARIABLE) if entry.config.rewards else (API_VARIABLE,)
+    return HostServices(environ, network, {n: environ[n] for n in names if environ.get(n)})
 
 
 def prepare_launch(
@@ -61,16 +91,10 @@ def prepare_launch(
         MaxwellError: the command cannot be sandboxed, or its limit cannot be enforced.
     """
     argv, limit = entry.config.command, entry.config.memory_max_bytes
-    network = _network_policy(entry.config, environ)
-    if calls is not None and needs_gateway(entry.config, environ):
-        environ = calls.start(entry, environ)
-    if "PWD" in environ and not _is_path_of(environ["PWD"], cwd or "."):
-        environ = {**environ, "PWD": os.path.realpath(cwd or "/proc/self/cwd")}
-    host_environ = environ
+    host_environ, network, sockets = open_services(entry, calls, environ, cwd=cwd)
+    environ = host_environ
     if confinement is not None:
         address = None if entry.calls is None else entry.calls.address
-        # Only variables that the engine has set may select a socket to mount.
-        names = (API_VARIABLE, REPORT_VARIABLE) if entry.config.rewards else (API_VARIABLE,)
         argv, environ = confinement.wrap(
             argv,
             environ=environ,
@@ -78,7 +102,7 @@ def prepare_launch(
             gateway_address=address,
             dirs=entry.config.dirs,
             network=network,
-            sockets={name: environ[name] for name in names if environ[name]},
+            sockets=sockets,
         )
     return LaunchSpec(
         argv, environ, host_environ, limit if limit < COMMAND_MEMORY_MAX_BYTES else None
@@ -117,6 +141,7 @@ class CommandDriver(Driver):
     """Base class for drivers that run Linux commands, with or without an auction."""
 
     name = "process"
+    monitor_type: ClassVar[type[CommandMonitor]] = CommandMonitor
 
     def probe(self) -> None:
         """Checks the configured CPU accounting backend."""

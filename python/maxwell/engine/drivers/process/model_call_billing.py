@@ -93,7 +93,12 @@ class ModelCalls(PurseOwner):
         self.dollars: Final = CallDollars(ledger, entry)
         self._purse = Purse(None, energy_from=self.energy, cost_from=self.dollars)
         self.gateway: Final = Gateway(
-            self._purse, on_step=self._record, has_socket=config.confine, owner=self
+            self._purse,
+            on_step=self._record,
+            has_socket=config.confine,
+            owner=self,
+            key="" if entry.vm is None else entry.vm.gateway_key,
+            guest_port=0 if entry.vm is None else entry.vm.gateway_port,
         )
         self.refusal: RefusedCall | None = None
         self._in_flight: dict[int, CallStep] = {}

@@ -8,7 +8,12 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, NamedTuple, Protocol, Self
 
-from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR, headroom, received_credits
+from maxwell.engine.core.spending_limits import (
+    SHUTDOWN_DIVISOR,
+    headroom,
+    received_credits,
+    shutdown_reserve,
+)
 from maxwell.records.model_bill import total
 
 if TYPE_CHECKING:
@@ -204,7 +209,7 @@ class CallEnergy(_CallFunds):
         limit = payer = None
         if limit_uj is not None:
             limit = (headroom(self._ledger, self._entry) or 0) + self._in_purse(False)
-            limit -= limit_uj // SHUTDOWN_DIVISOR if keeps_reserves else 0
+            limit -= shutdown_reserve(self._entry, limit_uj) if keeps_reserves else 0
         if self.is_paid:
             payer = self._in_account(keeps_reserves) + self._in_purse(keeps_reserves)
         return Room(limit, payer)
@@ -216,7 +221,7 @@ class CallEnergy(_CallFunds):
         if keeps_reserve:
             is_refilled = config.top_up or config.default_budget_uj
             funded = entry.funds_credits if is_refilled else received_credits(self._ledger, entry)
-            reserve = max(reserve, funded // SHUTDOWN_DIVISOR)
+            reserve = max(reserve, shutdown_reserve(entry, funded))
         return max(0, credits - reserve)
 
     def _in_account(self, keeps_reserve: bool) -> int:

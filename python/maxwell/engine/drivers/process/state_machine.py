@@ -44,6 +44,8 @@ class CommandMonitor:
         exec_errno: the error number if the program could not be executed.
     """
 
+    grace_ns = GRACE_NS
+
     def __init__(self, memory_max_bytes: int, *, on_cell: bool) -> None:
         self._memory_max_bytes = memory_max_bytes
         self._on_cell = on_cell
@@ -111,7 +113,7 @@ class CommandMonitor:
         if not self.is_running:
             return
         self._set_cause(outcome, reason)
-        self.kill_at_ns = now_ns + GRACE_NS
+        self.kill_at_ns = now_ns + self.grace_ns
         self._signals.append(signal.SIGTERM)
         if not self._on_cell:
             # Stopped processes must resume to handle SIGTERM. A cell resumes its own trees.

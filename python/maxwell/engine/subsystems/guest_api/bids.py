@@ -76,5 +76,6 @@ class GuestBids:
         return entry.config.bid_ppm is not None and entry.config.bid_ppm < self.minimum_ppm()
 
     def _send(self, entry: ProcessEntry, bid_ppm: int | None, urgency_millis: int | None) -> None:
+        entry.current_bid_ppm = bid_ppm
         fields = {"pid": entry.pid, "bid_ppm": bid_ppm, "urgency_millis": urgency_millis}
         self._engine.send(entry, {"op": "bid", **fields})

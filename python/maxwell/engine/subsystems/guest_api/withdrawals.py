@@ -10,7 +10,7 @@ from collections import deque
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR
+from maxwell.engine.core.spending_limits import shutdown_reserve
 from maxwell.engine.subsystems.guest_api.messages import ApiError
 from maxwell.units import format_energy
 
@@ -52,7 +52,7 @@ class Withdrawals:
             return
         pending = self._pending.setdefault(entry.pid, deque())
         self._engine.settle(entry)
-        reserve = max(entry.pause_reserve_credits, entry.funds_credits // SHUTDOWN_DIVISOR)
+        reserve = max(entry.pause_reserve_credits, shutdown_reserve(entry, entry.funds_credits))
         unavailable = entry.parked_credits + reserve + sum(debit.requested for debit in pending)
         if credits <= self._ledger.lease_balance(entry.pid) - unavailable:
             debit = _Debit(credits)

@@ -1,0 +1,48 @@
+"""Runs slow work in threads that do not delay the process's exit."""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+THREADS_MAX: Final = 64
+"""Most threads wait for a lock on an image or template, so this exceeds the number of cores."""
+
+
+class BackgroundPool:
+    """Runs each task in its own daemon thread, and queues tasks beyond `THREADS_MAX`.
+
+    `ThreadPoolExecutor` joins its threads at exit, so an image build would block shutdown.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._tasks: deque[Callable[[], None]] = deque()
+        self._threads = 0
+
+    def submit(self, task: Callable[[], None]) -> None:
+        """Queues a task, which must handle its own exceptions."""
+        with self._lock:
+            self._tasks.append(task)
+            if self._threads == THREADS_MAX:
+                return
+            self._threads += 1
+        threading.Thread(target=self._run, name="background", daemon=True).start()
+
+    def cancel(self) -> None:
+        """Discards the tasks that have not started."""
+        with self._lock:
+            self._tasks.clear()
+
+    def _run(self) -> None:
+        while True:
+            with self._lock:
+                if not self._tasks:
+                    self._threads -= 1
+                    return
+                task = self._tasks.popleft()
+            task()

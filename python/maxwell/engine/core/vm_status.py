@@ -1,0 +1,52 @@
+"""The state of a VM that the engine shares with the daemon and with status displays."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final, Literal
+
+import msgspec
+
+from maxwell.records.run_metrics import ProcessRecord
+
+RESTORE_FAILED_REASON: Final = "could not restore its checkpoint"
+"""Begins the exit reason of a VM that was to start from a checkpoint and has never run."""
+
+
+class VmStatus(msgspec.Struct, kw_only=True):
+    """The monitor and the checkpoint of one VM. The VM driver updates it."""
+
+    backend: str
+    """Describes the virtual machine monitor."""
+    is_emulated: bool
+    image: str
+    state: Literal["", "running", "suspended", "held"] = ""
+    """Empty until the guest runs. A `suspended` VM waits on disk for funds, and a `held` one for
+    its release."""
+    is_broke: bool = False
+    """Whether the VM is on disk, or on its way there, because it has run out of funds."""
+    checkpoint: Path | None = None
+    """The checkpoint that is being written, or that the VM will resume from."""
+    checkpoint_bytes: int = 0
+    is_preserved: bool = False
+    """Whether the process ended so that the daemon's next boot can continue it."""
+    shutdown_credits: int = 0
+    """The estimated cost of signalling the guest and copying its files back."""
+    gateway_key: str = ""
+    """The model gateway key in a restored guest's environment."""
+    gateway_port: int = 0
+    """The model gateway port in a restored guest's environment."""
+
+
+class Continuation(msgspec.Struct, frozen=True, kw_only=True):
+    """The state that a VM carries over a restart of the daemon. Stored in the state database."""
+
+    usage: ProcessRecord
+    """The usage and charges in all earlier boots."""
+    balance_credits: int
+    backend: str
+    is_emulated: bool
+    checkpoint: str = ""
+    """The name of the checkpoint's directory; empty if the VM had not started."""
+    checkpoint_bytes: int = 0
+    is_paused: bool = False

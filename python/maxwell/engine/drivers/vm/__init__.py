@@ -1,0 +1,1 @@
+"""The VM driver, which runs Linux commands in microVMs on top of the process driver."""

@@ -1,0 +1,376 @@
+"""The VM driver for fleets and the daemon.
+
+A VM's runner and monitor are an ordinary process tree, so the process driver schedules, bills and
+kills them. This driver adds slow preparation in background threads, and suspension to disk.
+"""
+
+from __future__ import annotations
+
+import os
+import selectors
+import socket
+from collections import deque
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+
+from msgspec.structs import replace
+
+from maxwell.config.schema import ALL_CORES
+from maxwell.engine.core.background_pool import BackgroundPool
+from maxwell.engine.core.process_state import PAUSED_STATE, ExitStatus
+from maxwell.engine.drivers.process.driver import ProcessDriver
+from maxwell.engine.drivers.process.launch_setup import check_sandbox, command_environment
+from maxwell.engine.drivers.process.state_machine import start_failure
+from maxwell.engine.drivers.vm.costs import shutdown_credits
+from maxwell.engine.drivers.vm.launch_setup import (
+    admitted_machine,
+    prepare_machine,
+    prepare_vm_launch,
+    verify_checkpoint,
+)
+from maxwell.engine.drivers.vm.state_machine import VM_GRACE_NS, VmMonitor, restore_failure
+from maxwell.engine.drivers.vm.suspension import (
+    Hold,
+    Market,
+    Suspension,
+    delete_checkpoint,
+    suspend_error,
+)
+from maxwell.errors import InternalError, MaxwellError, VmError
+from maxwell.units import NS_PER_S
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+    from pathlib import Path
+
+    from maxwell._native import Slot
+    from maxwell.config import ProcessConfig
+    from maxwell.energy import EnergyModel
+    from maxwell.engine.core.prepared_workload import Admitted
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.core.subsystem_interface import EngineContext
+    from maxwell.engine.core.worker_protocol import Message
+    from maxwell.engine.drivers.process.driver import CommandTree
+    from maxwell.engine.drivers.process.gateway_manager import CommandCalls
+    from maxwell.engine.drivers.process.launch_setup import LaunchSpec
+    from maxwell.engine.drivers.process.result_socket import Reports
+    from maxwell.engine.subsystems.stdin import StdinSubsystem
+    from maxwell.executor.confine.bubblewrap_sandbox import Confinement
+    from maxwell.records.states import Outcome
+    from maxwell.vm.launch import PreparedVm
+
+HOLD_TIMEOUTS_NS: Final = {"move": 60 * NS_PER_S, "shutdown": 45 * NS_PER_S}
+"""How long a VM may take to reach the disk. systemd allows 90 s for the whole shutdown."""
+SNAPSHOTS_PER_CORE: Final = 2
+"""Limits concurrent snapshots, so that some finish in time when many VMs are suspended at once."""
+_BIDDING_STATES: Final = frozenset({1, 2, 3})
+
+
+class _PendingStart(NamedTuple):
+    entry: ProcessEntry
+    cpus: Sequence[int]
+    ready: Callable[[Message], None]
+
+
+class _Vm:
+    """The state that a running VM has in addition to its process tree."""
+
+    def __init__(self, tree: CommandTree, monitor: VmMonitor, suspension: Suspension) -> None:
+        self.tree: Final = tree
+        self.monitor: Final = monitor
+        self.suspension: Final = suspension
+        self.deadline_ns: int | None = None
+
+
+class VmDriver(ProcessDriver):
+    """Starts, suspends and stops the node's VMs.
+
+    `checkpoints` returns the directory for checkpoints. `ProcessDriver` has the other arguments.
+    """
+
+    name = "vm"
+    monitor_type = VmMonitor
+
+    def __init__(
+        self,
+        engine: EngineContext,
+        model: EnergyModel,
+        base: Path,
+        *,
+        calls: CommandCalls,
+        reports: Reports,
+        inputs: StdinSubsystem | None = None,
+        checkpoints: Callable[[], Path],
+    ) -> None:
+        super().__init__(engine, model, base, calls=calls, reports=reports, inputs=inputs)
+        self._checkpoints = checkpoints
+        self._vms: dict[int, _Vm] = {}
+        self._pending: dict[int, _PendingStart] = {}
+        self._prepared: dict[int, PreparedVm] = {}
+        self._results: deque[tuple[int, PreparedVm | MaxwellError]] = deque()
+        self._pool = BackgroundPool()
+        # A thread may outlive `close`. Unlike a bare descriptor, a closed socket is never reused.
+        self._wakeup, self._waker = socket.socketpair()
+        self._waker.setblocking(False)
+        self._selector.register(self._wakeup, selectors.EVENT_READ)
+        self._rival_ppm = 0
+
+    # Preparation.
+
+    def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, Admitted]:
+        """Finds or builds each VM's image and template, which may take minutes."""
+        del base
+        for spec in specs:
+            check_sandbox(spec, command_environment(spec))
+        return {spec.name: admitted_machine(self._prepare_machine(spec)) for spec in specs}
+
+    def prepare_restore(self, spec: ProcessConfig, checkpoint: Path) -> Admitted:
+        """Validates a VM that will start from a checkpoint. May run on any thread.
+
+        Raises:
+            MaxwellError: the checkpoint cannot be restored on this node.
+        """
+        check_sandbox(spec, command_environment(spec))
+        return admitted_machine(verify_checkpoint(spec, checkpoint))
+
+    def _prepare_machine(self, spec: ProcessConfig) -> PreparedVm:
+        return prepare_machine(
+            spec,
+            vcpus=self._engine.config.cells if spec.cores == ALL_CORES else spec.cores,
+            cwd=os.path.realpath(spec.folder or self._base),
+            progress=self._engine.journal.on_progress,
+        )
+
+    def start(
+        self, entry: ProcessEntry, cpus: Sequence[int], ready: Callable[[Message], None]
+    ) -> None:
+        """Prepares the VM again in the background, then starts its runner.
+
+        Since admission, its template may have been removed or its directories may have grown. The
+        job pays nothing, and its deadline does not run, until the runner starts.
+        """
+        self._pending[entry.pid] = _PendingStart(entry, cpus, ready)
+        self._pool.submit(partial(self._prepare_start, entry))
+
+    def _prepare_start(self, entry: ProcessEntry) -> None:
+        result: PreparedVm | MaxwellError
+        try:
+            result = self._find_machine(entry)
+        except MaxwellError as error:
+            result = error
+        except OSError as error:
+            result = VmError(f"failed to prepare the VM: {error}")
+        except Exception as error:
+            result = InternalError(f"preparing a VM: {type(error).__name__}: {error}")
+        self._results.append((entry.pid, result))
+        with suppress(OSError):
+            self._waker.send(b"!")
+
+    def _find_machine(self, entry: ProcessEntry) -> PreparedVm:
+        if entry.vm is not None and (checkpoint := entry.vm.checkpoint) is not None:
+            return verify_checkpoint(entry.config, checkpoint)
+        try:
+            return self._prepare_machine(replace(entry.config, image=entry.admitted.digest))
+        except VmError as error:
+            # A grant may allow only the admitted digest.
+            if error.code != "MX2102" or entry.config.holder:
+                raise
+        return self._prepare_machine(entry.config)
+
+    def poll(self) -> None:
+        """Starts the VMs that have been prepared, then reads reports and output."""
+        if self._selector.select(0):
+            with suppress(BlockingIOError):
+                self._wakeup.recv(4_096, socket.MSG_DONTWAIT)
+            while self._results:
+                pid, result = self._results.popleft()
+                if (pending := self._pending.pop(pid, None)) is not None:
+                    self._start_runner(pending, result)
+            super().poll()
+
+    def _start_runner(self, pending: _PendingStart, result: PreparedVm | MaxwellError) -> None:
+        entry = pending.entry
+        assert entry.vm is not None
+        if isinstance(result, MaxwellError):
+            entry.warnings += [result.hint] if result.hint else []
+            failure = start_failure if entry.vm.checkpoint is None else restore_failure
+            self._engine.end(entry, failure(result), self._engine.clock.elapsed_ns)
+            return
+        entry.admitted, self._prepared[entry.pid] = admitted_machine(result), result
+        backend = result.machine.backend
+        entry.vm.backend, entry.vm.is_emulated = backend.description, backend.is_emulated
+        super().start(entry, pending.cpus, partial(self._register, pending))
+        del self._prepared[entry.pid]
+        if (tree := self._trees.get(entry.pid)) is not None:
+            monitor = tree.monitor
+            assert isinstance(monitor, VmMonitor)
+            suspension = Suspension(
+                self._engine, entry, monitor, tree.supervisor, self._checkpoints
+            )
+            self._vms[entry.pid] = _Vm(tree, monitor, suspension)
+
+    def _prepare_launch(
+        self,
+        entry: ProcessEntry,
+        environ: Mapping[str, str],
+        cwd: str,
+        confinement: Confinement | None,
+    ) -> LaunchSpec:
+        prepared, cwd = self._prepared[entry.pid], os.path.realpath(cwd)
+        return prepare_vm_launch(
+            entry, prepared, self._calls, environ, cwd=cwd, confinement=confinement
+        )
+
+    def _register(self, pending: _PendingStart, fields: Message) -> None:
+        """Registers a started runner with its worker."""
+        entry, vm = pending.entry, self._vms[pending.entry.pid]
+        fields |= vm.suspension.spawn_fields(self._tariff.power_mw)
+        if (left_ns := entry.config.deadline_ns) is not None:
+            if (earlier := entry.earlier_usage) is not None:
+                left_ns = max(0, left_ns - (earlier.died_ns - earlier.born_ns))
+            # The worker kills without a warning, which would lose the guest's files.
+            vm.deadline_ns = self._engine.clock.elapsed_ns + left_ns
+            fields["deadline_ns"] = left_ns + VM_GRACE_NS
+        pending.ready(fields)
+
+    # Suspension.
+
+    def hold(
+        self,
+        entry: ProcessEntry,
+        cause: Literal["move", "shutdown"],
+        on_done: Callable[[VmError | None], None],
+    ) -> None:
+        """Writes a VM to disk and keeps it there until `release`, or until it is stopped.
+
+        `on_done` is called once: with None when `entry.vm.checkpoint` is complete, or with the
+        reason why the VM continues instead.
+        """
+        vm = self._vms.get(entry.pid)
+        if vm is None or vm.tree.is_over or not vm.monitor.is_running:
+            why = "it has not started" if vm is None else "it is exiting"
+            on_done(suspend_error(entry, why))
+            return
+        if vm.suspension.hold is None:
+            deadline_ns = self._engine.clock.elapsed_ns + HOLD_TIMEOUTS_NS[cause]
+            vm.suspension.hold = Hold(cause, deadline_ns, [])
+        vm.suspension.hold.on_done.append(on_done)
+        self._update(vm)
+
+    def release(self, entry: ProcessEntry) -> None:
+        """Lets a held VM resume."""
+        if (vm := self._vms.get(entry.pid)) is not None:
+            vm.suspension.release("the request was cancelled")
+            self._update(vm)
+
+    def preserve(self, entry: ProcessEntry, reason: str) -> None:
+        """Ends a VM with `is_preserved` set and its checkpoint kept, or else stops it."""
+        status, vm = entry.vm, self._vms.get(entry.pid)
+        assert status is not None
+
+        def on_done(error: VmError | None) -> None:
+            assert vm is not None
+            if error is None:
+                status.is_preserved = True
+                vm.monitor.abort(ExitStatus(outcome="killed", reason=reason))
+            elif vm.monitor.is_running and not vm.tree.is_over:
+                vm.monitor.warn(error.message)
+                self._engine.warn(error.message)
+                super(VmDriver, self).stop(entry, reason)
+
+        if vm is None:
+            status.is_preserved = True
+            self.stop(entry, reason)
+        elif vm.suspension.hold is not None:
+            self.stop(entry, reason)
+        else:
+            self.hold(entry, "shutdown", on_done)
+
+    def _on_report(self, tree: CommandTree, report: tuple[object, ...]) -> None:
+        super()._on_report(tree, report)
+        if report[0] == "vm" and not tree.monitor.is_done:
+            vm = self._vms[tree.entry.pid]
+            vm.suspension.on_report(report)
+            self._update(vm)
+
+    def _update(self, vm: _Vm) -> None:
+        entry = vm.tree.entry
+        if not entry.is_scheduled or vm.tree.is_over:
+            return
+        slot = self._engine.settle(entry)
+        if slot.pid == entry.pid:  # Otherwise the worker has not yet registered the VM.
+            has_capacity = not vm.suspension.needs_cpu or self._has_snapshot_capacity()
+            vm.suspension.update(slot, Market(self._tariff.power_mw, self._rival_ppm, has_capacity))
+        entry.warnings += vm.monitor.take_warnings()
+        self._apply(vm.tree)
+
+    def _has_snapshot_capacity(self) -> bool:
+        slots = (
+            vm.tree.entry.slot for vm in self._vms.values() if vm.monitor.phase == "suspending"
+        )
+        count = sum(slot is not None and slot.state != PAUSED_STATE for slot in slots)
+        return count < SNAPSHOTS_PER_CORE * self._engine.config.cells
+
+    # Settlement and exit.
+
+    def on_settlement(self, slots: Mapping[int, Slot]) -> None:
+        if not self._vms:
+            return
+        suspending = {pid for pid, vm in self._vms.items() if vm.suspension.needs_cpu}
+        self._rival_ppm = max(
+            (
+                slot.bid_ppm
+                for pid, slot in slots.items()
+                if slot.state in _BIDDING_STATES and pid not in suspending
+            ),
+            default=0,
+        )
+        super().on_settlement(slots)
+        for vm in self._vms.values():
+            self._update(vm)
+
+    def _check_limits(self, tree: CommandTree, now_ns: int) -> None:
+        entry, vm = tree.entry, self._vms[tree.entry.pid]
+        assert entry.vm is not None
+        price_ppm = 0 if entry.slot is None else entry.slot.price_ppm
+        entry.vm.shutdown_credits = shutdown_credits(self._tariff.power_mw, price_ppm)
+        if vm.deadline_ns is not None and now_ns >= vm.deadline_ns:
+            tree.monitor.terminate("deadline", "its deadline passed", now_ns)
+        elif vm.suspension.hold is None:  # A snapshot may use the funds kept for the warning.
+            super()._check_limits(tree, now_ns)
+
+    def terminate_all(self, outcome: Outcome, reason: str) -> bool:
+        """Warns every VM, so that it copies its files back; returns whether any is running."""
+        for vm in self._vms.values():
+            vm.monitor.terminate(outcome, reason, self._engine.clock.elapsed_ns)
+            self._update(vm)
+        return any(vm.tree.entry.is_scheduled for vm in self._vms.values())
+
+    def stop(self, entry: ProcessEntry, reason: str) -> None:
+        if entry.pid in self._pending:
+            status = ExitStatus(outcome="killed", reason=reason)
+            self._engine.end(entry, status, self._engine.clock.elapsed_ns)
+            return
+        super().stop(entry, reason)
+        if (vm := self._vms.get(entry.pid)) is not None:
+            self._update(vm)
+
+    def destroy(self, entry: ProcessEntry) -> None:
+        """Kills the VM and deletes its checkpoint."""
+        self._pending.pop(entry.pid, None)
+        super().destroy(entry)
+        if (vm := self._vms.pop(entry.pid, None)) is not None:
+            vm.tree.is_over = True
+            vm.suspension.release("it has exited")
+        delete_checkpoint(entry)
+
+    def forget(self, entry: ProcessEntry) -> None:
+        """Deletes the checkpoint of a VM that ended before it was placed."""
+        delete_checkpoint(entry)
+
+    def close(self) -> None:
+        self._pool.cancel()
+        super().close()
+        self._wakeup.close()
+        self._waker.close()

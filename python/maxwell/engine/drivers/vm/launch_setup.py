@@ -1,0 +1,98 @@
+"""Prepares a VM and its runner, the same way in every mode.
+
+Only this module uses `maxwell.vm`. It imports that package on demand, so that a daemon without VMs
+never loads it.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from maxwell.engine.core.prepared_workload import NO_MODULE, Admitted, AdmittedVm
+from maxwell.engine.drivers.process.launch_setup import LaunchSpec, open_services
+from maxwell.gateway.environment import gateway_key
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from maxwell.config import ProcessConfig
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.drivers.process.gateway_manager import CommandCalls
+    from maxwell.executor.confine.bubblewrap_sandbox import Confinement
+    from maxwell.vm.launch import PreparedVm
+
+
+def prepare_machine(
+    spec: ProcessConfig, *, vcpus: int, cwd: str, progress: Callable[[str], None]
+) -> PreparedVm:
+    """Finds or builds a VM's image and template. May take minutes.
+
+    Raises:
+        MaxwellError: the VM cannot run on this host.
+    """
+    from maxwell.vm.launch import prepare_vm
+
+    return prepare_vm(spec, vcpus=vcpus, cwd=cwd, progress=progress)
+
+
+def verify_checkpoint(spec: ProcessConfig, checkpoint: Path) -> PreparedVm:
+    """Checks that a checkpoint can be restored on this host. Reads all of its files.
+
+    Raises:
+        VmError: MX2105 if it is corrupt, MX2106 if it is incompatible, MX2102 without its image.
+    """
+    from maxwell.vm.launch import prepare_restore
+
+    return prepare_restore(checkpoint, spec)
+
+
+def admitted_machine(prepared: PreparedVm) -> Admitted:
+    """Returns workload metadata that identifies a VM by the digest of its image."""
+    machine = prepared.machine
+    backend = AdmittedVm(machine.backend.description, machine.backend.is_emulated)
+    return admitted_image(machine.image_digest, backend)
+
+
+def admitted_image(digest: str, backend: AdmittedVm) -> Admitted:
+    return Admitted(path=Path(), digest=digest, artifact=Path(), info=NO_MODULE, vm=backend)
+
+
+def prepare_vm_launch(
+    entry: ProcessEntry,
+    prepared: PreparedVm,
+    calls: CommandCalls | None,
+    environ: Mapping[str, str],
+    *,
+    cwd: str,
+    confinement: Confinement | None,
+) -> LaunchSpec:
+    """Opens the VM's model gateway if it needs one, and returns the runner to execute.
+
+    Raises:
+        MaxwellError: a directory cannot be shared, or a limit cannot be enforced.
+    """
+    from maxwell.vm.checkpoint import read_manifest
+    from maxwell.vm.launch import wrap
+
+    vm = entry.vm
+    assert vm is not None, "BUG: process is not a VM; please report"
+    assert confinement is not None, "BUG: VM is not confined; please report"
+    if vm.checkpoint is not None:
+        command = read_manifest(vm.checkpoint).command
+        vm.gateway_key, vm.gateway_port = gateway_key(command.environ), command.gateway_port
+    services = open_services(entry, calls, environ, cwd=cwd)
+    launch = wrap(
+        prepared,
+        entry.config,
+        environ=services.environ,
+        cwd=cwd,
+        confinement=confinement,
+        gateway_address=None if entry.calls is None else entry.calls.address,
+        network=services.network,
+        sockets=services.sockets,
+        checkpoint=vm.checkpoint,
+    )
+    return LaunchSpec(
+        launch.argv, launch.environ, services.environ, launch.memory_max, launch.runner_spec
+    )

@@ -1,0 +1,304 @@
+"""Decides when a VM is written to disk and when it resumes, and keeps funds for both.
+
+A VM is suspended while it is broke (`on_broke = "pause"`), or while the daemon holds it for a move
+or a restart. The runner does the work and is frozen with its job, so this module also sets the
+job's pause reserve and its bid.
+"""
+
+from __future__ import annotations
+
+import secrets
+import shutil
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+
+from maxwell.engine.core.process_state import PAUSED_STATE
+from maxwell.engine.drivers.vm.costs import snapshot_credits
+from maxwell.engine.subsystems.pause_reserve import rent_reserve
+from maxwell.errors import VmError
+from maxwell.units import NS_PER_S, PPM
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from maxwell._native import Slot
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.core.subsystem_interface import EngineContext
+    from maxwell.engine.drivers.vm.state_machine import VmMonitor
+    from maxwell.executor.handle import SupervisorChannel
+    from maxwell.executor.supervisor_protocol import Message
+
+PAUSE_DELAY_NS: Final = NS_PER_S
+"""How long a VM is paused before it is suspended. A job with a small income pauses only briefly."""
+RESUME_FACTOR: Final = 3
+"""A VM resumes when it can pay for its restore, its next snapshot and as much useful work."""
+STUB_BYTES: Final = 1 << 20
+"""The resident memory of a suspended VM."""
+RESTORING_BYTES: Final = 48 << 20
+"""A runner with more resident memory than this has started its monitor."""
+
+
+class Market(NamedTuple):
+    """The conditions under which a VM has to win the CPU time for its snapshot."""
+
+    power_mw: int
+    """The power of a busy core."""
+    rival_ppm: int
+    """The highest bid of the processes that are not being suspended."""
+    has_capacity: bool
+    """Whether another snapshot may start."""
+
+
+class Hold(NamedTuple):
+    """A request to keep a VM on disk."""
+
+    cause: Literal["move", "shutdown"]
+    deadline_ns: int
+    on_done: list[Callable[[VmError | None], None]]
+    """Callbacks that wait for the checkpoint, or for the reason why there will be none."""
+
+
+def suspend_error(entry: ProcessEntry, why: str) -> VmError:
+    return VmError(f"could not write {entry.name!r} to disk: {why}", code="MX2105")
+
+
+class Suspension:
+    """Moves one VM between memory and disk.
+
+    Args:
+        engine: the engine.
+        entry: the VM. If it has a checkpoint, its runner begins by restoring it.
+        monitor: the VM's state machine.
+        supervisor: passes requests to the runner.
+        directory: returns the parent directory of checkpoints.
+
+    Attributes:
+        hold: the current hold, if any.
+    """
+
+    def __init__(
+        self,
+        engine: EngineContext,
+        entry: ProcessEntry,
+        monitor: VmMonitor,
+        supervisor: SupervisorChannel,
+        directory: Callable[[], Path],
+    ) -> None:
+        assert entry.vm is not None
+        self._engine = engine
+        self._entry = entry
+        self._vm = entry.vm
+        self._monitor = monitor
+        self._supervisor = supervisor
+        self._directory = directory
+        self.hold: Hold | None = None
+        self._is_dormant = self._vm.is_broke
+        """A dormant runner has not yet run; the pause reserve keeps it from restoring the VM."""
+        self._stays_in_memory = False
+        """Whether a snapshot has failed since the VM was last funded."""
+        self._paused_at: tuple[int, int] | None = None
+        """The time and the VM's CPU time when it was first seen paused."""
+        self._snapshot_credits = 0
+        self._has_raised_bid = False
+        if self._vm.checkpoint is not None:
+            monitor.phase = "suspended" if self._is_dormant else "resuming"
+
+    @property
+    def needs_cpu(self) -> bool:
+        """Whether the VM is on its way to disk."""
+        phase = self._monitor.phase
+        is_wanted = self._vm.is_broke or self.hold is not None
+        return phase == "suspending" or (is_wanted and phase != "suspended")
+
+    def spawn_fields(self, power_mw: int) -> dict[str, object]:
+        """Returns the pause reserve with which the VM is registered with its worker."""
+        self._snapshot_credits = snapshot_credits(self._vm.checkpoint_bytes, power_mw)
+        self._entry.pause_reserve_credits = self._pause_reserve()
+        return {"pause_reserve": self._entry.pause_reserve_credits}
+
+    def release(self, why: str) -> None:
+        """Ends the hold. Callers that still wait for the checkpoint receive an error."""
+        hold, self.hold = self.hold, None
+        if hold is not None:
+            self._notify(hold, suspend_error(self._entry, why))
+
+    def on_report(self, report: Message) -> None:
+        """Applies a report that the monitor has already seen."""
+        entry, vm = self._entry, self._vm
+        match report:
+            case ("vm", "running") if vm.checkpoint is not None:
+                # The runner has deleted the checkpoint.
+                vm.checkpoint, vm.checkpoint_bytes, self._is_dormant = None, 0, False
+                self._log("vm_resumed")
+            case ("vm", "suspended", int(size_bytes)):
+                vm.checkpoint_bytes = size_bytes
+                reserve = self._rent_reserve() + self._snapshot_fund()
+                is_pausable = entry.config.on_broke == "pause"
+                self._vm.is_broke |= is_pausable and self._balance() <= reserve
+                cause = "broke" if self.hold is None else self.hold.cause
+                self._log("vm_suspended", bytes=size_bytes, cause=cause)
+            case ("vm", "failed", *_) if vm.checkpoint is not None:
+                # The runner deletes the checkpoint before it lets the guest run.
+                self._monitor.has_run |= not vm.checkpoint.exists()
+            case ("vm", "suspend_failed", str(message)):
+                delete_checkpoint(entry)
+                self._fail(message)
+            case _:
+                pass
+
+    def update(self, slot: Slot, market: Market) -> None:
+        """Starts the suspension or resumption that is due, and adjusts the reserve and the bid."""
+        monitor, now_ns = self._monitor, self._engine.clock.elapsed_ns
+        if monitor.phase == "running" and not self.needs_cpu:
+            self._snapshot_credits = snapshot_credits(
+                slot.memory_bytes, market.power_mw, slot.price_ppm
+            )
+        self._check_funds(slot, now_ns)
+        if monitor.phase != "suspended" and self.hold is not None:
+            if not monitor.is_running:
+                self.release("it is exiting")
+            elif now_ns >= self.hold.deadline_ns:
+                self.release("it did not get enough CPU time")
+            elif monitor.phase != "suspending" and self._cannot_pay(slot, market):
+                self.release("it cannot pay for the snapshot")
+        if monitor.phase == "suspended":
+            self._update_suspended(slot)
+        elif monitor.phase == "running" and self.needs_cpu and market.has_capacity:
+            self._suspend()
+        self._send_reserve()
+        self._send_bid(slot, market)
+        self._vm.state = "running" if monitor.has_run else ""
+        if monitor.phase == "suspended":
+            self._vm.state = "suspended" if self.hold is None else "held"
+
+    def _update_suspended(self, slot: Slot) -> None:
+        monitor = self._monitor
+        if not monitor.is_running:
+            # A held VM may already be running on another node.
+            is_handed_over = self.hold is not None and not self.hold.on_done
+            self.release("it is exiting")
+            if is_handed_over or self._balance() < self._snapshot_credits:
+                monitor.stop_now()
+            else:
+                self._resume()
+        elif self._is_dormant and slot.memory_bytes > RESTORING_BYTES:
+            self._resume()  # The runner got too far before its worker froze it.
+        elif self.hold is not None:
+            self._notify(self.hold, None)
+        elif not self._vm.is_broke:
+            self._resume()
+
+    def _suspend(self) -> None:
+        try:
+            checkpoint = self._directory() / secrets.token_hex(8)
+        except OSError as error:
+            self._fail(f"failed to create {error.filename}: {error.strerror}")
+            return
+        self._vm.checkpoint, self._monitor.phase = checkpoint, "suspending"
+        self._supervisor.send_to_runner("suspend", str(checkpoint))
+
+    def _resume(self) -> None:
+        self._monitor.phase = "resuming"
+        if not self._is_dormant:
+            self._supervisor.send_to_runner("resume")
+
+    def _fail(self, why: str) -> None:
+        if self._vm.is_broke:
+            self._vm.is_broke, self._stays_in_memory = False, True
+            self._monitor.warn(f"it was paused in memory, where it pays full rent: {why}")
+        self.release(why)
+
+    @staticmethod
+    def _notify(hold: Hold, error: VmError | None) -> None:
+        while hold.on_done:
+            hold.on_done.pop(0)(error)
+
+    def _log(self, event: str, **fields: object) -> None:
+        now_ns = self._engine.clock.elapsed_ns
+        self._engine.journal.event(event, now_ns, process=self._entry.name, **fields)
+
+    # Funds.
+
+    def _check_funds(self, slot: Slot, now_ns: int) -> None:
+        """Records whether the VM has to wait on disk for more funds."""
+        if not self._rent_reserve() or self._balance() > self._resume_threshold():
+            self._vm.is_broke = self._stays_in_memory = False
+            self._paused_at = None
+        elif slot.state != PAUSED_STATE or self._stays_in_memory:
+            self._paused_at = None
+        elif self._paused_at is None or self._paused_at[1] != slot.cpu_ns:
+            self._paused_at = now_ns, slot.cpu_ns
+        elif now_ns - self._paused_at[0] >= PAUSE_DELAY_NS:
+            self._vm.is_broke = True
+
+    def _balance(self) -> int:
+        entry = self._entry
+        return self._engine.economy.ledger.lease_balance(entry.pid) - entry.parked_credits
+
+    def _is_refilled(self) -> bool:
+        return bool(self._entry.config.top_up or self._entry.config.default_budget_uj)
+
+    def _cannot_pay(self, slot: Slot, market: Market) -> bool:
+        # The estimate is generous, and a failed attempt loses less than a needless refusal.
+        least = snapshot_credits(slot.memory_bytes, market.power_mw) // 2
+        return self._balance() < least and not self._is_refilled()
+
+    def _rent_reserve(self) -> int:
+        """Returns the credits that pay the rent of a suspended VM; 0 if it may not pause."""
+        if self._entry.config.on_broke != "pause" or not self._monitor.is_running:
+            return 0
+        return rent_reserve(self._engine, self._entry, STUB_BYTES)
+
+    def _snapshot_fund(self) -> int:
+        spare = self._entry.initial_credits - self._rent_reserve()
+        return min(self._snapshot_credits, spare // 2)
+
+    def _resume_threshold(self) -> int:
+        reserve, margin = self._rent_reserve(), RESUME_FACTOR * self._snapshot_credits
+        if self._is_refilled():  # Top-ups stop at the initial funds.
+            margin = min(margin, (self._entry.initial_credits - reserve) * 9 // 10)
+        return reserve + margin
+
+    def _pause_reserve(self) -> int:
+        """Returns the balance at which the worker must freeze the VM."""
+        reserve = self._rent_reserve()
+        if not reserve:
+            return 0
+        if self.needs_cpu:
+            return 1  # An unfinished snapshot would leave the VM paying for all of its memory.
+        if self._vm.is_broke:
+            return self._resume_threshold()
+        return reserve + self._snapshot_fund()
+
+    def _send_reserve(self) -> None:
+        entry, credits = self._entry, self._pause_reserve()
+        if credits != entry.pause_reserve_credits:
+            entry.pause_reserve_credits = credits
+            self._engine.send(entry, {"op": "pause_reserve", "pid": entry.pid, "credits": credits})
+
+    def _send_bid(self, slot: Slot, market: Market) -> None:
+        """Raises the bid while the VM is on its way to disk, and restores it afterwards."""
+        entry, is_raised = self._entry, self.needs_cpu
+        if is_raised or self._has_raised_bid:
+            bid_ppm = self._snapshot_bid(slot, market) if is_raised else entry.current_bid_ppm
+            self._engine.send(entry, {"op": "bid", "pid": entry.pid, "bid_ppm": bid_ppm})
+        self._has_raised_bid = is_raised
+
+    def _snapshot_bid(self, slot: Slot, market: Market) -> int | None:
+        """Returns twice the highest rival bid, within what the VM can pay for a whole snapshot.
+
+        On a hot node it returns None, an automatic bid, which is throttled but pays no surcharge.
+        """
+        if self._entry.thermal_quota_ppm < PPM:
+            return None
+        cost = snapshot_credits(slot.memory_bytes, market.power_mw)
+        affordable_ppm = self._balance() * PPM // max(1, cost)
+        return max(self._engine.config.reserve_ppm, min(2 * market.rival_ppm, affordable_ppm))
+
+
+def delete_checkpoint(entry: ProcessEntry) -> None:
+    """Deletes a VM's checkpoint, unless the daemon's next boot needs it."""
+    vm = entry.vm
+    if vm is not None and vm.checkpoint is not None and not vm.is_preserved:
+        shutil.rmtree(vm.checkpoint, ignore_errors=True)
+        vm.checkpoint, vm.checkpoint_bytes = None, 0

@@ -1,0 +1,74 @@
+"""A VM runner's reports become exit statuses, warnings and signals."""
+
+import signal
+
+import pytest
+
+from maxwell.engine.core.vm_status import RESTORE_FAILED_REASON
+from maxwell.engine.drivers.vm.state_machine import VM_GRACE_NS, WARNINGS_MAX, VmMonitor
+from maxwell.gateway.environment import gateway_key, new_key, variables
+
+RUNNING = ("vm", "running")
+PANIC = ("vm", "failed", "MX2100", "the guest kernel panicked", "run it again")
+CORRUPT = ("vm", "failed", "MX2105", "the snapshot is corrupt", None)
+
+
+def exited(*reports, code, phase="starting", on_cell=True):
+    monitor = VmMonitor(64 << 20, on_cell=on_cell)
+    monitor.phase = phase
+    for report in (*reports, ("ended", code), ("gone", code, 0, 0, 0)):
+        monitor.on_report(report)
+    return monitor
+
+
+@pytest.mark.parametrize("on_cell", [False, True])
+def test_runner_failure_has_its_code_and_hint(on_cell):
+    monitor = exited(RUNNING, PANIC, code=125, on_cell=on_cell)
+    status = monitor.exit_status()
+    assert (status.outcome, status.exit_code) == ("trapped", 125)
+    assert status.reason == "the guest kernel panicked (MX2100)"
+    assert monitor.take_warnings() == ["run it again"]
+
+
+def test_command_may_exit_with_the_runners_code():
+    status = exited(RUNNING, code=125).exit_status()
+    assert (status.outcome, status.exit_code) == ("finished", 125)
+
+
+def test_guest_memory_limit_is_out_of_memory():
+    status = exited(RUNNING, ("vm", "out_of_memory"), code=-signal.SIGKILL).exit_status()
+    assert status.outcome == "out_of_memory"
+    assert "64 MiB" in status.reason
+
+
+def test_failed_restore_is_reported_as_such_only_if_the_guest_never_ran():
+    first = exited(CORRUPT, code=125, phase="resuming").exit_status()
+    later = exited(RUNNING, ("vm", "suspended", 1), CORRUPT, code=125).exit_status()
+    assert first.outcome == later.outcome == "lost"
+    assert first.reason.startswith(RESTORE_FAILED_REASON)
+    assert not later.reason.startswith(RESTORE_FAILED_REASON)
+
+
+def test_sigterm_waits_for_the_guest_but_sigkill_does_not():
+    monitor = VmMonitor(1, on_cell=True)
+    monitor.on_report(("vm", "suspended", 1))
+    monitor.request_stop("requested", 0)
+    assert monitor.take_signals() == []
+    monitor.on_report(RUNNING)
+    assert monitor.take_signals() == [signal.SIGTERM]
+    monitor.on_report(("vm", "suspended", 1))
+    monitor.tick(VM_GRACE_NS)
+    assert monitor.take_signals() == [signal.SIGKILL]
+
+
+def test_warnings_are_bounded():
+    monitor = exited(*(("vm", "warning", str(n // 2)) for n in range(1_000)), code=0)
+    assert monitor.take_warnings() == [str(n) for n in range(WARNINGS_MAX)]
+
+
+@pytest.mark.parametrize("provider", ["openai", "anthropic", "ollama"])
+def test_gateway_key_is_recovered_from_a_guests_environment(provider):
+    key = new_key()
+    environ = {"A": new_key()} | variables(4_000, key, {}, [provider])
+    assert gateway_key(environ) == key
+    assert gateway_key({"OPENAI_API_KEY": key}) == ""
