@@ -29,11 +29,14 @@ from maxwell.daemon.services.request_dispatcher import RequestDispatcher
 from maxwell.daemon.services.resource_reference_checks import ResourceCatalog
 from maxwell.daemon.services.reward_funding import with_node_prefix
 from maxwell.daemon.startup import open_and_recover
+from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR
 from maxwell.daemon.storage.usage import RETENTION_DAYS
 from maxwell.daemon.systemd_unit import START_TIMEOUT_S
 from maxwell.engine.auction_engine import AuctionEngine, RecoveredState
 from maxwell.engine.core.clock import EPOCH_NS, RunClock
 from maxwell.engine.core.temp_dirs import MARK_VARIABLE
+from maxwell.engine.drivers.vm.driver import HOLD_TIMEOUTS_NS
+from maxwell.engine.drivers.vm.state_machine import VM_GRACE_NS
 from maxwell.engine.drivers.wasm.calibration import energy_model
 from maxwell.errors import InternalError, NodeError
 from maxwell.units import NS_PER_S
@@ -55,6 +58,8 @@ OPENING_S: Final = 60
 """A new node's initial balance, in seconds of income, so that it can run jobs immediately."""
 DRAIN_TIMEOUT_NS: Final = 7_000_000_000
 """Shutdown timeout for commands: a five-second grace period plus time for cleanup."""
+VM_DRAIN_TIMEOUT_NS: Final = HOLD_TIMEOUTS_NS["shutdown"] + VM_GRACE_NS + 2 * NS_PER_S
+"""Shutdown timeout with VMs: time for their snapshots, then a grace period for those that fail."""
 IDLE_S: Final = 1.0
 """Wake-up interval of an idle node."""
 COMMIT_RETRY_S: Final = 0.5
@@ -167,6 +172,7 @@ class Daemon:
                 startup.recovered.ledger,
                 startup.meters.path(boot_record.boot),
                 boot_record.last_pid,
+                self._state.path / CHECKPOINTS_DIR,
             )
             engine = AuctionEngine(
                 stack, fleet, journal, clock=clock, processes_max=PROCESSES_MAX, recovered=recovered
@@ -243,7 +249,9 @@ class Daemon:
                     os.read(self._wakeup_read, 4_096)
                 if dispatcher.batches.quiesce():
                     cells.unwatch(self._wakeup_read)
-                    drain_deadline_ns = time.monotonic_ns() + DRAIN_TIMEOUT_NS
+                    has_vms = any(entry.vm for entry in engine.processes)
+                    timeout_ns = VM_DRAIN_TIMEOUT_NS if has_vms else DRAIN_TIMEOUT_NS
+                    drain_deadline_ns = time.monotonic_ns() + timeout_ns
                     dispatcher.drain()
             now = time.monotonic_ns()
             is_idle = dispatcher.is_idle

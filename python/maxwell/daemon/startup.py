@@ -11,6 +11,7 @@ from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.services.reward_funding import fund_configured_sponsors
 from maxwell.daemon.storage.audit_log import AuditLog
 from maxwell.daemon.storage.backups import RollbackFence
+from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR, remove_stale_checkpoints
 from maxwell.daemon.storage.database import Store
 from maxwell.daemon.storage.recovery import recover
 from maxwell.daemon.storage.shared_memory_counters import MeterFiles
@@ -88,6 +89,9 @@ def open_and_recover(
     store.after_commit(persistent.fence.sync)
     persistent.fence.sync()
     meters.clear()
+    remove_stale_checkpoints(
+        state.path / CHECKPOINTS_DIR, (row.continuation for row in recovered.waiting.values())
+    )
     return StartupState(store, persistent, meters, usage, audit_log, recovered)
 
 

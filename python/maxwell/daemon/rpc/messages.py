@@ -21,6 +21,7 @@ from maxwell.config.schema import (
     SponsorConfig,
 )
 from maxwell.daemon.rpc.reward_messages import ResultLines, RewardList, RewardOperation, Verdicts
+from maxwell.engine.core.vm_status import RESTORE_FAILED_REASON as RESTORE_FAILED_REASON
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.states import Outcome
@@ -95,6 +96,11 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
     """The name of an exited process of the operator that this grant's job takes over."""
     models: tuple[ModelConfig, ...] = ()
     """Models defined by the submission."""
+    checkpoint: str = ""
+    """A checkpoint directory from which the only process, a VM, resumes.
+
+    The engine owns the directory once it has accepted the submission.
+    """
 
 
 class BatchJobExit(msgspec.Struct, frozen=True):
@@ -124,6 +130,23 @@ class Kill(msgspec.Struct, frozen=True, tag="end"):
 
     name: str
     reason: str
+
+
+class SuspendVm(msgspec.Struct, frozen=True, tag="suspend_vm"):
+    """Writes a VM to disk and holds it there. The response is `VmSuspended`.
+
+    A held VM does not run until `ResumeVm`. `Kill` ends it without running it again.
+    """
+
+    name: str
+
+
+class ResumeVm(msgspec.Struct, frozen=True, tag="resume_vm"):
+    """Releases a held VM, or cancels a pending `SuspendVm`."""
+
+    name: str
+    note: str = ""
+    """A warning to add to the process, such as why it was not moved."""
 
 
 class Give(msgspec.Struct, frozen=True, tag="give"):
@@ -272,6 +295,8 @@ Operation: TypeAlias = (
     | Submit
     | SyncBatches
     | Kill
+    | SuspendVm
+    | ResumeVm
     | Give
     | Rebid
     | Lease
@@ -327,6 +352,13 @@ class SubmitResult(msgspec.Struct, frozen=True, tag="names"):
     """The response to `Submit`: the names of the created processes."""
 
     names: list[str]
+
+
+class VmSuspended(msgspec.Struct, frozen=True, tag="vm_suspended"):
+    """The response to `SuspendVm`. The engine deletes the directory when the VM resumes or ends."""
+
+    directory: str
+    size_bytes: int
 
 
 class ClusterBatch(msgspec.Struct, frozen=True):
@@ -395,6 +427,7 @@ Result: TypeAlias = (
     | Done
     | ProcessList
     | SubmitResult
+    | VmSuspended
     | ClusterBatches
     | Text
     | AccountList

@@ -172,6 +172,7 @@ class BatchManager:
             time.time(),
             cluster_job=request.cluster_job,
             warnings=(*self._engine.driver_of(config).start_warnings(config), *request.warnings),
+            vm_backend="" if admitted.vm is None else admitted.vm.backend,
         )
         batch = _Batch(self._engine.processes.new_pid(), template, BatchCursor(), admitted)
         self._batches[config.name] = batch

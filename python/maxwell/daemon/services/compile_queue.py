@@ -1,13 +1,15 @@
-"""Validates and compiles Wasm modules in background threads, off the engine loop."""
+"""Compiles Wasm modules and prepares VMs in background threads, off the engine loop."""
 
 from __future__ import annotations
 
-import os
+import socket
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
+from maxwell.engine.core.background_pool import BackgroundPool
 from maxwell.errors import InternalError, MaxwellError
 from maxwell.module_resolver import resolve_module
 
@@ -18,6 +20,8 @@ if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
     from maxwell.daemon.services.fleet_resources import LoadedResources
     from maxwell.engine.core.prepared_workload import Admitted
+
+    Prepare = Callable[[Sequence[ProcessConfig], Path], dict[str, Admitted]]
 
 CACHE_SIZE: Final = 1_024
 """Maximum number of modules cached by path. A cache hit does not read the file."""
@@ -63,22 +67,23 @@ class CompileQueue:
             to delete.
     """
 
-    def __init__(
-        self,
-        directory: Path,
-        prepare: Callable[[Sequence[ProcessConfig], Path], dict[str, Admitted]],
-    ) -> None:
+    def __init__(self, directory: Path, prepare: Prepare) -> None:
         self._directory = directory
         self.has_stale_artifacts = False
         self._prepare = prepare
         self._pool = ThreadPoolExecutor(max_workers=2, thread_name_prefix="admission")
+        self._vm_pool = BackgroundPool()
+        """Separate threads, because an image build takes minutes."""
         self._done: deque[CompileResult] = deque()
         self._cache: dict[Path, _CacheEntry] = {}
-        self._read, self._write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        # A thread may outlive the queue. Unlike a bare descriptor, a closed socket is never reused.
+        self._wakeup, self._waker = socket.socketpair(
+            type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK
+        )
 
     def fileno(self) -> int:
         """Returns the file descriptor to poll for results."""
-        return self._read
+        return self._wakeup.fileno()
 
     def submit(
         self,
@@ -86,12 +91,18 @@ class CompileQueue:
         processes: Sequence[ProcessConfig],
         directory: Path,
         load: Callable[[], LoadedResources] | None = None,
+        prepare: Prepare | None = None,
     ) -> CompileResult | None:
         """Queues a submission's modules, or returns a cached result or an error immediately.
 
         `number` identifies the submission in the result. Paths resolve against `directory`. `load`
-        loads the submission's rewards and models, in the same thread as the compilation.
+        loads the submission's rewards and models, in the same thread as the compilation. `prepare`
+        replaces the queue's own function for a VM.
         """
+        work = partial(self._compile, number, tuple(processes), directory, load)
+        if any(process.vm for process in processes):
+            self._vm_pool.submit(partial(work, prepare or self._prepare))
+            return None
         try:
             paths = {p.name: resolve_module(p.module, directory) for p in processes if p.module}
             cached = {name: hit for name, path in paths.items() if (hit := self._cache_get(path))}
@@ -100,19 +111,20 @@ class CompileQueue:
                 return CompileResult(number, cached | self._prepare(others, directory), None)
         except Exception as error:
             return _failed(number, error)
-        self._pool.submit(self._compile, number, tuple(processes), directory, load)
+        self._pool.submit(work, self._prepare)
         return None
 
     def take_results(self) -> list[CompileResult]:
         """Returns the results completed since the last call."""
         with suppress(BlockingIOError):
-            os.read(self._read, 4_096)
+            self._wakeup.recv(4_096)
         completed: list[CompileResult] = []
         while self._done:
             completed.append(self._done.popleft())
         for one in completed:
             for admitted in one.admitted.values():
-                self._cache_put(admitted)
+                if admitted.vm is None:
+                    self._cache_put(admitted)
         return completed
 
     def _compile(
@@ -121,15 +133,16 @@ class CompileQueue:
         processes: Sequence[ProcessConfig],
         directory: Path,
         load: Callable[[], LoadedResources] | None,
+        prepare: Prepare,
     ) -> None:
         try:
-            admitted = self._prepare(processes, directory)
+            admitted = prepare(processes, directory)
             completed = CompileResult(number, admitted, None, None if load is None else load())
         except BaseException as error:  # A Rust panic is not an `Exception`.
             completed = _failed(number, error)
         self._done.append(completed)
-        with suppress(OSError):  # The pipe is full, or the daemon is shutting down.
-            os.write(self._write, b"!")
+        with suppress(OSError):  # The socket is full, or the daemon is shutting down.
+            self._waker.send(b"!")
 
     def _cache_get(self, path: Path) -> Admitted | None:
         cached = self._cache.get(path)
@@ -169,5 +182,6 @@ class CompileQueue:
 
     def __exit__(self, *_: object) -> None:
         self._pool.shutdown(wait=False, cancel_futures=True)
-        os.close(self._read)
-        os.close(self._write)
+        self._vm_pool.cancel()
+        self._wakeup.close()
+        self._waker.close()

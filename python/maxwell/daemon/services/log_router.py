@@ -37,6 +37,7 @@ class DaemonJournal(Journal):
 
     Attributes:
         last_view: the node's state at the end of the last epoch.
+        vm_progress: the latest step of a VM's preparation.
     """
 
     def __init__(
@@ -52,6 +53,8 @@ class DaemonJournal(Journal):
         self.logs = LogWriter(directory, retention)
         self.receipts = self._audit_log = records
         self.last_view: NodeView | None = None
+        self.vm_progress = ""
+        self.on_progress = self._log_progress
         self._channel = channel
         self._process_table: ProcessTable | None = None
         if records is not None:
@@ -65,6 +68,10 @@ class DaemonJournal(Journal):
         super().event(name, t_ns, **fields)
         if self._audit_log is not None:
             self._audit_log.event(name, fields)
+
+    def _log_progress(self, text: str) -> None:
+        self.vm_progress = text
+        _LOG.info("%s", text)
 
     def set_process_table(self, process_table: ProcessTable) -> None:
         """Sets the process table used to map process names to log files."""

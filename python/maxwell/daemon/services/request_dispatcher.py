@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections import OrderedDict
 from datetime import UTC, datetime
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -25,6 +26,8 @@ from maxwell.daemon.services.restarts import RestartTracker, has_failed
 from maxwell.daemon.services.reward_funding import SponsorManager
 from maxwell.daemon.services.submissions import Payers, SubmissionManager
 from maxwell.daemon.services.usage_checkpoints import Checkpoints
+from maxwell.daemon.services.vm_moves import hand_over_checkpoint, resume_vm, suspend_vm
+from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR, continuation_of
 from maxwell.daemon.storage.process_status_views import (
     exited_process,
     explain_process,
@@ -85,6 +88,7 @@ _READ_ONLY_REQUESTS: Final = (
         reward_messages.SetRewardOwner,
         messages.Lease,
         messages.Renew,
+        messages.ResumeVm,
         messages.SetReserved,
         messages.Replicated,
     ),
@@ -173,7 +177,8 @@ class RequestDispatcher:
             batches=self.batches,
             catalog=catalog,
             resources=self._resources,
-            attach=journal.logs.attach,
+            checkpoints=state / CHECKPOINTS_DIR,
+            logs=journal.logs,
             exited_names=self._exited_by_name,
             release_name=self._release_name,
             publish=self._publish_event,
@@ -289,13 +294,16 @@ class RequestDispatcher:
             self._channel.put(messages.Sampled(api.Sample(node=self._node(), processes=processes)))
 
     def drain(self) -> None:
-        """Rejects new work and asks running commands to shut down gracefully."""
+        """Rejects new work, asks commands to shut down gracefully, and writes VMs to disk."""
         self._is_shutting_down = True
         self._shutdown_error = NodeError(
             "the node is shutting down", hint="restart it with `maxwell up`, then try again"
         )
-        for entry in self._engine.processes.current.values():
-            if entry.capabilities.graceful_stop and entry.placed:
+        vms = self._engine.vms
+        for entry in list(self._engine.processes):
+            if vms is not None and entry.vm is not None and not entry.is_attached:
+                vms.preserve(entry, messages.SHUTDOWN_REASON)
+            elif entry.capabilities.graceful_stop:
                 self._engine.placement.kill(entry.name, messages.SHUTDOWN_REASON)
         self._engine.placement.apply_kills()
 
@@ -348,6 +356,12 @@ class RequestDispatcher:
             case messages.Kill(name=name, reason=reason):
                 self._kill_without_restart(self._require_active(name), reason)
                 return messages.ProcessList([self._find(name)])
+            case messages.SuspendVm(name=name):
+                suspend_vm(self._engine, self._require_active(name), partial(self._respond, number))
+                return None
+            case messages.ResumeVm(name=name, note=note):
+                resume_vm(self._engine, self._require_active(name), note)
+                return messages.Done()
             case messages.Give(name=name, credits=credits, is_account=True):
                 self._accounts.fund(name, credits)
                 return messages.AccountList([self._accounts.record(name)])
@@ -534,6 +548,8 @@ class RequestDispatcher:
             self._checkpoints.forget(entry)
             billed = replace(exited.record, account=usage_account(entry.config))
             self._metrics.record_exit(entry.number, billed)
+            if self._continues_next_boot(entry):
+                continue
             self._exited[entry.number] = self._persistent.ended[entry.number] = exited
             self._exited_by_name[entry.name] = entry.number
             self._channel.put(
@@ -583,6 +599,20 @@ class RequestDispatcher:
         self._publish_event("restarted", restarted)
         return True
 
+    def _continues_next_boot(self, entry: ProcessEntry) -> bool:
+        """Persists a VM that shutdown has written to disk. To its clients, it has not exited."""
+        if entry.vm is None or not entry.vm.is_preserved:
+            return False
+        if entry.epoch:
+            hand_over_checkpoint(entry, self._state)
+            return False
+        if self._restarts.is_suppressed(entry):
+            return False  # The next boot removes its checkpoint.
+        entry.continuation = continuation_of(entry)
+        self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
+        self._engine.forget(entry)
+        return True
+
     def _persist_for_next_boot(self, entry: ProcessEntry) -> None:
         """Persists a process that exited during shutdown, if the next boot should run it."""
         assert entry.exit_status is not None
@@ -596,6 +626,7 @@ class RequestDispatcher:
             self.batches.on_job_exit(entry.config, process_status(entry))
             return
         if entry.placed:
+            entry.continuation = None
             entry.restarts += 1
             entry.attempts = entry.attempts.after(entry.number, failed=has_failed(entry))
         self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
@@ -621,6 +652,7 @@ class RequestDispatcher:
             processes=len(engine.processes.current),
             ended=self._exit_count,
             state=str(self._state),
+            vm_progress=self._journal.vm_progress if self._submissions.is_preparing_vm else "",
             temperature_mc=None if engine.thermal is None else engine.thermal.view().temperature_mc,
         )
 

@@ -19,28 +19,34 @@ from maxwell.config.node import PROCESS_NAME_LENGTH_MAX
 from maxwell.daemon.name_generator import NameGenerator
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.services.batches import BATCHES_MAX
+from maxwell.daemon.services.compile_queue import CompileResult
 from maxwell.daemon.services.fleet_resources import LoadedResources, needs_loading, uses_own_models
 from maxwell.daemon.services.reward_funding import with_unique_rewards
+from maxwell.daemon.storage.checkpoints import continue_vm
 from maxwell.daemon.storage.state import IdempotencyRecord, RewardRow
+from maxwell.engine.core.prepared_workload import AdmittedVm
 from maxwell.engine.core.process_state import ExitStatus
+from maxwell.engine.drivers.vm.launch_setup import admitted_image
 from maxwell.engine.engine import check_memory
 from maxwell.errors import ConfigError, MaxwellError, NodeError
 from maxwell.grants.job_names import unqualified_name
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterator, Mapping
+    from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 
+    from maxwell.api.log_files import LogWriter
     from maxwell.api.models import What
     from maxwell.config import ProcessConfig
     from maxwell.daemon.services.accounts import AccountManager
     from maxwell.daemon.services.batches import BatchManager
-    from maxwell.daemon.services.compile_queue import CompileQueue, CompileResult
+    from maxwell.daemon.services.compile_queue import CompileQueue
     from maxwell.daemon.services.fleet_resources import FleetResources
     from maxwell.daemon.services.grants import GrantManager
     from maxwell.daemon.services.resource_reference_checks import ResourceCatalog
     from maxwell.daemon.services.reward_funding import SponsorManager
     from maxwell.daemon.storage.state import PersistentState, ProcessRow
     from maxwell.engine.auction_engine import AuctionEngine
+    from maxwell.engine.core.prepared_workload import Admitted
     from maxwell.engine.core.process_state import ProcessEntry
 
 IDS_MAX: Final = 10_000
@@ -87,7 +93,8 @@ class SubmissionManager:
         batches: receives the submitted batches.
         catalog: the resources that processes may refer to.
         resources: loads the rewards and models that submissions define.
-        attach: called for each process whose client needs its full output.
+        checkpoints: the directory of VM checkpoints.
+        logs: the processes' logs.
         exited_names: names of exited processes.
         release_name: stops resolving a name to its exited process.
         publish: publishes a process event.
@@ -104,7 +111,8 @@ class SubmissionManager:
         batches: BatchManager,
         catalog: ResourceCatalog,
         resources: FleetResources,
-        attach: Callable[[int], None],
+        checkpoints: Path,
+        logs: LogWriter,
         exited_names: Container[str],
         release_name: Callable[[str], None],
         publish: Callable[[What, ProcessEntry], None],
@@ -117,7 +125,8 @@ class SubmissionManager:
         self._batches = batches
         self._catalog = catalog
         self._resources = resources
-        self._attach = attach
+        self._checkpoints = checkpoints
+        self._logs = logs
         self._exited_names = exited_names
         self._release_name = release_name
         self._publish = publish
@@ -159,6 +168,10 @@ class SubmissionManager:
         """Yields the processes that are waiting for compilation."""
         for pending in self._pending.values():
             yield from pending.processes
+
+    @property
+    def is_preparing_vm(self) -> bool:
+        return any(process.vm for process in self.processes)
 
     def is_active(self, name: str) -> bool:
         """Returns whether a job or batch is compiling, pending or running."""
@@ -278,9 +291,26 @@ class SubmissionManager:
         if needs_loading(work):
             rewards = [RewardRow(offer.reward, offer.options).config for offer in work.offers]
             load = partial(self._resources.load, rewards, work.models, directory)
-        compiled = self._compile_queue.submit(self._submitted, pending.processes, directory, load)
+        row = self._recovered.get(pending.previous_number or 0)
+        if row is not None and (saved := row.continuation) is not None and saved.checkpoint:
+            # The driver verifies the checkpoint at the start, so a failure is reported as an exit.
+            admitted = admitted_image(row.digest, AdmittedVm(saved.backend, saved.is_emulated))
+            compiled = CompileResult(self._submitted, {row.config.name: admitted}, None)
+        else:
+            prepare = partial(self._prepare_restore, work.checkpoint) if work.checkpoint else None
+            compiled = self._compile_queue.submit(
+                self._submitted, pending.processes, directory, load, prepare
+            )
         if compiled is not None:
             self._complete(compiled)
+
+    def _prepare_restore(
+        self, checkpoint: str, processes: Sequence[ProcessConfig], directory: Path
+    ) -> dict[str, Admitted]:
+        del directory
+        (process,) = processes
+        assert self._engine.vms is not None, "the daemon has a VM driver"
+        return {process.name: self._engine.vms.prepare_restore(process, Path(checkpoint))}
 
     def _complete(self, compiled: CompileResult) -> None:
         """Schedules the processes of a compiled submission and responds to the client."""
@@ -310,6 +340,8 @@ class SubmissionManager:
             if pending.request.epoch:
                 self._engine.processes.set_lease_epoch(entry, pending.request.epoch)
             entry.folder, entry.is_attached = Path(pending.request.folder), pending.request.attach
+            if pending.request.checkpoint and entry.vm is not None:
+                entry.vm.checkpoint = Path(pending.request.checkpoint)
             if pending.previous_number is not None:
                 self._adopt_recovered(entry, pending.previous_number)
             self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
@@ -371,6 +403,9 @@ class SubmissionManager:
         """Restores the submission time and reward state of a process from the previous boot."""
         row = self._recovered.pop(previous_number)
         entry.registered_s = row.taken_in_s
+        if row.continuation is not None:
+            continue_vm(entry, row.continuation, self._checkpoints)
+            self._logs.continue_log(previous_number, entry.number)
         del self._persistent.processes[previous_number]
         pid = self._previous_pids.get(previous_number)
         if pid is not None:
@@ -399,7 +434,7 @@ class SubmissionManager:
 
     def _open_input(self, entry: ProcessEntry) -> None:
         assert self._engine.inputs is not None, "the daemon requires stdin forwarding"
-        self._attach(entry.number)
+        self._logs.attach(entry.number)
         try:
             self._engine.inputs.open(entry)
         except OSError as error:

@@ -29,6 +29,7 @@ class BatchTemplate(msgspec.Struct, frozen=True):
     cluster_job: str = ""
     """See `Submit.cluster_job`."""
     warnings: tuple[str, ...] = ()
+    vm_backend: str = ""
 
 
 class BatchCursor(msgspec.Struct):
@@ -112,6 +113,9 @@ def batch_status(number: int, template: BatchTemplate, cursor: BatchCursor) -> P
         reason=reason,
         exit_code=min(cursor.failed, 1) if outcome == "finished" else None,
         warnings=warnings,
+        image=(config.image or "default") if config.vm else "",
+        vm_backend=template.vm_backend,
+        directory_id=config.directory_id,
         batch=BatchProgress(
             count=config.count,
             parallel=config.parallel or config.count,

@@ -6,13 +6,15 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 import msgspec
+from msgspec.structs import replace
 
 from maxwell.api.models import Process
+from maxwell.daemon.storage.checkpoints import total_record
 from maxwell.daemon.storage.uploads import display_name
 from maxwell.observe.event_log_replay import ProcessHistory, Sample
 from maxwell.observe.status_text import state_label
 from maxwell.records.run_metrics import ProcessRecord
-from maxwell.units import PPM
+from maxwell.units import PPM, format_bytes
 
 if TYPE_CHECKING:
     from maxwell.energy import NodeReading
@@ -32,6 +34,13 @@ class ExitedProcess(msgspec.Struct, frozen=True):
     bid_reasons: tuple[str, ...] = ()
     is_superseded: bool = False
     """Whether a grant's job has taken over its name."""
+    earlier: ProcessRecord | None = None
+    """The usage of a VM before the daemon restarted, which `record` excludes."""
+
+    @property
+    def total(self) -> ProcessRecord:
+        """The record to show on the process's bill."""
+        return total_record(self.record, self.earlier)
 
 
 def process_status(entry: ProcessEntry) -> Process:
@@ -40,7 +49,7 @@ def process_status(entry: ProcessEntry) -> Process:
     argv = config.command or (display_name(config.module), *config.args)
     seconds = view.bankrupt_in_s
     now_ns, usage = entry.seen_ns, entry.usage
-    return Process(
+    status = Process(
         name=config.name,
         pid=entry.number,
         account=config.account,
@@ -77,13 +86,29 @@ def process_status(entry: ProcessEntry) -> Process:
         pause_reserve_credits=entry.pause_reserve_credits,
         limit_reached=entry.limit_reached,
         warnings=tuple(entry.warnings),
+        directory_id=config.directory_id,
+    )
+    if (vm := entry.vm) is not None:
+        status = replace(status, image=vm.image, vm_backend=vm.backend)
+        if entry.exit_status is None:
+            status = replace(status, vm_state=vm.state, checkpoint_bytes=vm.checkpoint_bytes)
+    if (earlier := entry.earlier_usage) is None:
+        return status
+    return replace(
+        status,
+        age_ms=status.age_ms + (earlier.died_ns - earlier.born_ns) // 1_000_000,
+        paid_credits=status.paid_credits + earlier.paid_credits,
+        earned_credits=status.earned_credits + earlier.earned_credits,
+        energy_uj=status.energy_uj + earlier.energy_uj,
+        results=status.results + earlier.results,
+        bits_q32=status.bits_q32 + earlier.bits_q32,
     )
 
 
 def exited_process(entry: ProcessEntry) -> ExitedProcess:
     """Builds the record to retain for an exited process."""
-    record = entry.record()
-    return ExitedProcess(process_status(entry), record, _history(entry), entry.bid_reasons)
+    status, record, earlier = process_status(entry), entry.record(), entry.earlier_usage
+    return ExitedProcess(status, record, _history(entry), entry.bid_reasons, earlier=earlier)
 
 
 def explain_process(
@@ -103,7 +128,7 @@ def explain_process(
     if not isinstance(process, ExitedProcess):
         previous = "" if before is None else _previous_attempt_text(before, process)
         return _active_text(process) + previous + bids
-    explanation = explain_record(process.record, process.history)
+    explanation = explain_record(process.total, process.history)
     console = Console(width=TEXT_WIDTH, color_system=None, force_terminal=False)
     with console.capture() as captured:
         console.print(explanation_view(explanation, width=TEXT_WIDTH))
@@ -116,7 +141,7 @@ def format_bill(exited: ExitedProcess, reading: NodeReading) -> str:
 
     accuracy = accuracy_text(reading.provenance, reading.interval_uj, reading.metered_uj)
     # A node checks conservation at every settlement and exits if it fails.
-    return "\n".join(bill_lines(exited.record, accuracy, is_conserved=True)) + "\n"
+    return "\n".join(bill_lines(exited.total, accuracy, is_conserved=True)) + "\n"
 
 
 def _previous_attempt_text(before: ExitedProcess, entry: ProcessEntry) -> str:
@@ -176,8 +201,22 @@ def _active_text(entry: ProcessEntry) -> str:
             "The node is hot, so jobs without an explicit bid share "
             f"{entry.thermal_quota_ppm / PPM:.1%} of each core."
         )
-    lines += describe_model_calls(entry.record())
+    lines += _vm_lines(entry)
+    lines += describe_model_calls(total_record(entry.record(), entry.earlier_usage))
     return "\n".join(lines) + "\n"
+
+
+def _vm_lines(entry: ProcessEntry) -> list[str]:
+    if (vm := entry.vm) is None:
+        return []
+    lines = [f"It is a VM with image {vm.image}, on {vm.backend}."]
+    if vm.state in {"suspended", "held"}:
+        why = "for a move to another node" if vm.state == "held" else "until it is funded"
+        size = format_bytes(vm.checkpoint_bytes)
+        lines.append(f"It is on disk ({size}) {why}, and pays no rent for the guest's memory.")
+    if entry.continuation is not None and entry.continuation.checkpoint:
+        lines.append("It was written to disk when its node stopped, and continues from there.")
+    return lines + [f"Warning: {text}" for text in entry.warnings]
 
 
 def _history(entry: ProcessEntry) -> ProcessHistory:
@@ -189,5 +228,5 @@ def _history(entry: ProcessEntry) -> ProcessHistory:
         for t_ns, energy_uj, balance in entry.trend
     ]
     return ProcessHistory(
-        name=entry.name, funds_credits=entry.funds_credits, samples=samples, last=samples[-1:]
+        name=entry.name, funds_credits=entry.initial_credits, samples=samples, last=samples[-1:]
     )

@@ -127,6 +127,7 @@ def recover(persistent: PersistentState, meters: MeterFiles) -> RecoveryResult:
                 attempts=row.attempts.after(number),
                 prior=prior,
                 models=(),
+                continuation=None,
             )
             waiting[number] = persistent.processes[number] = row
         elif number in lost_by_number or row.is_attached or _is_cluster_restart(row):
@@ -200,7 +201,7 @@ def _exit_record(
     entry = ProcessEntry(lease.number, row.config, admitted)
     entry.placed = entry.started = True
     entry.restarts, entry.registered_s = row.restarts, row.taken_in_s
-    entry.attempts = row.attempts
+    entry.attempts, entry.continuation = row.attempts, row.continuation
     entry.results, entry.earned_credits = lease.results, lease.lease.rewards
     entry.returned_credits = returned
     entry.prior, entry.models = row.prior, row.models

@@ -19,6 +19,7 @@ from maxwell.api.models import Process
 from maxwell.config.schema import ProcessConfig, RewardConfig
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate
 from maxwell.daemon.storage.process_status_views import ExitedProcess
+from maxwell.engine.core.vm_status import Continuation
 from maxwell.market.grant_limits import Allowance
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
 from maxwell.records.job_usage import NO_USAGE, JobUsage
@@ -88,6 +89,7 @@ class ProcessRow(msgspec.Struct, frozen=True):
     """Model usage since the latest restart. Unfinished calls count at their maximum cost."""
     replicates_usage: bool = False
     attempts: AttemptHistory = NO_ATTEMPTS
+    continuation: Continuation | None = None
 
 
 class AccountRow(msgspec.Struct, frozen=True):
@@ -194,6 +196,7 @@ class PersistentState:
             prior=entry.prior if entry.exit_status is None else entry.usage,
             models=entry.worst_case if entry.exit_status is None else (),
             replicates_usage=entry.replicates_usage,
+            continuation=entry.continuation,
         )
 
     def delete_process(self, entry: ProcessEntry) -> None:
