@@ -139,6 +139,23 @@ class LogWriter:
         """Raises a process's log size limit to `ATTACHED_BYTES_MAX`."""
         self._attached.add(pid)
 
+    def continue_log(self, old_pid: int, pid: int) -> None:
+        """Makes the log of an earlier boot's process the beginning of a new process's log."""
+        old, new = log_path(self._directory, old_pid), log_path(self._directory, pid)
+        self._ended = deque(log for log in self._ended if log[0] != old_pid)
+        self._ended_bytes = sum(max(size, FILE_BYTES_MIN) for _, size, _ in self._ended)
+        with suppress(OSError), old.open("rb") as segment:
+            position = LogPosition.read(segment) or LogPosition()
+            for stream, content in FrameDecoder().feed(segment.read()):
+                if stream > STDERR:
+                    return  # The log is damaged.
+                position.bytes[stream] += len(content)
+                position.frames[stream] += 1
+            old.rename(new)
+            self._positions[pid], self._lengths[pid] = position, segment.tell()
+            rotated_path(old).rename(rotated_path(new))
+            self._rotated_lengths[pid] = rotated_path(new).stat().st_size
+
     def write(self, pid: int, stream: int, data: bytes) -> int | None:
         """Appends output and returns the total bytes logged so far, or None if the write failed."""
         position = self._positions.setdefault(pid, LogPosition())
