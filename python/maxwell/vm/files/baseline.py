@@ -67,7 +67,12 @@ class Baseline(msgspec.Struct):
     """The paths that are never written back, in lower case for case-insensitive file systems."""
 
     def is_unchanged(self, path: str, current: Fingerprint) -> bool:
-        """Returns whether a host entry is a version that the guest has seen."""
+        """Returns whether a host entry is a version that the guest has seen.
+
+        Python's bytecode caches are always replaceable, since parallel jobs write the same ones.
+        """
+        if path.endswith(".pyc") and "__pycache__" in path.split("/")[-2:]:
+            return True
         key = os.fsencode(path)
         return current.matches(self.written.get(key)) or current.matches(self.copied.get(key))
 

@@ -11,7 +11,7 @@ import errno
 import itertools
 import os
 import stat
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
 from maxwell.util.archive.directory_walk import is_identical, open_directory, open_parent
@@ -40,14 +40,16 @@ class WriteBack:
         warn: called with a path and the reason why it was not changed as in the guest.
 
     Attributes:
-        written_bytes: the size of the files in `baseline.written`.
-        path_bytes: the length of its paths.
+        added_bytes: the net growth of the directory.
+        added_entries: the net increase in its entries.
+        path_bytes: the total length of the paths in `baseline.written`.
     """
 
     def __init__(self, root: str, baseline: Baseline, warn: Callable[[str, str], None]) -> None:
         self.root = root
         self.baseline = baseline
-        self.written_bytes = sum(version.size for version in baseline.written.values())
+        self.added_bytes = 0
+        self.added_entries = 0
         self.path_bytes = sum(map(len, baseline.written))
         self._warn = warn
         self._deleted: set[str] = set()
@@ -100,10 +102,12 @@ class WriteBack:
         with self._parent(record.path) as (fd, name):
             with suppress(FileExistsError):
                 os.mkdir(name, mode, dir_fd=fd)
+                self.added_entries += 1
             current = read_fingerprint(name, fd)
             if current is not None and not stat.S_ISDIR(current.mode):
                 other = self._unused_name(record.path, fd)
                 os.mkdir(other, mode, dir_fd=fd)
+                self.added_entries += 1
                 self._set_aside(record.path, name, current, other)
                 name = other
             with open_directory(name, fd) as directory, suppress(PermissionError):
@@ -152,7 +156,7 @@ class WriteBack:
                     if (current := read_fingerprint(name, fd)) is not None:
                         if not current.matches(old):
                             raise FileExistsError
-                        _remove(name, fd, current)
+                        self._remove(name, fd, current)
                     os.rename(new_name, name, src_dir_fd=fd, dst_dir_fd=fd)
             except OSError:
                 self._rename(path, new_name)
@@ -168,7 +172,7 @@ class WriteBack:
                     if not self.baseline.is_unchanged(path, current):
                         self._warn(path, _KEPT)
                         return
-                    _remove(name, fd, current)
+                    self._remove(name, fd, current)
                 self._record(path, None)
                 self.baseline.renamed.pop(os.fsencode(path), None)
         except OSError as error:
@@ -183,11 +187,13 @@ class WriteBack:
             not stat.S_ISDIR(current.mode) and self.baseline.is_unchanged(path, current)
         ):
             os.rename(temporary, name, src_dir_fd=fd, dst_dir_fd=fd)
+            self._count(current, version)
         elif _is_identical(fd, temporary, name):
             version = current
         else:
             other = self._unused_name(path, fd)
             os.rename(temporary, other, src_dir_fd=fd, dst_dir_fd=fd)
+            self._count(None, version)
             self._set_aside(path, name, current, other)
         self._record(path, version)
 
@@ -217,6 +223,14 @@ class WriteBack:
         modes = {version.mode & 0o777 for version in self.baseline.versions(record.path)}
         return current.mode & 0o777 if modes == {record.mode} else record.mode
 
+    def _remove(self, name: str, parent_fd: int, version: Fingerprint) -> None:
+        (os.rmdir if stat.S_ISDIR(version.mode) else os.unlink)(name, dir_fd=parent_fd)
+        self._count(version, None)
+
+    def _count(self, old: Fingerprint | None, new: Fingerprint | None) -> None:
+        self.added_bytes += (new.size if new else 0) - (old.size if old else 0)
+        self.added_entries += (new is not None) - (old is not None)
+
     def _rename(self, path: str, name: str) -> None:
         if name == os.path.basename(path):
             self.baseline.renamed.pop(os.fsencode(path), None)
@@ -225,12 +239,10 @@ class WriteBack:
 
     def _record(self, path: str, version: Fingerprint | None) -> None:
         key = os.fsencode(path)
-        if (old := self.baseline.written.pop(key, None)) is not None:
-            self.written_bytes -= old.size
+        if self.baseline.written.pop(key, None) is not None:
             self.path_bytes -= len(key)
         if version is not None:
             self.baseline.written[key] = version
-            self.written_bytes += version.size
             self.path_bytes += len(key)
 
     @contextmanager
@@ -241,12 +253,16 @@ class WriteBack:
             if not versions or not stat.S_ISDIR(versions[0].mode):
                 raise OSError(errno.ENOTDIR, "its parent is not a directory")
         path = self.baseline.host_path(path)
-        with open_directory(self.root) as root, open_parent(root, path, create=create) as fd:
+        with open_directory(self.root) as root, ExitStack() as stack:
+            try:
+                fd = stack.enter_context(open_parent(root, path, create=False))
+            except FileNotFoundError:
+                if not create:
+                    raise
+                # The user has removed the directory.
+                self.added_entries += path.count("/")
+                fd = stack.enter_context(open_parent(root, path))
             yield fd, os.path.basename(path)
-
-
-def _remove(name: str, parent_fd: int, version: Fingerprint) -> None:
-    (os.rmdir if stat.S_ISDIR(version.mode) else os.unlink)(name, dir_fd=parent_fd)
 
 
 def _is_identical(parent_fd: int, first: str, second: str) -> bool:

@@ -1,0 +1,148 @@
+"""Enforces the limits on a guest's change sets and passes each change to its share."""
+
+from __future__ import annotations
+
+import errno
+import os
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+from maxwell.errors import VmError
+from maxwell.util.archive.skipped_paths import SkippedPaths
+from maxwell.util.user_file_io import size_text
+from maxwell.vm.files.share_tree import ENTRIES_MAX
+from maxwell.vm.files.stream import Kind, invalid_stream
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator
+
+    from maxwell.vm.files.staged_file import StagedFile
+    from maxwell.vm.files.stream import Record
+    from maxwell.vm.files.write_back import WriteBack
+
+WRITTEN_MAX: Final = 2 * ENTRIES_MAX
+"""Limit on the entries that a guest has created or changed and not deleted."""
+RECORDS_MAX: Final = 2 * WRITTEN_MAX
+"""Limit on the records of one change set, in which each of those entries may be renamed."""
+PATH_BYTES_MAX: Final = 128 * WRITTEN_MAX
+"""Limit on the total length of their paths, which the host keeps in memory."""
+_PROTECTED: Final = "not copied back, because the path is protected"
+
+
+class ChangeApplier:
+    """Applies change sets to the writable shares, by index. Implements `RecordHandler`."""
+
+    def __init__(
+        self, writers: dict[int, WriteBack], limit_bytes: int, warn: Callable[[str, str], None]
+    ) -> None:
+        self.completed = 0
+        self._writers = writers
+        self._limit_bytes = limit_bytes
+        self._warn = warn
+        self._writer: WriteBack | None = None
+        self._file: tuple[WriteBack, Record, StagedFile] | None = None
+        self._failures = SkippedPaths()
+        self._records = 0
+        self._bytes = 0
+
+    def handle(self, record: Record, target: bytes) -> None:
+        self._check_limits(record)
+        writer = self._writer
+        if record.kind == Kind.END:
+            self._commit()
+        elif record.kind == Kind.SHARE:
+            if record.size not in self._writers:
+                raise invalid_stream("changes to a directory that is not writable")
+            self._writer = self._writers[record.size]
+        elif writer is None:
+            raise invalid_stream("a file that belongs to no directory")
+        elif record.kind == Kind.FAILED:
+            reason = os.strerror(record.size)
+            if record.size == errno.EFBIG:
+                reason = f"over the limit of {size_text(self._limit_bytes)}"
+            self._failures.add(record.path or ".", OSError(record.size, reason))
+        elif record.kind == Kind.EXCLUDED or writer.is_protected(
+            record.path, is_directory=record.kind == Kind.DIRECTORY
+        ):
+            self._warn(record.path, _PROTECTED)
+        else:
+            with self._collect_failure(record):
+                self._apply(writer, record, target)
+
+    def write_content(self, data: memoryview) -> None:
+        if self._file is not None:
+            _, record, file = self._file
+            with self._collect_failure(record):
+                file.write(data)
+
+    def finish_file(self, *, is_complete: bool) -> None:
+        if self._file is not None and is_complete:
+            writer, record, file = self._file
+            with self._collect_failure(record):
+                writer.put_file(record, file)
+        self.discard_file()
+
+    def discard_file(self) -> None:
+        if self._file is not None:
+            self._file[2].close()
+            self._file = None
+
+    def _apply(self, writer: WriteBack, record: Record, target: bytes) -> None:
+        if record.kind == Kind.FILE:
+            self._file = writer, record, writer.stage_file(record.path)
+        elif record.kind == Kind.DIRECTORY:
+            writer.put_directory(record)
+        elif record.kind == Kind.SYMLINK:
+            writer.put_symlink(record, target)
+        elif record.kind == Kind.METADATA:
+            writer.put_metadata(record)
+        else:
+            writer.delete(record.path)
+
+    @contextmanager
+    def _collect_failure(self, record: Record) -> Generator[None]:
+        """Notes an error for the end of the change set, so that other files are still written."""
+        try:
+            yield
+        except OSError as error:
+            self._failures.add(record.path, error)
+            self.discard_file()
+
+    def _check_limits(self, record: Record) -> None:
+        size = record.size if record.kind == Kind.FILE else 0
+        self._records += 1
+        self._bytes += size
+        writers = self._writers.values()
+        if (
+            self._bytes > self._limit_bytes
+            or size + sum(writer.added_bytes for writer in writers) > 2 * self._limit_bytes
+        ):
+            limit = size_text(self._limit_bytes)
+        elif (
+            self._records > RECORDS_MAX
+            or sum(len(writer.baseline.written) for writer in writers) > WRITTEN_MAX
+            or sum(writer.added_entries for writer in writers) > WRITTEN_MAX
+        ):
+            limit = f"{WRITTEN_MAX:,} files"
+        elif sum(writer.path_bytes for writer in writers) > PATH_BYTES_MAX:
+            limit = f"{size_text(PATH_BYTES_MAX)} of file names"
+        else:
+            return
+        raise VmError(
+            f"failed to copy files out of the VM: the changes exceed the limit of {limit}",
+            code="MX2107",
+            hint="write temporary files to /tmp, which is not copied back",
+        )
+
+    def _commit(self) -> None:
+        if failures := self._failures.warnings("failed to copy files out of the VM"):
+            raise VmError(
+                "; ".join(failures),
+                code="MX2107",
+                hint="check the free space and permissions of the directory; the other files were "
+                "copied, and none was deleted",
+            )
+        for writer in self._writers.values():
+            writer.commit()
+        self._writer, self._records, self._bytes = None, 0, 0
+        self.completed += 1
