@@ -100,6 +100,7 @@ class DirectDriver(CommandDriver):
             memory_max=launch.memory_max,
             meter=chosen_meter(),
             erasure_tax=taxes_erasure(entry, self._engine.config),
+            runner_spec=launch.runner_spec,
         )
         pid, entry.metered_by = _await_ready(self._supervisor)
         ready({"main": pid})

@@ -137,7 +137,7 @@ class ProcessDriver(CommandDriver):
         try:
             launch, supervisor = self._start_supervisor(entry)
         except (OSError, MaxwellError) as error:
-            self._engine.end(entry, start_failure(error), self._engine.clock.elapsed_ns)
+            self._fail_start(entry, error)
             return
         supervisor.prepare(
             launch.argv,
@@ -147,6 +147,7 @@ class ProcessDriver(CommandDriver):
             is_held=True,
             umask=entry.config.umask,
             erasure_tax=taxes_erasure(entry, self._engine.config),
+            runner_spec=launch.runner_spec,
         )
         entry.energy_basis = self._tariff.constant_basis
         monitor = self.monitor_type(entry.config.memory_max_bytes, on_cell=True)
@@ -155,6 +156,9 @@ class ProcessDriver(CommandDriver):
         for number, descriptor in supervisor.outputs.items():
             os.set_blocking(descriptor, False)
             self._selector.register(descriptor, selectors.EVENT_READ, (tree, number))
+
+    def _fail_start(self, entry: ProcessEntry, error: OSError | MaxwellError) -> None:
+        self._engine.end(entry, start_failure(error), self._engine.clock.elapsed_ns)
 
     def _start_supervisor(self, entry: ProcessEntry) -> tuple[LaunchSpec, ForkedSupervisor]:
         """Prepares a command and starts its supervisor.

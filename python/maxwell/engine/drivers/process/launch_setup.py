@@ -34,8 +34,8 @@ class LaunchSpec(NamedTuple):
     host_environ: Mapping[str, str]
     """The environment before the sandbox filters it."""
     memory_max: int | None
-    runner_spec: bytes = b""
-    """The settings of a VM's runner; empty for other commands."""
+    runner_spec: bytes | None = None
+    """The settings of a VM's runner."""
 
 
 class HostServices(NamedTuple):

@@ -21,7 +21,6 @@ from maxwell.engine.core.background_pool import BackgroundPool
 from maxwell.engine.core.process_state import PAUSED_STATE, ExitStatus
 from maxwell.engine.drivers.process.driver import ProcessDriver
 from maxwell.engine.drivers.process.launch_setup import check_sandbox, command_environment
-from maxwell.engine.drivers.process.state_machine import start_failure
 from maxwell.engine.drivers.vm.costs import shutdown_credits
 from maxwell.engine.drivers.vm.launch_setup import (
     admitted_machine,
@@ -193,9 +192,7 @@ class VmDriver(ProcessDriver):
         entry = pending.entry
         assert entry.vm is not None
         if isinstance(result, MaxwellError):
-            entry.warnings += [result.hint] if result.hint else []
-            failure = start_failure if entry.vm.checkpoint is None else restore_failure
-            self._engine.end(entry, failure(result), self._engine.clock.elapsed_ns)
+            self._fail_start(entry, result)
             return
         entry.admitted, self._prepared[entry.pid] = admitted_machine(result), result
         backend = result.machine.backend
@@ -209,6 +206,14 @@ class VmDriver(ProcessDriver):
                 self._engine, entry, monitor, tree.supervisor, self._checkpoints
             )
             self._vms[entry.pid] = _Vm(tree, monitor, suspension)
+
+    def _fail_start(self, entry: ProcessEntry, error: OSError | MaxwellError) -> None:
+        if isinstance(error, MaxwellError) and error.hint:
+            entry.warnings.append(error.hint)
+        if entry.vm is None or entry.vm.checkpoint is None:
+            super()._fail_start(entry, error)
+        else:
+            self._engine.end(entry, restore_failure(error), self._engine.clock.elapsed_ns)
 
     def _prepare_launch(
         self,

@@ -47,6 +47,13 @@ def verify_checkpoint(spec: ProcessConfig, checkpoint: Path) -> PreparedVm:
     return prepare_restore(checkpoint, spec)
 
 
+def has_manifest(checkpoint: Path) -> bool:
+    """Returns whether a checkpoint is complete and has not been used."""
+    from maxwell.vm.checkpoint import MANIFEST
+
+    return (checkpoint / MANIFEST).exists()
+
+
 def admitted_machine(prepared: PreparedVm) -> Admitted:
     """Returns workload metadata that identifies a VM by the digest of its image."""
     machine = prepared.machine

@@ -95,7 +95,10 @@ class VmMonitor(CommandMonitor):
         return ExitStatus(outcome="trapped", reason=reason, exit_code=RUNNER_FAILURE)
 
 
-def restore_failure(error: MaxwellError) -> ExitStatus:
+def restore_failure(error: OSError | MaxwellError) -> ExitStatus:
     """Returns the status of a VM whose state is lost, to which every restart policy applies."""
-    reason = f"{RESTORE_FAILED_REASON}: {error.message} ({error.code})"
-    return ExitStatus(outcome="lost", reason=reason)
+    if isinstance(error, OSError):
+        why = f"{error.strerror}: {error.filename}" if error.filename else error.strerror
+    else:
+        why = f"{error.message} ({error.code})"
+    return ExitStatus(outcome="lost", reason=f"{RESTORE_FAILED_REASON}: {why}")

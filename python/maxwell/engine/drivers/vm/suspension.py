@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from maxwell.engine.core.process_state import PAUSED_STATE
 from maxwell.engine.drivers.vm.costs import snapshot_credits
+from maxwell.engine.drivers.vm.launch_setup import has_manifest
 from maxwell.engine.subsystems.pause_reserve import rent_reserve
 from maxwell.errors import VmError
 from maxwell.units import NS_PER_S, PPM
@@ -139,7 +140,7 @@ class Suspension:
                 self._log("vm_suspended", bytes=size_bytes, cause=cause)
             case ("vm", "failed", *_) if vm.checkpoint is not None:
                 # The runner deletes the checkpoint before it lets the guest run.
-                self._monitor.has_run |= not vm.checkpoint.exists()
+                self._monitor.has_run |= not has_manifest(vm.checkpoint)
             case ("vm", "suspend_failed", str(message)):
                 delete_checkpoint(entry)
                 self._fail(message)
