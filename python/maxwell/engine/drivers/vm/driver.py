@@ -319,6 +319,12 @@ class VmDriver(ProcessDriver):
 
     # Settlement and exit.
 
+    def on_epoch(self) -> None:
+        """Updates each VM. That settles its charges, which `on_settlement` must not do."""
+        super().on_epoch()
+        for vm in self._vms.values():
+            self._update(vm)
+
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         if not self._vms:
             return
@@ -332,8 +338,6 @@ class VmDriver(ProcessDriver):
             default=0,
         )
         super().on_settlement(slots)
-        for vm in self._vms.values():
-            self._update(vm)
 
     def _check_limits(self, tree: CommandTree, now_ns: int) -> None:
         entry, vm = tree.entry, self._vms[tree.entry.pid]
