@@ -56,7 +56,8 @@ def test_routes_match_openapi_schema(served: ApiFixture, client: Client) -> None
     assert sorted(operations) == sorted(route.name for route in ROUTES)
     # `wait` blocks until the process exits, so it must follow `kill`.
     last = ("kill", "wait")
-    for name in [*(operations.keys() - {*last, "events"}), *last]:
+    requires_vm = ("vm", "directory", "delete_directory")  # See conformance/test_tenant_vms.py.
+    for name in [*(operations.keys() - {*last, *requires_vm, "events"}), *last]:
         method, path, operation = operations[name]
         url = path.replace(
             "{name}", "default" if name in {"fund_account", "close_account"} else "a"

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
         AsyncGenerator,
         AsyncIterable,
         AsyncIterator,
+        Callable,
         Generator,
         Sequence,
     )
@@ -52,10 +53,15 @@ LINE_BYTES_MAX: Final = 64 << 20
 
 
 class AsyncNode:
-    """An asyncio client for a node. Connects lazily; `async with` closes its connections."""
+    """An asyncio client for a node. Connects lazily; `async with` closes its connections.
+
+    Attributes:
+        on_warning: called with each warning about files that were not uploaded or written back.
+    """
 
     def __init__(self, address: Address) -> None:
         self.address: Final = address
+        self.on_warning: Callable[[str], None] = lambda text: None
         self._session: aiohttp.ClientSession | None = None
 
     async def __aenter__(self) -> Self:
@@ -96,8 +102,10 @@ class AsyncNode:
     async def send(self, work: Submission) -> list[AsyncProcess]:
         """Sends a raw API submission, first uploading any files that the node needs."""
         if self.address.requires_upload or work.inputs:
-            from maxwell.client.upload_selection import pack
+            from maxwell.client.upload_selection import pack, uploads_directory
 
+            if uploads_directory(work, self.address):
+                work = await self._upload_directory(work)
             work, files = await asyncio.to_thread(
                 pack, work, is_away=self.address.requires_upload, has_grant=bool(self.address.grant)
             )
@@ -164,6 +172,19 @@ class AsyncNode:
                 raise
             reply = await self._exchange(call)
         return requests.decode_response(call, self.address, reply)
+
+    async def _upload_directory(self, work: Submission) -> Submission:
+        """Uploads a VM's working directory, and returns the submission that refers to it."""
+        from tempfile import NamedTemporaryFile
+
+        from maxwell.client.work_directory import pack_directory
+
+        with NamedTemporaryFile(prefix="maxwell-directory-", suffix=".tar") as archive:
+            work, content, warnings = await asyncio.to_thread(pack_directory, work, archive)
+            for text in warnings:
+                self.on_warning(text)
+            await self._upload(work.directory, content)
+        return work
 
     async def _upload(self, digest: str, content: UploadFile) -> None:
         """Uploads a file unless the node already has it."""
@@ -278,7 +299,7 @@ class AsyncProcess(Handle):
         path = requests.logs_path(
             self.name, follow=follow, previous=previous, all_attempts=all_attempts
         )
-        async for data in self._log_chunks(path):
+        async for data in self._chunks(path):
             for line in decoder.feed(data):
                 yield line
         for line in decoder.finish():
@@ -292,7 +313,7 @@ class AsyncProcess(Handle):
         path = requests.logs_path(
             self.name, follow=follow, previous=previous, all_attempts=all_attempts
         )
-        async for data in self._log_chunks(path):
+        async for data in self._chunks(path):
             for frame in frames.feed(data):
                 yield frame
 
@@ -306,7 +327,7 @@ class AsyncProcess(Handle):
         writing = None if input is None else asyncio.create_task(self.write(input))
         collected = OutputCollector()
         try:
-            async for data in self._log_chunks(requests.communicate_path(await self.info())):
+            async for data in self._chunks(requests.communicate_path(await self.info())):
                 collected.feed(data)
             await self.wait()
         finally:
@@ -317,7 +338,41 @@ class AsyncProcess(Handle):
                     await writing
         return collected.streams()
 
-    async def _log_chunks(self, path: str) -> AsyncIterator[bytes]:
+    async def download(
+        self, directory: str | os.PathLike[str] = ".", *, delete: bool = False
+    ) -> None:
+        """Writes the files that a remote VM created or changed to a local directory.
+
+        A file that also changed locally is saved as `NAME.JOB`. Deletions are not applied.
+
+        Args:
+            directory: the destination, usually the directory that was uploaded.
+            delete: whether to delete the node's copy afterwards, which frees the upload quota. It
+                is retained if a file could not be written or a job still uses it.
+        """
+        from pathlib import Path
+        from tempfile import NamedTemporaryFile
+
+        from maxwell.client.work_directory import write_results
+
+        path = requests.directory_path(self.name)
+        manifest_path = requests.directory_path(self.name, manifest=True)
+        manifest = b"".join([data async for data in self._chunks(manifest_path)])
+        with NamedTemporaryFile(prefix="maxwell-results-", suffix=".tar") as archive:
+            async for data in self._chunks(path):
+                archive.write(data)
+            archive.flush()
+            warnings, is_complete = await asyncio.to_thread(
+                write_results, Path(archive.name), manifest, Path(directory), self.name
+            )
+        for text in warnings:
+            self._node.on_warning(text)
+        if delete and is_complete:
+            with suppress(NodeError):
+                async with self._node.opened("DELETE", path):
+                    pass
+
+    async def _chunks(self, path: str) -> AsyncIterator[bytes]:
         async with self._node.opened("GET", path) as response:
             with _translate_errors(self._node.address):
                 async for data in response.content.iter_any():

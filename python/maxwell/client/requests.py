@@ -29,6 +29,7 @@ from maxwell.api.models import (
     Submitted,
     Supply,
     Upload,
+    VmSupport,
 )
 from maxwell.errors import MaxwellError, NodeError, error_of
 from maxwell.records.states import exit_code
@@ -70,6 +71,12 @@ class RawResponse(NamedTuple):
 def node_info() -> ApiRequest[Node]:
     """Requests the node's status."""
     return ApiRequest("GET", f"{API}/node", Node)
+
+
+def vm_support(*, emulate: bool = False) -> ApiRequest[VmSupport]:
+    """Requests the node's monitor, with no timeout; the first request probes KVM."""
+    path = f"{API}/vm{'?emulate=1' if emulate else ''}"
+    return ApiRequest("GET", path, VmSupport, is_long_poll=True)
 
 
 def processes(*, ended: bool = False) -> ApiRequest[list[Process]]:
@@ -186,6 +193,11 @@ def upload_path(digest: str) -> str:
 def process_path(name: str, detail: str = "") -> str:
     """Returns the URL path of a process or one of its subresources."""
     return f"{API}/processes/{quote(name, safe='@')}{detail}"
+
+
+def directory_path(name: str, *, manifest: bool = False) -> str:
+    """Returns the URL path of a job's uploaded directory, or of the manifest of the upload."""
+    return process_path(name, "/directory?manifest=1" if manifest else "/directory")
 
 
 def logs_path(

@@ -39,10 +39,17 @@ class Terms(TypedDict, total=False):
     """Local files to upload, keyed by the read-only path at which the module sees them."""
     confine: bool
     """Whether to sandbox a command to its directory, system files and the given `env`."""
+    vm: bool
+    """Whether to run a command in a microVM, with the restrictions of `confine`."""
+    image: str | None
+    """The name or digest of the VM's image on the node; implies `vm`."""
+    emulate: bool
+    """Whether the VM uses emulation even if KVM works; implies `vm`."""
     cwd: str | os.PathLike[str] | None
     """A command's working directory, and the base for relative paths.
 
-    Defaults to the caller's. For a command on a remote node, it is a path on that node.
+    Defaults to the caller's. For a command on a remote node, it is a path on that node. A VM
+    instead gets a copy of the local directory if this is omitted or the client uses a grant.
     """
     carry: bool
     """Whether any cluster node may run the command, in a copy of its directory."""
@@ -105,6 +112,8 @@ def submission(
     env = terms.get("env")
     bid = terms.get("bid")
     directory = os.path.abspath(terms.get("cwd") or ".")
+    vm_keys = {key: terms.get(key) for key in ("vm", "image", "emulate")}
+    vm_keys = {key: value for key, value in vm_keys.items() if value not in (None, False)}
     process: dict[str, object]
     if isinstance(target, str | os.PathLike):
         process = {"module": os.fspath(target), "args": list(terms.get("args", ()))}
@@ -119,7 +128,7 @@ def submission(
             process["folder"], directory = os.fspath(terms.get("cwd") or ""), os.path.abspath(".")
         if terms.get("confine"):
             process["confine"] = True
-        elif not (is_away or terms.get("carry")):
+        elif not (is_away or terms.get("carry") or vm_keys):
             process["env_only"] = True
             env = _utf8_variables(os.environ if env is None else env)
     optional: dict[str, object] = {
@@ -148,6 +157,7 @@ def submission(
         "allow_hosts": list(terms.get("allow_hosts", ())) or None,
         "model_servers": list(terms.get("model_servers", ())) or None,
         "tty": terms.get("tty") or None,
+        **vm_keys,
         "stdin": stdin if isinstance(stdin, str) else None,
     }
     process |= {key: value for key, value in optional.items() if value is not None}

@@ -51,6 +51,7 @@ class SyncNode:
 
     Attributes:
         on_send: called before each file upload, which may be slow.
+        on_warning: called with each warning about files that were not uploaded or written back.
     """
 
     def __init__(self, address: Address) -> None:
@@ -58,6 +59,7 @@ class SyncNode:
         self._idle: list[HTTPConnection] = []
         self._tls_context: SSLContext | None = None
         self.on_send: Callable[[UploadFile], None] = lambda content: None
+        self.on_warning: Callable[[str], None] = lambda text: None
 
     def __enter__(self) -> Self:
         return self
@@ -100,8 +102,10 @@ class SyncNode:
     def send(self, work: Submission) -> list[SyncProcess]:
         """Sends a raw API submission, first uploading any files that the node needs."""
         if self.address.requires_upload or work.inputs:
-            from maxwell.client.upload_selection import pack
+            from maxwell.client.upload_selection import pack, uploads_directory
 
+            if uploads_directory(work, self.address):
+                work = self._upload_directory(work)
             work, files = pack(
                 work, is_away=self.address.requires_upload, has_grant=bool(self.address.grant)
             )
@@ -164,6 +168,19 @@ class SyncNode:
                 raise
             reply = self._exchange(call)
         return requests.decode_response(call, self.address, reply)
+
+    def _upload_directory(self, work: Submission) -> Submission:
+        """Uploads a VM's working directory, and returns the submission that refers to it."""
+        from tempfile import NamedTemporaryFile
+
+        from maxwell.client.work_directory import pack_directory
+
+        with NamedTemporaryFile(prefix="maxwell-directory-", suffix=".tar") as archive:
+            work, content, warnings = pack_directory(work, archive)
+            for text in warnings:
+                self.on_warning(text)
+            self._upload(work.directory, content)
+        return work
 
     def _upload(self, digest: str, content: UploadFile) -> None:
         """Uploads a file unless the node already has it."""
@@ -308,7 +325,7 @@ class SyncProcess(Handle):
         path = requests.logs_path(
             self.name, follow=follow, previous=previous, all_attempts=all_attempts
         )
-        for data in self._log_chunks(path):
+        for data in self._chunks(path):
             yield from decoder.feed(data)
         yield from decoder.finish()
 
@@ -322,7 +339,7 @@ class SyncProcess(Handle):
         path = requests.logs_path(
             self.name, follow=follow, previous=previous, all_attempts=all_attempts
         )
-        for data in self._log_chunks(path):
+        for data in self._chunks(path):
             yield from frames.feed(data)
 
     def write(self, data: bytes | Iterable[bytes]) -> None:
@@ -340,7 +357,7 @@ class SyncProcess(Handle):
         with ThreadPoolExecutor(1) as executor:
             writing = None if input is None else executor.submit(self.write, input)
             collected = OutputCollector()
-            for data in self._log_chunks(requests.communicate_path(self.info())):
+            for data in self._chunks(requests.communicate_path(self.info())):
                 collected.feed(data)
             self.wait()
             with suppress(NodeError):  # The process may exit before reading all input.
@@ -348,7 +365,36 @@ class SyncProcess(Handle):
                     writing.result()
         return collected.streams()
 
-    def _log_chunks(self, path: str) -> Iterator[bytes]:
+    def download(self, directory: str | os.PathLike[str] = ".", *, delete: bool = False) -> None:
+        """Writes the files that a remote VM created or changed to a local directory.
+
+        A file that also changed locally is saved as `NAME.JOB`. Deletions are not applied.
+
+        Args:
+            directory: the destination, usually the directory that was uploaded.
+            delete: whether to delete the node's copy afterwards, which frees the upload quota. It
+                is retained if a file could not be written or a job still uses it.
+        """
+        from pathlib import Path
+        from tempfile import NamedTemporaryFile
+
+        from maxwell.client.work_directory import write_results
+
+        path = requests.directory_path(self.name)
+        manifest = b"".join(self._chunks(requests.directory_path(self.name, manifest=True)))
+        with NamedTemporaryFile(prefix="maxwell-results-", suffix=".tar") as archive:
+            archive.writelines(self._chunks(path))
+            archive.flush()
+            warnings, is_complete = write_results(
+                Path(archive.name), manifest, Path(directory), self.name
+            )
+        for text in warnings:
+            self._node.on_warning(text)
+        if delete and is_complete:
+            with suppress(NodeError), self._node.opened("DELETE", path):
+                pass
+
+    def _chunks(self, path: str) -> Iterator[bytes]:
         with self._node.opened("GET", path) as response:
             yield from _read_chunks(self._node.address, lambda: response.read1(_READ_BYTES))
 

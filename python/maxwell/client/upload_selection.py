@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
+from maxwell.config.vm_options import requests_vm
 from maxwell.errors import ConfigError
 from maxwell.module_resolver import resolve_file, resolve_module
 
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Iterable, Mapping
 
     from maxwell.api.models import Submission
+    from maxwell.api.node_address import Address
 
 FILE_KEYS: Final = ("module", "stdin")
 """Process settings whose values name files to upload."""
@@ -35,8 +37,8 @@ _COMMAND_HINT: Final = (
     "machine"
 )
 GRANT_HINT: Final = (
-    "a remote grant holder can run only Wasm modules, without mounted directories; ask the node's "
-    "owner to submit this job"
+    "a remote grant holder can run only Wasm modules and commands with --vm, without mounted "
+    "directories"
 )
 
 
@@ -68,6 +70,14 @@ class UploadBundle(NamedTuple):
     work: Submission
     files: Mapping[str, UploadFile]
     """Files to upload before submitting, keyed by SHA-256."""
+
+
+def uploads_directory(submission: Submission, address: Address) -> bool:
+    """Returns whether a submission is a VM that needs a copy of the client's directory."""
+    process = submission.process or {}
+    if not address.requires_upload or submission.directory or "command" not in process:
+        return False
+    return requests_vm(process) and bool(address.grant or not process.get("folder"))
 
 
 def pack(submission: Submission, *, is_away: bool, has_grant: bool = False) -> UploadBundle:
@@ -108,7 +118,7 @@ def pack(submission: Submission, *, is_away: bool, has_grant: bool = False) -> U
                     add(name, resolve_file(name, base))
     for process in processes:
         where = "" if fleet is None else f"{fleet}: process {process.get('name')!r}: "
-        _check(process, where, has_grant=has_grant)
+        _check(process, where, has_grant=has_grant, has_directory=bool(submission.directory))
         module, stdin = (process.get(key) for key in FILE_KEYS)
         if isinstance(module, str) and module and _KIND.match(module) is None:
             add(module, resolve_module(module, base))
@@ -124,7 +134,9 @@ def tables_of(tables: Mapping[str, object], kind: str) -> list[dict[str, object]
     return [cast("dict[str, object]", one) for one in items if isinstance(one, dict)]
 
 
-def _check(process: Mapping[str, object], where: str, *, has_grant: bool) -> None:
+def _check(
+    process: Mapping[str, object], where: str, *, has_grant: bool, has_directory: bool
+) -> None:
     """Rejects directory settings that would be meaningless on a remote node."""
     dirs = process.get("dirs") or ()
     hosts = cast("dict[str, object]", dirs).values() if isinstance(dirs, dict) else dirs
@@ -137,7 +149,7 @@ def _check(process: Mapping[str, object], where: str, *, has_grant: bool) -> Non
                 code="MX2023",
                 hint=GRANT_HINT if has_grant else _DIRECTORY_HINT,
             )
-    directory = process.get("folder")
+    directory = "/" if has_directory else process.get("folder")
     if "command" in process and not (isinstance(directory, str) and os.path.isabs(directory)):
         if has_grant:
             raise ConfigError(

@@ -69,6 +69,24 @@ if TYPE_CHECKING:
     "--tls-key", type=click.Path(path_type=Path), metavar="FILE", help="Private key for --tls-cert."
 )
 @click.option(
+    "--allow-emulated-tenants",
+    is_flag=True,
+    help="Let remote grant holders run VMs under emulation, which isolates less than KVM.",
+)
+@click.option(
+    "--tenant-memory-max",
+    metavar="SIZE",
+    help="Limit on the total --memory-max of the VMs that one grant's remote holders run; 0B "
+    "rejects them all.  [default: 2GiB]",
+)
+@click.option(
+    "--tenant-host",
+    "tenant_hosts",
+    multiple=True,
+    metavar="NAME[:PORT]",
+    help="Let remote grant holders pass this host to --allow-host.  [default: none]",
+)
+@click.option(
     "--usage-days",
     type=click.IntRange(1),
     default=400,
@@ -117,6 +135,9 @@ def command(
     http_address: str | None,
     tls_cert: Path | None,
     tls_key: Path | None,
+    allow_emulated_tenants: bool,
+    tenant_memory_max: str | None,
+    tenant_hosts: tuple[str, ...],
     usage_days: int,
     join: str | None,
     name: str | None,
@@ -163,7 +184,14 @@ def command(
         None if tls_cert is None or tls_key is None else (tls_cert, tls_key),
     )
     cluster = None if join is None else _cluster(join, name or "", state or default_state_dir())
-    overrides = {"power": power, "budget": budget, "cells": cells}
+    overrides = {
+        "power": power,
+        "budget": budget,
+        "cells": cells,
+        "allow_emulated_tenants": allow_emulated_tenants or None,
+        "tenant_memory_max": tenant_memory_max,
+        "tenant_hosts": list(tenant_hosts) or None,
+    }
     fleet = _read_file(file, {key: value for key, value in overrides.items() if value is not None})
     state_dir = StateDirectory(state or default_state_dir())
     try:

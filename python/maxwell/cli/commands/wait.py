@@ -24,10 +24,16 @@ if TYPE_CHECKING:
 
 @click.command()
 @names_argument
+@click.option(
+    "--download",
+    metavar="DIR",
+    help="Write the files that a VM on a remote node created or changed to this directory, and "
+    "delete the node's copy.",
+)
 @json_option
 @node_option
 @common_options
-def command(*, names: tuple[str, ...], json: bool, node: str | None) -> int:
+def command(*, names: tuple[str, ...], download: str | None, json: bool, node: str | None) -> int:
     """Wait for processes to exit and print each exit status.
 
     Exits with the code of the last process listed, using the same codes as `maxwell run`. The
@@ -46,6 +52,9 @@ def command(*, names: tuple[str, ...], json: bool, node: str | None) -> int:
                 sys.stdout.flush()
                 for warning in process.warnings:
                     print_warning(f"{name}: {warning}")
+            if download is not None:
+                client.on_warning = print_warning
+                client.process(name).download(download, delete=True)
             return process
 
         exited, code = for_each(names, wait)

@@ -1,8 +1,8 @@
 """Grant authentication: restricts grant holders to their own processes.
 
 A grant is an energy budget that is reserved for the holder of a token. Unix socket clients own the
-node, so they may use a grant to pay for any workload. TCP clients may run only uploaded or sample
-modules, because a native command would run as the daemon's user.
+node, so they may use a grant to pay for any workload. TCP clients are tenants. They may run only
+uploaded or sample modules and VMs, because any other command would share the host's kernel.
 """
 
 from __future__ import annotations
@@ -12,10 +12,12 @@ from functools import cache, partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, TypeAlias
 
+from msgspec.structs import replace
 from starlette.datastructures import Headers, MutableHeaders
 
 from maxwell.api.models import API
 from maxwell.api.state_dir import TOKEN_LENGTH_MAX
+from maxwell.config.vm_options import VM_KEYS, requests_vm
 from maxwell.daemon.http.responses import error_response
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT, MakeGrant
 from maxwell.errors import ConfigError, GrantError, MaxwellError
@@ -28,6 +30,7 @@ if TYPE_CHECKING:
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
     from maxwell.api.models import NewGrant, Submission
+    from maxwell.daemon.rpc.messages import Submit
 
 GrantRouter: TypeAlias = "Callable[[str, bool], Awaitable[ASGIApp | None]]"
 """Takes a token and whether the client owns this node; returns a proxy, or None if local."""
@@ -37,7 +40,7 @@ REQUEST_GRANT: Final[ContextVar[str]] = ContextVar("grant", default="")
 _IS_GRANT_ONLY: Final[ContextVar[bool]] = ContextVar("guest", default=False)
 """Whether a grant is the client's only credential."""
 _BEARER: Final = "bearer "
-_ALLOWED_RESOURCES: Final = ("processes", "uploads", "grants")
+_ALLOWED_RESOURCES: Final = ("processes", "uploads", "grants", "vm")
 """API resources open to grant holders. The engine checks ownership within them."""
 _ALLOWED_PROCESS_KEYS: Final = {
     *("name", "account", "module", "args", "env", "stdin", "funds", "urgency", "bid_ppm"),
@@ -48,6 +51,15 @@ _ALLOWED_PROCESS_KEYS: Final = {
 
 None of them can refer to host resources, provided that files are uploaded.
 """
+_ALLOWED_VM_KEYS: Final = {
+    *_ALLOWED_PROCESS_KEYS,
+    *VM_KEYS,
+    *("command", "confine", "cores", "spend_max", "allow_hosts"),
+}
+"""The same for a VM. `maxwell.daemon.services.tenants` applies the operator's limits."""
+_TENANT_UMASK: Final = 0o022
+"""Replaces the client's umask, which would also apply to host processes."""
+_UNMODIFIED_RESPONSES: Final = (["logs"], ["directory"])
 
 
 def grant_of(headers: Headers) -> str:
@@ -108,8 +120,8 @@ class GrantAuthMiddleware:
         async def rewrite(message: Message) -> None:
             nonlocal is_job_output
             if message["type"] == "http.response.start":
-                is_logs = scope["path"].split("/")[4:] == ["logs"]
-                is_job_output = is_logs and message["status"] == HTTPStatus.OK
+                is_output = scope["path"].split("/")[4:] in _UNMODIFIED_RESPONSES
+                is_job_output = is_output and message["status"] == HTTPStatus.OK
                 del MutableHeaders(scope=message)["content-length"]
             elif not is_job_output:
                 message["body"] = message.get("body", b"").replace(suffix, b"")
@@ -146,7 +158,7 @@ def check_submission(body: Submission) -> None:
     """
     if not _IS_GRANT_ONLY.get():
         return
-    hint = "upload a Wasm module, or ask the node's owner to submit the job"
+    hint = "upload a Wasm module, run a command with --vm, or ask the node's owner to submit it"
     process = body.process
     if process is None or process.get("account", DEFAULT_ACCOUNT) != DEFAULT_ACCOUNT:
         raise ConfigError(
@@ -154,9 +166,15 @@ def check_submission(body: Submission) -> None:
             code="MX1009",
             hint=hint,
         )
-    # Clients add other settings to a command, which would only obscure the cause.
-    keys = {"command"} if "command" in process else set(process)
-    forbidden = sorted(keys - _ALLOWED_PROCESS_KEYS)
+    if "command" not in process:
+        forbidden = sorted(process.keys() - _ALLOWED_PROCESS_KEYS)
+    elif requests_vm(process):
+        fields = {"inputs": body.inputs, "masked_files": body.masked_files, "carry": body.carry}
+        forbidden = sorted(process.keys() - _ALLOWED_VM_KEYS)
+        forbidden += [name for name, value in fields.items() if value]
+        hint = "a grant's VM runs on the issuing node, and can use only the files that you upload"
+    else:
+        forbidden = ["command"]  # The other settings would only obscure the cause.
     if forbidden:
         raise ConfigError(
             f"settings not permitted when authenticating with a grant: {', '.join(forbidden)}",
@@ -165,12 +183,27 @@ def check_submission(body: Submission) -> None:
         )
     for key in ("module", "stdin"):
         name = process.get(key)
-        if name is not None and name not in body.files and not str(name).startswith("samples:"):
+        is_sample = key == "module" and str(name).startswith("samples:")
+        if name is not None and str(name) not in body.files and not is_sample:
             raise ConfigError(
                 f"{key} must be an uploaded file when authenticating with a grant",
                 code="MX1009",
                 hint=hint,
             )
+
+
+def restrict_tenant(operation: Submit) -> Submit:
+    """Isolates a tenant's VM from the node's environment. Other submissions are unchanged."""
+    if not _IS_GRANT_ONLY.get():
+        return operation
+    processes = tuple(
+        replace(p, is_tenant=True, env_only=True, env=(), guest_env=p.env, umask=_TENANT_UMASK)
+        if p.command
+        else p
+        for p in operation.processes
+    )
+    assert all(p.vm for p in processes if p.command), "BUG: a tenant's command requires a VM"
+    return replace(operation, processes=processes)
 
 
 def read_grant_terms(body: NewGrant) -> MakeGrant:

@@ -20,6 +20,7 @@ from maxwell.daemon.http.grant_auth import (
     check_submission,
     is_operator_with_grant,
     read_grant_terms,
+    restrict_tenant,
 )
 from maxwell.daemon.http.job_logs import LocalLogs, LogQuery, stream_logs
 from maxwell.daemon.http.query import Query
@@ -34,6 +35,7 @@ from maxwell.daemon.http.validation import (
     read_json_body,
     read_submission,
 )
+from maxwell.daemon.http.work_directories import WorkDirectoryService
 from maxwell.daemon.rpc import messages
 from maxwell.errors import ConfigError, MaxwellError
 
@@ -63,6 +65,8 @@ class Handlers:
         self._history = history
         self._uploads = uploads
         self._throttle = LogFollowThrottle()
+        self._directories = WorkDirectoryService(engine, uploads)
+        self._probing = asyncio.Lock()
 
     async def submit(self, request: Request) -> Response:
         names = await self.take(await read_submit_body(request))
@@ -72,7 +76,7 @@ class Handlers:
         """Validates a submission, sends it to the engine and returns the process names."""
         try:
             check_submission(submission)
-            operation = await read_submission(submission, self._uploads)
+            operation = restrict_tenant(await read_submission(submission, self._uploads))
             if "funds" not in (submission.process or {}):
                 operation = replace(operation, is_funded=False)
             name = (submission.process or {}).get("name")
@@ -80,7 +84,7 @@ class Handlers:
                 operation = replace(operation, supersedes=name)
             if warnings := self._submission_warnings():
                 operation = replace(operation, warnings=operation.warnings + warnings)
-            return (await self._engine.request(operation, messages.SubmitResult)).names
+            return await self._directories.submit(submission, operation)
         except MaxwellError as error:
             error.message = self._uploads.strip_store_paths(error.message)
             raise
@@ -169,6 +173,15 @@ class Handlers:
         await self._engine.request(messages.WriteStdin(name, b"", is_last=True), messages.Done)
         return Response(status_code=204)
 
+    async def directory(self, request: Request) -> Response:
+        """Streams the changes to a VM's uploaded directory."""
+        manifest = _query(request, "directory").flag("manifest")
+        return await self._directories.download(_name(request), manifest=manifest)
+
+    async def delete_directory(self, request: Request) -> Response:
+        await self._directories.delete(_name(request))
+        return Response(status_code=204)
+
     async def kill(self, request: Request) -> Response:
         reason = (await read_json_body(request, api.Kill)).reason
         return await self._process_response(messages.Kill(_name(request), reason))
@@ -186,6 +199,27 @@ class Handlers:
     async def node(self, request: Request) -> Response:
         return json_response(
             (await self._engine.request(messages.GetNode(), messages.NodeInfo)).node
+        )
+
+    async def vm(self, request: Request) -> Response:
+        """Names the monitor that a new VM would use, and the current step of preparing one."""
+        from maxwell.vm.monitors.selection import select_backend
+
+        await self._check_holder()
+        emulate = _query(request, "vm").flag("emulate")
+        async with self._probing:
+            backend = await asyncio.to_thread(select_backend, emulate=emulate)
+        grant = REQUEST_GRANT.set("")  # A holder sees only this field of the node's status.
+        try:
+            node = (await self._engine.request(messages.GetNode(), messages.NodeInfo)).node
+        finally:
+            REQUEST_GRANT.reset(grant)
+        return json_response(
+            api.VmSupport(
+                backend=backend.description,
+                is_emulated=backend.is_emulated,
+                progress=node.vm_progress,
+            )
         )
 
     async def history(self, request: Request) -> Response:

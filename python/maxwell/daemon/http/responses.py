@@ -24,6 +24,9 @@ _STATUS: Final = {
     "MX2002": 404,
     "MX2004": 401,
     "MX2005": 409,
+    "MX2101": 400,
+    "MX2102": 400,
+    "MX2108": 400,
 }
 _CLIENT_ERROR_PREFIXES: Final = ("MX10", "MX11", "MX12", "MX15")
 """Code prefixes of client errors: an invalid configuration, module, workload or bid."""

@@ -15,6 +15,7 @@ import msgspec
 
 from maxwell.client.upload_selection import FILE_KEYS, RESOURCE_FILE_KEYS, tables_of
 from maxwell.config.schema import AccountConfig
+from maxwell.config.vm_options import requests_vm
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.rpc.messages import (
     DEFAULT_ACCOUNT,
@@ -116,10 +117,24 @@ async def read_submission(body: Submission, uploads: UploadStore) -> Submit:
             code="MX1009",
             hint="move the files into the working directory, or omit --carry to run on this node",
         )
+    if body.directory:
+        _check_directory(body)
     if body.process is not None and not (body.files or body.process.keys() & {"dirs", "stdin"}):
         return _read_processes(body, {})
     # Keep disk I/O off the event loop.
     return await asyncio.to_thread(_read_with_files, body, uploads)
+
+
+def _check_directory(body: Submission) -> None:
+    process = body.process or {}
+    if not requests_vm(process):
+        raise ConfigError("directory: requires a process with vm = true", code="MX1009")
+    if body.carry or "folder" in process:
+        raise ConfigError(
+            f"{'carry' if body.carry else 'folder'}: cannot be used with an uploaded directory",
+            code="MX1009",
+            hint="omit it, or pass a directory on the node with --folder instead of uploading one",
+        )
 
 
 def _read_with_files(body: Submission, uploads: UploadStore) -> Submit:

@@ -1,0 +1,117 @@
+"""Uploads a VM's working directory to a remote node, and writes the job's results back."""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+import tarfile
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from maxwell.api.models import DIRECTORY_BYTES_MAX
+from maxwell.client.upload_selection import UploadFile, digest_and_size
+from maxwell.errors import ConfigError
+from maxwell.records.run_directory import file_name
+from maxwell.util.archive.directory_tarball import (
+    is_larger_than,
+    write_archive,
+)
+from maxwell.util.archive.extract import Fingerprint, extract_changes
+from maxwell.util.archive.skipped_paths import OUTSIDE_LINK
+from maxwell.util.user_file_io import size_text
+
+if TYPE_CHECKING:
+    from maxwell.api.models import Submission
+    from maxwell.util.archive.directory_walk import TreeEntry
+
+_HINT: Final = "run the command from a project directory, or an empty one"
+
+
+def local_directory(work: Submission) -> Path:
+    """Returns the client's directory that a submission uploads."""
+    return Path(os.path.realpath(Path(work.folder, str((work.process or {}).get("folder", "")))))
+
+
+def pack_directory(work: Submission, out: IO[bytes]) -> tuple[Submission, UploadFile, list[str]]:
+    """Archives a VM's working directory into the named file `out`.
+
+    Returns:
+        The submission that refers to the archive, the archive, and warnings about omitted files.
+
+    Raises:
+        ConfigError: MX2022 if it is too large, MX1060 if it is private, MX1101 if it is unreadable.
+    """
+    directory = local_directory(work)
+    if Path(os.path.realpath(os.path.expanduser("~"))).is_relative_to(directory):
+        raise ConfigError(
+            f"cannot upload {directory}: it contains your home directory", code="MX1060", hint=_HINT
+        )
+    try:
+        if is_larger_than(directory, DIRECTORY_BYTES_MAX, is_excluded=_check_entry):
+            raise ConfigError(
+                f"{directory} exceeds the upload limit of {size_text(DIRECTORY_BYTES_MAX)}",
+                code="MX2022",
+                hint=_HINT,
+            )
+        skipped = write_archive(directory, out, DIRECTORY_BYTES_MAX, is_excluded=_check_entry)
+    except OSError as error:
+        raise ConfigError(
+            f"failed to archive {directory}: {error.strerror}", code="MX1101"
+        ) from error
+    digest, size = digest_and_size(Path(out.name))
+    process = {key: value for key, value in (work.process or {}).items() if key != "folder"}
+    work = replace(work, process=process, directory=digest, masked_files=[])
+    return work, UploadFile(Path(out.name), size), skipped.warnings("not uploaded")
+
+
+def _check_entry(entry: TreeEntry) -> bool:
+    """Raises `OSError` for an entry that may hold secrets or cannot work on another machine."""
+    mode = entry.status.st_mode
+    if entry.name == ".env" or entry.name.startswith(".env."):
+        raise OSError(errno.EPERM, "may contain secrets; use --env-file")
+    if entry.name == ".git":
+        raise OSError(errno.EPERM, "git repository")
+    if stat.S_ISDIR(mode) and os.access(
+        f"{entry.name}/pyvenv.cfg", os.F_OK, dir_fd=entry.parent_fd
+    ):
+        raise OSError(errno.EPERM, "virtual environment")
+    if stat.S_ISLNK(mode) and os.path.isabs(os.readlink(entry.name, dir_fd=entry.parent_fd)):
+        raise OSError(errno.EINVAL, OUTSIDE_LINK)
+    return False
+
+
+def write_results(
+    archive: Path, manifest: bytes, directory: Path, job: str
+) -> tuple[list[str], bool]:
+    """Extracts a job's changes. A file that also changed locally is saved as `NAME.JOB`.
+
+    Returns:
+        Warnings, and whether the content of every file was written.
+
+    Raises:
+        ConfigError: MX2022 if the directory cannot be written or the download is invalid.
+    """
+    try:
+        before = msgspec.json.decode(manifest, type=dict[str, Fingerprint])
+        directory.mkdir(parents=True, exist_ok=True)
+        skipped, copies = extract_changes(
+            archive, before, directory.resolve(), file_name(job), is_protected=_is_protected
+        )
+    except (OSError, tarfile.TarError, msgspec.DecodeError) as error:
+        reason = error.strerror if isinstance(error, OSError) else error
+        raise ConfigError(
+            f"failed to write the results of {job} to {directory}: {reason}",
+            code="MX2022",
+            hint=f"try again with `maxwell wait {job} --download DIR`",
+        ) from error
+    warnings = copies.warnings("conflicting results saved under new names")
+    return warnings + skipped.warnings("not written back"), not skipped.has_data
+
+
+def _is_protected(path: str) -> bool:
+    """Returns whether a path is one where other tools would run what the job wrote."""
+    return not {".git", ".venv"}.isdisjoint(path.split("/"))

@@ -1,0 +1,124 @@
+"""Enforces the operator's limits on the VMs of tenants: clients that hold only a grant.
+
+`maxwell.daemon.http.grant_auth` has already rejected the settings that refer to host resources.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Final
+
+from maxwell.errors import ConfigError, VmError
+from maxwell.grants.token import grant_of
+from maxwell.units import format_bytes
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+    from pathlib import Path
+
+    from maxwell.config import NodeConfig, ProcessConfig
+    from maxwell.engine.core.prepared_workload import Admitted
+    from maxwell.grants.token import Grant
+
+VM_BYTES_MIN: Final = 256 << 20
+"""The least memory that a VM counts for, because its monitor and kernel need about this much."""
+
+
+def prepare_with_tenant_checks(
+    node: NodeConfig,
+    prepare: Callable[[Sequence[ProcessConfig], Path], dict[str, Admitted]],
+    processes: Sequence[ProcessConfig],
+    base: Path,
+) -> dict[str, Admitted]:
+    """Calls `check_tenant_vm` and then `prepare`, so that a rejected VM builds no template."""
+    for process in processes:
+        if process.is_tenant:
+            from maxwell.vm.monitors.selection import select_backend
+
+            backend = select_backend(emulate=process.emulate)
+            check_tenant_vm(node, process, is_emulated=backend.is_emulated)
+    return prepare(processes, base)
+
+
+def check_tenant_vm(node: NodeConfig, process: ProcessConfig, *, is_emulated: bool) -> None:
+    """Checks a tenant's VM against the node's settings, which may have changed in a restart.
+
+    Raises:
+        MaxwellError: MX2108 if it must not be emulated; MX1006 or MX1009 if it exceeds a limit.
+    """
+    check_tenant_memory(node, process, ())
+    _check_hosts(node, process)
+    if is_emulated and not node.allow_emulated_tenants:
+        remove = "omit --emulate, or " if process.emulate else ""
+        raise VmError(
+            "this node does not run a grant holder's commands under emulation, which isolates "
+            "less than KVM",
+            code="MX2108",
+            hint=f"{remove}ask the node's owner to enable KVM or to use `maxwell up "
+            "--allow-emulated-tenants`",
+        )
+
+
+def check_tenant_memory(
+    node: NodeConfig, process: ProcessConfig, active: Iterable[ProcessConfig]
+) -> None:
+    """Checks that a VM and its grant's `active` VMs fit the limit; raises `ConfigError`."""
+    grant = grant_of(process.account)
+    used = sum(
+        _reserved_bytes(other)
+        for other in active
+        if other.is_tenant and not other.index and grant_of(other.account) == grant
+    )
+    needed, limit = _reserved_bytes(process), node.tenant_memory_max_bytes
+    if used + needed > limit:
+        in_use = f", of which {format_bytes(used)} is in use" if used else ""
+        raise ConfigError(
+            f"memory_max: the job needs {format_bytes(needed)}, but the VMs of one grant are "
+            f"limited to {format_bytes(limit)}{in_use}",
+            code="MX1006",
+            hint="lower --memory-max or --parallel, wait for other jobs to exit, or ask the node's "
+            "owner to raise `maxwell up --tenant-memory-max`",
+        )
+
+
+def tenant_environment(grant: Grant, process: ProcessConfig) -> dict[str, str]:
+    """Returns the host-side environment of a tenant's VM.
+
+    The model gateway gets the node's provider settings only if the operator set a spending limit on
+    the grant. Later blocks of the token do not count, because the holder can append those.
+
+    Raises:
+        ConfigError: MX1009 if the process sets `spend_max` but cannot call models.
+    """
+    from maxwell.gateway import tariff_file
+    from maxwell.gateway.environment import is_set_up, with_providers
+
+    if grant.blocks[0].cost_microusd is not None and is_set_up(os.environ):
+        tariff = {tariff_file.VARIABLE: str(tariff_file.tariff_file(os.environ))}
+        return with_providers(tariff, os.environ)
+    if process.spend_max_microusd is not None:
+        raise ConfigError(
+            "spend_max: this grant cannot pay for model calls",
+            code="MX1009",
+            hint="ask the node's owner to start the node with a provider's API key, and to issue a "
+            "grant with `maxwell grant new --spend-max`",
+        )
+    return {}
+
+
+def _reserved_bytes(process: ProcessConfig) -> int:
+    copies = min(process.count, process.parallel or 1)
+    return copies * max(process.memory_max_bytes, VM_BYTES_MIN)
+
+
+def _check_hosts(node: NodeConfig, process: ProcessConfig) -> None:
+    from maxwell.util.host_port import parse_allowlist
+
+    permitted = parse_allowlist(node.tenant_hosts)
+    for endpoint in parse_allowlist(process.allow_hosts):
+        if endpoint not in permitted:
+            raise ConfigError(
+                f"allow_hosts: this node does not let grant holders connect to {endpoint}",
+                code="MX1009",
+                hint="ask the node's owner to add it with `maxwell up --tenant-host`",
+            )

@@ -1,0 +1,176 @@
+"""Stores the working directories that remote clients upload for their VMs.
+
+`workdirs/OWNER-RANDOM/files` is a job's directory, and `manifest.json` beside it records what was
+uploaded, so that only changes are downloaded. The API process creates directories, and the engine
+deletes those that no process has used for a day. All methods block on disk I/O.
+"""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import secrets
+import shutil
+import stat
+import tarfile
+import tempfile
+import threading
+import time
+from contextlib import suppress
+from typing import IO, TYPE_CHECKING, Final
+
+from maxwell.api.models import DIRECTORY_BYTES_MAX
+from maxwell.daemon.storage.uploads import BYTES_MAX, InsufficientStorage, UploadError
+from maxwell.errors import NodeError
+from maxwell.util.archive.directory_tarball import write_archive
+from maxwell.util.archive.directory_walk import open_directory, remove_tree, walk
+from maxwell.util.archive.extract import extract_all, local_fingerprint
+from maxwell.util.archive.skipped_paths import SkippedPaths
+from maxwell.util.archive.untrusted import ENTRY_BYTES, check_archive
+from maxwell.util.user_file_io import size_text
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+    from pathlib import Path
+
+    from maxwell.util.archive.directory_walk import TreeEntry
+
+WORK_DIRECTORIES_DIR: Final = "workdirs"
+QUOTA_BYTES: Final = 1 << 30
+"""The total size of one owner's directories above which uploads are rejected."""
+DIRECTORY_OVERHEAD_BYTES: Final = 1 << 20
+"""Counted for each directory, which limits an owner to 1,024 of them."""
+FREE_BYTES_MIN: Final = 256 << 20
+"""The disk space that uploads and downloads must leave for the node's database."""
+RETENTION_S: Final = 86_400
+"""How long a directory is retained after its last process has exited."""
+_FILES: Final = "files"
+_MANIFEST: Final = "manifest.json"
+
+
+class WorkDirectories:
+    """The uploaded working directories below `root`, which is created on first use."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+        self._lock = threading.Lock()
+
+    def path(self, directory_id: str) -> Path:
+        """Returns the path in which a job runs."""
+        return self._root / directory_id / _FILES
+
+    def create(self, owner: str, archive: Path | None) -> str:
+        """Extracts an untrusted archive into a new directory, and returns the directory's ID.
+
+        Args:
+            owner: the ID of the grant whose quota applies, or another alphanumeric string.
+            archive: a tar file, or None for an empty directory.
+
+        Raises:
+            UploadError: MX2022 if the archive is invalid or does not fit.
+        """
+        directory_id = f"{owner}-{secrets.token_hex(8)}"
+        try:
+            with self._lock:
+                self._root.mkdir(mode=0o700, exist_ok=True)
+                size = 0 if archive is None else check_archive(archive, DIRECTORY_BYTES_MAX)
+                self._check_quota(owner, size)
+                self._fill(self.path(directory_id), archive)
+        except (OSError, tarfile.TarError) as error:
+            self.remove(directory_id)
+            if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
+                raise _disk_full_error() from error
+            reason = error.strerror if isinstance(error, OSError) else error
+            raise UploadError(
+                f"directory: cannot extract the archive: {reason}",
+                hint="upload an uncompressed tar archive of regular files, directories and "
+                f"relative symlinks, of at most {size_text(DIRECTORY_BYTES_MAX)}",
+            ) from error
+        return directory_id
+
+    def manifest(self, directory_id: str) -> bytes:
+        """Returns the fingerprint of each uploaded path as JSON; raises `NodeError` (MX2002)."""
+        try:
+            return (self._root / directory_id / _MANIFEST).read_bytes()
+        except FileNotFoundError:
+            raise NodeError(
+                "the job's directory no longer exists on the node",
+                code="MX2002",
+                hint="a node deletes it once it has been downloaded, or a day after the job exits",
+            ) from None
+
+    def archive_changes(self, directory_id: str) -> IO[bytes]:
+        """Returns a temporary tar file without the files that are unchanged since the upload.
+
+        Raises:
+            MaxwellError: MX2002 if the directory is gone, MX2022 if it cannot be archived.
+        """
+        before: dict[str, list[object]] = json.loads(self.manifest(directory_id))
+
+        def is_unchanged(entry: TreeEntry) -> bool:
+            is_same = before.get(entry.path) == list(local_fingerprint(entry))
+            return is_same and not stat.S_ISDIR(entry.status.st_mode)
+
+        bytes_max = min(BYTES_MAX, shutil.disk_usage(self._root).free - FREE_BYTES_MIN)
+        out = tempfile.TemporaryFile(dir=self._root)  # noqa: SIM115 - the caller closes it
+        try:
+            skipped = write_archive(
+                self.path(directory_id), out, bytes_max, is_excluded=is_unchanged
+            )
+        except OSError as error:
+            out.close()
+            raise InsufficientStorage(f"failed to archive the results: {error.strerror}") from error
+        if skipped.has_data:
+            out.close()
+            raise InsufficientStorage(
+                "; ".join(skipped.warnings("failed to archive the results")),
+                hint="ask the node's owner to free some disk space",
+            )
+        out.seek(0)
+        return out
+
+    def remove(self, directory_id: str) -> None:
+        """Deletes a directory if it exists."""
+        assert directory_id, "BUG: an empty ID would select all directories"
+        remove_tree(self._root / directory_id)
+
+    def sweep(self, in_use: Collection[str]) -> None:
+        """Deletes expired directories, and restarts the retention period of those in use."""
+        for path in self._root.glob("*-*"):
+            with suppress(OSError):
+                if path.name in in_use:
+                    os.utime(path)
+                elif path.stat().st_mtime < time.time() - RETENTION_S:
+                    remove_tree(path)
+
+    def _check_quota(self, owner: str, size: int) -> None:
+        used = sum(_size_of(path) for path in self._root.glob(f"{owner}-*"))
+        if used + size + DIRECTORY_OVERHEAD_BYTES > QUOTA_BYTES:
+            raise InsufficientStorage(
+                f"directory quota exceeded: earlier jobs use {size_text(used)} (maximum "
+                f"{size_text(QUOTA_BYTES)})",
+                hint="free their space with `maxwell wait NAME --download DIR`, or wait a day for "
+                "them to expire",
+            )
+        if size + FREE_BYTES_MIN > shutil.disk_usage(self._root).free:
+            raise _disk_full_error()
+
+    def _fill(self, files: Path, archive: Path | None) -> None:
+        files.mkdir(mode=0o700, parents=True)
+        manifest = {} if archive is None else extract_all(archive, files)
+        files.with_name(_MANIFEST).write_text(json.dumps(manifest))
+
+
+def _size_of(directory: Path) -> int:
+    with suppress(FileNotFoundError), open_directory(directory) as fd:
+        entries = walk(fd, SkippedPaths().add)
+        return DIRECTORY_OVERHEAD_BYTES + sum(ENTRY_BYTES + e.status.st_size for e in entries)
+    return 0
+
+
+def _disk_full_error() -> InsufficientStorage:
+    return InsufficientStorage(
+        "failed to store the job's directory: the node's disk is full",
+        hint="ask the node's owner to free some disk space",
+    )
