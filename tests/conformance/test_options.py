@@ -138,6 +138,9 @@ COMMON = {
     "--cores": Option("1", "command", None),
     "--allow-host": Option("example.org", "", None),
     "--model-server": Option("localhost:8080", "command", None),
+    "--vm": Option(None, "command", None),
+    "--image": Option("default", "command", None),
+    "--emulate": Option(None, "command", None),
     "--json": Option(None, ALL, prints(r'(?s)\A\{.*"processes"')),
 }
 OPTIONS = {
@@ -194,6 +197,9 @@ NODE_VALUES = {
     "metering": "counted",
     "slice": "1 ms",
     "command_erasure_tax": True,
+    "allow_emulated_tenants": True,
+    "tenant_memory_max": "1 GiB",
+    "tenant_hosts": [],
 }
 
 

@@ -16,6 +16,7 @@ from maxwell.api.log_files import STDERR, STDOUT
 from maxwell.cli.ui.console import print_maxwell_error, print_note, print_warning
 from maxwell.cli.ui.pause_notices import warn_when_paused
 from maxwell.cli.ui.process_notices import announce, print_bill
+from maxwell.cli.ui.vm_progress import show_vm_preparation
 from maxwell.client.requests import returncode
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.util import fdio
@@ -104,7 +105,8 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
             )
     interruption = InterruptHandler()
     with interruption.installed(), ExitStack() as stack:
-        processes = node.send(msgspec.structs.replace(work, attach=forwards_stdin))
+        with show_vm_preparation(node, work, settings):
+            processes = node.send(msgspec.structs.replace(work, attach=forwards_stdin))
         interruption.watch(processes)
         names = [process.name for process in processes]
         announced = {} if settings.quiet else announce(node, work, names, settings)
@@ -118,6 +120,10 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
         results = [process.wait() for process in processes]
     for exited in results:
         print_bill(node, exited, settings, announced.get(exited.name, ()))
+    if results[0].directory_id:
+        from maxwell.client.work_directory import local_directory
+
+        processes[0].download(local_directory(work), delete=True)
     if not output_delivered:
         return EXIT_PIPE
     if interruption.interrupted:

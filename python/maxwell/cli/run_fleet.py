@@ -102,6 +102,7 @@ def run_and_show(
                 on_compile=observer.on_compile,
                 on_measure=observer.on_measure,
                 on_start=start,
+                on_progress=observer.on_progress,
             )
             observer.on_end(report.record)
             if exported is not None:

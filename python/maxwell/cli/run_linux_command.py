@@ -11,15 +11,16 @@ from typing import TYPE_CHECKING, Final, cast
 
 import click
 
-from maxwell.cli.options.job import files_to_mask, read_variables
+from maxwell.cli.options.job import files_to_mask, read_variables, vm_flag
 from maxwell.cli.ui.console import print_note
 from maxwell.observe.status_text import warning_text
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
     from pathlib import Path
 
     from maxwell.cli.options.output_flags import Settings
+    from maxwell.config.vm_options import VmOptions
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.observe.report import Report
     from maxwell.records.run_directory import RunDirectory
@@ -44,7 +45,7 @@ def run_command_target(context: click.Context, settings: Settings) -> int:
     """
     options = cast("dict[str, object]", context.params)
     argv = (cast("str", options["target"]), *cast("tuple[str, ...]", options["args"]))
-    confined = _describe_sandbox(options) if options["confine"] else ""
+    confined = _describe_sandbox(options) if options["confine"] or vm_flag(options) else ""
     return _run(options, settings, argv, confined=confined)
 
 
@@ -55,12 +56,12 @@ def run_script(context: click.Context, settings: Settings) -> int:
         ConfigError: An option value is invalid.
         MaxwellError: The script or the interpreter was not found.
     """
-    from maxwell.cli.script_resolver import find_python, find_script
+    from maxwell.cli.script_resolver import VM_PYTHON, find_python, find_script
     from maxwell.config import process_name
 
     options = cast("dict[str, object]", context.params)
-    script = find_script(cast("str", options["target"]))
-    python = find_python(os.environ)
+    script = find_script(cast("str", options["target"]), is_relative=bool(vm_flag(options)))
+    python = VM_PYTHON if vm_flag(options) else find_python(os.environ)
     argv = (str(python), script, *cast("tuple[str, ...]", options["args"]))
     options = {**options, "name": options["name"] or process_name(script)}
     return _run(options, settings, argv, confined=f"{_describe_sandbox(options)}, using {python}")
@@ -86,7 +87,7 @@ def _run(
             raise click.UsageError(message)
     for flag, name in (("--dir", "dirs"), ("--allow-host", "allow_hosts")):
         if options[name] and not confined:
-            raise click.UsageError(f"{flag} requires --confine when running a command")
+            raise click.UsageError(f"{flag} requires --confine or --vm when running a command")
     if options["cores"] is not None and options["cells"] is not None:
         raise click.UsageError("--cores and --cells are mutually exclusive")
     from maxwell.config.cores import standalone_cores
@@ -103,6 +104,7 @@ def _run(
 
         kept = () if options["out"] is None else (os.path.abspath(str(options["out"])),)
         confinement = Confinement(env=tuple(variables), kept=kept, env_files=files_to_mask(files))
+    vm, on_progress = _announce_vm(options, settings) if vm_flag(options) else (None, None)
     run_dir = replaced = None
     if options["out"] is not None:
         from maxwell.cli.run_fleet import claim_run_directory
@@ -125,6 +127,7 @@ def _run(
         spend_max=cast("str | None", options["spend_max"]),
         energy_max=cast("str | None", options["energy_max"]),
         confinement=confinement,
+        vm=vm,
         dirs=cast("tuple[str, ...]", options["dirs"]),
         allow_hosts=cast("tuple[str, ...]", options["allow_hosts"]),
         model_servers=cast("tuple[str, ...]", options["model_servers"]),
@@ -156,6 +159,7 @@ def _run(
             on_ready=begin,
             in_foreground=True,
             on_start=start,
+            on_progress=on_progress,
         )
     except BaseException:
         if run_dir is not None:
@@ -166,6 +170,20 @@ def _run(
         return EXIT_INTERNAL
     # Follow the shell convention of 128 + signal number.
     return result.returncode if result.returncode >= 0 else 128 - result.returncode
+
+
+def _announce_vm(
+    options: Mapping[str, object], settings: Settings
+) -> tuple[VmOptions, Callable[[str], None] | None]:
+    """Prints the VM's image and monitor. Returns its options and a progress callback."""
+    from maxwell.cli.ui.vm_progress import local_backend, vm_line
+    from maxwell.config.vm_options import VmOptions
+
+    vm = VmOptions(True, cast("str | None", options["image"]) or "", bool(options["emulate"]))
+    if settings.quiet:
+        return vm, None
+    _print_status(vm_line(vm.image, local_backend(settings, emulate=vm.emulate)))
+    return vm, _print_status if settings.progress else None
 
 
 def _show(

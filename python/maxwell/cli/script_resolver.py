@@ -12,6 +12,8 @@ from maxwell.errors import ConfigError, ModuleError, near_miss
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+VM_PYTHON: Final = "python3"
+"""The interpreter of a script in a VM, which is looked up in the image."""
 _MODULE: Final = "fleet/cpython/python3.11.wasm"
 _LIBRARY: Final = "fleet/cpython/lib/python311.zip"
 """Standard library path within the cache, shared with the example fleet."""
@@ -19,8 +21,10 @@ _HOME: Final = "/usr/python"
 """PYTHONHOME in the guest, chosen to avoid the script's own files."""
 
 
-def find_script(name: str) -> str:
+def find_script(name: str, *, is_relative: bool = False) -> str:
     """Validates a script path and returns it as an interpreter argument.
+
+    With `is_relative`, the result is also valid in a copy of the working directory.
 
     Raises:
         ConfigError: MX1060 if it is outside the working directory, and so hidden by the sandbox.
@@ -34,7 +38,7 @@ def find_script(name: str) -> str:
             hint=f"run `cd {shlex.quote(str(real.parent))} && maxwell run "
             f"{shlex.quote(real.name)}`",
         )
-    return _argument(name)
+    return _argument(os.path.relpath(real) if is_relative else name)
 
 
 def find_python(environ: Mapping[str, str]) -> Path:

@@ -50,6 +50,9 @@ def what_happened(process: ProcessRecord) -> list[str]:
         f"Its peak memory was {peak_memory(process)}, and it paid {rent} of "
         f"memory rent; {joules(process.returned_credits)} was refunded.",
     ]
+    if vm := process.vm:
+        command = vm.command if vm.command.isprintable() else repr(vm.command)[1:-1]
+        facts.insert(0, f"It ran `{command}` in a VM with image {vm.image}, on {vm.backend}.")
     if process.energy_basis is not None:
         facts.append(f"Energy: {energy_method(process)}.")
     if process.erased_bits:
@@ -101,6 +104,8 @@ def counterfactuals(process: ProcessRecord, spending: int) -> list[str]:
     if process.outcome == "deadline":
         left = joules(process.returned_credits)
         return [f"The command ran out of time with {left} left. Increase `--duration`."]
+    if process.outcome == "out_of_memory" and process.vm:
+        return ["Increase `--memory-max`. Files that the command writes in a VM count towards it."]
     if process.outcome == "out_of_memory":
         return [
             f"Increase `--memory-max`. Peak memory was {format_bytes(process.memory_bytes_max)}."

@@ -21,6 +21,7 @@ COMMAND_WIDTH_MIN: Final = 12
 COMMAND_WIDTH_PREFERRED: Final = 24
 """Preferred width of the command column. To make room, the account column is dropped if all
 processes have the same account."""
+_ON_DISK_LABELS: Final = {"suspended": "paused on disk", "held": "moving"}
 
 
 def process_lines(processes: Sequence[Process], width: int | None) -> list[str]:
@@ -57,10 +58,16 @@ def process_lines(processes: Sequence[Process], width: int | None) -> list[str]:
 
 def _command_column(processes: Sequence[Process], width: int | None) -> Column:
     """Returns the command column, truncated to `width` characters."""
-    cells = [p.what if p.what.isprintable() else repr(p.what)[1:-1] for p in processes]
+    texts = (f"[VM {short_image(p.image)}] {p.what}" if p.image else p.what for p in processes)
+    cells = [text if text.isprintable() else repr(text)[1:-1] for text in texts]
     if width is not None:
         cells = [_truncate_command(cell, width) for cell in cells]
     return Column(title="command", cells=cells, rank=5, justify="left")
+
+
+def short_image(reference: str) -> str:
+    """Shortens an image digest to 12 digits. Names are unchanged."""
+    return reference[:19] if reference.startswith("sha256:") else reference
 
 
 def _truncate_command(command: str, width: int) -> str:
@@ -126,6 +133,8 @@ def payer(process: Process) -> str:
 
 def state(process: Process) -> str:
     """Returns a process's state, or its outcome if it has exited."""
+    if process.outcome is None and process.vm_state in _ON_DISK_LABELS:
+        return _ON_DISK_LABELS[process.vm_state]
     return outcome_label(process) or state_label(process.state, paused=process.paused)
 
 

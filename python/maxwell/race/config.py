@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import TYPE_CHECKING, Final, TypedDict
 
+from maxwell.config.vm_options import requests_vm
 from maxwell.errors import ConfigError
 from maxwell.race.grid import expand
 from maxwell.race.metric import compile_pattern
@@ -171,6 +172,7 @@ def _check_combinations(command: str | Sequence[str] | None, options: RaceOption
     job, judge = options.get("job", {}), options.get("judge")
     managed = sorted(job.keys() & _MANAGED_TERMS)
     _require(not managed, f"the race sets these job options itself: {', '.join(managed)}")
+    _require(not requests_vm(job), "vm, image and emulate are not supported in a race")
     _require(judge is None or bool(judge.strip()), "--judge is empty")
     _require(bool(judge) or not options.get("judge_timeout"), "--judge-timeout requires --judge")
     _require(

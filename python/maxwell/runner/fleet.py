@@ -48,6 +48,7 @@ def run_fleet(
     on_start: Callable[[], None] | None = None,
     on_trial: OnTrial | None = None,
     streams: GuestStreams | None = None,
+    on_progress: Callable[[str], None] | None = None,
 ) -> Report:
     """Runs a fleet and returns its report. SIGINT, SIGTERM and SIGHUP stop it cleanly.
 
@@ -63,6 +64,7 @@ def run_fleet(
         on_start: called after all validation has passed, before any file is written.
         on_trial: called before each pricing trial.
         streams: the caller's standard streams, for a single-process fleet.
+        on_progress: called with each step of building a VM's image or template.
 
     Raises:
         ConfigError: the fleet or directory is invalid. No process has started.
@@ -82,6 +84,7 @@ def run_fleet(
         on_start=on_start,
         on_trial=on_trial,
         streams=streams,
+        on_progress=on_progress,
     )
 
 
@@ -109,6 +112,7 @@ def execute_fleet(
     on_start: Callable[[], None] | None = None,
     on_trial: OnTrial | None = None,
     streams: GuestStreams | None = None,
+    on_progress: Callable[[str], None] | None = None,
 ) -> Report:
     """Implements `run_fleet`. `started` is called with the runner before any process starts."""
     config = priced_fleet(
@@ -126,6 +130,8 @@ def execute_fleet(
             node.end("what it was run for is done")
 
     journal = Journal(out, show, on_output, on_compile, on_measure, on_start)
+    if on_progress is not None:
+        journal.on_progress = on_progress
     enable_receipts(journal, out)
     try:
         node = FleetRunner(config, journal, resolvers=resolvers, streams=streams)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections import Counter
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -11,6 +12,7 @@ import click
 from maxwell.cli.options.job import (
     job_options,
     read_variables,
+    vm_flag,
 )
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.workload_argument import TargetCommand, is_command_target, is_fleet
@@ -130,6 +132,9 @@ def command(
     allow_hosts: tuple[str, ...],
     model_servers: tuple[str, ...],
     cores: int | str | None,
+    vm: bool,
+    image: str | None,
+    emulate: bool,
 ) -> int:
     """Run a Linux command, a WebAssembly module or a fleet file.
 
@@ -145,6 +150,7 @@ def command(
     \b
     Examples:
       maxwell run --budget 50J -- python agent.py
+      maxwell run --vm --budget 50J -- python agent.py
       maxwell run agent.py --budget 50J
       maxwell run agent.wasm --budget 5J -- --verbose input.txt
       maxwell run fleet.toml --power 12W
@@ -156,6 +162,9 @@ def command(
     is_script = target.endswith(".py") and not is_command_target(context, target, args)
     if wasm and confine:
         raise click.UsageError("--wasm and --confine are mutually exclusive")
+    vm_option = vm_flag({"vm": vm, "image": image, "emulate": emulate})
+    if wasm and vm_option:
+        raise click.UsageError(f"--wasm and {vm_option} are mutually exclusive")
     if wasm and not is_script:
         raise click.UsageError("--wasm requires a SCRIPT.py before `--`")
     if is_script and not wasm:
@@ -169,6 +178,7 @@ def command(
         ("--allow-host", "allow_hosts", allow_hosts or None),
         ("--model-server", "model_servers", model_servers or None),
         ("--cores", "cores", cores),
+        (vm_option, vm_option.removeprefix("--"), vm_option or None),
     ):
         if value is not None:
             raise click.UsageError(f"{flag} applies only to commands; in a fleet file, set {key}")
@@ -239,9 +249,22 @@ def _run_fleet_file(
 
     config = _with_heat(load_fleet(path, node_overrides=node), heat)
     if not settings.quiet:
+        _announce_vms(config, settings)
         _announce_commands(config)
     run_dir = select_run_directory(out, path.stem)
     return run_and_show(config, path.name, run_dir, settings, json=json, metrics=metrics)
+
+
+def _announce_vms(config: FleetConfig, settings: Settings) -> None:
+    """Prints the monitor of a fleet's VMs."""
+    vms = [process for process in config.processes if process.vm]
+    if not vms:
+        return
+    from maxwell.cli.ui.vm_progress import local_backend
+
+    backends = {key: local_backend(settings, emulate=key) for key in {p.emulate for p in vms}}
+    for backend, count in Counter(backends[process.emulate] for process in vms).items():
+        print_note(f"{count:,} {'VM' if count == 1 else 'VMs'} on {backend}")
 
 
 def _announce_commands(config: FleetConfig) -> None:

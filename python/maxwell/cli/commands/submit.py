@@ -14,11 +14,13 @@ from maxwell.cli.options.job import (
     files_to_mask,
     job_options,
     read_variables,
+    vm_flag,
 )
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.workload_argument import TargetCommand, is_command_target, is_fleet
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.cli.ui.process_notices import announce
+from maxwell.cli.ui.vm_progress import show_vm_preparation
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -72,8 +74,8 @@ UPLOAD_NOTICE_BYTES: Final = 16 << 20
 @click.option(
     "--folder",
     metavar="DIR",
-    help="Working directory of a command. Required for a remote node.  [default: the current "
-    "directory]",
+    help="Working directory of a command. Required for a remote node, except with --vm. With a "
+    "grant, it is a local directory to upload.  [default: the current directory]",
 )
 @click.option(
     "--carry",
@@ -181,6 +183,9 @@ def command(
     pause_reserve: str | None,
     allow_hosts: tuple[str, ...],
     model_servers: tuple[str, ...],
+    vm: bool,
+    image: str | None,
+    emulate: bool,
     json: bool,
     node: str | None,
 ) -> int:
@@ -190,12 +195,14 @@ def command(
     without waiting. Use `maxwell logs -f NAME` to follow the output.
 
     On a local node, a command inherits the current directory and environment. On a remote node, it
-    uses the node's environment and the directory set by --folder.
+    uses the node's environment and the directory set by --folder. A VM on a remote node gets a copy
+    of the local directory instead, and --wait downloads its results.
 
     \b
     Examples:
       maxwell submit --name trainer --funds 50J -- python train.py
       maxwell submit agent.wasm --funds 5J -- --verbose input.txt
+      maxwell submit --vm --wait --funds 50J -- python agent.py
       maxwell submit --count 500 --parallel 4 -- sh -c 'gzip $MAXWELL_INDEX.csv'
       sort < big.txt | maxwell submit --wait filter.wasm
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
@@ -245,6 +252,9 @@ def command(
         "pause_reserve": pause_reserve,
         "allow_hosts": allow_hosts,
         "model_servers": model_servers,
+        "vm": vm,
+        "image": image,
+        "emulate": emulate,
     }
     variables = read_variables(env, env_files)
     environ = {**os.environ, **variables}
@@ -262,11 +272,17 @@ def command(
     is_remote = client.address.is_remote
     work: Submission
     if is_command or is_script:
+        is_vm = bool(vm_flag(terms))
+        is_isolated = confine or is_script or is_vm
         for flag, value in (("--dir", dirs), ("--allow-host", allow_hosts)):
-            if value and not (confine or is_script):
-                raise click.UsageError(f"{flag} requires --confine when running a command")
+            if value and not is_isolated:
+                raise click.UsageError(f"{flag} requires --confine or --vm when running a command")
         words = [target]
-        if is_script:
+        if is_script and is_vm:
+            from maxwell.cli.script_resolver import VM_PYTHON, find_script
+
+            words = [VM_PYTHON, find_script(target, is_relative=True)]
+        elif is_script:
             from maxwell.cli.script_resolver import find_python, find_script
 
             if is_remote:
@@ -281,13 +297,14 @@ def command(
                     f"DIR -- python3 {shlex.quote(os.path.basename(target))}`",
                 )
             words = [str(find_python(os.environ)), find_script(target)]
-        terms["confine"] = confine or is_script
+        terms["confine"] = is_isolated
         terms["env"] = variables if terms["confine"] or is_remote or carry else environ
         # A remote node may have different programs installed.
         if client.address.socket:
             from maxwell.executor.program_check import check_program
 
-            check_program(words[0], environ, folder)
+            if not is_vm:  # A VM looks the program up in its image.
+                check_program(words[0], environ, folder)
             if terms["confine"]:
                 # Relative paths also apply to the copy of a carried directory.
                 base = os.path.realpath(folder or ".")
@@ -312,12 +329,14 @@ def command(
         work = submission(target, terms)
     if settings.progress and not settings.quiet:
         client.on_send = _report_upload
+    client.on_warning = print_warning
     with client:
         if wait:
             from maxwell.cli.attach_stdio import run_attached
 
             return run_attached(client, work, settings)
-        names = [process.name for process in client.send(work)]
+        with show_vm_preparation(client, work, settings):
+            names = [process.name for process in client.send(work)]
         announce(client, work, names, settings)
     if json:
         print_json({"processes": names})
@@ -350,6 +369,7 @@ def _check_option_combinations(terms: Terms, *, is_command: bool) -> None:
             "--spend-max": terms.get("spend_max"),
             "--allow-host": terms.get("allow_hosts"),
             "--model-server": terms.get("model_servers"),
+            vm_flag(terms): vm_flag(terms),
         }
     for flag, value in unsupported.items():
         conflicts[f"{flag} applies only to {'modules' if is_command else 'commands'}"] = bool(value)

@@ -12,7 +12,7 @@ from maxwell.cli.options.env_vars import parse_variables
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
 _Function = TypeVar("_Function", bound="Callable[..., object]")
 
@@ -25,6 +25,12 @@ def _parse_cores(
     if not text.isdecimal() or int(text) < 1:
         raise click.BadParameter(f"expected a positive number or 'all', got {text!r}")
     return int(text)
+
+
+def _parse_image(_context: click.Context, _option: click.Parameter, text: str | None) -> str | None:
+    if text == "":  # An unset shell variable must not run the command on the host.
+        raise click.BadParameter("expected an image name or digest")
+    return text
 
 
 _JOB_OPTIONS: Final = (
@@ -99,11 +105,36 @@ _COMMAND_OPTIONS: Final = (
         help="Number of CPU cores that a command may use.  [default: all for `run`, otherwise 1]",
     ),
 )
+_VM_OPTIONS: Final = (
+    click.option(
+        "--vm",
+        is_flag=True,
+        help="Run a command or script in a microVM with its own kernel, and the restrictions of "
+        "--confine. The program must exist in the image. The default limits are 1 core and 512MiB.",
+    ),
+    click.option(
+        "--image",
+        metavar="IMAGE",
+        callback=_parse_image,
+        help="Name or digest of the VM's image, from `maxwell image ls`. Implies --vm.  [default: "
+        "Debian with Python, built on first use]",
+    ),
+    click.option(
+        "--emulate",
+        is_flag=True,
+        help="Use emulation even if KVM works, which is slow and isolates less. Implies --vm.",
+    ),
+)
+
+
+def vm_flag(options: Mapping[str, object]) -> str:
+    """Returns the first option that selects a VM, such as `--image`, or an empty string."""
+    return next((f"--{name}" for name in ("vm", "image", "emulate") if options[name]), "")
 
 
 def job_options(function: _Function) -> _Function:
     """Adds the arguments and options that have the same meaning in `run` and `submit`."""
-    return _add_options(function, _JOB_OPTIONS + _COMMAND_OPTIONS)
+    return _add_options(function, _JOB_OPTIONS + _COMMAND_OPTIONS + _VM_OPTIONS)
 
 
 def command_options(function: _Function) -> _Function:

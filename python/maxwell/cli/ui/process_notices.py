@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.cli.ui.console import print_note, print_warning
+from maxwell.cli.ui.vm_progress import vm_line
 from maxwell.client import requests
 from maxwell.errors import MaxwellError
 
@@ -40,6 +41,8 @@ def announce(
     from maxwell.engine.drivers.process.model_call_warnings import budget_notes, fleet_wide
 
     if not settings.quiet:
+        if work.carry and processes and processes[0].vm_backend:
+            print_note(f"maxwell: {vm_line(processes[0].image, processes[0].vm_backend)}")
         for note in fleet_wide((process.name, budget_notes(process)) for process in processes):
             print_note(f"maxwell: {note}")
     warnings = [(process.name, text) for process in processes for text in process.warnings]

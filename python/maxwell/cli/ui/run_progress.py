@@ -52,6 +52,10 @@ class Observer(Protocol):
         """Called for each Wasm module that is compiled before the workloads start."""
         ...
 
+    def on_progress(self, text: str) -> None:
+        """Called for each step of building a VM's image or template."""
+        ...
+
     def on_trial(self, trial: TrialProgress) -> None:
         """Called when a workload starts a trial run to determine a reward's price."""
         ...
@@ -84,6 +88,9 @@ class SilentObserver:
 
     def on_compile(self, module: Compiling) -> None:
         """Ignores compilation."""
+
+    def on_progress(self, text: str) -> None:
+        """Ignores VM preparation."""
 
     def on_trial(self, trial: TrialProgress) -> None:
         """Ignores trial runs."""
@@ -122,6 +129,9 @@ class LineObserver(SilentObserver):
 
     def on_compile(self, module: Compiling) -> None:
         print_note(compiling(module))
+
+    def on_progress(self, text: str) -> None:
+        print_note(text)
 
     def on_trial(self, trial: TrialProgress) -> None:
         print_note(trial_message(trial))
@@ -177,6 +187,9 @@ class TableObserver(SilentObserver):
 
     def on_compile(self, module: Compiling) -> None:
         self._screen.draw(compiling(module))
+
+    def on_progress(self, text: str) -> None:
+        self._screen.draw(text)
 
     def on_trial(self, trial: TrialProgress) -> None:
         self._screen.draw(trial_message(trial))
@@ -236,6 +249,9 @@ class WaitingLine:
 
     def on_compile(self, module: Compiling) -> None:
         self._draw(compiling(module))
+
+    def on_progress(self, text: str) -> None:
+        self._draw(text)
 
     def _draw(self, text: str) -> None:
         if self._screen is None and self._enabled:

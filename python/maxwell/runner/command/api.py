@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Final, Literal, TypeAlias
 
 from maxwell.config.cores import standalone_cores
+from maxwell.config.vm_options import VmOptions
 from maxwell.errors import ConfigError
 from maxwell.records.run_directory import RunDirectory
 from maxwell.runner.command import launch
@@ -57,6 +58,9 @@ def run(
     energy_max: str | None = None,
     erasure_tax: bool = False,
     confine: bool = False,
+    vm: bool = False,
+    image: str | None = None,
+    emulate: bool = False,
     dirs: Sequence[str] | Mapping[str, str] = (),
     allow_hosts: Sequence[str] = (),
     model_servers: Sequence[str] = (),
@@ -97,6 +101,11 @@ def run(
             and system files, and has no network except for model calls. It receives all of `env`,
             so `{**os.environ}` exposes your secrets. Without `env`, it receives PATH, LANG and
             TERM. HOME defaults to a private, temporary directory.
+        vm: whether to run the command in a microVM, with the restrictions of `confine`. The
+            program must exist in the image. `cores` defaults to 1 and `memory_max` to 512 MiB.
+        image: the name or digest of the VM's image; implies `vm`. The default is Debian with
+            Python, which is built on first use.
+        emulate: whether to use emulation even if KVM works; implies `vm`.
         dirs: additional directories for the sandbox, each as `"HOST[:GUEST][:ro]"`, or a mapping
             from guest to host paths. Host paths are relative to the caller's working directory.
         allow_hosts: hosts that the sandbox may connect to, each as `"NAME[:PORT]"`.
@@ -122,6 +131,7 @@ def run(
 
     Raises:
         ConfigError: an argument is invalid, or the command cannot be executed.
+        VmError: the VM cannot be prepared, for example because QEMU or the image is missing.
         subprocess.CalledProcessError: `check` is set and the return code is not 0.
     """
     argv = tuple(os.fspath(word) for word in ([args] if isinstance(args, str) else args))
@@ -130,8 +140,11 @@ def run(
             "no command specified",
             hint='pass a program and its arguments, such as maxwell.run(["python", "agent.py"])',
         )
+    is_vm = vm or emulate or image is not None
+    vm_options = VmOptions(True, image or "", emulate) if is_vm else None
+    confine = confine or is_vm
     if (dirs or allow_hosts) and not confine:
-        raise ConfigError(f"{'dirs' if dirs else 'allow_hosts'} requires confine=True")
+        raise ConfigError(f"{'dirs' if dirs else 'allow_hosts'} requires confine=True or vm=True")
     if capture_output:
         if stdout is not None or stderr is not None:
             raise ConfigError("capture_output cannot be used with stdout or stderr")
@@ -165,6 +178,7 @@ def run(
                 spend_max=spend_max,
                 energy_max=energy_max,
                 confinement=_confinement(env, out) if confine else None,
+                vm=vm_options,
                 dirs=dirs,
                 allow_hosts=allow_hosts,
                 model_servers=model_servers,

@@ -19,6 +19,7 @@ from maxwell.executor.program_check import check_program, exec_error
 from maxwell.runner.receipts import enable_receipts
 
 if TYPE_CHECKING:
+    from maxwell.config.vm_options import VmOptions  # noqa: TC004 - this record is never decoded
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.standalone_engine import DirectEngine
     from maxwell.executor.confine.bubblewrap_sandbox import Confinement  # noqa: TC004 - this record is never decoded
@@ -40,6 +41,7 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
         spend_max: the cost limit for model calls, such as `0.50 USD`.
         energy_max: the limit on all energy charges, such as `100 kJ`.
         confinement: sandbox options, or None for no sandbox.
+        vm: the VM's options, or None to run on the host. Requires `confinement`.
         dirs: additional directories in the sandbox, as in a fleet file.
         allow_hosts: hosts that the sandbox may connect to.
         model_servers: addresses of local model servers to meter.
@@ -55,6 +57,7 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     spend_max: str | None = None
     energy_max: str | None = None
     confinement: Confinement | None = None
+    vm: VmOptions | None = None
     dirs: Sequence[str] | Mapping[str, str] = ()
     allow_hosts: Sequence[str] = ()
     model_servers: Sequence[str] = ()
@@ -82,6 +85,7 @@ def run_command(
     in_foreground: bool = False,
     cancelled: threading.Event | None = None,
     on_start: Callable[[], None] | None = None,
+    on_progress: Callable[[str], None] | None = None,
 ) -> CommandResult:
     """Runs a command to completion.
 
@@ -93,6 +97,7 @@ def run_command(
         in_foreground: whether to forward signals, job control and inheritable descriptors.
         cancelled: kills the command when set.
         on_start: called before anything is written to the output directory.
+        on_progress: called with each step of building a VM's image or template.
 
     Raises:
         ConfigError: a value is invalid; nothing has run.
@@ -100,8 +105,9 @@ def run_command(
         ModuleError: MX1105 if the program is not found.
     """
     environ = os.environ if command.environ is None else command.environ
-    # A sandbox provides `maxwell guest` itself.
-    if command.confinement is None or tuple(command.argv[:2]) != ("maxwell", "guest"):
+    # A VM looks the program up in its image, and a sandbox provides `maxwell guest` itself.
+    is_provided = command.confinement is not None and command.argv[:2] == ("maxwell", "guest")
+    if command.vm is None and not is_provided:
         check_program(command.argv[0], environ, command.cwd)
     with ExitStack() as stack:
         # Start the supervisor first, so that its startup overlaps with the setup below.
@@ -134,8 +140,11 @@ def run_command(
             allow_hosts=allow_hosts,
             model_servers=tuple(command.model_servers),
             cwd=command.cwd,
+            vm=command.vm,
         )
         journal = Journal(command.out, None, None, on_start=on_start)
+        if on_progress is not None:
+            journal.on_progress = on_progress
         enable_receipts(journal, command.out)
         stack.callback(journal.close)
         cores = fleet.node.cells if "cells" in command.node else None
@@ -154,6 +163,8 @@ def run_command(
             raise exec_error(command.argv[0], monitor.exec_errno, environ)
         seal = None if journal.receipts is None else journal.receipts.write_summary
         status = monitor.returncode if monitor.returncode is not None else -signal.SIGKILL
+        if command.vm is not None and record.processes[0].outcome == "trapped":
+            status = record.processes[0].exit_code or status
         return CommandResult(
             report=Report(record, run_dir=command.out, seal=seal),
             returncode=OUTCOME_EXITS.get(record.processes[0].outcome, status),

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from maxwell.config.schema import DirConfig
+    from maxwell.config.vm_options import VmOptions
 
 BUDGET_UJ_DEFAULT: Final = 10_000_000
 """The default budget of a command that sets no limit: 10 J, a few seconds of CPU time."""
@@ -56,6 +57,7 @@ def command_fleet(
     allow_hosts: tuple[str, ...] = (),
     model_servers: tuple[str, ...] = (),
     cwd: str | None = None,
+    vm: VmOptions | None = None,
 ) -> FleetConfig:
     """Builds a fleet in which one command owns the whole budget.
 
@@ -71,6 +73,7 @@ def command_fleet(
         allow_hosts: hosts that the sandbox may connect to.
         model_servers: addresses of local model servers to meter.
         cwd: the working directory; defaults to the current one.
+        vm: the VM's options, or None to run the command on the host.
 
     Raises:
         ConfigError: a value is invalid.
@@ -89,6 +92,10 @@ def command_fleet(
     has_power = config.power_mw is not None
     limit = None if memory_max is None else parse_bytes(memory_max, what="--memory-max")
     default_limit = CONFINED_MEMORY_MAX_BYTES if confine else COMMAND_MEMORY_MAX_BYTES
+    if vm is not None:
+        from maxwell.config.vm_options import parse_vm_options
+
+        vm, limit = parse_vm_options(vm, memory_max)
     return FleetConfig(
         node=config,
         accounts=(
@@ -102,6 +109,9 @@ def command_fleet(
                 account=title,
                 command=tuple(argv),
                 confine=confine,
+                vm=vm is not None,
+                image="" if vm is None else vm.image,
+                emulate=vm is not None and vm.emulate,
                 dirs=dirs,
                 allow_hosts=allow_hosts,
                 model_servers=model_servers,

@@ -1,0 +1,50 @@
+"""Parsing of the `vm`, `image` and `emulate` process keys."""
+
+from pathlib import Path
+
+import pytest
+
+from maxwell.config import parse_fleet
+from maxwell.config.table_reader import Source
+from maxwell.engine.subsystems.receipts import fleet_hash
+from maxwell.errors import ConfigError
+
+
+def fleet(**keys):
+    target = {} if "module" in keys else {"command": ["true"]}
+    data = {"process": [{"name": "job", **target, **keys}]}
+    return parse_fleet(data, Path("/"), source=Source("fleet.toml"))
+
+
+@pytest.mark.parametrize("keys", [{"vm": True}, {"image": "alpine:3"}, {"emulate": True}])
+def test_each_key_selects_a_confined_vm(keys):
+    (process,) = fleet(**keys, allow_hosts=["example.org"]).processes
+    assert (process.vm, process.confine, process.memory_max_bytes) == (True, True, 512 << 20)
+    assert (process.image, process.emulate) == (keys.get("image", ""), "emulate" in keys)
+
+
+@pytest.mark.parametrize(
+    ("keys", "message"),
+    [
+        ({"module": "samples:hello.wasm", "vm": True}, "vm: applies only to commands"),
+        ({"vm": False, "image": "alpine"}, "image: cannot be used with vm = false"),
+        ({"vm": False, "emulate": True}, "emulate: cannot be used with vm = false"),
+        ({"vm": True, "confine": False}, "confine: cannot be false"),
+        ({"vm": True, "tty": True}, "tty: not supported in a VM"),
+        ({"vm": "yes"}, "vm: "),
+        ({"vm": True, "memory_max": "2000 GiB"}, "memory_max: "),
+        ({"image": ""}, "image: invalid image name"),
+        ({"image": "../root.erofs"}, "image: invalid image name"),
+        ({"image": "a\nb"}, "image: invalid image name"),
+        ({"is_tenant": True}, "is_tenant"),
+    ],
+)
+def test_invalid_keys_are_rejected_by_name(keys, message):
+    with pytest.raises(ConfigError, match=message):
+        fleet(**keys)
+
+
+def test_fleet_hash_covers_only_keys_that_are_set():
+    assert fleet_hash(fleet()) == fleet_hash(fleet(vm=False))
+    variants = [{"vm": True}, {"image": "a"}, {"image": "b"}, {"emulate": True}]
+    assert len({fleet_hash(fleet(**keys)) for keys in variants}) == len(variants)
