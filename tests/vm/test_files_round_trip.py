@@ -12,7 +12,6 @@ from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import pytest
-from support.vm_files import LIMIT_BYTES, Guest, read_tree, snapshot, write_tree
 
 from maxwell.config.schema import DirConfig
 from maxwell.errors import VmError
@@ -20,6 +19,7 @@ from maxwell.util.archive.directory_tarball import write_archive
 from maxwell.util.archive.directory_walk import remove_tree
 from maxwell.util.archive.extract import extract_all
 from maxwell.vm.files.shares import plan_shares
+from support.vm_files import LIMIT_BYTES, Guest, read_tree, snapshot, write_tree
 
 NAMES = ("a", "b", "c", "µ \n", os.fsdecode(b"\xff\xfe"), "n" * 255)
 

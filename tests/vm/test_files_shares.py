@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 
 import pytest
-from support.vm_files import write_tree
 
 from maxwell.config.schema import DirConfig
 from maxwell.errors import ConfigError, VmError
@@ -13,6 +12,7 @@ from maxwell.executor.confine.bubblewrap_sandbox import Confinement
 from maxwell.vm.files import share_tree
 from maxwell.vm.files.shares import plan_shares, share_bytes
 from maxwell.vm.files.transfer import FileTransfer
+from support.vm_files import write_tree
 
 KEY = "sk-secret-0123456789abcdef"
 

@@ -11,7 +11,6 @@ import stat
 from contextlib import closing, suppress
 
 import pytest
-from support.vm_files import change_set, deleted, directory, file, read_tree, symlink, write_tree
 
 from maxwell.config.schema import DirConfig
 from maxwell.errors import VmError
@@ -21,6 +20,7 @@ from maxwell.vm.files import change_applier
 from maxwell.vm.files.shares import plan_shares
 from maxwell.vm.files.stream import HEADER, INCOMPLETE, Kind, Record
 from maxwell.vm.files.transfer import FileTransfer
+from support.vm_files import change_set, deleted, directory, file, read_tree, symlink, write_tree
 
 TREE = {"a": "old", "d": None, "d/b": "old"}
 

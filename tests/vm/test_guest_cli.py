@@ -54,7 +54,7 @@ class Api(BaseHTTPRequestHandler):
         if response != "close":
             self.wfile.write(b"HTTP/1.1 200 OK\r\n\r\n" + json.dumps(response).encode())
 
-    do_GET = do_POST  # noqa: N815
+    do_GET = do_POST
 
 
 @pytest.fixture(scope="module")

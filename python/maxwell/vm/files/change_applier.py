@@ -24,8 +24,8 @@ WRITTEN_MAX: Final = 2 * ENTRIES_MAX
 """Limit on the entries that a guest has created or changed and not deleted."""
 RECORDS_MAX: Final = 2 * WRITTEN_MAX
 """Limit on the records of one change set, in which each of those entries may be renamed."""
-PATH_BYTES_MAX: Final = 128 * WRITTEN_MAX
-"""Limit on the total length of their paths, which the host keeps in memory."""
+PATH_BYTES_MAX: Final = 24 << 20
+"""Limit on the total length of their paths, which the host keeps in memory: 125 bytes each."""
 _PROTECTED: Final = "not copied back, because the path is protected"
 
 

@@ -141,7 +141,9 @@ def _find_environments(share: Share, counter: SizeCounter) -> list[Path]:
 
     def is_environment(entry: TreeEntry) -> bool:
         is_match = stat.S_ISDIR(entry.status.st_mode) and any(
-            os.access(f"{entry.name}/{marker}", os.F_OK, dir_fd=entry.parent_fd)
+            os.access(
+                f"{entry.name}/{marker}", os.F_OK, dir_fd=entry.parent_fd, follow_symlinks=False
+            )
             for marker in ("pyvenv.cfg", "conda-meta")
         )
         if is_match:
