@@ -1,0 +1,136 @@
+"""Suspends and resumes a real VM through its supervisor, without the engine."""
+
+import os
+import resource
+import subprocess
+from contextlib import contextmanager
+
+import pytest
+
+from maxwell.config import ProcessConfig
+from maxwell.executor.confine.bubblewrap_sandbox import Confinement
+from maxwell.executor.handle import SupervisorHandle
+from maxwell.executor.memory_usage import resident_bytes
+from maxwell.vm.launch import prepare_restore, prepare_vm, wrap
+from support.program import await_true, children_of
+
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("vm_environment")]
+ECHO = 'while read line; do n=$((n + 1)); echo "$n $line"; echo $n > count; done'
+
+
+class Vm:
+    def __init__(self, supervisor):
+        self.supervisor = supervisor
+        self.reports = []
+        self.pid = self.wait_for("ready")[0]
+
+    def wait_for(self, *prefix):
+        """Returns the remaining fields of the next report that starts with `prefix`."""
+        while True:
+            while self.reports:
+                report = self.reports.pop(0)
+                if report[0] in {"ready", "used"}:
+                    self.supervisor.allow(1 << 60, 0)
+                if report[: len(prefix)] == prefix:
+                    return report[len(prefix) :]
+                assert report[:2] != ("vm", "failed"), report
+            assert not self.supervisor.closed
+            self.reports += self.supervisor.read()
+
+    def echo(self, line):
+        process = self.supervisor.process
+        os.write(process.stdin.fileno(), line + b"\n")
+        return process.stdout.readline().rstrip()
+
+    def suspend(self, directory):
+        self.supervisor.send_to_runner("suspend", str(directory))
+        return self.wait_for("vm", "suspended")[0]
+
+
+@contextmanager
+def started(work, checkpoint=None, script=ECHO):
+    work.mkdir(exist_ok=True)
+    spec = ProcessConfig(
+        name="vm", account="vm", command=("sh", "-c", script), confine=True, vm=True
+    )
+    if checkpoint is None:
+        prepared = prepare_vm(spec, vcpus=1, cwd=str(work))
+    else:
+        prepared = prepare_restore(checkpoint, spec)
+    launch = wrap(
+        prepared,
+        spec,
+        environ={},
+        cwd=str(work),
+        confinement=Confinement(),
+        gateway_address=None,
+        network=None,
+        sockets={},
+        checkpoint=checkpoint,
+    )
+    supervisor = SupervisorHandle(streams=(subprocess.PIPE, subprocess.PIPE, None))
+    with supervisor.process:
+        try:
+            supervisor.prepare(launch.argv, environ=launch.environ, runner_spec=launch.runner_spec)
+            vm = Vm(supervisor)
+            vm.wait_for("vm", "running")
+            yield vm
+        finally:
+            supervisor.close()
+
+
+def test_vm_resumes_in_place_and_then_in_another_directory(tmp_path):
+    checkpoint = tmp_path / "checkpoint"
+    with started(tmp_path / "first") as vm:
+        assert vm.echo(b"a") == b"1 a"
+        size_bytes = vm.suspend(checkpoint)
+        assert children_of(vm.pid) == []
+        assert resident_bytes(vm.pid) < 4 << 20 < size_bytes
+        # Only a request to resume may wake it: the checkpoint may be on its way to another node.
+        assert vm.suspend(tmp_path / "other") == size_bytes
+        vm.supervisor.send_to_runner("resume")
+        assert vm.echo(b"b") == b"2 b"
+        assert not checkpoint.exists()
+        vm.suspend(checkpoint)
+        vm.wait_for("used")
+        assert vm.supervisor.erasure.freed_bytes < size_bytes // 2
+    assert vm.supervisor.erasure.held_bytes == 0
+    with started(tmp_path / "second", checkpoint) as vm:
+        assert vm.echo(b"c") == b"3 c"
+        vm.supervisor.process.stdin.close()
+        assert vm.wait_for("gone")[0] == 0
+    assert (tmp_path / "second/count").read_text() == "3\n"
+
+
+def test_failed_snapshot_leaves_the_vm_running_and_a_corrupt_one_is_rejected(tmp_path):
+    checkpoint = tmp_path / "checkpoint"
+    with started(tmp_path / "work") as vm:
+        unlimited = resource.prlimit(vm.pid, resource.RLIMIT_FSIZE)
+        resource.prlimit(vm.pid, resource.RLIMIT_FSIZE, (8 << 20, unlimited[1]))
+        vm.supervisor.send_to_runner("suspend", str(checkpoint))
+        assert "File too large" in vm.wait_for("vm", "suspend_failed")[0]
+        assert not checkpoint.exists()
+        assert vm.echo(b"a") == b"1 a"
+        resource.prlimit(vm.pid, resource.RLIMIT_FSIZE, unlimited)
+        vm.suspend(checkpoint)
+        with (checkpoint / "state").open("r+b") as file:
+            os.pwrite(file.fileno(), b"corrupt", 20 << 20)
+        vm.supervisor.send_to_runner("resume")
+        code, message, _ = vm.wait_for("vm", "failed")
+        assert (code, vm.wait_for("gone")[0]) == ("MX2105", 125)
+        assert "the file state does not match its digest" in message
+
+
+def test_memory_that_the_guest_returns_counts_as_erased(tmp_path):
+    script = "dd if=/dev/zero of=/tmp/x bs=1M count=200 2>&-; echo full; read x; rm /tmp/x; read x"
+    with started(tmp_path, script=script) as vm:
+        assert vm.supervisor.process.stdout.readline() == b"full\n"
+
+        def erasure():
+            vm.wait_for("used")
+            return vm.supervisor.erasure
+
+        await_true("the memory is resident", lambda: erasure().held_bytes > 250 << 20)
+        os.write(vm.supervisor.process.stdin.fileno(), b"\n")
+        await_true("the memory is released", lambda: erasure().freed_bytes > 150 << 20)
+        assert erasure().freed_bytes < 260 << 20
