@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
+from types import MappingProxyType
 
 from cluster.nodes import Member
 from maxwell.audit.node import segment_files
@@ -15,7 +16,10 @@ from support.program import await_true, maxwell
 
 
 def check_accounting(
-    members: list[Member], directory: Path, homes: Mapping[str, Collection[str]]
+    members: list[Member],
+    directory: Path,
+    homes: Mapping[str, Collection[str]],
+    discounts_ppm: Mapping[str, int] = MappingProxyType({}),
 ) -> None:
     """Stops all nodes and reconciles their signed receipts. All jobs must have ended.
 
@@ -23,6 +27,7 @@ def check_accounting(
         members: all nodes. They must have no income, which would count as expired credits.
         directory: any working directory.
         homes: the names of the jobs submitted to each node, by node name.
+        discounts_ppm: the evacuation discount of the remote jobs on each node, by node name.
     """
     supplies = {member.name: _settled(member) for member in members}
     receipts: dict[str, list[Receipt]] = {}
@@ -38,7 +43,7 @@ def check_accounting(
         ]
         assert sum(used) == burned, f"{name} has burned other credits than its jobs joules"
         remote_costs = [
-            _paid(receipt)
+            _paid(receipt) - receipt.energy("energy_uj") * discounts_ppm.get(other, 0) // 1_000_000
             for other, found in receipts.items()
             if other != name
             for receipt in found

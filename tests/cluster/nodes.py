@@ -97,12 +97,19 @@ def cluster(
     url: str = "",
     has_page: bool = False,
     inside: Mapping[str, tuple[str, ...]] = MappingProxyType({}),
+    options_of: Mapping[str, tuple[str, ...]] = MappingProxyType({}),
 ) -> Iterator[list[Member]]:
     """Starts nodes, waits until they discover each other, and stops them on exit."""
     with ExitStack() as stack:
         url = url or stack.enter_context(LocalServer(directory / "nats")).url
         members = [
-            Member(directory / name, url, *options, has_page=has_page, inside=inside.get(name, ()))
+            Member(
+                directory / name,
+                url,
+                *options_of.get(name, options),
+                has_page=has_page,
+                inside=inside.get(name, ()),
+            )
             for name in names
         ]
         for member in members:

@@ -57,8 +57,11 @@ class Node:
         self.is_stopped = self.is_dead = self.is_partitioned = self.needs_resync = False
         self.boot()
 
+    def new_reconciler(self) -> Reconciler:
+        return Reconciler(self.name, f"id-{self.name}", rng=self.simulation.rng)
+
     def boot(self) -> None:
-        self.core = Reconciler(self.name, f"id-{self.name}", rng=self.simulation.rng)
+        self.core = self.new_reconciler()
         self.core.metrics = NodeRow(
             name=self.name,
             id=f"id-{self.name}",
@@ -160,6 +163,8 @@ class Node:
 
 
 class Simulation:
+    node_class = Node
+
     def __init__(
         self, seed: int, *, nodes: int = 4, jobs: int = 12, long_delays: bool = False
     ) -> None:
@@ -175,7 +180,7 @@ class Simulation:
         self.delay_rate = 0.02
         """The fraction of messages that get a long delay in `long_delays` mode."""
         self.started: list[tuple[str, int, str, str]] = []
-        self.nodes = [Node(self, f"n{i}") for i in range(nodes)]
+        self.nodes = [self.node_class(self, f"n{i}") for i in range(nodes)]
         self.jobs = [f"j{i}" for i in range(jobs)]
         for node in self.nodes:
             self.schedule(self.rng.randrange(1_000), lambda node=node: self.tick(node))
@@ -251,18 +256,21 @@ class Simulation:
             self.schedule(1_000, lambda: self.submit(name))
             return
         home = self.rng.choice(available)
-        row = JobRow(
-            name=name,
-            id=name,
-            home=home.name,
-            work="{}",
-            restart=self.rng.choice(["never", "lost"]),
-            grants=tuple(f"{name}-{i}" for i in range(40)),
-        )
+        row = self.new_job(name, home.name)
         action = home.core.submit(row, home.core.pick_node(row))
         if action is not None:
             self.send(home, action)
         self.schedule(20_000, lambda: self.retry_submit(name))
+
+    def new_job(self, name: str, home: str) -> JobRow:
+        return JobRow(
+            name=name,
+            id=name,
+            home=home,
+            work="{}",
+            restart=self.rng.choice(["never", "lost"]),
+            grants=tuple(f"{name}-{i}" for i in range(40)),
+        )
 
     def retry_submit(self, name: str) -> None:
         """Retries a submission that was never stored."""

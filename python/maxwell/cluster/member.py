@@ -28,6 +28,8 @@ from maxwell.cluster.jobs.name_reservations import PinnedProcesses
 from maxwell.cluster.jobs.remote_billing import RemoteBilling
 from maxwell.cluster.jobs.rewards import ClusterRewards
 from maxwell.cluster.jobs.thermal_migration import ThermalMigration
+from maxwell.cluster.jobs.vms.images import has_vm_programs
+from maxwell.cluster.jobs.vms.local_vms import LocalVms
 from maxwell.cluster.jobs.workdir_transfer import JOBS_DIR, JobDirectories
 from maxwell.cluster.transport.jetstream import ClusterStore, connect, redact_url
 from maxwell.cluster.transport.relay import Relay
@@ -84,9 +86,15 @@ class Member:
         secret = _load_node_secret(Path(config.state) / CLUSTER_KEY_FILE)
         id_ = hashlib.sha256(b"maxwell node\n" + secret).hexdigest()[:32]
         self.name: Final = config.name or f"{_hostname()}-{id_[:4]}"
+        self.vms: Final = LocalVms(self, engine, Path(config.state))
         self.reconciler: Final = Reconciler(
-            self.name, id_, rng=SystemRandom(), free_slots=self._free_slots
+            self.name,
+            id_,
+            rng=SystemRandom(),
+            free_slots=self._free_slots,
+            has_checkpoint=self.vms.store.has,
         )
+        self.reconciler.metrics = replace(self.reconciler.metrics, runs_vms=has_vm_programs())
         self._store: ClusterStore | None = None
         self._is_full = False
         """Whether the current out-of-storage condition has been logged."""
@@ -152,6 +160,7 @@ class Member:
                     supervise("billing", self.billing.run),
                     supervise("retaining job files", self.files.retain),
                     supervise("delivering results", self.files.deliver_results),
+                    supervise("deleting VM checkpoints", self.vms.sweep),
                     self.rewards.register(store),
                     self._run_thermal(store),
                     _maintain_stream(store),
@@ -159,6 +168,7 @@ class Member:
             ]
             await self._engine.ended.wait()
             self.reconciler.is_draining = True  # Do not reschedule jobs onto this node.
+            self.reconciler.is_shutting_down = True
             await self.local_jobs.close()
             for task in workers[1:]:
                 task.cancel()
@@ -348,6 +358,8 @@ class Member:
                 self.local_jobs.start(row)
             case actions.Stop(name, fence, reason):
                 self.local_jobs.stop(name, fence, reason)
+            case actions.MoveVm():
+                self.vms.move(action)
             case actions.Renew(name, epoch):
                 self.local_jobs.renew(name, epoch)
 
@@ -419,6 +431,7 @@ def _with_metrics(before: NodeRow, node: api.Node, full_mw: int) -> NodeRow:
         headroom_mw=max(0, capacity_mw - node.power_mw),
         power_mw=node.power_mw,
         version=__version__,
+        runs_vms=before.runs_vms or has_vm_programs(),
     )
 
 

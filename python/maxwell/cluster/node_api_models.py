@@ -32,6 +32,9 @@ class ClusterNode(msgspec.Struct, kw_only=True, frozen=True):
     """The thermal state, such as `ok`, `warm` or `distress`; empty without a sensor."""
     temperature_c: float | None
     version: str
+    evacuation_price_ppm: int | None = None
+    """The lowered price for jobs from an overheated peer, while the node offers or charges it."""
+    runs_vms: bool = False
 
 
 class Drain(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):

@@ -30,6 +30,10 @@ def node_lines(nodes: Sequence[ClusterNode], width: int | None) -> list[str]:
         Column(title="heat", cells=if_up([_heat(node) for node in nodes]), rank=2),
         Column(title="jobs", cells=if_up([f"{node.jobs:,}" for node in nodes]), rank=0),
     ]
+    lowered = [node.evacuation_price_ppm for node in nodes]
+    if any(ppm is not None for ppm in lowered):
+        cells = ["–" if ppm is None else price(ppm) for ppm in lowered]
+        columns.insert(4, Column(title="evacuation price", cells=cells, rank=1))
     return plain_lines(columns, width)
 
 

@@ -338,6 +338,11 @@ class ThermalController:
         return int(PPM * exp(min(ln_price, LN_PRICE_MAX)))
 
     @property
+    def discount_ppm(self) -> int:
+        """The share of the cost of energy that the node waives for evacuated jobs, in ppm."""
+        return int(PPM * (1 - exp(-self.core.settings.offer_discount_ln)))
+
+    @property
     def headroom_mw(self) -> int:
         """Additional power that the node can accept; 0 while the node is rejecting new jobs."""
         return int(self.core.figures(self._now_ms)["headroom_w"] * UNIT_MW)

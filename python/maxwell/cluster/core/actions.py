@@ -39,6 +39,14 @@ class Stop(NamedTuple):
     reason: str
 
 
+class MoveVm(NamedTuple):
+    """An action that suspends a local VM and sends its checkpoint to a peer."""
+
+    row: JobRow
+    target: str
+    cause: str
+
+
 class Renew(NamedTuple):
     """An action that resumes a job that was paused because this node's lease had expired."""
 
@@ -54,7 +62,7 @@ class Lease(NamedTuple):
     until_ms: int
 
 
-Action: TypeAlias = WriteNode | WriteJob | Start | Stop | Renew
+Action: TypeAlias = WriteNode | WriteJob | Start | Stop | MoveVm | Renew
 
 Amendment: TypeAlias = "Callable[[JobRow], JobRow]"
 """An idempotent update to a job's stored state."""

@@ -6,7 +6,9 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.cluster.core import vm_rows
 from maxwell.cluster.core.actions import Action, WriteJob
+from maxwell.cluster.core.job_status import checkpoint_lost_error, encode_error
 from maxwell.cluster.core.leases import LeaseManager
 from maxwell.cluster.core.placement import JOB_MW, choose_node, rank_coordinators
 from maxwell.cluster.core.row_versions import with_required_schema
@@ -41,6 +43,7 @@ class JobAssignment(LeaseManager):
         node_id: the ID of the node's state directory.
         rng: the random generator for sampling nodes.
         free_slots: returns how many more jobs this node can accept.
+        has_checkpoint: returns whether this node has an unused copy of a VM checkpoint.
     """
 
     def __init__(
@@ -50,10 +53,12 @@ class JobAssignment(LeaseManager):
         *,
         rng: Random,
         free_slots: Callable[[], int] = lambda: 1_000,
+        has_checkpoint: Callable[[str], bool] = lambda _: False,
     ) -> None:
         super().__init__(name, node_id)
         self._rng = rng
         self._free_slots = free_slots
+        self._has_checkpoint = has_checkpoint
 
     def pick_node(self, row: JobRow) -> str:
         """Returns a node name for a job, or an empty string if no node is eligible.
@@ -82,6 +87,11 @@ class JobAssignment(LeaseManager):
     def _place(self, row: JobRow, now_ms: int, actions: list[Action]) -> None:
         """Claims a waiting job for this node, or offers the job to a peer."""
         seen = self._job_revisions[row.name]
+        if row.vm_checkpoint is not None:
+            row = self._check_checkpoint(row)
+            if row.state == "ended":
+                self._write(row, actions)
+                return
         if row.node == self.name and self._is_eligible(row, self.nodes[self.name]):
             self._reserve(row, actions)
             return
@@ -99,6 +109,27 @@ class JobAssignment(LeaseManager):
             refused = (*refused, row.node)
         self._offer(replace(row, refused=refused), actions)
 
+    def _check_checkpoint(self, row: JobRow) -> JobRow:
+        """Returns a suspended VM's row, with its restart policy applied if no node can resume it.
+
+        The VM waits for a node that is down if it may not restart, or has nowhere to restart.
+        """
+        assert row.vm_checkpoint is not None
+        if not self._has_checkpoint(row.vm_checkpoint.id):
+            row = vm_rows.without_holder(row, self.name)
+        assert row.vm_checkpoint is not None
+        holders = [self.nodes.get(name) for name in row.vm_checkpoint.holders]
+        if any(node is not None and node.is_up for node in holders):
+            return row
+        may_return = any(node is None or not node.is_removed for node in holders)
+        if row.restart == "never":
+            ending = encode_error(checkpoint_lost_error(row.name))
+            return row if may_return else replace(row, state="ended", ending=ending, refused=())
+        restarted = vm_rows.restarted(
+            replace(row, refused=()), "no available node could resume its checkpoint"
+        )
+        return row if may_return and not self._choose_node(restarted) else restarted
+
     def _take_over(self, row: JobRow, now_ms: int, actions: list[Action]) -> None:
         """Reassigns a restartable job whose node has failed or left."""
         node = self.nodes.get(row.node)
@@ -109,10 +140,10 @@ class JobAssignment(LeaseManager):
         seen_ms = self._node_revisions[row.node].at_ms if node else 0
         silent_ms = self._awake_ms - max(seen_ms, self._connected_since_ms)
         if silent_ms >= self._rank(row) * COORDINATOR_DELAY_MS:
-            self._offer(
-                replace(row, refused=(), retry_delay_ns=0, reason=f"node {row.node} is gone"),
-                actions,
-            )
+            # The failed node may have resumed a VM's checkpoint, so no other node may.
+            row = vm_rows.restarted(row, f"node {row.node} went down")
+            row = replace(row, refused=(), retry_delay_ns=0, evacuated_from="")
+            self._offer(replace(row, reason=f"node {row.node} is gone"), actions)
 
     def _rank(self, row: JobRow) -> int:
         """Returns this node's position in the order in which nodes try to assign a job."""
@@ -137,6 +168,9 @@ class JobAssignment(LeaseManager):
         """Chooses an eligible node for a job, excluding `exclude`."""
         nodes = [node for node in self.nodes.values() if node.name != exclude]
         eligible = [node for node in nodes if self._is_eligible(row, node)]
+        if row.vm_checkpoint is not None:
+            names = [node.name for node in eligible]
+            return min(names, key=row.vm_checkpoint.holders.index, default="")
         eligible = [
             self._with_current_load(node) if node.name == self.name else node for node in eligible
         ]
@@ -153,13 +187,20 @@ class JobAssignment(LeaseManager):
         return replace(local, jobs=active, headroom_mw=max(0, local.headroom_mw - new_mw))
 
     def _is_eligible(self, row: JobRow, node: NodeRow) -> bool:
-        if node.state != "up" or node.name in row.refused or len(row.lives) >= UNPAID_ATTEMPTS_MAX:
+        if node.name in row.refused or len(row.lives) >= UNPAID_ATTEMPTS_MAX:
             return False
-        if node.heat in TOO_HOT or node.schema_max < row.schema or max(1, node.cells) < row.cores:
+        if not (node.name == row.home or row.grants) or node.schema_max < row.schema:
             return False
-        if node.name == self.name and (self.is_draining or self._free_slots() <= 0):
+        is_local = node.name == self.name
+        if row.vm_checkpoint is not None:
+            # Even a drained or hot node takes a VM back, rather than lose its progress.
+            is_holder = node.name in row.vm_checkpoint.holders
+            return is_holder and node.is_up and not (is_local and self.is_shutting_down)
+        if node.state != "up" or node.heat in TOO_HOT or max(1, node.cells) < row.cores:
             return False
-        return node.name == row.home or bool(row.grants)
+        if row.vm is not None and not node.runs_vms:
+            return False
+        return not (is_local and (self.is_draining or self._free_slots() <= 0))
 
     def _reserve(self, row: JobRow, actions: list[Action]) -> None:
         self._write(self._reserved_row(row), actions)
@@ -171,8 +212,11 @@ class JobAssignment(LeaseManager):
     def _reserved_row(self, row: JobRow) -> JobRow:
         self._count_assignment(self.name)
         fence, attempts, grants = row.fence + 1, row.lives, row.grants
+        is_evacuee = row.evacuated_from not in ("", self.name) and self.name != row.home
+        discount_ppm = self.metrics.discount_ppm if is_evacuee else 0
         if self.name != row.home:
-            attempts, grants = (*attempts, RemoteAttempt(self.name, fence, grants[0])), grants[1:]
+            attempt = RemoteAttempt(self.name, fence, grants[0], discount_ppm=discount_ppm)
+            attempts, grants = (*attempts, attempt), grants[1:]
         return replace(
             row,
             state="reserved",
@@ -182,6 +226,7 @@ class JobAssignment(LeaseManager):
             pid=0,
             lives=attempts,
             grants=grants,
+            discount_ppm=discount_ppm,
         )
 
     def _write(self, row: JobRow, actions: list[Action]) -> None:

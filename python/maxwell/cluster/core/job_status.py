@@ -10,12 +10,13 @@ from msgspec.structs import replace
 
 from maxwell.api import models as api
 from maxwell.client import requests
-from maxwell.errors import MaxwellError, NodeError, error_of
+from maxwell.cluster.core.discounts import discount_credits
+from maxwell.errors import MaxwellError, NodeError, VmError, error_of
 from maxwell.records.attempts import AttemptHistory
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
-    from maxwell.cluster.core.state_schema import JobRow
+    from maxwell.cluster.core.state_schema import AttemptCost, JobRow
     from maxwell.records.states import ProcessState
 
 _process: Final = msgspec.json.Decoder(api.Process)
@@ -29,6 +30,12 @@ def describe_status(row: JobRow, *, is_lost: bool = False) -> str:
         if row.restart == "never":
             next_step = f"wait for the node to return, or run `maxwell kill {row.name}`"
         return f"{row.name} is in an unknown state: node {row.node} is down; {next_step}\n"
+    if row.state == "waiting" and row.vm_checkpoint is not None:
+        holders = " or ".join(row.vm_checkpoint.holders) or "none"
+        return (
+            f"{row.name} is suspended, and waits for a node that has its checkpoint: {holders}\n"
+            f"{describe_funding_wait(row)}"
+        )
     if row.state == "reserved":
         return f"{row.name} is starting on node {row.node}\n"
     detail = f"; {row.reason}" if row.reason else ""
@@ -54,6 +61,15 @@ def name_taken_error(name: str) -> NodeError:
         f"process name {name!r} is already in use",
         code="MX2005",
         hint="choose another name, omit the name, or wait for that process to exit",
+    )
+
+
+def checkpoint_lost_error(name: str) -> VmError:
+    """Returns the error that ends a suspended VM that may not restart."""
+    return VmError(
+        f"no node has a usable checkpoint of {name}",
+        code="MX2105",
+        hint="submit the job again; with `--restart lost`, it would have restarted",
     )
 
 
@@ -87,16 +103,17 @@ def process_of(row: JobRow, *, is_lost: bool = False) -> api.Process:
     if row.ending[:1] == "{" and '"name"' in row.ending:
         ended = _process.decode(row.ending)
         warnings = tuple(dict.fromkeys((*ended.warnings, *row.warnings)))
-        return replace(
+        ended = replace(
             ended, node=node, restart=row.restart, account=row.account, warnings=warnings
         )
+        return with_job_cost(ended, row)
     state: ProcessState = "dead" if row.state == "ended" else "running" if row.pid else "pending"
     if is_lost:
         state = "unknown"
     submitted_at = datetime.fromisoformat(row.made_at)
     process = msgspec.json.decode(row.work, type=api.Submission).process or {}
     argv = cast("list[object]", process.get("command") or [])
-    return api.Process(
+    status = api.Process(
         name=row.name,
         pid=row.pid,
         account=row.account,
@@ -122,4 +139,22 @@ def process_of(row: JobRow, *, is_lost: bool = False) -> api.Process:
         restart=row.restart,
         restarts=row.restarts,
         attempts=attempt_history(row),
+    )
+    return with_job_cost(status, row)
+
+
+def with_job_cost(process: api.Process, row: JobRow) -> api.Process:
+    """Applies an attempt's discount, and adds the cost of the attempts that its VM continued."""
+    if discount := discount_credits(process.energy_uj, process.paid_credits, row.discount_ppm):
+        process = replace(process, paid_credits=process.paid_credits - discount)
+    return process if row.vm is None else with_cost(process, row.vm.cost)
+
+
+def with_cost(process: api.Process, cost: AttemptCost) -> api.Process:
+    """Adds energy and credits to a process status."""
+    return replace(
+        process,
+        energy_uj=process.energy_uj + cost.energy_uj,
+        paid_credits=process.paid_credits + cost.paid_credits,
+        earned_credits=process.earned_credits + cost.earned_credits,
     )

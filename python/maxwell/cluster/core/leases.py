@@ -12,6 +12,7 @@ from maxwell.cluster.core.state_schema import (
     HEARTBEAT_MS,
     LEASE_MS,
     MARGIN_MS,
+    OVERHEATED,
     SCHEMA_VERSION,
     NodeRow,
 )
@@ -37,6 +38,7 @@ class LeaseManager(ClusterState):
         self.metrics = NodeRow(name=name, id=node_id, epoch=0, schema_max=SCHEMA_VERSION)
         """The node metrics published with each heartbeat."""
         self.is_draining = False
+        self.is_shutting_down = False
         self._assigned: dict[str, int] = {}
         """The number of jobs assigned to each node since its last heartbeat."""
         self._pending_heartbeats: dict[tuple[int, int], int] = {}
@@ -127,6 +129,11 @@ class LeaseManager(ClusterState):
     def lease(self) -> Lease:
         """The generation number and deadline of this node's permission to run cluster jobs."""
         return Lease(self.epoch, max(0, self._lease_deadline_ms))
+
+    @property
+    def is_overheated(self) -> bool:
+        """Whether this node is evacuating its jobs to protect its hardware."""
+        return self.metrics.heat in OVERHEATED
 
     def request_heartbeat(self) -> None:
         """Schedules a heartbeat for the next reconciliation pass."""

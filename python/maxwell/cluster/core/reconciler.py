@@ -14,14 +14,16 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.cluster.core import vm_rows
 from maxwell.cluster.core.actions import Action, Renew, Start, Stop
-from maxwell.cluster.core.assignment import JobAssignment
 from maxwell.cluster.core.job_status import encode_error, name_taken_error
 from maxwell.cluster.core.state_cache import LocalAttempt, ObservedRevision
 from maxwell.cluster.core.state_schema import LEASE_MS, NO_COST, AttemptCost, JobRow
+from maxwell.cluster.core.vm_moves import VmMoves
 from maxwell.records.attempts import retry_delay_ns
 
 if TYPE_CHECKING:
+    from maxwell.cluster.core.state_schema import VmCheckpoint
     from maxwell.records.job_usage import JobUsage
 
 RETRY_MS: Final = 500
@@ -36,7 +38,7 @@ _WITHDRAWN: Final = (
 )
 
 
-class Reconciler(JobAssignment):
+class Reconciler(VmMoves):
     """Reconciles local jobs with cluster state, on top of leasing and job assignment."""
 
     _scanned_ms = 0
@@ -74,6 +76,8 @@ class Reconciler(JobAssignment):
         is_final: bool = False,
         usage: JobUsage | None = None,
         cost: AttemptCost = NO_COST,
+        checkpoint: VmCheckpoint | None = None,
+        event: str = "",
     ) -> None:
         """Records that a job's process on this node has exited.
 
@@ -86,27 +90,34 @@ class Reconciler(JobAssignment):
             is_final: whether the job was killed or exhausted a lifetime limit.
             usage: the total across all attempts, if known.
             cost: the cost of this attempt alone.
+            checkpoint: a VM's latest state, which no node has resumed.
+            event: a sentence that explains why the VM was left in `checkpoint`.
         """
         attempt = self._attempt(name, fence)
         if attempt is not None:
             attempt.state, attempt.exit_record, attempt.is_lost = "ended", exit_record, is_lost
             attempt.is_final |= is_final
             attempt.usage, attempt.cost, attempt.has_failed = usage, cost, has_failed
+            attempt.checkpoint, attempt.event = checkpoint, event
 
     def migrate(self, name: str, target: str) -> bool:
-        """Requests a migration; returns False unless the job is running and restartable."""
+        """Requests a migration; returns False unless the job is running and movable."""
         row, attempt = self.jobs.get(name), self.attempts.get(name)
-        if row is None or attempt is None or attempt.state != "running" or row.restart == "never":
+        if row is None or attempt is None or attempt.state != "running" or not row.is_movable:
             return False
-        attempt.target = target
+        if row.vm is None:
+            attempt.target, attempt.is_evacuating = target, self.is_overheated
+        elif not attempt.move.is_active:
+            attempt.move.target = target
         self._dirty.add(name)
-        return bool(attempt.target)
+        return bool(target)
 
     def cancel_migrations(self) -> None:
         """Cancels migrations that have not started."""
         for attempt in self.attempts.values():
             if not attempt.is_stopping:
-                attempt.target = ""
+                attempt.target, attempt.is_evacuating = "", False
+                attempt.move.reset()
 
     def with_local_state(self, row: JobRow) -> JobRow:
         """Returns a job's row, marked as running if the job has already started on this node.
@@ -234,21 +245,33 @@ class Reconciler(JobAssignment):
                 )
                 self._offer(row, actions)
         elif attempt.state == "ended":
-            self._finish_or_restart(row, attempt, actions)
+            if attempt.checkpoint is None or attempt.is_final:
+                self._finish_or_restart(row, attempt, actions)
+            else:
+                self._hand_over(_with_pid(row, attempt), attempt, actions)
         elif attempt.state == "running":
-            if self.is_draining and not attempt.target and row.restart != "never":
+            self._reconcile_running(row, attempt, now_ms, actions)
+
+    def _reconcile_running(
+        self, row: JobRow, attempt: LocalAttempt, now_ms: int, actions: list[Action]
+    ) -> None:
+        """Publishes that a local job is running, and moves it if it must leave this node."""
+        if attempt.epoch != self.epoch:
+            attempt.epoch = self.epoch
+            actions.append(Renew(row.name, self.epoch))
+        if row.vm is None:
+            if self.is_draining and not attempt.target and row.is_movable:
                 attempt.target = self._choose_node(row, exclude=self.name)
-            if attempt.epoch != self.epoch:
-                attempt.epoch = self.epoch
-                actions.append(Renew(row.name, self.epoch))
-            if attempt.seen_ms is None:
-                attempt.seen_ms = now_ms
-            is_short = row.home == self.name and now_ms - attempt.seen_ms < SHORT_JOB_MS
-            if row.state == "reserved" and not is_short:
-                self._write(replace(_with_pid(row, attempt), state="running"), actions)
-            elif attempt.target and not attempt.is_stopping:
-                attempt.is_stopping = True
-                actions.append(Stop(row.name, attempt.fence, f"it moves to node {attempt.target}"))
+        elif row.state == "running" and row.vm.checkpoint is None and not self.is_shutting_down:
+            self._move_vm(row, attempt, now_ms, actions)
+        if attempt.seen_ms is None:
+            attempt.seen_ms = now_ms
+        is_short = row.home == self.name and now_ms - attempt.seen_ms < SHORT_JOB_MS
+        if row.state == "reserved" and not is_short:
+            self._write(replace(_with_pid(row, attempt), state="running"), actions)
+        elif attempt.target and not attempt.is_stopping:
+            attempt.is_stopping = True
+            actions.append(Stop(row.name, attempt.fence, f"it moves to node {attempt.target}"))
 
     def _finish_or_restart(self, row: JobRow, attempt: LocalAttempt, actions: list[Action]) -> None:
         """Marks a job as ended or reschedules it, according to its restart policy."""
@@ -262,7 +285,10 @@ class Reconciler(JobAssignment):
             "always": True,
         }[row.restart]
         if should_restart and not attempt.is_final:
+            row = vm_rows.restarted(row, _restart_cause(row, attempt))
             row = replace(row, refused=(), reason="", usage=attempt.usage or row.usage)
+            is_evacuated = attempt.is_evacuating and bool(attempt.target)
+            row = replace(row, evacuated_from=self.name if is_evacuated else "")
             row = replace(row, previous_cost=row.previous_cost + attempt.cost)
             failures = row.failures + has_failed
             delay_ns = retry_delay_ns(failures) if has_failed and row.retries else 0
@@ -284,6 +310,13 @@ class Reconciler(JobAssignment):
             and claim.node != self.name
             and claim.revision < self._job_revisions[row.name].revision
         )
+
+
+def _restart_cause(row: JobRow, attempt: LocalAttempt) -> str:
+    """Explains why a VM loses its progress; empty if its command exited by itself."""
+    if attempt.target:
+        return f"no node could take its checkpoint from node {row.node}"
+    return f"its state was lost on node {row.node}" if attempt.is_lost else ""
 
 
 def _with_grant_released(row: JobRow) -> JobRow:

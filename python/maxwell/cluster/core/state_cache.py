@@ -8,7 +8,7 @@ from maxwell.cluster.core.state_schema import NO_COST
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.actions import Amendment
-    from maxwell.cluster.core.state_schema import JobRow, NodeRow
+    from maxwell.cluster.core.state_schema import JobRow, NodeRow, VmCheckpoint
     from maxwell.records.job_usage import JobUsage
 
 CLOCK_STEP_MS_MAX: Final = 1_000
@@ -18,6 +18,25 @@ The limit prevents a suspend of this node from making its peers appear unrespons
 """
 WITHDRAWN_MAX: Final = 1_000
 """Maximum number of failed submissions' job IDs to retain. The oldest is evicted first."""
+
+
+class VmMove:
+    """The progress of moving a running VM off this node."""
+
+    def __init__(self) -> None:
+        self.target = ""
+        """The requested or latest destination; empty if no move is due."""
+        self.is_active = False
+        """Whether the VM is being sent to `target`."""
+        self.failed: dict[str, bool] = {}
+        """The nodes tried in this round, and whether each failure is permanent."""
+        self.rounds = 0
+        self.retry_at_ms = 0
+
+    def reset(self) -> None:
+        """Cancels the move, unless the VM is already being sent."""
+        if not self.is_active:
+            self.target, self.failed, self.rounds, self.retry_at_ms = "", {}, 0, 0
 
 
 class LocalAttempt:
@@ -51,7 +70,14 @@ class LocalAttempt:
         self.seen_ms: int | None = None
         """When the reconciler first saw the attempt running."""
         self.target = ""
-        """The destination node of a pending migration."""
+        """The node on which the job is to restart after a pending migration."""
+        self.is_evacuating = False
+        """Whether the job is leaving because this node has overheated."""
+        self.move: Final = VmMove()
+        self.checkpoint: VmCheckpoint | None = None
+        """The checkpoint from which a VM continues after this attempt has ended."""
+        self.event = ""
+        """Why the attempt ended with `checkpoint`, as a sentence for `maxwell why`."""
 
     def is_for(self, row: JobRow) -> bool:
         """Returns whether this attempt is the current attempt of the job in `row`."""

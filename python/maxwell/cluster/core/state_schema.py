@@ -25,6 +25,8 @@ HEARTBEAT_MS: Final = 4_000
 NodeState: TypeAlias = Literal["up", "draining", "fenced", "left"]
 JobState: TypeAlias = Literal["waiting", "reserved", "running", "ended"]
 Restart: TypeAlias = Literal["never", "lost", "on-failure", "always"]
+OVERHEATED: Final = ("distress", "asleep")
+"""Thermal states in which a node evacuates its jobs to protect its hardware."""
 
 
 class NodeRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
@@ -64,6 +66,10 @@ class NodeRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
     """The numeric ID of the node's thermal controller."""
     bound: tuple[str, ...] | None = ()
     """Names of active processes that can run only on this node; None if too many to list."""
+    runs_vms: bool = False
+    """Whether the programs that VMs need are installed."""
+    discount_ppm: int = 0
+    """The credits per microjoule that the node waives for jobs that leave an overheated peer."""
 
     @property
     def is_up(self) -> bool:
@@ -93,6 +99,8 @@ class RemoteAttempt(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The process ID on the executing node; 0 until started."""
     gifts: tuple[TopUp, ...] = ()
     """Credits added to the job during this remote run."""
+    discount_ppm: int = 0
+    """The credits per microjoule that the executing node deducts from the bill."""
 
 
 class AttemptCost(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -101,16 +109,50 @@ class AttemptCost(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     energy_uj: int = 0
     paid_credits: int = 0
     earned_credits: int = 0
+    discount_credits: int = 0
+    """The evacuation discount, which `paid_credits` excludes."""
 
     def __add__(self, other: AttemptCost) -> AttemptCost:
         return AttemptCost(
             self.energy_uj + other.energy_uj,
             self.paid_credits + other.paid_credits,
             self.earned_credits + other.earned_credits,
+            self.discount_credits + other.discount_credits,
         )
 
 
 NO_COST: Final = AttemptCost()
+
+
+class VmCheckpoint(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
+    """A suspended VM that may be resumed once, with what remains of its limits."""
+
+    id: str
+    holders: tuple[str, ...]
+    """The nodes that have a verified copy, in order of preference."""
+    funds: int = 0
+    """The job's balance when it was suspended."""
+    default_budget_uj: int | None = None
+    run_ms: int = 0
+    """The time for which the attempt that wrote it ran, until `VmJob.run_ms` includes it."""
+
+
+class VmJob(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
+    """The state of a job that runs in a VM, and therefore continues when it moves."""
+
+    image: str = ""
+    """The digest of the root image; empty until the first node has built the default image."""
+    memory_max_bytes: int = 0
+    """The guest's memory limit, which bounds the size of its checkpoints."""
+    checkpoint: VmCheckpoint | None = None
+    suspended: tuple[tuple[str, int], ...] = ()
+    """The entries of `JobRow.previous` that the following attempt continued."""
+    cost: AttemptCost = NO_COST
+    """The cost of the attempts that the current one continues."""
+    run_ms: int = 0
+    """The run time of those attempts, which counts against the deadline."""
+    events: tuple[str, ...] = ()
+    """The latest moves, failed moves and restarts, for `maxwell why`."""
 
 
 class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
@@ -188,6 +230,21 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=F
     """The fencing token and version of the last checkpoint written to `usage`."""
     superseded_on: str = ""
     """The node on which a pinned process last reused this finished job's name."""
+    vm: VmJob | None = None
+    evacuated_from: str = ""
+    """The overheated node that the previous attempt left. An older node may drop it."""
+    discount_ppm: int = 0
+    """The latest attempt's `RemoteAttempt.discount_ppm`, which outlasts its bill."""
+
+    @property
+    def is_movable(self) -> bool:
+        """Whether the job can leave a node after it has started."""
+        return self.restart != "never" or self.vm is not None
+
+    @property
+    def vm_checkpoint(self) -> VmCheckpoint | None:
+        """The checkpoint from which the job continues, until a node has resumed it."""
+        return None if self.vm is None else self.vm.checkpoint
 
     @property
     def directory_node(self) -> str:

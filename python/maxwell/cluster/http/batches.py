@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api import models as api
-from maxwell.cluster.core.job_status import process_of
+from maxwell.cluster.core.job_status import process_of, with_cost
 from maxwell.cluster.core.state_schema import JobRow
 from maxwell.cluster.jobs.error_boundary import as_job_error, log
 from maxwell.config.batches import INDEX_VARIABLE, member_name, split_member_name
@@ -208,13 +208,7 @@ class BatchSubmitter:
 
 def _status_with_total_cost(row: JobRow) -> api.Process:
     """Returns the status of a job's last attempt, with the energy and credits of all attempts."""
-    last, previous = process_of(row), row.previous_cost
-    return replace(
-        last,
-        energy_uj=last.energy_uj + previous.energy_uj,
-        paid_credits=last.paid_credits + previous.paid_credits,
-        earned_credits=last.earned_credits + previous.earned_credits,
-    )
+    return with_cost(process_of(row), row.previous_cost)
 
 
 def _job_id(template: JobRow, index: int) -> str:

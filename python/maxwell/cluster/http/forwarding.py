@@ -16,6 +16,7 @@ from maxwell.cluster.http.account_home_lookup import home_down_error
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S, PeerProcesses
 from maxwell.cluster.http.submit import CarriedDirectory
 from maxwell.cluster.jobs.spec import is_portable, upload_files
+from maxwell.cluster.jobs.vms.images import with_image_digest
 from maxwell.daemon.http.handlers import read_submit_body
 from maxwell.daemon.http.responses import encode, error_response, json_response
 from maxwell.daemon.http.validation import read_json_body
@@ -119,6 +120,7 @@ class HomeForwarder:
                 "piped input",
             )
         spec = await asyncio.to_thread(upload_files, submission, self._uploads)
+        spec = await with_image_digest(spec)
         spec.id = spec.id or secrets.token_hex(16)
         directory = await self._handlers.router.pack(submission)
         proxy = self._proxy.to(

@@ -16,7 +16,9 @@ from maxwell.cluster.core.job_status import (
     describe_status,
     failure_of,
     process_of,
+    with_job_cost,
 )
+from maxwell.cluster.core.move_explanation import describe_cost, describe_history
 from maxwell.cluster.http.fund import JobFunding
 from maxwell.cluster.http.job_logs import ClusterLogs
 from maxwell.cluster.http.job_request_router import NODE_DOWN_REASON, JobLocator
@@ -65,22 +67,42 @@ class LocalHandlers(Handlers):
         self.name = member.name
 
     async def why(self, request: Request) -> Response:
-        """Explains a local process's state, and why it has not migrated off a draining node."""
+        """Explains a local process's state, its moves, and why it has not left this node."""
         response = await super().why(request)
-        row = self._member.jobs.get(request.path_params["name"])
-        if row is None or REQUEST_GRANT.get() or not self._needs_reservation_to_move(row):
+        if REQUEST_GRANT.get():
             return response
-        text = bytes(response.body) + describe_funding_wait(row).encode()
-        return Response(text, media_type="text/plain")
+        name, reconciler = request.path_params["name"], self._member.reconciler
+        listing = await self._engine.request(messages.GetProcess(name), messages.ProcessList)
+        process, row = listing.processes[0], self._member.jobs.get(name)
+        row = row and reconciler.with_local_state(row)
+        text = ""
+        if row is not None and (row.node, row.pid) == (self.name, process.pid):
+            text = describe_history(row)
+            text += describe_cost(row, process, reconciler.metrics.price_ppm)
+            if process.outcome is None:
+                text += self._describe_pending_move(row)
+        elif process.vm_state and process.outcome is None and self._is_evacuating:
+            text = f"It stays on node {self.name}: only a VM submitted with --carry can move.\n"
+        return Response(bytes(response.body) + text.encode(), media_type="text/plain")
 
-    def _needs_reservation_to_move(self, row: JobRow) -> bool:
-        """Returns whether a job must leave this node and cannot return to its home node."""
+    @property
+    def _is_evacuating(self) -> bool:
+        return self._member.reconciler.is_draining or self._member.reconciler.is_overheated
+
+    def _describe_pending_move(self, row: JobRow) -> str:
+        """Explains why a running job is still on this node, if it should leave."""
         reconciler = self._member.reconciler
-        is_here = row.node == self.name and row.state in ("reserved", "running")
-        if not (is_here and reconciler.is_draining and row.restart != "never"):
-            return False
+        attempt = reconciler.attempts.get(row.name)
+        if attempt is not None and attempt.move.is_active:
+            return f"It is moving to node {attempt.move.target}.\n"
+        if not (row.is_movable and self._is_evacuating):
+            return ""
         home = reconciler.nodes.get(row.home)
-        return row.home == self.name or (home is not None and home.state == "draining")
+        if not row.grants and (row.home == self.name or (home and home.state == "draining")):
+            return describe_funding_wait(row)
+        if row.vm is None:
+            return ""
+        return f"It stays on node {self.name} until another node can take its VM.\n"
 
     def _submission_warnings(self) -> tuple[str, ...]:
         if not self._member.reconciler.is_draining:
@@ -176,9 +198,10 @@ class ClusterHandlers(LocalHandlers):
         row = row and self._member.reconciler.with_local_state(row)
         if row is not None and (row.node, row.pid) == (node, process.pid):
             warnings = tuple(dict.fromkeys((*process.warnings, *row.warnings)))
-            return replace(
+            process = replace(
                 process, node=node, restart=row.restart, account=row.account, warnings=warnings
             )
+            return with_job_cost(process, row)
         return replace(process, node=node)
 
     async def _process_response(
@@ -251,12 +274,17 @@ class ClusterHandlers(LocalHandlers):
         row = await self._locator.remote_job(request)
         if row is None:
             return await self._locator.route_to_owner(request, super().why)
-        if failure := failure_of(row):
-            return Response(f"{row.name} failed: {failure}\n", media_type="text/plain")
         is_lost = self._locator.is_lost(row)
-        if is_lost or row.state in ("waiting", "reserved"):
-            return Response(describe_status(row, is_lost=is_lost), media_type="text/plain")
-        return await self._locator.forward(row.node, request)
+        if failure := failure_of(row):
+            text = f"{row.name} failed: {failure}\n"
+        elif is_lost or row.state in ("waiting", "reserved"):
+            text = describe_status(row, is_lost=is_lost)
+        elif row.vm is not None and not row.pid:  # It ended between two attempts.
+            status = process_of(row)
+            text = f"{row.name} was {status.outcome}: {status.reason or 'its node failed'}\n"
+        else:
+            return await self._locator.forward(row.node, request)
+        return Response(text + describe_history(row), media_type="text/plain")
 
     async def logs(self, request: Request) -> Response:
         """Streams a process's output, which is empty if it has not started."""

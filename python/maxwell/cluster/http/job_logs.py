@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from contextlib import aclosing, closing
+from itertools import pairwise
 from typing import TYPE_CHECKING
 from urllib.parse import urlencode
+
+from msgspec.structs import replace
 
 from maxwell.api.log_files import FrameDecoder, frame
 from maxwell.api.models import API
@@ -43,9 +46,12 @@ class ClusterLogs:
     async def response(self) -> Response:
         """Returns the response. A request for a single attempt fails if its node is down."""
         query, row = self._query, self._row
+        first_pids = {attempt.pid: run[0].pid for run in _runs(row) for attempt in run}
+        query.pid = first_pids.get(query.pid, query.pid)
         attempts = query.select(row.name, self)
+        has_moved = row.vm is not None and bool(row.vm.suspended)
         follows_restarts = query.follow and row.restart != "never" and row.state != "ended"
-        if query.previous or query.pid or not (query.all or follows_restarts):
+        if not has_moved and (query.previous or query.pid or not (query.all or follows_restarts)):
             self._opened = {
                 attempt: await self._open_remote(attempt, query.start)
                 for attempt in attempts
@@ -55,15 +61,56 @@ class ClusterLogs:
         return ClosingStreamingResponse(chunks, query.media_type, lambda: None)
 
     def earlier(self) -> list[Attempt]:
-        return [Attempt(*attempt) for attempt in self._row.previous]
+        runs = _runs(self._row)
+        return [run[0] for run in runs[: len(runs) - len(self.current())]]
 
     def current(self) -> list[Attempt]:
-        return [Attempt(self._row.node, self._row.pid)] if self._row.pid else []
+        has_started = self._row.pid or self._row.vm_checkpoint is not None
+        return [run[0] for run in _runs(self._row)[-1:]] if has_started else []
 
     def restarts(self) -> int:
         return self._row.restarts
 
-    async def read(self, attempt: Attempt, start: int) -> AsyncGenerator[bytes]:
+    def read(self, attempt: Attempt, start: int) -> AsyncGenerator[bytes]:
+        return (self._read_one if self._row.vm is None else self._read_vm)(attempt, start)
+
+    async def _read_vm(self, first: Attempt, start: int) -> AsyncGenerator[bytes]:
+        """Reads a VM's output from each node that it has run on, as a single log."""
+        attempt: Attempt | None = first
+        skip = 0
+        if _continuation(self._row, first) is not None:
+            start, skip = 0, start  # The offset may be beyond the first node's part.
+        while attempt is not None:
+            async with aclosing(self._read_one(attempt, start)) as chunks:
+                async for chunk in chunks:
+                    if len(chunk) > skip:
+                        yield chunk[skip:]
+                    skip = max(0, skip - len(chunk))
+            attempt, start = await self._next_part(attempt), 0
+
+    async def _next_part(self, attempt: Attempt) -> Attempt | None:
+        """Returns the attempt that continues a VM's attempt. A follower waits for it."""
+        member, before = self._member, self._row
+
+        def latest() -> JobRow:
+            row = member.jobs.get(before.name)
+            if row is None or row.id != before.id:
+                return replace(before, state="ended")
+            return member.reconciler.with_local_state(row)
+
+        def is_decided() -> bool:
+            row = latest()
+            if row.state == "ended" or _continuation(row, attempt) is not None:
+                return True
+            is_suspended = row.vm is not None and attempt in row.vm.suspended
+            has_restarted = attempt in row.previous and not is_suspended
+            return has_restarted or (row.restart == "never" and self._locator.is_lost(row))
+
+        if self._query.follow and _continuation(before, attempt) is None:
+            await member.wait_until(is_decided)
+        return _continuation(before, attempt) or _continuation(latest(), attempt)
+
+    async def _read_one(self, attempt: Attempt, start: int) -> AsyncGenerator[bytes]:
         try:
             if attempt.node == self._member.name:
                 chunks = self._read_local(attempt, start)
@@ -121,10 +168,27 @@ class ClusterLogs:
             )
         query = urlencode({**self._forwarded, "from": start})
         path = f"{API}/processes/{self._row.name}/logs?{query}"
-        is_latest = (
-            attempt == [a for a in self.earlier() + self.current() if a.node == attempt.node][-1]
-        )
+        on_node = [a for run in _runs(self._row) for a in run if a.node == attempt.node]
+        is_latest = [attempt] == on_node[-1:]
         # Version 1 nodes reject `pid` and serve only their latest attempt.
         if self._member.reconciler.nodes[attempt.node].schema_max > 1 or not is_latest:
             path += f"&pid={attempt.pid}"
         return (await self._member.relay.stream(attempt.node, path))[1]
+
+
+def _runs(row: JobRow) -> list[list[Attempt]]:
+    """Groups a job's attempts, oldest first. A group is one run of a VM on several nodes."""
+    suspended = () if row.vm is None else row.vm.suspended
+    runs: list[list[Attempt]] = []
+    for attempt in (*row.previous, *([(row.node, row.pid)] if row.pid else [])):
+        if runs and runs[-1][-1] in suspended:
+            runs[-1].append(Attempt(*attempt))
+        else:
+            runs.append([Attempt(*attempt)])
+    return runs
+
+
+def _continuation(row: JobRow, attempt: Attempt) -> Attempt | None:
+    """Returns the attempt that resumed the checkpoint of `attempt`, if there is one."""
+    pairs = (pair for run in _runs(row) for pair in pairwise(run))
+    return next((after for before, after in pairs if before == attempt), None)

@@ -41,12 +41,12 @@ class JobKiller:
         try:
             return await self._kill_process(messages.Kill(name, reason))
         except MaxwellError as error:
-            if error.code != "MX2002" or row is None or row.restart == "never":
+            if error.code != "MX2002" or row is None or not row.is_movable:
                 raise
         return await self._kill_between_attempts(row, reason)
 
     async def _kill_between_attempts(self, row: JobRow, reason: str) -> Response:
-        """Kills a restartable job whose local process has just exited or has not started yet."""
+        """Kills a movable job whose local process has just exited or has not started yet."""
         member = self._member
 
         def has_moved_on() -> bool:
@@ -94,7 +94,10 @@ class JobKiller:
             NodeError: MX2030 if the cluster is unreachable, MX2034 if JetStream is full.
         """
         reconciler, member = self._member.reconciler, self._member
-        exit_record = replace(process_of(row), state="dead", outcome="killed", reason=reason)
+        # Readers of the record add the cost of a VM's earlier attempts.
+        exit_record = replace(
+            process_of(replace(row, vm=None)), state="dead", outcome="killed", reason=reason
+        )
         ended_row = replace(
             row, state="ended", ending=encode(exit_record).decode(), refused=(), reason=""
         )

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from starlette.responses import Response
 from starlette.routing import Route
 
+from maxwell.cluster.core.discounts import evacuation_price_ppm
 from maxwell.cluster.http.job_registration import cluster_timeout_error
 from maxwell.cluster.node_api_models import NODES, ClusterNode, Drain
 from maxwell.daemon.http.responses import JSON_TYPE, encode, json_response
@@ -134,4 +135,6 @@ class NodeHandlers:
             heat=row.heat,
             temperature_c=row.temperature_c,
             version=row.version,
+            evacuation_price_ppm=evacuation_price_ppm(row, self._member.reconciler),
+            runs_vms=row.runs_vms,
         )

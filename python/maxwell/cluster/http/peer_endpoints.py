@@ -10,10 +10,17 @@ from starlette.routing import Route
 
 from maxwell.api import models as api
 from maxwell.cluster.core.state_schema import TopUp
-from maxwell.cluster.jobs.file_transfer import FILES_PATH, ReplicationRequest, read_blocks
+from maxwell.cluster.jobs.file_transfer import (
+    FILES_PATH,
+    IMAGES_PATH,
+    ReplicationRequest,
+    read_blocks,
+)
 from maxwell.cluster.jobs.remote_billing import Bill
 from maxwell.cluster.jobs.remote_top_up import EXTEND_PATH
 from maxwell.cluster.jobs.rewards import PAY_PATH, VERIFY_PATH
+from maxwell.cluster.jobs.vms.images import local_image
+from maxwell.cluster.jobs.vms.receiver import CHECKPOINTS_PATH, TRANSFERS_PATH, VmTransfer
 from maxwell.cluster.node_api_models import NODES, Drain
 from maxwell.daemon.http.responses import ClosingStreamingResponse, json_response
 from maxwell.daemon.http.validation import read_json_body
@@ -64,6 +71,11 @@ class PeerHandlers:
             Route(f"{FILES_PATH}{{digest}}/size", self.size, methods=["GET"]),
             Route(f"{FILES_PATH}{{digest}}", self.file, methods=["GET"]),
             Route(FILES_PATH.rstrip("/"), self.get, methods=["POST"]),
+            Route(f"{IMAGES_PATH}{{digest}}/size", self.image_size, methods=["GET"]),
+            Route(f"{IMAGES_PATH}{{digest}}", self.image, methods=["GET"]),
+            Route(f"{IMAGES_PATH}{{digest}}", self.replicate_image, methods=["POST"]),
+            Route(TRANSFERS_PATH, self.receive_vm, methods=["POST"]),
+            Route(f"{CHECKPOINTS_PATH}{{id}}/{{file}}", self.checkpoint_file, methods=["GET"]),
             Route(f"{NODES}/{{name}}/drain", self.drain, methods=["POST"]),
             Route(f"{NODES}/{{name}}/fan", self.simulate_fan_failure, methods=["POST"]),
         ]
@@ -135,6 +147,30 @@ class PeerHandlers:
         """Downloads a job's files, so that a copy remains if the node that sent them fails."""
         await self._member.files.fetch((await read_json_body(request, ReplicationRequest)).digests)
         return Response(status_code=204)
+
+    async def image_size(self, request: Request) -> Response:
+        """Returns the size of a VM image in bytes."""
+        return Response(str((await local_image(request.path_params["digest"])).size_bytes))
+
+    async def image(self, request: Request) -> Response:
+        """Streams a VM image by digest."""
+        image = await local_image(request.path_params["digest"])
+        return ClosingStreamingResponse(read_blocks(image.path), _FILE_TYPE, lambda: None)
+
+    async def replicate_image(self, request: Request) -> Response:
+        """Starts downloading an image, so that a job can restart if its node fails."""
+        self._member.vms.images.prefetch(request.path_params["digest"])
+        return Response(status_code=202)
+
+    async def receive_vm(self, request: Request) -> Response:
+        """Starts or polls the transfer of a VM to this node. 202 means that it is in progress."""
+        is_done = await self._member.vms.receiver.poll(await read_json_body(request, VmTransfer))
+        return Response(status_code=204 if is_done else 202)
+
+    async def checkpoint_file(self, request: Request) -> Response:
+        """Streams a file of a checkpoint that this node is sending."""
+        path = self._member.vms.sender.file(request.path_params["id"], request.path_params["file"])
+        return ClosingStreamingResponse(read_blocks(path), _FILE_TYPE, lambda: None)
 
     async def drain(self, request: Request) -> Response:
         """Starts or cancels draining this node."""

@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.cluster.core.job_status import decode_error, name_taken_error
-from maxwell.cluster.core.state_schema import JobRow
+from maxwell.cluster.core.state_schema import JobRow, VmJob
 from maxwell.cluster.http.batches import BatchSubmitter
 from maxwell.cluster.http.job_registration import JobRegistration
 from maxwell.cluster.jobs.spec import (
@@ -23,10 +23,11 @@ from maxwell.cluster.jobs.spec import (
     to_submit_request,
     upload_files,
 )
+from maxwell.cluster.jobs.vms.images import image_digest, with_image_digest
 from maxwell.config.batches import batch_names, is_member_name
 from maxwell.config.cores import check_cores
 from maxwell.daemon.name_generator import NameGenerator
-from maxwell.errors import ConfigError
+from maxwell.errors import ConfigError, VmError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -109,6 +110,7 @@ class SubmissionRouter:
         if spec.umask == DEFAULT_UMASK:
             spec = replace(spec, umask=None)
         assert spec.process is not None
+        is_named = "name" in spec.process
         if directory is not None:  # The path exists only on the peer.
             spec.process = spec.process | {"folder": "/"}
         parsed = await to_submit_request(spec, self._uploads)
@@ -129,6 +131,12 @@ class SubmissionRouter:
         sizes = [node.cells for node in reconciler.nodes.values() if node.state != "left"]
         check_cores(config, max(1, reconciler.metrics.cells, *sizes), "the largest node")
         await self._member.billing.check_account(config.account)
+        vm = None
+        if config.vm:
+            self._check_vm_support()
+            if directory is None:  # Otherwise, the peer has resolved the name.
+                spec = await with_image_digest(spec)
+            vm = VmJob(image=image_digest(spec), memory_max_bytes=config.memory_max_bytes)
         carried = directory or await self.pack(submission) or CarriedDirectory(self._member.name)
         id_ = spec.id or secrets.token_hex(16)
         row = JobRow(
@@ -147,6 +155,7 @@ class SubmissionRouter:
             warnings=carried.warnings,
             folder_at=carried.path,
             origin="" if directory is None else directory.node,
+            vm=vm,
             made_at=datetime.now(UTC).isoformat(timespec="seconds"),
         )
         if len(msgspec.json.encode(row.work)) > SPEC_BYTES_MAX:
@@ -159,7 +168,7 @@ class SubmissionRouter:
             return await self._submit_pinned(spec, batch_template=row)
         self._member.local_jobs.parsed[id_] = parsed
         try:
-            row = await self._registration.register(row, is_named="name" in spec.process)
+            row = await self._registration.register(row, is_named=is_named)
             await self._member.wait_until(
                 lambda: self._is_placed(row), timeout_s=PLACEMENT_TIMEOUT_S
             )
@@ -175,7 +184,7 @@ class SubmissionRouter:
             and not current.pid
         ):
             error = decode_error(current.ending)
-            if error.code == "MX2005" and "name" not in spec.process:
+            if error.code == "MX2005" and not is_named:
                 return await self.submit(
                     replace(submission, id=hashlib.sha256(id_.encode()).hexdigest()), directory
                 )
@@ -224,6 +233,16 @@ class SubmissionRouter:
         names = await self._submit_to_engine(submission)
         await self._member.pinned.wait_superseded(names)
         return names
+
+    def _check_vm_support(self) -> None:
+        """Rejects a VM job that would wait forever."""
+        reconciler = self._member.reconciler
+        if not any(node.runs_vms for node in (reconciler.metrics, *reconciler.members.values())):
+            raise VmError(
+                "no node in the cluster can run VMs",
+                code="MX2101",
+                hint="run `maxwell doctor` on a node to see which programs it lacks",
+            )
 
     def _check_member_names(self, template: ProcessConfig) -> None:
         """Rejects a batch if an unfinished cluster job has a name that the batch would use."""

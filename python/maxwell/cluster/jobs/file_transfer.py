@@ -35,6 +35,7 @@ WARNINGS_MAX: Final = 20
 """Maximum number of warnings stored per job; the oldest are dropped."""
 UNREACHABLE: Final = "MX2031"
 FILES_PATH: Final = "/v1/cluster/files/"
+IMAGES_PATH: Final = "/v1/cluster/images/"
 
 
 class ReplicationRequest(msgspec.Struct, frozen=True):
@@ -100,10 +101,13 @@ class JobFiles:
             node.name
             for node in self._member.reconciler.nodes.values()
             if node.name != self._member.name and node.state == "up"
+            if row.vm is None or node.runs_vms
         ]
         if is_local and peers:
             with suppress(MaxwellError):
                 await self.replicate_to(peers[0], digests_of(row))
+                if row.vm is not None and row.vm.image:
+                    await self._member.relay.request(peers[0], "POST", IMAGES_PATH + row.vm.image)
 
     def warn(self, row: JobRow, warnings: list[str]) -> None:
         """Reports problems with a job's files to the operator and the submitter."""

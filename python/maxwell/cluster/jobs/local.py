@@ -12,14 +12,15 @@ from msgspec.structs import replace
 
 from maxwell.api import models as api
 from maxwell.cluster.core.actions import Lease
+from maxwell.cluster.core.discounts import net_cost
 from maxwell.cluster.core.job_status import attempt_history, encode_error
-from maxwell.cluster.core.state_schema import AttemptCost
 from maxwell.cluster.jobs.attempt_journal import AttemptJournal
 from maxwell.cluster.jobs.error_boundary import as_job_error, log, log_errors
 from maxwell.cluster.jobs.file_transfer import UNREACHABLE
 from maxwell.cluster.jobs.remote_top_up import RemoteTopUps
 from maxwell.cluster.jobs.spec import DEFAULT_UMASK, to_submit_request
 from maxwell.cluster.jobs.usage_checkpoints import store_checkpoint
+from maxwell.cluster.jobs.vms.local_vms import VmExit, resumed_config
 from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError
 from maxwell.records.attempts import is_retryable_failure
@@ -178,12 +179,19 @@ class LocalJobs:
                     self._reconciler.on_exited(name, fence, "", is_lost=True)
                     return
                 watch = await self._engine.watch(name)
+            elif row.vm_checkpoint and not self._member.vms.store.has(row.vm_checkpoint.id):
+                # This node may have resumed the VM before it crashed.
+                self._reconciler.on_exited(name, fence, "", is_lost=True)
+                return
             else:
                 watch = await self._start_attempt(row, work)
         except (MaxwellError, OSError) as cause:
             if not self._engine.ended.is_set():
                 error = as_job_error(cause)
                 is_final = not self._should_retry(row, error)
+                if row.vm_checkpoint is not None:  # Another node may have a copy.
+                    await self._member.vms.on_resume_failed(row, error, is_final=is_final)
+                    is_final = False
                 await self._clean_up(name, fence)
                 self._reconciler.on_start_failed(
                     name, fence, encode_error(error), is_final=is_final
@@ -219,6 +227,8 @@ class LocalJobs:
         """Fetches a job's files, starts its process and subscribes to the process's events."""
         await self._member.files.fetch(work.files.values())
         settings = _process_settings(row, work)
+        if row.vm is not None:
+            settings["image"] = await self._member.vms.prepare(row)
         if row.folder:
             await self._member.files.fetch([row.folder], verify=True)
             unpack = self._member.directories.unpack
@@ -232,6 +242,11 @@ class LocalJobs:
         if parsed is None or row.node != row.home or row.folder:
             parsed = await to_submit_request(replace(work, process=settings), self._uploads)
         process = replace(parsed.processes[0], name=row.name, restart="never")
+        if row.vm is not None and row.vm.checkpoint is not None:
+            process = resumed_config(process, row.vm)
+            if row.node != row.home and process.funds_uj > row.funds:
+                funds_uj = await self._top_ups.reserve_balance(row, process.funds_uj)
+                process = replace(process, funds_uj=funds_uj)
         home = self._reconciler.nodes.get(row.home)
         # A version 1 home node does not report the usage that it pays for.
         if row.node != row.home and (row.schema > 1 or home is None or home.schema_max > 1):
@@ -243,12 +258,14 @@ class LocalJobs:
             process = replace(process, home_account=row.account)
         if row.retry_delay_ns:
             process = replace(process, start_after_ns=row.retry_delay_ns)
-        if row.result_streams and (row.node != row.home or row.restart != "never"):
+        if row.result_streams and (row.node != row.home or row.is_movable):
             process = replace(process, job_id=row.id, result_streams=row.result_streams)
         request = replace(parsed, id=f"{row.id}.{row.fence}", processes=(process,), is_named=True)
         replicates = row.restart != "never" and process.has_lifetime_limit
         request = replace(request, epoch=row.epoch, prior=row.usage, replicates_usage=replicates)
         request = replace(request, restarts=row.restarts, attempts=attempt_history(row))
+        if row.vm_checkpoint is not None:
+            return await self._member.vms.resume(row.vm_checkpoint, request)
         return await self._engine.submit(request)
 
     async def _monitor(self, name: str, fence: int, watch: ProcessWatch) -> None:
@@ -258,6 +275,7 @@ class LocalJobs:
         if (name, fence) in self._stopping:
             await self._kill(name, fence, "its job is another node's by now")
         top_ups = asyncio.create_task(self._top_ups.maintain(name, fence))
+        vm = asyncio.create_task(self._member.vms.supervise(name, fence))
         try:
             while not watch.has_ended:
                 await watch.wait_for_update()
@@ -265,21 +283,25 @@ class LocalJobs:
             return  # The engine stopped; the outcome is reported after it restarts.
         finally:
             top_ups.cancel()
+            vm.cancel()
             self._engine.unwatch(watch)
         process = watch.process
         # After a restart, the job's row is needed to save its results.
         await self._member.wait_until(
             lambda: self._member.is_connected or name in self._reconciler.jobs
         )
-        row = self._reconciler.jobs.get(name)
+        row, vm_exit, discount_ppm = self._reconciler.jobs.get(name), VmExit(), 0
         if row is not None and row.fence == fence:
+            discount_ppm = row.discount_ppm
+            if row.vm is not None:
+                vm_exit = await self._member.vms.on_exit(row, process)
             if row.result_streams:
                 process = await self._member.rewards.final_status(process)
             if row.folder:
-                await self._save_directory(row)
+                await self._save_directory(row, vm_exit)
             with log_errors(f"billing job {name}"):  # The billing loop retries.
                 await self._member.billing.bill(row, process.pid)
-        node_stopped = process.reason in (messages.SHUTDOWN_REASON, CRASH_REASON)
+        node_stopped = process.reason in (messages.SHUTDOWN_REASON, CRASH_REASON) or vm_exit.is_lost
         is_lost = process.outcome == "lost" or node_stopped
         has_failed = not node_stopped and is_retryable_failure(process.outcome, process.exit_code)
         await self._clean_up(name, fence)
@@ -294,7 +316,9 @@ class LocalJobs:
             has_failed=has_failed,
             is_final=is_final,
             usage=usage,
-            cost=AttemptCost(process.energy_uj, process.paid_credits, process.earned_credits),
+            cost=net_cost(process, discount_ppm),
+            checkpoint=vm_exit.checkpoint,
+            event=vm_exit.event,
         )
 
     async def _clean_up(self, name: str, fence: int) -> None:
@@ -305,13 +329,14 @@ class LocalJobs:
                 await asyncio.to_thread(
                     self._member.directories.remove, _directory_name(name, fence)
                 )
+            self._member.vms.forget(name, fence)
             self._bids.pop(name, None)
             self._frozen.discard(name)
             self._stopping.discard((name, fence))
             self._attempts.record_exit(name)
 
-    async def _save_directory(self, row: JobRow) -> None:
-        """Archives a job's working directory, and copies the archive to the home node."""
+    async def _save_directory(self, row: JobRow, vm_exit: VmExit) -> None:
+        """Archives a job's working directory, and copies it to its home node and a VM's target."""
         self._unpacked.add(row.name)
         saved = await asyncio.to_thread(
             self._member.directories.save, _directory_name(row.name, row.fence)
@@ -319,8 +344,10 @@ class LocalJobs:
         self._member.files.warn(row, saved.warnings)
         if saved.digest:
             self._reconciler.amend(row.name, row.id, lambda row: replace(row, folder=saved.digest))
-            with suppress(MaxwellError):  # The home node fetches it when the job ends.
-                await self._member.files.replicate_to(row.home, [saved.digest])
+            holders = () if vm_exit.checkpoint is None else vm_exit.checkpoint.holders
+            for node in {row.home, *holders}:
+                with suppress(MaxwellError):  # The node fetches it when it needs it.
+                    await self._member.files.replicate_to(node, [saved.digest])
 
     async def _kill(self, name: str, fence: int, reason: str) -> None:
         """Asks the engine to kill a job's process; `_monitor` handles the exit."""

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.jobs.local import LocalJobs
     from maxwell.cluster.jobs.remote_billing import RemoteBilling
     from maxwell.cluster.jobs.rewards import ClusterRewards
+    from maxwell.cluster.jobs.vms.local_vms import LocalVms
     from maxwell.cluster.jobs.workdir_transfer import JobDirectories
     from maxwell.cluster.transport.relay import Relay
 
@@ -49,6 +50,9 @@ class MemberContext(Protocol):
 
     @property
     def local_jobs(self) -> LocalJobs: ...
+
+    @property
+    def vms(self) -> LocalVms: ...
 
     def now_ms(self) -> int: ...
 

@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api.daily_usage import Used
+from maxwell.cluster.core.discounts import discount_credits
 from maxwell.daemon.rpc import messages
 from maxwell.errors import InsufficientEnergy, MaxwellError, NodeError, choices_hint
 
@@ -105,6 +106,7 @@ class RemoteBilling:
         used = (await self._engine.request(messages.GetUsage(pid), messages.UsageResult)).used
         used = replace(used, earned_credits=0, results=0)  # The home node counted them on payment.
         credits = used.paid_credits
+        credits -= discount_credits(used.energy_uj, credits, attempt.discount_ppm)
         relay, parts = self._member.relay, [(attempt.grant, row.funds)]
         parts += [(top_up.grant, top_up.credits) for top_up in attempt.gifts]
         # The first part includes automatic top-ups and model calls.
@@ -177,7 +179,7 @@ class RemoteBilling:
                 reconciler.amend(row.name, row.id, lambda row: replace(row, grants=()))
         elif row.grants:
             self._next_grants[row.id] = row.grants[0]
-        elif row.restart != "never" or row.state == "waiting":
+        elif row.is_movable or row.state == "waiting":
             if next_grant and next_grant in {attempt.grant for attempt in row.lives}:
                 next_grant = ""
             if not next_grant:

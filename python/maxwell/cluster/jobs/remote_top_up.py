@@ -44,6 +44,16 @@ class RemoteTopUps:
             return await self._extend(row, row.fence, row.funds, energy_max_uj)
         return row.funds
 
+    async def reserve_balance(self, row: JobRow, credits: int) -> int:
+        """Reserves a moved VM's balance, which top-ups raised above its initial funds.
+
+        Returns the part that is reserved.
+        """
+        request = messages.ExtendGrant(row.lives[-1].grant, credits, credits)
+        with suppress(MaxwellError):  # The rest of the balance stays in the account.
+            return min(credits, max(row.funds, await self._request(row, request)))
+        return row.funds
+
     async def maintain(self, name: str, fence: int) -> None:
         """Extends an attempt's credit reservation before the attempt exhausts it, until cancelled.
 
@@ -95,8 +105,11 @@ class RemoteTopUps:
             required, preferred = min(required, energy_max_uj), min(preferred, energy_max_uj)
         if reserved >= (required + preferred) // 2:
             return reserved
-        body = msgspec.json.encode(messages.ExtendGrant(attempt.grant, required, preferred))
+        request = messages.ExtendGrant(attempt.grant, required, preferred)
+        return max(reserved, await self._request(row, request))
+
+    async def _request(self, row: JobRow, request: messages.ExtendGrant) -> int:
         response = await self._member.relay.request(
-            row.home, "POST", EXTEND_PATH, body, timeout_s=TIMEOUT_S
+            row.home, "POST", EXTEND_PATH, msgspec.json.encode(request), timeout_s=TIMEOUT_S
         )
-        return max(reserved, int(response.body))
+        return int(response.body)

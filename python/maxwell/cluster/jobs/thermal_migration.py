@@ -75,14 +75,16 @@ class ThermalMigration:
         host, port = await controller.serve((own_address(self._config.url), 0))
         reconciler = self._member.reconciler
         reconciler.metrics = replace(
-            reconciler.metrics, heat_at=f"{host} {port}", pilot=controller.node
+            reconciler.metrics,
+            heat_at=f"{host} {port}",
+            pilot=controller.node,
+            discount_ppm=controller.discount_ppm,
         )
         reconciler.request_heartbeat()
         poll_task = asyncio.ensure_future(self._poll())
         try:
             while True:
-                for decision in controller.turn(self._member.now_ms()):
-                    self._apply(decision)
+                decisions = controller.turn(self._member.now_ms())
                 heat, t_c = controller.state, controller.temperature_c
                 has_changed = heat != reconciler.metrics.heat
                 reconciler.metrics = replace(
@@ -90,6 +92,8 @@ class ThermalMigration:
                 )
                 if has_changed:
                     reconciler.request_heartbeat()  # Peers must stop sending jobs to a hot node.
+                for decision in decisions:  # The new state tells evacuations from other moves.
+                    self._apply(decision)
                 await asyncio.sleep(CONTROL_INTERVAL_S)
         finally:
             poll_task.cancel()
@@ -161,7 +165,7 @@ class ThermalMigration:
                 number,
                 power_mw=self._job_power_mw.get(name, JOB_MW),
                 value_ppm=1_000_000,
-                pinned=row.restart == "never",
+                pinned=not row.is_movable,
             )
         for number in self._hosted.keys() - hosted.keys():
             self._job_power_mw.pop(self._hosted[number], None)

@@ -16,13 +16,14 @@ from maxwell.cluster.jobs.error_boundary import as_job_error
 from maxwell.daemon.storage.uploads import FILE_BYTES_MAX
 from maxwell.errors import ConfigError, NodeError
 from maxwell.records.run_directory import file_name
-from maxwell.util.archive.directory_tarball import SkippedPaths, is_larger_than, write_archive
+from maxwell.util.archive.directory_tarball import is_larger_than, write_archive
 from maxwell.util.archive.directory_walk import remove_tree
 from maxwell.util.archive.extract import extract_all, extract_changes
 from maxwell.util.user_file_io import size_text
 
 if TYPE_CHECKING:
     from maxwell.daemon.storage.uploads import UploadStore
+    from maxwell.util.archive.skipped_paths import SkippedPaths
 
 JOBS_DIR: Final = "jobs"
 """The parent of the jobs' working directories, relative to the node's state directory."""

@@ -1,0 +1,48 @@
+"""The discount that a node gives to jobs evacuated from an overheated peer.
+
+An auction cannot sell below cost, because every microjoule burns one credit. The executing node
+therefore charges its own `default` account in full, as for any remote job, and deducts the discount
+from the bill that it sends to the job's home node. Both ledgers stay balanced.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.cluster.core.state_schema import OVERHEATED, AttemptCost
+from maxwell.units import PPM
+
+if TYPE_CHECKING:
+    from maxwell.api.models import Process
+    from maxwell.cluster.core.state_cache import ClusterState
+    from maxwell.cluster.core.state_schema import NodeRow
+
+
+def discount_credits(energy_uj: int, paid_credits: int, discount_ppm: int) -> int:
+    """Returns the credits that a node waives, rounded down in the node's favour.
+
+    >>> discount_credits(1_000, 1_200, 393_469), discount_credits(1_000, 100, 393_469)
+    (393, 100)
+    """
+    return min(paid_credits, energy_uj * discount_ppm // PPM)
+
+
+def net_cost(process: Process, discount_ppm: int) -> AttemptCost:
+    """Returns the cost of an attempt to the paying account."""
+    discount = discount_credits(process.energy_uj, process.paid_credits, discount_ppm)
+    return AttemptCost(
+        process.energy_uj, process.paid_credits - discount, process.earned_credits, discount
+    )
+
+
+def evacuation_price_ppm(node: NodeRow, cluster: ClusterState) -> int | None:
+    """Returns a node's price for evacuated jobs, or None if no such job runs or may arrive."""
+    if not (node.is_up and node.discount_ppm):
+        return None
+    has_hot_peer = any(peer.is_up and peer.heat in OVERHEATED for peer in cluster.nodes.values())
+    is_offered = has_hot_peer and node.state == "up" and node.heat not in OVERHEATED
+    is_charged = any(
+        job.discount_ppm and job.node == node.name and job.state in ("reserved", "running")
+        for job in cluster.jobs.values()
+    )
+    return node.price_ppm - node.discount_ppm if is_offered or is_charged else None

@@ -1,0 +1,45 @@
+"""Describes a job's moves and their cost, for `maxwell why` and the bill."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from maxwell.cluster.core.discounts import net_cost
+from maxwell.observe.number_format import price
+from maxwell.units import format_energy
+
+if TYPE_CHECKING:
+    from maxwell.api.models import Process
+    from maxwell.cluster.core.state_schema import JobRow
+
+
+def describe_history(row: JobRow) -> str:
+    """Lists a VM's moves, failed moves and restarts, one per line."""
+    return "" if row.vm is None else "".join(f"{event}\n" for event in row.vm.events)
+
+
+def describe_cost(row: JobRow, process: Process, price_ppm: int) -> str:
+    """Describes a job's discount, and the total cost of a VM that has moved.
+
+    Args:
+        process: the status of the latest attempt, as its engine reports it.
+        price_ppm: the regular price of the node that runs the job.
+    """
+    cost, text = net_cost(process, row.discount_ppm), ""
+    if row.discount_ppm:
+        text = (
+            f"Node {row.node} lowered its price from {price(price_ppm)} to "
+            f"{price(price_ppm - row.discount_ppm)} credits/µJ because the job left overheated "
+            f"node {row.evacuated_from}: a discount of {format_energy(cost.discount_credits)}.\n"
+        )
+    has_moved = row.vm is not None and row.vm.cost.energy_uj > 0
+    if row.vm is not None:
+        cost += row.vm.cost
+    if has_moved or row.discount_ppm:
+        discount = format_energy(cost.discount_credits)
+        text += (
+            f"Total{' on all nodes' if has_moved else ''}: used {format_energy(cost.energy_uj)}, "
+            f"paid {format_energy(cost.paid_credits)}"
+            f"{f' after a discount of {discount}' if cost.discount_credits else ''}.\n"
+        )
+    return text

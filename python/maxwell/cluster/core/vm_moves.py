@@ -1,0 +1,97 @@
+"""Decides when and where running VMs move, and what happens when a move fails."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.cluster.core import vm_rows
+from maxwell.cluster.core.actions import Action, MoveVm
+from maxwell.cluster.core.assignment import JobAssignment
+
+if TYPE_CHECKING:
+    from maxwell.cluster.core.state_cache import LocalAttempt, VmMove
+    from maxwell.cluster.core.state_schema import JobRow
+
+MOVE_RETRY_MS: Final = 20_000
+"""Delay before a VM tries again after a move to every eligible node has failed."""
+MOVE_ROUNDS_MAX: Final = 3
+"""A VM with a restart policy is restarted after it has tried every eligible node this often."""
+
+
+class VmMoves(JobAssignment):
+    """Moves the VMs that must leave this node.
+
+    A VM keeps its assignment until the target has a verified copy of its checkpoint. Until then,
+    any failure resumes the VM here.
+    """
+
+    def on_move_failed(self, name: str, fence: int, reason: str, *, is_permanent: bool) -> None:
+        """Records that a VM could not be sent to its target and continues on this node.
+
+        Args:
+            is_permanent: whether the target can never restore this VM.
+        """
+        attempt = self.attempts.get(name)
+        if attempt is None or attempt.fence != fence or not attempt.move.is_active:
+            return
+        move = attempt.move
+        move.is_active = False
+        move.failed[move.target] = is_permanent
+        text = f"Could not move to node {move.target}, so it continued on node {self.name}"
+        self.amend(name, attempt.id, vm_rows.add_event(f"{text}: {reason}."))
+
+    def _move_vm(
+        self, row: JobRow, attempt: LocalAttempt, now_ms: int, actions: list[Action]
+    ) -> None:
+        """Starts moving a running VM if that is due and a node can take it."""
+        move = attempt.move
+        if move.is_active or attempt.target or now_ms < move.retry_at_ms:
+            return
+        if not (move.target or self.is_draining):
+            return
+        untried = replace(row, refused=(self.name, *move.failed))
+        requested = self.nodes.get(move.target)
+        if requested is not None and self._is_eligible(untried, requested):
+            target = move.target
+        elif self.is_draining or self.is_overheated:
+            target = self._choose_node(untried)
+        else:
+            move.reset()  # A move to a cheaper node is optional.
+            return
+        if target:
+            self._count_assignment(target)
+            move.target, move.is_active = target, True
+            attempt.is_evacuating = self.is_overheated
+            actions.append(MoveVm(row, target, self._move_cause(target)))
+        elif move.failed:
+            attempt.target = self._end_round(row, move, now_ms)
+
+    def _end_round(self, row: JobRow, move: VmMove, now_ms: int) -> str:
+        """Handles a VM that no node could take. Returns a node to restart it on, if that is due."""
+        move.rounds += 1
+        is_hopeless = all(move.failed.values()) or move.rounds >= MOVE_ROUNDS_MAX
+        move.failed.clear()
+        move.retry_at_ms = now_ms + MOVE_RETRY_MS
+        if not is_hopeless or row.restart == "never":
+            return ""
+        return self._choose_node(replace(row, refused=(self.name,)))
+
+    def _move_cause(self, target: str) -> str:
+        if self.is_overheated:
+            return "the node overheated"
+        return "the node was drained" if self.is_draining else f"node {target} was cheaper"
+
+    def _hand_over(self, row: JobRow, attempt: LocalAttempt, actions: list[Action]) -> None:
+        """Offers a suspended VM to the nodes that have its checkpoint, in a single write."""
+        assert attempt.checkpoint is not None
+        row = vm_rows.suspended(row, attempt.checkpoint, attempt.cost)
+        row = replace(
+            vm_rows.with_event(row, attempt.event),
+            refused=(),
+            reason="",
+            usage=attempt.usage or row.usage,
+            evacuated_from=self.name if attempt.is_evacuating else "",
+        )
+        self._offer(row, actions)

@@ -1,0 +1,1 @@
+"""Runs cluster jobs in VMs, and moves their images and checkpoints between nodes."""

@@ -1,0 +1,45 @@
+"""Selects the monitor for a job, and checks that it can restore a peer's checkpoint."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from maxwell.api.models import Submission
+from maxwell.errors import VmError
+
+if TYPE_CHECKING:
+    from maxwell.cluster.core.state_schema import JobRow
+    from maxwell.vm.spec import Backend
+
+
+async def backend_for(row: JobRow) -> Backend:
+    """Returns the monitor that this node uses for a job. The first call may probe KVM.
+
+    Raises:
+        VmError: MX2101 if there is none.
+    """
+    from maxwell.vm.monitors.selection import select_backend
+
+    process = msgspec.json.decode(row.work, type=Submission).process or {}
+    return await asyncio.to_thread(select_backend, emulate=bool(process.get("emulate")))
+
+
+async def prepare_host(row: JobRow) -> None:
+    """Checks the sandbox and the monitor, and downloads the guest kernel on first use."""
+    from maxwell.executor.confine.probe import checked_bubblewrap
+    from maxwell.vm.images.boot_files import boot_files
+
+    await asyncio.to_thread(checked_bubblewrap)
+    await backend_for(row)
+    await asyncio.to_thread(boot_files)
+
+
+async def require_compatible(row: JobRow, source: Backend) -> None:
+    """Raises MX2106 unless this node can restore a checkpoint that `source` wrote."""
+    from maxwell.vm.checkpoint import incompatibility
+
+    if difference := incompatibility(source, await backend_for(row)):
+        raise VmError(difference, code="MX2106")

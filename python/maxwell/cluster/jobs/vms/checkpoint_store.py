@@ -1,0 +1,149 @@
+"""Stores the VM checkpoints that this node may resume for the cluster.
+
+A checkpoint is in the store only while it is complete and this node has not resumed it. It contains
+the guest's memory, including secrets, so the store is private and nothing outlives its job.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+import secrets
+import shutil
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from maxwell.errors import VmError
+from maxwell.util.user_file_io import size_text
+from maxwell.vm.storage import file_digest
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from pathlib import Path
+
+PARTIAL_SUFFIX: Final = ".part"
+FILES_MAX: Final = 32
+"""A checkpoint has about five files."""
+_ID: Final = re.compile(r"[0-9a-f]{16}\.[0-9]{1,20}\.[0-9a-f]{16}")
+_FILE_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,99}")
+
+
+class CheckpointFile(msgspec.Struct, frozen=True):
+    """One file of a checkpoint."""
+
+    name: str
+    size_bytes: int
+    digest: str
+
+
+def id_prefix(job_id: str, fence: int) -> str:
+    """Returns the start of the IDs of all checkpoints of one attempt."""
+    return f"{hashlib.sha256(job_id.encode()).hexdigest()[:16]}.{fence}."
+
+
+def new_id(job_id: str, fence: int) -> str:
+    """Returns a unique ID for a checkpoint of an attempt."""
+    return id_prefix(job_id, fence) + secrets.token_hex(8)
+
+
+def shutdown_id(pid: int) -> str:
+    """Returns the name under which the engine stores a VM when the node stops."""
+    return f"pid-{pid}"
+
+
+def list_files(directory: Path) -> list[CheckpointFile]:
+    """Returns the regular files in a checkpoint directory."""
+    with os.scandir(directory) as entries:
+        names = sorted(entry.name for entry in entries if entry.is_file(follow_symlinks=False))
+    return [
+        CheckpointFile(name, (directory / name).stat().st_size, file_digest(directory / name))
+        for name in names
+    ]
+
+
+def check_listing(checkpoint_id: str, files: Sequence[CheckpointFile], bytes_max: int) -> None:
+    """Raises MX2105 unless a peer's description of a checkpoint is safe to store."""
+    names = {file.name for file in files}
+    total_bytes = sum(file.size_bytes for file in files)
+    if _ID.fullmatch(checkpoint_id) is None:
+        problem = f"invalid ID {checkpoint_id[:80]!r}"
+    elif not 0 < len(files) <= FILES_MAX:
+        problem = f"{len(files):,} files (expected 1 to {FILES_MAX})"
+    elif len(names) < len(files) or not all(map(_FILE_NAME.fullmatch, names)):
+        problem = "invalid or repeated file names"
+    elif total_bytes > bytes_max or any(file.size_bytes < 0 for file in files):
+        problem = f"a size of {total_bytes:,} bytes (maximum {size_text(bytes_max)})"
+    else:
+        return
+    raise VmError(f"the checkpoint has {problem}", code="MX2105")
+
+
+class CheckpointStore:
+    """A directory of checkpoints, named by ID. Methods block on disk I/O."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+
+    def path(self, checkpoint_id: str) -> Path:
+        return self._root / checkpoint_id
+
+    def has(self, checkpoint_id: str) -> bool:
+        return os.path.isdir(self.path(checkpoint_id))
+
+    def names(self) -> list[str]:
+        """Returns all entries, including incomplete ones."""
+        try:
+            return os.listdir(self._root)
+        except FileNotFoundError:
+            return []
+
+    def find(self, job_id: str, fence: int) -> str:
+        """Returns the ID of the checkpoint with which an attempt ended; empty if there is none."""
+        prefix = id_prefix(job_id, fence)
+        return next((n for n in self.names() if n.startswith(prefix) and _ID.fullmatch(n)), "")
+
+    def begin(self, checkpoint_id: str) -> Path:
+        """Creates a directory to fill and pass to `add`."""
+        self._root.mkdir(mode=0o700, exist_ok=True)
+        partial = self.path(checkpoint_id + PARTIAL_SUFFIX)
+        partial.mkdir(mode=0o700)
+        return partial
+
+    def add(self, checkpoint_id: str, directory: Path) -> None:
+        """Moves a complete checkpoint into the store. If this raises, it was not added."""
+        _sync(directory)
+        directory.rename(self.path(checkpoint_id))
+        with suppress(OSError):
+            _sync(self._root)
+
+    def link(self, checkpoint_id: str, directory: Path, files: Sequence[CheckpointFile]) -> None:
+        """Adds a checkpoint that belongs to the engine, using hard links."""
+        partial = self.begin(checkpoint_id)
+        for file in files:
+            os.link(directory / file.name, partial / file.name)
+        self.add(checkpoint_id, partial)
+
+    def take(self, checkpoint_id: str, target: Path) -> None:
+        """Durably moves a checkpoint out of the store, so that it cannot be resumed twice."""
+        target.parent.mkdir(mode=0o700, exist_ok=True)
+        self.path(checkpoint_id).rename(target)
+        _sync(self._root)
+
+    def remove(self, name: str) -> None:
+        """Deletes an entry. A crash cannot leave part of it under a valid ID."""
+        path = self.path(name)
+        if not name.endswith(PARTIAL_SUFFIX):
+            with suppress(OSError):
+                path = path.rename(self.path(name + PARTIAL_SUFFIX))
+        shutil.rmtree(path, ignore_errors=True)
+
+
+def _sync(directory: Path) -> None:
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

@@ -1,0 +1,141 @@
+"""Gives a VM job the same root image on every node.
+
+Image names are local to a node, and two builds of an image differ. A job therefore refers to its
+image by digest, and nodes download the images that they lack from each other.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import shutil
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from maxwell.cluster.jobs.file_transfer import IMAGES_PATH, UNREACHABLE
+from maxwell.cluster.jobs.vms.download import download, require_space
+from maxwell.config.vm_options import requests_vm
+from maxwell.errors import MaxwellError, NodeError, VmError
+from maxwell.vm.images import store
+from maxwell.vm.images.names import DEFAULT_NAME
+from maxwell.vm.images.staging import staging_directory
+from maxwell.vm.spec import AGENT_PATH
+
+if TYPE_CHECKING:
+    from maxwell.api.models import Submission
+    from maxwell.cluster.jobs.member_interface import MemberContext
+
+_DIGEST: Final = re.compile(r"sha256:[0-9a-f]{64}")
+
+
+def has_vm_programs() -> bool:
+    """Returns whether a monitor, its sandbox and the agent are installed. Boots nothing."""
+    monitors = ("qemu-system-x86_64", os.environ.get("MAXWELL_FIRECRACKER") or "firecracker")
+    has_monitor = any(map(shutil.which, monitors))
+    return has_monitor and bool(shutil.which("bwrap")) and AGENT_PATH.is_file()
+
+
+def image_digest(submission: Submission) -> str:
+    """Returns the digest that `with_image_digest` has stored; empty for an unbuilt default."""
+    reference = str((submission.process or {}).get("image", ""))
+    return reference if _DIGEST.fullmatch(reference) else ""
+
+
+async def with_image_digest(submission: Submission) -> Submission:
+    """Replaces a VM's image name with the digest that the name has on this node.
+
+    The default image is not built here, because that could outlast the client's timeout.
+
+    Raises:
+        VmError: MX2102 if the image does not exist.
+    """
+    process = submission.process or {}
+    reference = process.get("image", "")
+    if not requests_vm(process) or not isinstance(reference, str) or image_digest(submission):
+        return submission
+    image = await asyncio.to_thread(store.find_image, reference)
+    if image is not None:
+        return replace(submission, process=process | {"image": image.digest})
+    if reference in ("", DEFAULT_NAME):
+        return submission
+    raise store.not_found_error(reference)
+
+
+async def local_image(digest: str) -> store.Image:
+    """Returns a verified local image.
+
+    Raises:
+        VmError: MX2102 if it is missing, MX2103 if it is corrupt.
+    """
+    if _DIGEST.fullmatch(digest) is None:
+        raise store.not_found_error(digest[:80])
+    return await asyncio.to_thread(store.resolve_image, digest)
+
+
+class VmImages:
+    """Downloads images from peers."""
+
+    def __init__(self, member: MemberContext) -> None:
+        self._member = member
+        self._downloads: dict[str, asyncio.Task[store.Image]] = {}
+
+    async def fetch(self, digest: str) -> store.Image:
+        """Returns an image, downloading it if the local copy is missing or corrupt.
+
+        Raises:
+            MaxwellError: MX2102 if no node has it, MX2031 if an unreachable node may have it,
+                MX2035 or MX2104 if this node cannot store it.
+        """
+        return await asyncio.shield(self.prefetch(digest))
+
+    def prefetch(self, digest: str) -> asyncio.Task[store.Image]:
+        """Starts downloading an image, unless a download is in progress."""
+
+        def forget(task: asyncio.Task[store.Image]) -> None:
+            del self._downloads[digest]
+            if not task.cancelled():
+                task.exception()  # There may be no waiter.
+
+        if digest not in self._downloads:
+            self._downloads[digest] = asyncio.create_task(self._find_or_download(digest))
+            self._downloads[digest].add_done_callback(forget)
+        return self._downloads[digest]
+
+    async def _find_or_download(self, digest: str) -> store.Image:
+        with suppress(VmError):
+            return await local_image(digest)
+        members = self._member.reconciler.members.values()
+        peers = [row for row in members if row.name != self._member.name and row.schema_max > 2]
+        unreachable = [node.name for node in peers if not node.is_up]
+        for node in (node.name for node in peers if node.is_up):
+            try:
+                return await self._download(node, digest)
+            except MaxwellError as error:
+                if error.code in ("MX2035", "MX2104"):
+                    raise
+                if error.code == UNREACHABLE:
+                    unreachable.append(node)
+        if unreachable:
+            raise NodeError(
+                f"no reachable node has the image {digest}",
+                code=UNREACHABLE,
+                hint="check these unreachable nodes, which may have the image: "
+                f"{', '.join(sorted(unreachable))}",
+            )
+        raise VmError(
+            f"the image {digest} is missing or corrupt on every node",
+            code="MX2102",
+            hint="build or import the image, then submit the job again",
+        )
+
+    async def _download(self, node: str, digest: str) -> store.Image:
+        relay, path = self._member.relay, IMAGES_PATH + digest
+        size_bytes = int((await relay.request(node, "GET", f"{path}/size")).body)
+        with staging_directory() as directory:
+            require_space(directory, size_bytes)
+            target = directory / "image"
+            await download(relay, node, path, target, size_bytes=size_bytes, digest=digest)
+            return await asyncio.to_thread(store.add_image, target, digest=digest)

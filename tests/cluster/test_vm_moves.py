@@ -1,0 +1,279 @@
+"""A real VM continues on another node after a drain or overheating, and survives failed moves."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from cluster.accounting import check_accounting
+from cluster.nodes import Member, cluster
+from maxwell.api.log_reader import LogFormat, LogReader
+from maxwell.api.models import Process
+from maxwell.client.sync import SyncProcess
+from maxwell.cluster.node_api_models import drain
+from maxwell.errors import MaxwellError
+from maxwell.units import format_energy
+from support.program import await_true, maxwell
+
+NAME = "counter"
+DISCOUNT_PPM = 393_469
+"""1 - exp(-0.5)"""
+pytestmark = pytest.mark.usefixtures("vm_environment")
+
+
+class Counter:
+    """A job that runs `vm_counter.py`. It starts on `home`, which must be idle."""
+
+    def __init__(self, members: list[Member], directory: Path, restart: str = "never") -> None:
+        self.members, self.home, self.directory = members, members[0], directory / "work"
+        self.directory.mkdir()
+        shutil.copy(Path(__file__).with_name("vm_counter.py"), self.directory)
+        (self.directory / "seed").write_bytes(b"seed")
+        self.home.client.submit(
+            ["python3", "vm_counter.py"],
+            name=NAME,
+            cwd=self.directory,
+            vm=True,
+            carry=True,
+            funds="2 kJ",
+            restart=restart,
+        )
+        self.await_progress(self.home)
+
+    def via(self, member: Member) -> SyncProcess:
+        return member.client.process(NAME)
+
+    def steps_on(self, member: Member) -> list[tuple[str, int]]:
+        """Returns the run ID and number of each step in a node's log files."""
+        text = b""
+        for path in (member.state / "logs").glob("*"):
+            reader = LogReader(path, LogFormat(1, as_text=True))
+            text += b"".join(iter(reader.read, None))
+            reader.close()
+        lines = (line.split() for line in text.decode().splitlines())
+        return [(fields[0], int(fields[1])) for fields in lines if len(fields) == 3]
+
+    def await_progress(self, *members: Member) -> None:
+        def count() -> int:
+            return sum(len(self.steps_on(member)) for member in members)
+
+        before = count()
+        await_true("the counter advances", lambda: count() >= before + 3)
+
+    def await_explanation(self, text: str, member: Member) -> None:
+        await_true(f"why says {text!r}", lambda: text in self.via(member).why())
+
+    def finish(self) -> Process:
+        """Lets the job exit, and checks its result, its log and the removal of its checkpoints."""
+        job = self.via(self.home)
+        job.fund("5 kJ")
+        status = job.wait()
+        assert (status.outcome, status.exit_code) == ("finished", 0), job.why()
+        run, steps, result = (self.directory / "result").read_text().split()
+        value = b"seed"
+        for _ in range(int(steps)):
+            value = hashlib.sha256(value).digest()
+        assert result == value.hex()
+        assert (self.directory / "started").read_text() == run
+        assert {path.name for path in self.directory.iterdir()} == {
+            *("vm_counter.py", "seed", "started", "result")
+        }
+        logged = [line.split()[:2] for line in job.logs()]
+        assert logged == [[run, str(step + 1)] for step in range(int(steps))]
+        self.check_cleanup()
+        return status
+
+    def check_cleanup(self) -> None:
+        steps = [step for member in self.members for step in self.steps_on(member)]
+        assert len(steps) == len(set(steps)), "a checkpoint was resumed twice"
+        await_true(
+            "all checkpoints are deleted",
+            lambda: not any(any(m.state.glob("*checkpoints/*")) for m in self.members),
+        )
+
+    @property
+    def runs(self) -> int:
+        """How often the command has started from the beginning."""
+        return len({run for member in self.members for run, _ in self.steps_on(member)})
+
+
+def without_images(directory: Path) -> tuple[str, ...]:
+    """Returns a command prefix for a node that has the guest kernel but no image."""
+    shutil.copytree(Path(os.environ["MAXWELL_VM_DIR"], "kernels"), directory / "kernels")
+    return ("env", f"MAXWELL_VM_DIR={directory}")
+
+
+def set_drained(member: Member, *, on: bool = True) -> None:
+    member.client.ask(drain(member.name, on=on))
+
+
+@pytest.mark.extended
+def test_vm_continues_on_another_node_after_a_drain(tmp_path: Path) -> None:
+    inside = {"b": without_images(tmp_path / "b-vm")}
+    with ThreadPoolExecutor(1) as pool, cluster(tmp_path, "a", "b", inside=inside) as members:
+        a, b = members
+        counter = Counter(members, tmp_path)
+        follower = pool.submit(lambda: list(counter.via(b).logs()))
+        set_drained(a)
+        counter.await_progress(b)
+        assert counter.via(a).info().node == "b"
+        status = counter.finish()
+        assert (counter.runs, status.restarts, status.attempts.failures) == (1, 0, 0)
+        assert follower.result() == list(counter.via(a).logs())
+        balances = [int(line.split()[2]) for line in follower.result()[:-1]]
+        assert [*filter(None, balances)] == sorted(filter(None, balances), reverse=True)
+        why = counter.via(a).why()
+        assert "Suspended on node a because the node was drained.\n" in why
+        assert "Resumed from its checkpoint on node b.\n" in why
+        assert f"paid {format_energy(status.paid_credits)}.\n" in why
+        check_one_bill(a, status)
+        check_accounting(members, tmp_path, {"a": [NAME]})
+
+
+def check_one_bill(home: Member, status: Process) -> None:
+    """Checks that a job's final status states exactly what its account has paid."""
+    await_true("the bills are paid", lambda: home.client.supply().granted_credits == 0)
+    report = maxwell("report", "--json", "--node", str(home.state), cwd=home.state.parent)
+    assert report.code == 0, report.err
+    assert f'"paid_credits":{status.paid_credits}' in "".join(report.out.decode().split())
+
+
+@pytest.mark.slow
+def test_vm_leaves_an_overheated_node_at_a_lowered_price(tmp_path: Path) -> None:
+    sensor, hot, cool = tmp_path / "temp1_input", tmp_path / "hot.toml", tmp_path / "cool.toml"
+    sensor.write_text("45000\n")
+    node = '[node]\ncells = 1\nbudget = "100 kJ"\n[heat]\n'
+    hot.write_text(f'{node}sensor = "{sensor}"\n')
+    cool.write_text(f'{node}sensor = "simulated"\npeak = 55\n')
+    options = {"options": (str(cool),), "options_of": {"a": (str(hot),)}}
+    with cluster(tmp_path, "a", "b", "c", **options) as members:
+        a, b, c = members
+        counter = Counter(members, tmp_path)
+        assert {node.evacuation_price_ppm for node in a.nodes().values()} == {None}
+        sensor.with_name("new").write_text("88500\n")
+        sensor.with_name("new").replace(sensor)
+        counter.await_progress(b, c)
+        target = counter.via(a).info().node
+        listed = a.nodes()[str(target)]
+        assert listed.evacuation_price_ppm == listed.price_ppm - DISCOUNT_PPM
+        table = maxwell("node", "ls", "--node", str(a.state), cwd=tmp_path).out.decode()
+        assert "evacuation price" in table
+        status = counter.finish()
+        why = counter.via(a).why()
+        print(table, why)  # noqa: T201
+        assert counter.runs == 1
+        assert "Suspended on node a because the node overheated." in why
+        assert f"Node {target} lowered its price from 1.00 to 0.61 credits/µJ" in why
+        assert f"paid {format_energy(status.paid_credits)} after a discount of" in why
+        check_one_bill(a, status)
+        check_accounting(members, tmp_path, {"a": [NAME]}, {str(target): DISCOUNT_PPM})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("restart", ["never", "lost"])
+def test_incompatible_vm_stays_or_restarts(tmp_path: Path, restart: str) -> None:
+    qemu = tmp_path / "bin" / "qemu-system-x86_64"
+    qemu.parent.mkdir()
+    qemu.write_text(
+        '#!/bin/sh\n[ "$1" = --version ] && exec echo QEMU emulator version 99.0.0\n'
+        f'exec {shutil.which(qemu.name)} "$@"\n'
+    )
+    qemu.chmod(0o755)
+    inside = {"b": ("env", f"PATH={qemu.parent}:{os.environ['PATH']}")}
+    with cluster(tmp_path, "a", "b", inside=inside) as members:
+        a, b = members
+        counter = Counter(members, tmp_path, restart)
+        set_drained(a)
+        counter.await_explanation("Could not move to node b, so it continued on node a", b)
+        assert "but the node has qemu 99.0" in counter.via(b).why()
+        counter.await_progress(a if restart == "never" else b)
+        status = counter.finish()
+        assert (counter.runs, status.attempts.failures) == (1 if restart == "never" else 2, 0)
+        assert ("Restarted from the beginning" in counter.via(b).why()) == (restart == "lost")
+
+
+@pytest.mark.slow
+def test_vm_survives_a_clean_restart_of_its_node(tmp_path: Path) -> None:
+    with cluster(tmp_path, "a", "b") as members:
+        a, b = members
+        counter = Counter(members, tmp_path)
+        a.stop()
+        counter.await_explanation("waits for a node that has its checkpoint: a", b)
+        a.start()
+        a.await_joined()
+        counter.await_progress(a)
+        counter.finish()
+        assert counter.runs == 1
+        check_accounting(members, tmp_path, {"a": [NAME]})
+
+
+STAGES: dict[str, Callable[[Member, Member], object]] = {
+    "fetching the image": lambda _, to: any(to.state.parent.glob(f"{to.name}-vm/staging/*/image")),
+    "suspending": lambda source, _: any(source.state.glob("checkpoints/*/*")),
+    "sending": lambda _, to: any(to.state.glob("cluster.checkpoints/*.part/*")),
+    "handing over": lambda source, _: any(source.state.glob("cluster.checkpoints/*[0-9a-f]")),
+    "restoring": lambda _, to: any(to.state.glob("checkpoints/incoming-*")),
+}
+"""Detects each stage of a move from the files of the source and the target."""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("victim", ["source", "target"])
+@pytest.mark.parametrize("stage", STAGES)
+def test_node_is_killed_during_a_move(tmp_path: Path, stage: str, victim: str) -> None:
+    restart = "lost" if stage in ("fetching the image", "sending", "restoring") else "never"
+    inside = {"b": without_images(tmp_path / "b-vm")} if stage == "fetching the image" else {}
+    with cluster(tmp_path, "a", "b", "c", inside=inside) as members:
+        a, b, c = members
+        counter = Counter(members, tmp_path, restart)
+        set_drained(c)
+        await_true("node c is drained", lambda: a.nodes()["c"].state == "draining")
+        set_drained(a)
+
+        def has_reached_stage() -> object:
+            with suppress(FileNotFoundError):
+                return STAGES[stage](a, b) or counter.steps_on(b)
+
+        await_true(stage, has_reached_stage)
+        killed = a if victim == "source" else b
+        killed.kill()
+        set_drained(c, on=False)
+        survivors = [member for member in members if member is not killed]
+        await_true("the node is fenced", lambda: c.nodes()[killed.name].state == "fenced")
+        if restart == "lost":
+            counter.await_progress(*survivors)
+        killed.start()
+        killed.await_joined()
+        before = [counter.steps_on(member) for member in members]
+
+        def has_settled() -> bool:
+            with suppress(MaxwellError):
+                status = counter.via(a).info()
+                has_advanced = before != [counter.steps_on(member) for member in members]
+                is_leaving = status.node == "a" and a.nodes()["a"].state == "draining"
+                is_running = status.vm_state == "running" and has_advanced and not is_leaving
+                return is_running or status.outcome == "lost"
+            return False
+
+        await_true("the job runs or is lost", has_settled)
+        why = counter.via(a).why()
+        print(why)  # noqa: T201
+        if counter.via(a).info().outcome == "lost":
+            assert (restart, counter.runs) == ("never", 1)
+            assert (stage, victim) == ("suspending", "source") or stage == "handing over"
+            counter.check_cleanup()
+        else:
+            counter.finish()
+            assert counter.runs == 1 + ("Restarted from the beginning" in why)
+            assert restart == "lost" or counter.runs == 1
+        if victim == "target" and stage not in ("handing over", "restoring"):
+            assert counter.runs == 1
+            assert "Could not move to node b, so it continued on node a" in why
+        check_accounting(members, tmp_path, {"a": [NAME]})
