@@ -20,6 +20,7 @@ from maxwell.daemon.http.listeners import Listeners
 from maxwell.daemon.rpc.channel import RpcChannel
 from maxwell.daemon.rpc.messages import Ready, RpcRequest
 from maxwell.daemon.storage.uploads import CLUSTER_KEY_FILE, UPLOADS_DIR, UploadStore
+from maxwell.daemon.storage.work_directories import WORK_DIRECTORIES_DIR, WorkDirectories
 from maxwell.energy.core_power import CORE_POWER_VARIABLE, default_core_power
 from maxwell.engine.core.temp_dirs import child_environment
 
@@ -127,9 +128,13 @@ class ApiProcess:
         if now_s < self._sweep_at_s:
             return
         self._sweep_at_s = now_s + SWEEP_INTERVAL_S
+        processes = list(processes)
         digests = self.uploads.digests_of(processes)
+        directories = WorkDirectories(self._state.path / WORK_DIRECTORIES_DIR)
         # Deleting large files would block the engine loop.
         threading.Thread(target=self.uploads.sweep, args=(digests,)).start()
+        in_use = {process.directory_id for process in processes}
+        threading.Thread(target=directories.sweep, args=(in_use,)).start()
 
     def flush(self) -> None:
         """Sends queued messages to the API process."""

@@ -13,6 +13,7 @@ import resource
 import signal
 import time
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -28,6 +29,7 @@ from maxwell.daemon.services.metrics import MetricsCollector, status_line
 from maxwell.daemon.services.request_dispatcher import RequestDispatcher
 from maxwell.daemon.services.resource_reference_checks import ResourceCatalog
 from maxwell.daemon.services.reward_funding import with_node_prefix
+from maxwell.daemon.services.tenants import prepare_with_tenant_checks
 from maxwell.daemon.startup import open_and_recover
 from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR
 from maxwell.daemon.storage.usage import RETENTION_DAYS
@@ -178,9 +180,8 @@ class Daemon:
                 stack, fleet, journal, clock=clock, processes_max=PROCESSES_MAX, recovered=recovered
             )
             persistent.track(engine.processes, engine.economy)
-            compile_queue = stack.enter_context(
-                CompileQueue(engine.compiled_folder, engine.prepare)
-            )
+            prepare = partial(prepare_with_tenant_checks, self.config, engine.prepare)
+            compile_queue = stack.enter_context(CompileQueue(engine.compiled_folder, prepare))
             metrics = MetricsCollector(engine, startup.usage, startup.store)
             dispatcher = RequestDispatcher(
                 engine,

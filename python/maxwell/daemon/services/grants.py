@@ -22,6 +22,7 @@ from maxwell.api.daily_usage import Used
 from maxwell.api.state_dir import GRANT_VARIABLE, NODE_VARIABLE
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
+from maxwell.daemon.services.tenants import check_tenant_memory, tenant_environment
 from maxwell.daemon.storage.state import GrantRow
 from maxwell.errors import ConfigError, GrantError, NodeError
 from maxwell.grants.job_names import qualified_name
@@ -373,7 +374,9 @@ class GrantManager:
             funds_uj = min(funds_uj, max(1, self._ledger.balance(account)))
             process = replace(process, has_default_funds=True)
         env = dict(process.env)
-        if process.command:
+        if process.is_tenant:
+            env = tenant_environment(grant, process)
+        elif process.command:
             env = self._environment(env, text)
         process = replace(process, account=account, funds_uj=funds_uj, env=tuple(env.items()))
         process = replace(process, holder=self._active[grant.accounts[0]].holder)
@@ -391,11 +394,14 @@ class GrantManager:
 
         Raises:
             GrantError: MX1620 if the grant does not allow a module or has since ended.
+            ConfigError: MX1006 if a tenant's VMs would exceed their memory limit.
         """
         self.authenticate(text)
         for process in processes:
             digest = None if process.command else admitted[process.name].digest
             self._verified_token(text).check(now_s=self._now_s, module=digest)
+            if process.is_tenant:
+                check_tenant_memory(self._engine.config, process, self._processes())
 
     def _environment(self, env: dict[str, str], text: str) -> dict[str, str]:
         """Returns an environment that lets a command delegate its grant to child jobs."""

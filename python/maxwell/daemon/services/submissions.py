@@ -22,6 +22,7 @@ from maxwell.daemon.services.batches import BATCHES_MAX
 from maxwell.daemon.services.compile_queue import CompileResult
 from maxwell.daemon.services.fleet_resources import LoadedResources, needs_loading, uses_own_models
 from maxwell.daemon.services.reward_funding import with_unique_rewards
+from maxwell.daemon.services.tenants import check_tenant_vm
 from maxwell.daemon.storage.checkpoints import continue_vm
 from maxwell.daemon.storage.state import IdempotencyRecord, RewardRow
 from maxwell.engine.core.prepared_workload import AdmittedVm
@@ -373,6 +374,8 @@ class SubmissionManager:
             if pending.previous_number is not None or pending.resumes_batch:
                 self._catalog.check_recovered(process, self._resources.check_recovered(process))
             check_memory(process, compiled.admitted[process.name])
+            if process.is_tenant and (vm := compiled.admitted[process.name].vm):
+                check_tenant_vm(self._engine.config, process, is_emulated=vm.is_emulated)
             if pending.resumes_batch:
                 self._batches.resume(process.name, compiled.admitted[process.name])
                 return []
