@@ -6,6 +6,7 @@ import shutil
 from typing import TYPE_CHECKING, Final
 
 from maxwell.daemon.rpc import messages
+from maxwell.daemon.storage.checkpoints import CLUSTER_CHECKPOINTS_DIR
 from maxwell.engine.drivers.vm.suspension import suspend_error
 
 if TYPE_CHECKING:
@@ -16,8 +17,6 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.errors import VmError
 
-CLUSTER_CHECKPOINTS_DIR: Final = "cluster.checkpoints"
-"""The directory, in the state directory, for the checkpoints that the cluster owns."""
 NOTES_MAX: Final = 20
 """A process with this many warnings receives no further notes about failed moves."""
 

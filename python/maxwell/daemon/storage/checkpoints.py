@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from maxwell.records.run_metrics import ProcessRecord
 
 CHECKPOINTS_DIR: Final = "checkpoints"
+CLUSTER_CHECKPOINTS_DIR: Final = "cluster.checkpoints"
+"""The directory, in the state directory, for the checkpoints that the cluster owns."""
 _CUMULATIVE_FIELDS: Final = (
     *("energy_uj", "uncollected_uj", "paid_credits", "earned_credits", "rent_credits"),
     *("tax_credits", "premium_credits", "erased_bits", "freed_bits", "memory_byte_ns", "results"),

@@ -18,8 +18,7 @@ from maxwell.cluster.jobs.vms.images import VmImages
 from maxwell.cluster.jobs.vms.receiver import VmReceiver
 from maxwell.cluster.jobs.vms.sender import VmSender
 from maxwell.daemon.rpc import messages
-from maxwell.daemon.services.vm_moves import CLUSTER_CHECKPOINTS_DIR
-from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR
+from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR, CLUSTER_CHECKPOINTS_DIR
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.vm.images.store import resolve_image
 
