@@ -74,7 +74,11 @@ def test_rust_agent_uses_the_same_frame_numbers():
 
 
 def test_frames_are_decoded_at_any_chunk_size():
-    frames = [Frame(Kind.DATA, 1, b"abc"), Frame(Kind.EOF, 2**32 - 1, b""), Frame(Kind.OPEN, 16, b"P\0")]  # fmt: skip
+    frames = [
+        Frame(Kind.DATA, 1, b"abc"),
+        Frame(Kind.EOF, 2**32 - 1, b""),
+        Frame(Kind.OPEN, 16, b"P\0"),
+    ]
     data = b"".join(encode(*frame) for frame in frames)
     for size in range(1, len(data) + 1):
         decoder = FrameDecoder()

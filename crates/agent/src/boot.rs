@@ -21,6 +21,7 @@ const FILES_MAX: u64 = 1 << 20;
 
 /// Prepares everything that does not depend on the command, so that a template includes it.
 pub(crate) fn prepare_guest() -> io::Result<()> {
+    sys::enter_pid_namespace()?;
     mount_at("/dev", "devtmpfs", "")?;
     load_modules()?;
     let runtime = [

@@ -68,6 +68,20 @@ pub(crate) fn isolate_child(command: &mut Command, cgroup_procs: OwnedFd) {
     }
 }
 
+/// Continues as init of a new PID namespace, while the original process waits and then exits.
+///
+/// Linux ignores SIGTSTP in process groups whose parent is the global init process. The namespace
+/// also hides kernel threads. Call this before starting any thread.
+pub(crate) fn enter_pid_namespace() -> io::Result<()> {
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWPID)?;
+    // SAFETY: the process has one thread.
+    if let nix::unistd::ForkResult::Parent { child } = unsafe { nix::unistd::fork() }? {
+        nix::sys::wait::waitpid(child, None)?;
+        return Err(io::Error::other("the guest's init process has exited"));
+    }
+    Ok(())
+}
+
 /// Reaps one child. Returns its PID and raw status, or `None` if no child has changed state.
 ///
 /// `nix::sys::wait` cannot represent real-time signals.
