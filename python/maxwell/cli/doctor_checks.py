@@ -50,6 +50,8 @@ class Check(msgspec.Struct, frozen=True, kw_only=True):
 
 def run_checks(host: HostPaths | None = None) -> Iterator[Check]:
     """Runs all checks in display order."""
+    from maxwell.cli.doctor_vm_checks import check_images, check_monitor
+
     paths = HostPaths() if host is None else host
     checks: tuple[Callable[[], Check], ...] = (
         check_engine,
@@ -64,6 +66,8 @@ def run_checks(host: HostPaths | None = None) -> Iterator[Check]:
         lambda: check_shared_memory(Path("/dev/shm")),  # noqa: S108
         lambda: check_cgroup(paths),
         check_confine,
+        check_monitor,
+        check_images,
         check_samples,
         check_cache,
     )
@@ -206,12 +210,13 @@ def model_text(found: Calibration) -> str:
 def check_kvm(device: Path) -> Check:
     """Checks whether the KVM device is accessible."""
     if not device.exists():
-        detail = "not found; not used in this version"
+        detail = "not found; VMs use emulation"
     elif os.access(device, os.R_OK | os.W_OK):
         # Access is not sufficient: some hosts create a vCPU, but every guest hangs.
-        detail = f"{device} is accessible but untested; not used in this version"
+        detail = f"{device} is accessible but untested by this check"
     else:
-        detail = f"{device} present, not accessible; not needed in this version"
+        detail = f"{device} is not accessible; VMs use emulation"
+        return Check(name="KVM", status="note", detail=detail, hint="join the `kvm` group")
     return Check(name="KVM", status="note", detail=detail)
 
 

@@ -1,0 +1,74 @@
+"""The VM checks of `maxwell doctor`. They neither boot a VM nor download anything."""
+
+from __future__ import annotations
+
+from maxwell.cli.doctor_checks import Check
+from maxwell.errors import MaxwellError
+
+
+def check_monitor() -> Check:
+    """Names the monitor that `--vm` would use."""
+    from maxwell.vm.images.boot_files import require_agent
+    from maxwell.vm.monitors.selection import known_backends
+
+    try:
+        backends = known_backends()
+        require_agent()
+    except MaxwellError as error:
+        return Check(name="--vm", status="note", detail=error.message, hint=error.hint)
+    rejected: list[str] = []
+    choices: list[str] = []
+    for backend, failure in backends:
+        if failure:
+            rejected.append(f"{backend.description} failed its test boot")
+        elif failure is None:
+            choices.append(f"{backend.description} if its test boot succeeds on first use")
+        else:
+            detail = "; ".join([", otherwise ".join([*choices, backend.description]), *rejected])
+            is_ok = not backend.is_emulated
+            hint = None if is_ok or choices else "for KVM, see `maxwell docs vms`"
+            return Check(name="--vm", status="ok" if is_ok else "note", detail=detail, hint=hint)
+    return Check(
+        name="--vm",
+        status="note",
+        detail="; ".join([*choices, *rejected, "QEMU is not installed"]),
+        hint="run `sudo apt-get install qemu-system-x86`",
+    )
+
+
+def check_images() -> Check:
+    """Reports the stored images, and the missing tools for building and importing more."""
+    from maxwell.units import format_bytes
+    from maxwell.vm.images import tools
+    from maxwell.vm.images.kernel import cached_kernel
+    from maxwell.vm.images.names import DEFAULT_NAME
+    from maxwell.vm.images.store import list_images
+    from maxwell.vm.storage import vm_directory
+
+    name = "VM images"
+    try:
+        images, kernel = list_images(), cached_kernel()
+    except MaxwellError as error:
+        return Check(name=name, status="note", detail=error.message, hint=error.hint)
+    except OSError as error:
+        return Check(name=name, status="note", detail=f"{error.filename}: {error.strerror}")
+    size = format_bytes(sum(image.size_bytes for image in images))
+    parts = [f"{len(images)} in {vm_directory()}, {size}" if images else "none"]
+    if not any(DEFAULT_NAME in image.names for image in images):
+        parts.append("the default image is built on first use")
+    needs: dict[str, tuple[str, ...]] = {
+        "`image build`": tools.BUILD_TOOLS,
+        "`image import`": tools.IMPORT_TOOLS,
+    }
+    if kernel is None:
+        parts.append("the guest kernel is downloaded on first use")
+        needs["the guest kernel"] = tools.KERNEL_TOOLS
+    missing = {user: tools.missing_packages(needed) for user, needed in needs.items()}
+    parts += [
+        f"{user} needs {', '.join(packages)}" for user, packages in missing.items() if packages
+    ]
+    packages = sorted({package for packages in missing.values() for package in packages})
+    hint = f"run `sudo apt-get install {' '.join(packages)}`" if packages else None
+    if "apt" in packages:
+        hint = "this system has no apt; see `maxwell docs vm-images`"
+    return Check(name=name, status="note" if packages else "ok", detail="; ".join(parts), hint=hint)
