@@ -34,7 +34,8 @@ os.environ.setdefault("MAXWELL_DATA_DIR", str(REPOSITORY / ".cache/maxwell-data"
 # Do not use the user's VM images. `make test-vm-setup` fills this directory.
 os.environ.setdefault("MAXWELL_VM_DIR", str(REPOSITORY / ".cache/maxwell-vm"))
 # Emulation works on every host, whereas nested KVM is often missing or broken.
-os.environ["MAXWELL_VM_MONITOR"] = "emulation"
+if os.environ.get("MAXWELL_VM_MONITOR") != "firecracker":
+    os.environ["MAXWELL_VM_MONITOR"] = "emulation"
 # Make joules independent of the processor that runs the tests.
 os.environ["MAXWELL_CORE_POWER"] = "5 W"
 # Prevent tests from connecting to a real daemon on this host.

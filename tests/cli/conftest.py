@@ -34,8 +34,10 @@ Maxwell = Callable[..., CliResult]
 def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Changes to an empty working directory and clears Maxwell's environment variables."""
     monkeypatch.chdir(tmp_path)
-    for name in [name for name in os.environ if name.startswith("MAXWELL_")]:
-        monkeypatch.delenv(name)
+    # The VM variables keep tests away from the user's images and from KVM.
+    for name in os.environ.keys() - {"MAXWELL_VM_DIR", "MAXWELL_VM_MONITOR"}:
+        if name.startswith("MAXWELL_"):
+            monkeypatch.delenv(name)
     for name in ("COLUMNS", "FORCE_COLOR", "NO_COLOR"):
         monkeypatch.delenv(name, raising=False)
     # Do not use the user's signing key.

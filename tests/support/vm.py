@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from pathlib import Path
 
@@ -15,14 +16,15 @@ def vm_environment() -> Path:
     tests/conftest.py sets MAXWELL_VM_DIR and MAXWELL_VM_MONITOR=emulation. A test that removes or
     corrupts files must set MAXWELL_VM_DIR to a directory of its own.
     """
-    from maxwell.vm.images.boot_files import AGENT
     from maxwell.vm.images.kernel import cached_kernel
     from maxwell.vm.images.store import find_image
+    from maxwell.vm.spec import AGENT_PATH
     from maxwell.vm.storage import vm_directory
 
     prerequisites = {
-        "QEMU": shutil.which("qemu-system-x86_64"),
-        "the guest agent": AGENT.is_file(),
+        "QEMU": os.environ["MAXWELL_VM_MONITOR"] == "firecracker"
+        or shutil.which("qemu-system-x86_64"),
+        "the guest agent": AGENT_PATH.is_file(),
         "the guest kernel": cached_kernel(),
         "the default image": find_image("default"),
     }

@@ -11,7 +11,7 @@ import msgspec
 
 from maxwell.vm.files.stream import COMPLETE, Kind, Record
 from maxwell.vm.files.transfer import FileTransfer
-from maxwell.vm.images.boot_files import AGENT
+from maxwell.vm.spec import AGENT_PATH
 
 LIMIT_BYTES = 1 << 20
 
@@ -81,7 +81,7 @@ class Guest:
         self.cwd = Path(self.shares[0].guest)
         self.transfer = FileTransfer(self.shares, limit_bytes)
         self._agent = subprocess.Popen(
-            [AGENT, "files"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+            [AGENT_PATH, "files"], stdin=subprocess.PIPE, stdout=subprocess.PIPE
         )
         self._agent.stdin.writelines(self.transfer.outgoing())
         self.sync()

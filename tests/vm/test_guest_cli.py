@@ -20,7 +20,7 @@ import pytest
 
 from maxwell.cli import main
 from maxwell.cli.commands import guest_results
-from maxwell.vm.images.boot_files import AGENT
+from maxwell.vm.spec import AGENT_PATH
 
 TENSOR = base64.b64encode(struct.pack("<3h", 1, -32_768, 7)).decode()
 STATUS = {
@@ -77,7 +77,7 @@ def both(server, tmp_path, monkeypatch, capfd):
     monkeypatch.chdir(tmp_path)
 
     def agent(args):
-        return subprocess.run(["maxwell", *args], executable=AGENT, stdin=sys.stdin).returncode
+        return subprocess.run(["maxwell", *args], executable=AGENT_PATH, stdin=sys.stdin).returncode
 
     def run(program, line, stdin, script):
         server.requests, server.script, datagrams = [], iter(script), []
@@ -188,6 +188,6 @@ def test_report_falls_back_to_datagrams(both, server, monkeypatch, response, res
 
 
 def test_other_subcommands_are_unavailable():
-    done = subprocess.run(["maxwell", "ps"], executable=AGENT, capture_output=True, text=True)
+    done = subprocess.run(["maxwell", "ps"], executable=AGENT_PATH, capture_output=True, text=True)
     assert done.returncode == 1
     assert "only `maxwell guest` is available" in done.stderr

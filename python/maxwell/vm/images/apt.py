@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 from contextlib import suppress
+from itertools import groupby
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import unquote
@@ -35,6 +36,9 @@ _HOOKS: Final = (
 )
 """These run commands that modify the host, such as cleaning its package cache."""
 _UNUSED_INDEXES: Final = ("DEP-11", "DEP-11-icons", "DEP-11-icons-small", "CNF", "Contents-deb")
+_DEFAULTS: Final = 'Acquire::Retries "1";\nAcquire::http::Timeout "15";\n'
+"""These limit the wait for an unreachable source, unless the system configures them."""
+_PLAN_LINE: Final = re.compile(r"(Inst|Conf) (\S+) (?:\[\S+\] )?\((\S+) [^()]*\[(\w+)\]\)")
 
 
 class Apt:
@@ -45,7 +49,7 @@ class Apt:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._config = directory / "apt.conf"
+        self.archives = directory / "archives"
         self._update_errors: list[str] = []
         for name in ("lists/partial", "archives/partial", "sources"):
             (directory / name).mkdir(parents=True)
@@ -61,13 +65,11 @@ class Apt:
             "Dir::Log": directory,
             "APT::Architecture": "amd64",
             "APT::Architectures": "amd64",
+            "APT::Get::Remove": "false",
             "APT::Install-Recommends": "false",
             "APT::Install-Suggests": "false",
             "APT::Sandbox::User": "root",  # the user _apt cannot enter a private directory
             "Acquire::Languages": "none",
-            "Acquire::Retries": "1",
-            "Acquire::http::Timeout": "20",
-            "Acquire::https::Timeout": "20",
             **{f"Acquire::IndexTargets::deb::{x}::DefaultEnabled": "no" for x in _UNUSED_INDEXES},
         }
         if sources := os.environ.get(SOURCES_VARIABLE):
@@ -78,60 +80,73 @@ class Apt:
             _copy_system_lists(directory / "lists")
         lines = [f"#clear {key};" for key in (*_HOOKS, "APT::Architectures")]
         lines += [f'{key} "{value}";' for key, value in settings.items()]
-        self._config.write_text("\n".join(lines) + "\n")
+        (directory / "overrides.conf").write_text("\n".join(lines) + "\n")
+        user_config = os.environ.get("APT_CONFIG", "")
+        include = f'#include "{os.path.abspath(user_config)}";\n' * os.path.isfile(user_config)
+        (directory / "defaults.conf").write_text(_DEFAULTS + include)
 
     def update(self) -> None:
         """Refreshes the package lists. A failed source matters only if a download then fails."""
-        argv = ["apt-get", "-c", self._config, "--quiet", "update"]
-        output = run_tool(argv, "read the package lists", check=False)
+        output = self._run(["apt-get", "--quiet", "update"], "read the package lists", check=False)
         self._update_errors = [line for line in output if line.startswith(("E:", "W: Failed"))]
 
-    def dependencies(self, package: str) -> list[str] | None:
-        """Returns a package's direct dependencies, or None if no source has the package."""
-        argv = [
-            "apt-cache",
-            "-c",
-            self._config,
-            "depends",
-            "--important",
-            f"?exact-name({package})",
-        ]
-        output = run_tool(argv, f"look up {package}", check=False)
-        if package not in output:
-            return None
+    def dependencies(self, package: str) -> list[str]:
+        """Returns a package's direct dependencies, or nothing if no source has the package."""
+        argv = ["apt-cache", "depends", "--important", f"?exact-name({package})"]
+        output = self._run(argv, f"look up {package}", check=False)
         return [x[1] for line in output if (x := re.fullmatch(r" +Depends: (\S+)", line))]
 
-    def download(self, packages: Sequence[str], destination: Path) -> list[Path]:
-        """Downloads packages without their dependencies into a new directory."""
-        destination.mkdir()
-        self._get(["download", *packages], cwd=destination)
-        return sorted(destination.glob("*.deb"))
+    def download(self, packages: Sequence[str]) -> list[Path]:
+        """Downloads packages without their dependencies."""
+        self._get(["download", *packages])
+        return sorted(self.archives.glob("*.deb"))
 
     def download_with_dependencies(self, packages: Sequence[str]) -> list[Path]:
         """Downloads packages and their dependencies. Returns all files downloaded so far."""
-        self._get(["install", "--download-only", "--yes", *packages], cwd=self._directory)
-        archives = self._directory / "archives"
+        self._get(["install", "--download-only", *packages])
         # apt does not copy the packages of `file:` sources.
-        for line in self._get(["install", "--print-uris", "--yes", *packages], cwd=archives):
+        for line in self._get(["install", "--print-uris", *packages]):
             if local := re.match(r"'file:(\S+)' (\S+) ", line):
-                shutil.copyfile(unquote(local[1]), archives / local[2])
-        return sorted(archives.glob("*.deb"))
+                shutil.copyfile(unquote(local[1]), self.archives / local[2])
+        return sorted(self.archives.glob("*.deb"))
+
+    def plan_installation(self, packages: Sequence[str], status: Path) -> list[list[str]]:
+        """Returns the dpkg arguments that install packages in dependency order.
+
+        Args:
+            status: dpkg's status file, which lists the packages that are already installed.
+        """
+        shutil.copyfile(status, self._directory / "status")
+        self.download_with_dependencies(packages)
+        steps: list[tuple[str, str]] = []
+        for line in self._get(["install", "--simulate", *packages]):
+            if match := _PLAN_LINE.match(line):
+                action, name, version, architecture = match.groups()
+                file = f"./{name}_{version.replace(':', '%3a')}_{architecture}.deb"
+                steps.append(("--unpack", file) if action == "Inst" else ("--configure", name))
+        batches = groupby(steps, key=lambda step: step[0])
+        return [[option, *(target for _, target in batch)] for option, batch in batches]
 
     def describe_update_errors(self) -> str:
         """Returns the errors of `update` as the continuation of an error message."""
         return format_output(self._update_errors)
 
-    def _get(self, arguments: Sequence[str], cwd: Path) -> list[str]:
+    def _get(self, arguments: Sequence[str]) -> list[str]:
         try:
-            return run_tool(
-                ["apt-get", "-c", self._config, "-qq", *arguments],
-                "download packages",
-                hint="check the package names, and that `apt-get update` works on this machine",
-                cwd=cwd,
-            )
+            return self._run(["apt-get", "-qq", *arguments], "download packages")
         except VmError as error:
             message = error.message + self.describe_update_errors()
             raise VmError(message, code=error.code, hint=error.hint) from None
+
+    def _run(self, argv: Sequence[str], action: str, *, check: bool = True) -> list[str]:
+        return run_tool(
+            [argv[0], "--config-file", self._directory / "overrides.conf", *argv[1:]],
+            action,
+            hint="check the package names, and that `apt-get update` works on this machine",
+            check=check,
+            cwd=self.archives,
+            environ={"APT_CONFIG": str(self._directory / "defaults.conf")},
+        )
 
 
 def _copy_sources(path: Path, destination: Path) -> None:

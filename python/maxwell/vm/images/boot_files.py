@@ -13,9 +13,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from maxwell.errors import VmError
-from maxwell.vm.images.kernel import Kernel, ensure_kernel
+from maxwell.vm.images.kernel import Kernel, ensure_kernel, superseded_kernels
 from maxwell.vm.images.staging import (
-    Progress,
     locked,
     no_progress,
     remove_tree,
@@ -23,14 +22,15 @@ from maxwell.vm.images.staging import (
     subdirectory,
     translate_os_errors,
 )
+from maxwell.vm.spec import AGENT_PATH
 from maxwell.vm.storage import cached_digest, file_digest, vm_directory
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-_PACKAGE: Final = Path(__file__).parents[2]
-AGENT: Final = _PACKAGE / "vm" / "bin" / "maxwell-vm-agent"
-_GUEST_LIBRARY: Final = _PACKAGE / "client" / "guest" / "maxwell_guest.py"
+    from maxwell.vm.spec import Progress
+
+_GUEST_LIBRARY: Final = Path(__file__).parents[2] / "client" / "guest" / "maxwell_guest.py"
 _FORMAT_VERSION: Final = "1"
 UNUSED_S_MAX: Final = 24 * 3600
 """Older boot files are deleted. Another installation may still be using younger ones."""
@@ -63,7 +63,12 @@ def boot_files(progress: Progress | None = None) -> BootFiles:
     require_agent()
     with translate_os_errors("prepare the guest kernel"):
         kernel = ensure_kernel(progress or no_progress)
-        inputs = [_FORMAT_VERSION, kernel.name, cached_digest(AGENT), cached_digest(_GUEST_LIBRARY)]
+        inputs = [
+            _FORMAT_VERSION,
+            kernel.name,
+            cached_digest(AGENT_PATH),
+            cached_digest(_GUEST_LIBRARY),
+        ]
         key = hashlib.sha256(" ".join(inputs).encode()).hexdigest()
         directory = vm_directory() / "initramfs" / key
         for used in (kernel.directory, directory):
@@ -79,14 +84,15 @@ def boot_files(progress: Progress | None = None) -> BootFiles:
 
 def require_agent() -> None:
     """Raises MX2101 if this installation cannot run VMs."""
-    if not AGENT.is_file():
+    if not AGENT_PATH.is_file():
         from maxwell.vm.images.tools import require_x86_64
 
         require_x86_64()
         raise VmError(
-            f"the guest agent is missing: {AGENT}",
+            f"the guest agent is missing: {AGENT_PATH}",
             code="MX2101",
-            hint="reinstall Maxwell, or run `make build` in a source checkout",
+            hint="install the static C library (libc6-dev or glibc-static), then reinstall "
+            "Maxwell or run `make build`",
         )
 
 
@@ -115,7 +121,7 @@ def _write_initramfs(directory: Path, kernel: Kernel) -> None:
     entries = [
         *(CpioEntry(name, stat.S_IFDIR | 0o755) for name in ("dev", "lib", "modules")),
         CpioEntry("dev/console", stat.S_IFCHR | 0o600, device=(5, 1)),
-        CpioEntry("init", stat.S_IFREG | 0o755, AGENT.read_bytes()),
+        CpioEntry("init", stat.S_IFREG | 0o755, AGENT_PATH.read_bytes()),
         CpioEntry("lib/maxwell_guest.py", stat.S_IFREG | 0o644, _GUEST_LIBRARY.read_bytes()),
         *(CpioEntry(x, stat.S_IFREG | 0o644, (kernel.directory / x).read_bytes()) for x in modules),
     ]
@@ -130,8 +136,7 @@ def _write_initramfs(directory: Path, kernel: Kernel) -> None:
 
 
 def _prune_unused() -> None:
-    for name in ("initramfs", "kernels"):
-        for path in subdirectory(name).iterdir():
-            with suppress(OSError):
-                if path.is_dir() and time.time() - path.stat().st_mtime > UNUSED_S_MAX:
-                    remove_tree(path)
+    for path in [*subdirectory("initramfs").iterdir(), *superseded_kernels()]:
+        with suppress(OSError):
+            if time.time() - path.stat().st_mtime > UNUSED_S_MAX:
+                remove_tree(path)

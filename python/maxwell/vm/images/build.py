@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 import shutil
 from typing import TYPE_CHECKING, Final
 
@@ -12,7 +13,7 @@ from maxwell.vm.images.chroot import PATH, run_in_tree
 from maxwell.vm.images.erofs import pack_image
 from maxwell.vm.images.names import require_name
 from maxwell.vm.images.pip import pip_install
-from maxwell.vm.images.staging import Progress, no_progress, staging_directory, translate_os_errors
+from maxwell.vm.images.staging import no_progress, staging_directory, translate_os_errors
 from maxwell.vm.images.store import Image, add_image
 from maxwell.vm.images.tools import BUILD_TOOLS, find_tool, require_tools, require_x86_64, run_tool
 
@@ -20,7 +21,9 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-_ESSENTIAL: Final = ("?or(?essential,?exact-name(usr-is-merged))", "mawk")
+    from maxwell.vm.spec import Progress
+
+ESSENTIAL_PACKAGES: Final = ("?or(?essential,?exact-name(usr-is-merged))", "mawk")
 """Packages may use these without declaring a dependency. `usr-is-merged` avoids installing Perl."""
 DEFAULT_PACKAGES: Final = (
     "python3",
@@ -48,16 +51,9 @@ _CONFIGURATION: Final = {
     "usr/sbin/policy-rc.d": "#!/bin/sh\n# Keeps packages from starting services.\nexit 101\n",
     "var/lib/dpkg/status": "",
 }
-_INSTALL_SCRIPT: Final = """
-set -e
-cd /run/packages
-for package in base-passwd mawk base-files dpkg libc6; do
-    dpkg --install --force-depends "$package"_*.deb
-done
-dpkg --unpack --force-depends --skip-same-version ./*.deb
-dpkg --configure --pending
-rm -rf /var/log/*.log /var/cache/debconf/*-old /var/lib/dpkg/*-old /tmp/*
-"""
+_FIRST_PACKAGES: Final = ("base-passwd", "mawk", "base-files", "dpkg", "libc6")
+"""The other essential packages need these to be configured, in this order."""
+_CLEAN_UP: Final = "rm -rf /var/log/*.log /var/cache/debconf/*-old /var/lib/dpkg/*-old /tmp/*"
 
 
 def build_image(
@@ -117,8 +113,8 @@ def _install_packages(
     apt = Apt(staging / "apt")
     apt.update()
     progress("Downloading packages")
-    essential = apt.download_with_dependencies(_ESSENTIAL)
-    archives = apt.download_with_dependencies([*_ESSENTIAL, *packages])
+    essential = apt.download_with_dependencies(ESSENTIAL_PACKAGES)
+    archives = apt.download_with_dependencies([*ESSENTIAL_PACKAGES, *packages])
     _bootstrap(root, essential, progress)
     steps: set[str] = set()
     reported = -1
@@ -131,14 +127,24 @@ def _install_packages(
             reported = percent
             progress(f"Installing {len(archives)} packages: {percent}%")
 
-    run_in_tree(
-        root,
-        ["sh", "-c", _INSTALL_SCRIPT],
-        "install the packages",
-        options=["--ro-bind", archives[0].parent, _PACKAGE_MOUNT],
-        hint="the packages are installed under bubblewrap; `maxwell doctor` checks that it works",
-        on_line=report,
-    )
+    def run_dpkg(commands: Sequence[Sequence[str]]) -> None:
+        script = "\n".join([*(shlex.join(["dpkg", *x]) for x in commands), _CLEAN_UP])
+        (apt.archives / "install.sh").write_text(script)
+        run_in_tree(
+            root,
+            ["sh", "-e", "install.sh"],
+            "install the packages",
+            options=["--ro-bind", apt.archives, _PACKAGE_MOUNT, "--chdir", _PACKAGE_MOUNT],
+            hint="installation needs bubblewrap, which `maxwell doctor` checks, and cannot switch "
+            "users; use `maxwell image import` for packages that do",
+            on_line=report,
+        )
+
+    files = {path.name.partition("_")[0]: f"./{path.name}" for path in essential}
+    first = [["--force-depends", "--install", files.pop(x)] for x in _FIRST_PACKAGES if x in files]
+    run_dpkg([*first, ["--force-depends", "--unpack", *files.values()], ["--configure", "-a"]])
+    plan = apt.plan_installation(packages, root / "var/lib/dpkg/status")
+    run_dpkg([*(["--no-triggers", *x] for x in plan), ["--configure", "-a"]])
     shutil.rmtree(staging / "apt")
 
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import os
 import struct
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.vm.images.tools import run_tool
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
-    from pathlib import Path
 
 PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
@@ -59,12 +59,13 @@ def run_in_tree(
         command += ["--cap-add", "CAP_DAC_OVERRIDE", "--cap-add", "CAP_FOWNER"]
         command += ["--die-with-parent", "--hostname", "maxwell"]
         command += ["--bind", root, "/", "--dev", "/dev", "--proc", "/proc", "--tmpfs", "/run"]
-        command += ["--chdir", "/", "--seccomp", str(seccomp.fileno()), *options]
+        command += ["--seccomp", str(seccomp.fileno()), *options]
         # Values may be credentials, so they must not appear in the command line.
         run_tool(
             [*command, "--", *argv],
             action,
             hint=hint,
+            cwd=Path("/"),
             environ=variables,
             inherit_environ=False,
             pass_fds=[seccomp.fileno()],

@@ -6,11 +6,14 @@ import os
 import re
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from maxwell.vm.images.image_file import Metadata, append_metadata
-from maxwell.vm.images.staging import Progress, grant_owner_access
+from maxwell.vm.images.staging import grant_owner_access
 from maxwell.vm.images.tools import run_tool
+
+if TYPE_CHECKING:
+    from maxwell.vm.spec import Progress
 
 _UUID: Final = "6d617877-656c-4c00-8000-000000000000"
 _DIRECTORIES: Final = {

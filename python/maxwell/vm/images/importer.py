@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import gzip
+import os
 import re
 import shutil
+import zlib
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
@@ -13,7 +17,7 @@ from maxwell.vm.images.erofs import pack_image
 from maxwell.vm.images.import_source import Source, parse_source
 from maxwell.vm.images.names import DEFAULT_NAME, require_name
 from maxwell.vm.images.staging import (
-    Progress,
+    disk_full_error,
     no_progress,
     remove_tree,
     staging_directory,
@@ -26,13 +30,15 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
+    from maxwell.vm.spec import Progress
+
 _SKOPEO: Final = ("skopeo", "--override-os=linux", "--override-arch=amd64", "--tmpdir=.")
+_GZIP_MAGIC: Final = b"\x1f\x8b"
 _Document = TypeVar("_Document")
 
 
-class _Descriptor(msgspec.Struct, rename="camel"):
+class _Descriptor(msgspec.Struct):
     digest: str
-    media_type: str = ""
 
 
 class _Index(msgspec.Struct):
@@ -92,10 +98,14 @@ def _convert(
 ) -> None:
     require_tools(IMPORT_TOOLS, action)
     progress(f"Pulling {source.reference}" if source.path is None else "Reading the image")
-    options = ["--dest-oci-accept-uncompressed-layers"]
+    # Older versions of umoci cannot read zstd layers. Layers that are already gzip are not changed.
+    copy = [*_SKOPEO, "copy", "--quiet", "--remove-signatures"]
+    copy += ["--dest-compress-format=gzip", "--dest-compress-level=1"]
     if insecure or source.is_loopback_registry:
-        options.append("--src-tls-verify=false")
-    _copy(_skopeo_source(source, staging), "layout", options, staging, action, _hint(source))
+        copy.append("--src-tls-verify=false")
+    copy += [_skopeo_source(source, staging), "oci:layout:image"]
+    run_tool(copy, action, cwd=staging, hint=_hint(source))
+    (staging / "source").unlink(missing_ok=True)
     layout = staging / "layout"
     (entry,) = _read_json(layout / "index.json", _Index, action).manifests
     manifest = _read_json(_blob_path(layout, entry), _Manifest, action)
@@ -108,27 +118,17 @@ def _convert(
             hint="build or pull it with `--platform linux/amd64`",
         )
     progress(f"Unpacking {len(manifest.layers)} layer{'' if len(manifest.layers) == 1 else 's'}")
-    if any(layer.media_type.endswith("+zstd") for layer in manifest.layers):
-        # umoci reads zstd only since 0.5.
-        _copy("oci:layout:image", "gzip", ["--dest-compress-format=gzip"], staging, action)
-        remove_tree(layout)
-        layout = staging / "gzip"
-    unpack = ["umoci", "raw", "unpack", "--rootless", "--image", f"{layout.name}:image", "root"]
-    run_tool(unpack, action, cwd=staging, environ={"TMPDIR": str(staging)})
+    unpack = ["umoci", "raw", "unpack", "--rootless", "--image", "layout:image", "root"]
+    try:
+        run_tool(unpack, action, cwd=staging, environ={"TMPDIR": str(staging)})
+    except VmError:
+        # umoci 0.4 deletes its output after a write error, and may crash before it reports it.
+        size = sum(_gzip_size(_blob_path(layout, layer)) for layer in manifest.layers)
+        if size > shutil.disk_usage(staging).free:
+            raise disk_full_error(action) from None
+        raise
     remove_tree(layout)
     pack_image(staging / "root", staging / "image", _environment(config), progress)
-
-
-def _copy(
-    source: str,
-    layout: str,
-    options: Sequence[str],
-    staging: Path,
-    action: str,
-    hint: str | None = None,
-) -> None:
-    argv = [*_SKOPEO, "copy", "--quiet", "--remove-signatures", *options]
-    run_tool([*argv, source, f"oci:{layout}:image"], action, cwd=staging, hint=hint)
 
 
 def _skopeo_source(source: Source, staging: Path) -> str:
@@ -138,7 +138,33 @@ def _skopeo_source(source: Source, staging: Path) -> str:
         )
     # skopeo cannot name a path that contains a colon.
     (staging / "source").symlink_to(source.path.absolute())
+    if source.path.is_file():
+        _decompress(source.path, staging / "source")
     return f"{source.transport}:source{':' if source.reference else ''}{source.reference}"
+
+
+def _decompress(archive: Path, link: Path) -> None:
+    """Replaces a link to a gzip file with its content. skopeo 1.9 misreads such archives."""
+    with archive.open("rb") as file:
+        if file.read(2) != _GZIP_MAGIC:
+            return
+    link.unlink()
+    try:
+        with gzip.open(archive) as compressed, link.open("xb") as output:
+            shutil.copyfileobj(compressed, output)
+    except (gzip.BadGzipFile, EOFError, zlib.error) as error:
+        raise VmError(
+            f"cannot import {archive}: {error}", code="MX2104", hint="save the image again"
+        ) from None
+
+
+def _gzip_size(path: Path) -> int:
+    """Returns a lower bound of a file's uncompressed size."""
+    with suppress(OSError), path.open("rb") as file:
+        if file.read(2) == _GZIP_MAGIC:
+            file.seek(-4, os.SEEK_END)
+            return int.from_bytes(file.read(), "little")
+    return 0
 
 
 def _hint(source: Source) -> str:

@@ -12,9 +12,7 @@ import msgspec
 
 from maxwell.errors import VmError
 from maxwell.vm.images.staging import (
-    Progress,
     locked,
-    remove_tree,
     staging_directory,
     subdirectory,
     sync_file,
@@ -24,6 +22,8 @@ from maxwell.vm.storage import cached_digest, file_digest, vm_directory
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+
+    from maxwell.vm.spec import Progress
 
 KERNEL_VARIABLE: Final = "MAXWELL_VM_KERNEL"
 """Names a kernel package, a directory of packages, or a directory with a kernel and modules."""
@@ -45,6 +45,7 @@ class Kernel(msgspec.Struct, frozen=True, kw_only=True):
     """The directory's name, which is a digest of `files`."""
     files: dict[str, str]
     """The digests of `vmlinux` and `modules/NN-name.ko`."""
+    source_stamp: str = ""
 
     @property
     def directory(self) -> Path:
@@ -59,7 +60,8 @@ def cached_kernel(modules: Sequence[str] = MODULES) -> Kernel | None:
     """Returns the configured kernel if it is cached and intact."""
     with suppress(OSError, msgspec.DecodeError):
         kernel = msgspec.json.decode(_index_path(modules).read_bytes(), type=Kernel)
-        if all(cached_digest(kernel.directory / x) == kernel.files[x] for x in kernel.files):
+        digests = {name: cached_digest(kernel.directory / name) for name in kernel.files}
+        if (digests, _source_stamp()) == (kernel.files, kernel.source_stamp):
             return kernel
     return None
 
@@ -78,18 +80,22 @@ def ensure_kernel(
             return kernel
         with staging_directory() as staging:
             kernel = _extract(staging, modules, progress)
-            subdirectory("kernels")
-            kernel.directory.mkdir(exist_ok=True)
-            (kernel.directory / "modules").mkdir(exist_ok=True)
-            try:
-                for name in kernel.files:
-                    (staging / "kernel" / name).replace(kernel.directory / name)
-                (staging / "index").write_bytes(msgspec.json.encode(kernel))
-            except OSError:
-                remove_tree(kernel.directory)
-                raise
+            (staging / "index").write_bytes(msgspec.json.encode(kernel))
+            (kernel.directory / "modules").mkdir(parents=True, exist_ok=True)
+            for name in kernel.files:
+                (staging / "kernel" / name).replace(kernel.directory / name)
             (staging / "index").replace(_index_path(modules))
         return kernel
+
+
+def superseded_kernels() -> list[Path]:
+    """Returns the directories of the kernels that no configuration resolves to."""
+    directory = subdirectory("kernels")
+    current: set[str] = set()
+    for index in directory.glob("*.json"):
+        with suppress(OSError, msgspec.DecodeError):
+            current.add(msgspec.json.decode(index.read_bytes(), type=Kernel).name)
+    return [path for path in directory.iterdir() if path.is_dir() and path.name not in current]
 
 
 def _extract(staging: Path, modules: Sequence[str], progress: Progress) -> Kernel:
@@ -114,7 +120,8 @@ def _extract(staging: Path, modules: Sequence[str], progress: Progress) -> Kerne
         (output / name).write_bytes(data)
         sync_file(output / name)
     files = {name: file_digest(output / name) for name in contents}
-    return Kernel(name=hashlib.sha256(msgspec.json.encode(files)).hexdigest()[:32], files=files)
+    name = hashlib.sha256(msgspec.json.encode(files)).hexdigest()[:32]
+    return Kernel(name=name, files=files, source_stamp=_source_stamp())
 
 
 def _custom_source() -> Path | None:
@@ -129,13 +136,17 @@ def _custom_source() -> Path | None:
     return Path(value).absolute()
 
 
+def _source_stamp() -> str:
+    """Returns a value that changes when the user's kernel does."""
+    if (source := _custom_source()) is None:
+        return ""
+    patterns = ("*.deb", "vmlinu*", "boot/vmlinu*", "lib/modules/*", "usr/lib/modules/*")
+    files = [x for p in patterns for x in source.glob(p)] if source.is_dir() else [source]
+    return " ".join(str(path.lstat().st_ctime_ns) for path in sorted(files))
+
+
 def _index_path(modules: Sequence[str]) -> Path:
     """Returns the file that records which kernel the current configuration resolves to."""
-    key = list(modules)
-    if (source := _custom_source()) is not None:
-        files = [source]
-        if source.is_dir():
-            files = [x for p in ("*.deb", "vmlinu*", "boot/vmlinu*") for x in source.glob(p)]
-        key += [str(source), *(f"{x.name} {x.lstat().st_ctime_ns}" for x in sorted(files))]
-    name = hashlib.sha256(os.fsencode("\0".join(key))).hexdigest()[:16]
-    return vm_directory() / "kernels" / f"{name}.json"
+    source = _custom_source()
+    key = "\0".join([*modules, *([str(source)] if source else [])])
+    return vm_directory() / "kernels" / f"{hashlib.sha256(os.fsencode(key)).hexdigest()[:16]}.json"

@@ -16,11 +16,11 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
     from pathlib import Path
 
-    from maxwell.vm.images.staging import Progress
+    from maxwell.vm.spec import Progress
 
 _METAPACKAGES: Final = ("linux-image-6.12-cloud-amd64", "linux-image-cloud-amd64")
 """In order of preference. Debian 12 has both, and its default kernel is older."""
-_KERNEL_PARTS: Final = ("linux-image-", "linux-binary-", "linux-modules-")
+_KERNEL_PARTS: Final = ("linux-image-", "linux-base-", "linux-binary-", "linux-modules-")
 """Newer releases split the kernel into several packages."""
 _HINT: Final = (
     "set MAXWELL_VM_KERNEL to a Debian linux-image-*-cloud-amd64 package, or to a directory with "
@@ -47,14 +47,14 @@ def download_kernel(staging: Path, progress: Progress) -> list[Path]:
             code="MX2104",
             hint=f"set {SOURCES_VARIABLE} to a file that lists a Debian mirror, or {_HINT}",
         )
-    progress(f"Downloading the guest kernel ({packages[0]})")
-    return apt.download(packages, staging / "packages")
+    progress(f"Downloading the guest kernel ({max(packages, key=len)})")
+    return apt.download(packages)
 
 
 def _kernel_packages(apt: Apt, metapackage: str) -> list[str]:
     found = [metapackage]
     for package in found:
-        dependencies = apt.dependencies(package) or []
+        dependencies = apt.dependencies(package)
         found += [x for x in dependencies if x.startswith(_KERNEL_PARTS) and x not in found]
     return found[1:]
 

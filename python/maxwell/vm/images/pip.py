@@ -13,7 +13,7 @@ from maxwell.vm.images.chroot import run_in_tree
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from maxwell.vm.images.staging import Progress
+    from maxwell.vm.spec import Progress
 
 _SETTINGS: Final = (
     "cert",

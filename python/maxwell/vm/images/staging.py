@@ -7,7 +7,6 @@ import fcntl
 import os
 import shutil
 import stat
-from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
@@ -15,10 +14,8 @@ from maxwell.errors import VmError
 from maxwell.vm.storage import DIRECTORY_VARIABLE, vm_directory
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Generator
     from pathlib import Path
-
-Progress = Callable[[str], None]
-"""Receives a description of each step as it starts."""
 
 
 def no_progress(_step: str) -> None:

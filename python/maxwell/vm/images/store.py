@@ -18,7 +18,6 @@ from maxwell.errors import VmError
 from maxwell.vm.images.image_file import read_metadata
 from maxwell.vm.images.names import DEFAULT_NAME, parse_digest_prefix, parse_name, require_name
 from maxwell.vm.images.staging import (
-    Progress,
     locked,
     no_progress,
     staging_directory,
@@ -30,6 +29,8 @@ from maxwell.vm.storage import cached_digest, file_digest, vm_directory
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+
+    from maxwell.vm.spec import Progress
 
 SHORT_DIGEST_LENGTH: Final = 12
 

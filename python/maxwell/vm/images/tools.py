@@ -9,6 +9,7 @@ import signal
 import subprocess
 from collections import deque
 from contextlib import suppress
+from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import VmError
@@ -34,7 +35,18 @@ BUILD_TOOLS: Final = ("apt-get", "dpkg-deb", "bwrap", "mkfs.erofs")
 IMPORT_TOOLS: Final = ("skopeo", "umoci", "mkfs.erofs")
 KERNEL_TOOLS: Final = ("apt-get", "dpkg-deb", "zstd")
 
-_OUTPUT_LINES_MAX: Final = 2000
+_WATCHDOG: Final = """
+exec 3<&0 </dev/null
+(read -r _ <&3; kill -KILL 0) >/dev/null 2>&1 &
+"$@" 3<&-
+status=$?
+kill $!
+wait 2>/dev/null
+exit $status
+"""
+"""Runs a tool, and kills its process group if standard input closes because Maxwell was killed."""
+_OUTPUT_LINES_MAX: Final = 20_000
+"""apt prints two lines per package, and a large image has a few thousand packages."""
 _LINE_BYTES_MAX: Final = 4096
 _ERROR_LINES: Final = 12
 _FULL_DISK_BYTES: Final = 1 << 20
@@ -96,14 +108,15 @@ def run_tool(
     name = str(argv[0])
     require_tools([name], action)
     lines: deque[str] = deque(maxlen=_OUTPUT_LINES_MAX)
+    env = {**(os.environ if inherit_environ else {}), "LC_ALL": "C.UTF-8", **(environ or {})}
     with (
         subprocess.Popen(  # noqa: S603
-            [find_tool(name) or name, *argv[1:]],
-            stdin=subprocess.DEVNULL,
+            ["/bin/sh", "-c", _WATCHDOG, "sh", find_tool(name) or name, *argv[1:]],
+            stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             cwd=cwd,
-            env={**(os.environ if inherit_environ else {}), "LC_ALL": "C.UTF-8", **(environ or {})},
+            env=env,
             pass_fds=pass_fds,
             umask=0o022,
             start_new_session=True,
@@ -116,6 +129,7 @@ def run_tool(
                     lines.append(line)
                     if on_line is not None:
                         on_line(line)
+            process.wait()
         except BaseException:
             with suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
@@ -135,6 +149,7 @@ def run_tool(
 
 def format_output(lines: Sequence[str]) -> str:
     """Formats the end of a tool's output as the continuation of an error message."""
+    lines = list(takewhile(lambda line: not line.startswith("goroutine "), lines))  # Go's stack
     printable = ("".join(c if c.isprintable() else " " for c in x) for x in lines[-_ERROR_LINES:])
     return "".join(f"\n  {line}" for line in printable)
 

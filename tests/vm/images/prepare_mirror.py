@@ -1,0 +1,27 @@
+"""Downloads the packages that the slow image build tests install, into a local repository."""
+
+from __future__ import annotations
+
+import tempfile
+from pathlib import Path
+
+from maxwell.vm.images.apt import Apt
+from maxwell.vm.images.build import DEFAULT_PACKAGES, ESSENTIAL_PACKAGES
+from vm.images.samples import write_package_index
+
+MIRROR = Path(__file__).resolve().parents[3] / "build/debian-mirror"
+
+
+def main() -> None:
+    MIRROR.parent.mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=MIRROR.parent) as directory:
+        apt = Apt(Path(directory))
+        apt.update()
+        packages = [*ESSENTIAL_PACKAGES, *DEFAULT_PACKAGES, "jq", "python3-pip"]
+        archives = apt.download_with_dependencies(packages)[0].parent
+        write_package_index(archives)
+        archives.rename(MIRROR)
+
+
+if __name__ == "__main__" and not MIRROR.exists():
+    main()
