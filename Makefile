@@ -105,15 +105,22 @@ $(NATIVE_STAMP): $(VENV_STAMP) $(CRATES_STAMP) pyproject.toml
 	@PIP_QUIET=1 $(MATURIN) --quiet
 	@touch $@
 
-.PHONY: venv native samples guests parts build fleet
+# Compiled after the native module, because both may have to invalidate the target directory.
+AGENT := python/maxwell/vm/bin/maxwell-vm-agent
+$(AGENT): $(CRATES_STAMP) tools/build_agent.py
+	$(invalidate_other_clone)
+	@$(PY) tools/build_agent.py
+
+.PHONY: venv native agent samples guests parts build fleet
 venv: $(DEV_STAMP) ## Creates .venv with the pinned packages.
 native: $(NATIVE_STAMP) ## Compiles the Rust module into the source tree.
+agent: $(AGENT) ## Compiles the guest agent of VMs into the source tree.
 samples: $(VENV_STAMP) ## Compiles changed sample guests to WebAssembly.
 	@$(PY) guests/build.py --samples-only
 guests: $(VENV_STAMP) ## Compiles all guests, including those for tests and benchmarks.
 	@$(PY) guests/build.py
-parts: native samples
-build: ## Builds the native module and the sample guests.
+parts: native agent samples
+build: ## Builds the native module, the VM guest agent and the sample guests.
 	@$(MAKE) --no-print-directory --jobs 2 parts
 	@$(PY) -m compileall -q python/maxwell  # keeps start-up fast under PYTHONDONTWRITEBYTECODE
 fleet: $(GUEST_STAMP) build ## Rebuilds stale inputs of the example fleet.
@@ -166,6 +173,15 @@ test: build ## Runs lints, Rust tests and the default Python tests.
 test-system:
 	@.ci/system-packages bwrap jq systemd-analyze
 
+# Tests reach no network, so the kernel, the image and the registry are downloaded first.
+# tests/conftest.py has the same default directory.
+TEST_VM_DIR = $(or $(MAXWELL_VM_DIR),$(CURDIR)/.cache/maxwell-vm)
+.PHONY: test-vm-setup
+test-vm-setup: build test-system ## Installs QEMU and the image tools, and builds the VM image for tests.
+	@.ci/system-packages qemu mkfs.erofs skopeo umoci zstd
+	@.ci/docker-registry
+	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' $(BIN)/maxwell image build --if-missing >/dev/null
+
 test-rust: $(NATIVE_STAMP)
 	$(invalidate_other_clone)
 	cargo test --workspace --locked --quiet
@@ -181,11 +197,11 @@ test-python: $(DEV_STAMP) build guests fleet test-system
 	$(PY) -m pytest -m "alone and not slow" $(ALONE_FILES)
 
 .PHONY: test-extended
-test-extended: $(DEV_STAMP) build guests fleet test-system ## Runs the expensive end-to-end tests that CI adds to `make test`.
+test-extended: $(DEV_STAMP) build guests fleet test-vm-setup ## Runs the expensive end-to-end tests that CI adds to `make test`.
 	$(PY) -m pytest -m "(extended and not slow and not alone) or whole" $(PARALLEL) --durations 20
 
 .PHONY: test-install
-test-install: $(DEV_STAMP) build ## Installs the wheel and a git URL into fresh environments and runs them.
+test-install: $(DEV_STAMP) build test-vm-setup ## Installs the wheel and a git URL into fresh environments and runs them.
 	$(PY) -m pytest -m slow --timeout 1800 -o faulthandler_timeout=1800 tests/cli/test_installed.py
 
 # Agent frameworks have their own environment: their requirements conflict with Maxwell's pins.
@@ -215,8 +231,10 @@ test-frameworks: $(DEV_STAMP) build $(FRAMEWORKS_STAMP) $(FRAMEWORKS)/model.gguf
 		unshare --net $$([ "$$UID" = 0 ] || echo --map-root-user) sh -c 'ip link set lo up && exec "$$@"' sh \
 		$(PY) -m pytest -m slow tests/frameworks $(PYTEST_ARGS)
 
-test-slow: $(DEV_STAMP) build guests fleet test-system ## Runs the slow tests. One takes an hour; MAXWELL_HOSTILE_S=60 shortens it.
-	@.ci/system-packages chromium ip faketime
+test-slow: $(DEV_STAMP) build guests fleet test-vm-setup ## Runs the slow tests. One takes an hour; MAXWELL_HOSTILE_S=60 shortens it.
+	@.ci/system-packages chromium ip faketime busybox mkfs.ext4
+	@PYTHONPATH=tests $(PY) -m vm.images.prepare_mirror
+	@$(PY) tests/vm/nested/prepare.py
 	$(PY) -m pytest -m slow --timeout 1800 -o faulthandler_timeout=1800 --ignore tests/frameworks
 	@$(MAKE) --no-print-directory test-frameworks
 	cargo test -p maxwell-proofs --release --locked --quiet --lib --test hostile -- --ignored
@@ -277,12 +295,12 @@ picture: $(NATIVE_STAMP) ## Plots a finished run for the manual: RUN=runs/fleet-
 	$(DOCGEN).draw_run $(RUN)
 
 .PHONY: wheel
-wheel: $(VENV_STAMP) samples ## Builds the abi3 wheel into dist/.
+wheel: $(VENV_STAMP) samples agent ## Builds the abi3 wheel into dist/.
 	@rm -rf dist
 	$(BIN)/maturin build --release --locked --out dist
 	@ls dist/*.whl
 
 .PHONY: clean
 clean: ## Removes build output, except Cargo's shared target directory.
-	rm -rf $(VENV) build dist docs/_build .pytest_cache .hypothesis .ruff_cache .mypy_cache
+	rm -rf $(VENV) build dist docs/_build .pytest_cache .hypothesis .ruff_cache .mypy_cache $(dir $(AGENT))
 	find python -name '*.so' -delete

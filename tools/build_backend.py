@@ -1,4 +1,4 @@
-"""PEP 517 build backend that rebuilds stale sample guests and delegates to maturin.
+"""PEP 517 build backend that compiles the sample guests and the VM agent, then calls maturin.
 
 Installs from a checkout, git URL or source distribution all use it, with the packages in
 `build-system.requires`. The `ziglang` C compiler is required only if a sample's source changed.
@@ -6,15 +6,16 @@ Installs from a checkout, git URL or source distribution all use it, with the pa
 
 from __future__ import annotations
 
+import io
 import os
 import subprocess
 import sys
+import tarfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import maturin
 from maturin import (
-    build_sdist,
     get_requires_for_build_sdist,
     prepare_metadata_for_build_editable,
     prepare_metadata_for_build_wheel,
@@ -37,7 +38,9 @@ __all__ = [
 # Suppress maturin's warning that it is not the configured backend; this module wraps it.
 os.environ.setdefault("MATURIN_NO_MISSING_BUILD_BACKEND_WARNING", "1")
 
-GUESTS = Path(__file__).resolve().parents[1] / "guests" / "build.py"
+REPOSITORY = Path(__file__).resolve().parents[1]
+GUESTS = REPOSITORY / "guests" / "build.py"
+AGENT = REPOSITORY / "tools" / "build_agent.py"
 COMPILER = "ziglang>=0.17.1,<0.18"
 
 
@@ -51,11 +54,32 @@ def get_requires_for_build_wheel(config_settings: Mapping[str, object] | None = 
 get_requires_for_build_editable = get_requires_for_build_wheel
 
 
-def build_samples() -> None:
-    """Compiles any stale sample guests."""
-    done = subprocess.run([sys.executable, str(GUESTS), "--samples-only"], check=False)
-    if done.returncode != 0:
-        sys.exit(done.returncode)
+def build_guest_programs() -> None:
+    """Compiles any stale sample guests, and the VM agent."""
+    for arguments in ([GUESTS, "--samples-only"], [AGENT]):
+        if status := subprocess.run([sys.executable, *arguments], check=False).returncode:
+            sys.exit(status)
+
+
+def build_sdist(sdist_directory: str, config_settings: Mapping[str, object] | None = None) -> str:
+    """Builds the source distribution, with the complete Cargo workspace.
+
+    Maturin removes the agent from the workspace's members, because the Python module does not
+    depend on it. Cargo could then neither build the agent nor accept `Cargo.lock`.
+    """
+    name: str = maturin.build_sdist(sdist_directory, config_settings)
+    path = Path(sdist_directory, name)
+    with (
+        tarfile.open(fileobj=io.BytesIO(path.read_bytes())) as original,
+        tarfile.open(path, "w:gz") as patched,
+    ):
+        for member in original:
+            content = original.extractfile(member) if member.isfile() else None
+            if member.name.partition("/")[2] == "Cargo.toml":
+                manifest = (REPOSITORY / "Cargo.toml").read_bytes()
+                member.size, content = len(manifest), io.BytesIO(manifest)
+            patched.addfile(member, content)
+    return name
 
 
 def build_wheel(
@@ -63,8 +87,8 @@ def build_wheel(
     config_settings: Mapping[str, object] | None = None,
     metadata_directory: str | None = None,
 ) -> str:
-    """Builds the wheel, with the samples in it."""
-    build_samples()
+    """Builds the wheel, with the samples and the agent in it."""
+    build_guest_programs()
     return maturin.build_wheel(wheel_directory, config_settings, metadata_directory)
 
 
@@ -73,6 +97,6 @@ def build_editable(
     config_settings: Mapping[str, object] | None = None,
     metadata_directory: str | None = None,
 ) -> str:
-    """Builds an editable wheel after updating the samples in the source tree."""
-    build_samples()
+    """Builds an editable wheel after updating the samples and the agent in the source tree."""
+    build_guest_programs()
     return maturin.build_editable(wheel_directory, config_settings, metadata_directory)

@@ -7,6 +7,7 @@ cargo on PATH and, where supported, without a network.
 from __future__ import annotations
 
 import os
+import platform
 import shutil
 import subprocess
 import sys
@@ -38,6 +39,8 @@ PACKAGED_FILES = (
     ),
 )
 """Data files that the package must include: stubs, the manual, C headers and examples."""
+AGENT = "maxwell/vm/bin/maxwell-vm-agent"
+IS_X86_64 = platform.machine() == "x86_64"
 
 
 @pytest.fixture(scope="module")
@@ -111,15 +114,23 @@ def test_wheel_is_abi3_and_includes_data_files(wheel: Path) -> None:
     names = set(zipfile.ZipFile(wheel).namelist())
     samples = {f"maxwell/samples/{name}.wasm" for name in ("hello", "scientist", "leech", "hog")}
     assert {"maxwell/_native.abi3.so", *samples, *PACKAGED_FILES} - names == set()
+    assert (AGENT in names) == IS_X86_64
     assert not [name for name in names if "test_" in name or name.endswith((".rs", ".c"))]
 
 
 def test_sdist_has_all_sources_and_no_build_output(repository: Path, tmp_path: Path) -> None:
-    maturin = Path(sys.executable).parent / "maturin"
-    subprocess.run([maturin, "sdist", "--out", tmp_path], cwd=repository, check=True)
+    code = "import sys; from tools import build_backend; build_backend.build_sdist(sys.argv[1])"
+    environ = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    subprocess.run([sys.executable, "-Bc", code, tmp_path], cwd=repository, env=environ, check=True)
     (archive,) = tmp_path.glob("*.tar.gz")
     with tarfile.open(archive) as tar:
         names = {name.partition("/")[2] for name in tar.getnames()}
+        tar.extractall(tmp_path / "unpacked", filter="data")
+    # The agent compiles from the unpacked archive only if its workspace matches Cargo.lock.
+    (source,) = (tmp_path / "unpacked").iterdir()
+    subprocess.run([sys.executable, source / "tools/build_agent.py"], check=True)
+    assert (source / "python" / AGENT).exists() == IS_X86_64
+    assert f"python/{AGENT}" not in names
     needed = {f"python/{name}" for name in PACKAGED_FILES}
     needed |= {"tools/build_backend.py", "guests/build.py", "guests/hello.c", "Cargo.lock"}
     # The samples are prebuilt, so that building the package needs no C compiler.
@@ -153,6 +164,17 @@ def test_installed_package_runs_main_subcommands(environment: Path, tmp_path: Pa
         assert result.returncode == 0, (arguments, result.stdout, result.stderr)
     assert (tmp_path / "run/report.json").exists()
     assert (tmp_path / "information/report.json").exists()
+
+
+@pytest.mark.skipif(not IS_X86_64, reason="VMs need x86-64")
+def test_installed_package_boots_a_vm(
+    environment: Path, vm_environment: Path, tmp_path: Path
+) -> None:
+    variables = shell_environment(environment, tmp_path) | {"MAXWELL_VM_DIR": str(vm_environment)}
+    (tmp_path / "work").mkdir()
+    argv = ["maxwell", "run", "--emulate", "--budget", "1kJ", "--", "hostname"]
+    output = subprocess.check_output(argv, cwd=tmp_path / "work", env=variables, text=True)
+    assert output == "maxwell\n"
 
 
 def test_c_how_to_works_with_installed_package(environment: Path, tmp_path: Path) -> None:
