@@ -36,9 +36,8 @@ IMPORT_TOOLS: Final = ("skopeo", "umoci", "mkfs.erofs")
 KERNEL_TOOLS: Final = ("apt-get", "dpkg-deb", "zstd")
 
 _WATCHDOG: Final = """
-exec 3<&0 </dev/null
-(read -r _ <&3; kill -KILL 0) >/dev/null 2>&1 &
-"$@" 3<&-
+{ (read -r _ <&3; kill -KILL 0) >/dev/null 2>&1 & } 3<&0
+"$@" </dev/null
 status=$?
 kill $!
 wait 2>/dev/null

@@ -1,0 +1,31 @@
+"""Tests running the programs that build images."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+from maxwell.errors import VmError
+from maxwell.vm.images.tools import run_tool
+
+pytestmark = pytest.mark.usefixtures("store")
+
+
+def test_descriptor_3_reaches_the_tool() -> None:
+    code = """
+import os
+from maxwell.vm.images.tools import run_tool
+assert os.memfd_create("input") == 3
+os.pwrite(3, b"data", 0)
+assert run_tool(["cat", "-", "/proc/self/fd/3"], "read", pass_fds=[3]) == ["data"]
+"""
+    subprocess.run([sys.executable, "-c", code], check=True)
+
+
+def test_error_has_the_status_and_the_end_of_the_output() -> None:
+    with pytest.raises(VmError) as error:
+        run_tool(["sh", "-c", r"seq 100; printf 'a\033[2J' >&2; exit 7"], "count")
+    assert error.value.message.startswith("cannot count: sh exited with status 7\n  90\n")
+    assert error.value.message.endswith("\n  100\n  a [2J")
