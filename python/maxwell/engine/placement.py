@@ -110,8 +110,7 @@ class Placement(Subsystem):
         if (balance := economy.ledger.balance(config.account)) < entry.funds_credits:
             if config.batch and any(e.config.batch == config.batch for e in self._processes):
                 return  # The batch's running jobs refund their balances when they exit.
-            is_continued = entry.continuation is not None and not economy.may_wait(entry)
-            if config.has_default_funds or is_continued:
+            if config.has_default_funds or entry.continuation is not None:
                 entry.reduced_funds_uj = max(1, balance)
         try:
             credits = economy.open_lease(entry)

@@ -187,6 +187,8 @@ class RequestDispatcher:
         self._awaiting_commit: list[int] = []
         """IDs of requests whose responses are waiting for a commit."""
         self._is_shutting_down = False
+        self._preserved: list[ProcessConfig] = []
+        """The VMs that shutdown has written to disk. Their accounts and files are still in use."""
         self._shutdown_error: NodeError | None = None
         self._has_subscribers = False
         self._sampled_s = 0.0
@@ -218,6 +220,7 @@ class RequestDispatcher:
         """Yields the configuration of every batch and running, pending or compiling process."""
         yield from (entry.config for entry in self._engine.processes.current.values())
         yield from self._submissions.processes
+        yield from self._preserved
         yield from (template.config for template in self.batches.templates)
 
     @property
@@ -237,6 +240,8 @@ class RequestDispatcher:
                 self._respond(request.number, response)
         self._grants.poll()
         self._submissions.poll()
+        if self._journal.vm_progress and not self._submissions.is_preparing_vm:
+            self._journal.vm_progress = ""
         if self._engine.inputs is not None:
             for number in self._engine.inputs.take_unblocked():
                 self._respond(number, messages.Done())
@@ -248,6 +253,8 @@ class RequestDispatcher:
     def _pay_idle_income(self) -> None:
         """Pays the income that accrued while the idle node ran no epochs, at most once an epoch."""
         now_ns = self._engine.clock.elapsed_ns
+        if self._preserved:
+            return
         if self._engine.config.power_mw is None or now_ns - self._income_paid_ns < EPOCH_NS:
             return
         self._income_paid_ns = now_ns
@@ -284,7 +291,8 @@ class RequestDispatcher:
         """
         self._publish_and_reap()
         self._checkpoints.epoch()
-        self._accounts.expire_income()
+        if not self._preserved:  # The next boot takes their balances from the accounts again.
+            self._accounts.expire_income()
         self._accounts.close_unused(self.processes)
         self._metrics.sample()
         if self._has_subscribers and time.monotonic() - self._sampled_s >= SAMPLE_INTERVAL_S:
@@ -610,6 +618,7 @@ class RequestDispatcher:
             return False  # The next boot removes its checkpoint.
         entry.continuation = continuation_of(entry)
         self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
+        self._preserved.append(entry.config)
         self._engine.forget(entry)
         return True
 
@@ -652,7 +661,7 @@ class RequestDispatcher:
             processes=len(engine.processes.current),
             ended=self._exit_count,
             state=str(self._state),
-            vm_progress=self._journal.vm_progress if self._submissions.is_preparing_vm else "",
+            vm_progress=self._journal.vm_progress,
             temperature_mc=None if engine.thermal is None else engine.thermal.view().temperature_mc,
         )
 

@@ -6,6 +6,7 @@ previous boot take the same path, without a waiting client.
 
 from __future__ import annotations
 
+import shutil
 import time
 from collections import OrderedDict
 from functools import partial
@@ -146,7 +147,8 @@ class SubmissionManager:
     def resume(self, waiting: Mapping[int, ProcessRow], previous_pids: Mapping[int, int]) -> None:
         """Resubmits the previous boot's processes; see `RequestDispatcher.resume`."""
         self._recovered, self._previous_pids = dict(waiting), previous_pids
-        for number, row in waiting.items():
+        # Suspended VMs take back their balances before other jobs draw on the same accounts.
+        for number, row in sorted(waiting.items(), key=lambda item: not item[1].continuation):
             wait_ns = max(0, int((row.due_s - time.time()) * 1e9))
             config = replace(row.config, start_after_ns=wait_ns)
             request = messages.Submit(
@@ -418,6 +420,8 @@ class SubmissionManager:
         """Drops a recovered process that cannot resume, such as one whose module is gone."""
         row = self._recovered.pop(previous_number)
         del self._persistent.processes[previous_number]
+        if row.continuation is not None and row.continuation.checkpoint:
+            shutil.rmtree(self._checkpoints / row.continuation.checkpoint, ignore_errors=True)
         self._engine.warn(f"{row.config.name} does not go on: {error.message}")
         if row.config.batch:
             self._batches.on_job_exit(row.config, None)

@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell._native import Slot
+    from maxwell.config import ProcessConfig
     from maxwell.energy import EnergyModel
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
@@ -135,8 +136,24 @@ class ProcessDriver(CommandDriver):
         The command is registered with its worker (cell) later, once its process tree can be paused.
         """
         try:
-            launch, supervisor = self._start_supervisor(entry)
+            environ, confinement = self._host_settings(entry)
+            cwd = self._directory_of(entry.config)
+            launch = prepare_launch(entry, self._calls, environ, cwd=cwd, confinement=confinement)
         except (OSError, MaxwellError) as error:
+            self._fail_start(entry, error)
+        else:
+            self._launch(entry, launch, cpus, ready)
+
+    def _launch(
+        self,
+        entry: ProcessEntry,
+        launch: LaunchSpec,
+        cpus: Sequence[int],
+        ready: Callable[[Message], None],
+    ) -> None:
+        try:
+            supervisor = self._start_supervisor(entry)
+        except OSError as error:
             self._fail_start(entry, error)
             return
         supervisor.prepare(
@@ -160,18 +177,16 @@ class ProcessDriver(CommandDriver):
     def _fail_start(self, entry: ProcessEntry, error: OSError | MaxwellError) -> None:
         self._engine.end(entry, start_failure(error), self._engine.clock.elapsed_ns)
 
-    def _start_supervisor(self, entry: ProcessEntry) -> tuple[LaunchSpec, ForkedSupervisor]:
-        """Prepares a command and starts its supervisor.
+    def _directory_of(self, config: ProcessConfig) -> str:
+        return str(self._base if config.folder is None else config.folder)
 
-        Raises:
-            MaxwellError: the command cannot be sandboxed, or its limit cannot be enforced.
-            OSError: the supervisor cannot start, or a file or directory is missing.
-        """
+    def _host_settings(self, entry: ProcessEntry) -> tuple[dict[str, str], Confinement | None]:
+        """Opens a command's report socket, and returns its environment and sandbox options."""
         config = entry.config
         environ = command_environment(config) | self._reports.open(entry)
         if config.env_only and (mark := os.environ.get(MARK_VARIABLE)):
             environ[MARK_VARIABLE] = mark
-        cwd = str(self._base if config.folder is None else config.folder)
+        cwd = self._directory_of(config)
         environ["PWD"] = os.path.realpath(cwd) if ".." in cwd.split("/") else os.path.abspath(cwd)
         confinement = None
         if config.confine:
@@ -181,10 +196,14 @@ class ProcessDriver(CommandDriver):
             out = self._engine.journal.run_directory
             kept = () if out is None else (str(out.absolute()),)
             confinement = Confinement(env=names, kept=kept, env_files=config.env_files)
-        launch = self._prepare_launch(entry, environ, cwd, confinement)
+        return environ, confinement
+
+    def _start_supervisor(self, entry: ProcessEntry) -> ForkedSupervisor:
+        """Raises `OSError` if the supervisor cannot start, or a file or directory is missing."""
+        config, cwd = entry.config, self._directory_of(entry.config)
         if self._inputs is None or self._inputs.socket_path(entry) is None:
             with open(config.stdin or os.devnull, "rb", buffering=0) as stdin:
-                return launch, self._fork_client.spawn(cwd, stdin.fileno(), tty=config.tty)
+                return self._fork_client.spawn(cwd, stdin.fileno(), tty=config.tty)
         reader, writer = os.pipe()
         try:
             supervisor = self._fork_client.spawn(cwd, reader, tty=config.tty)
@@ -192,16 +211,7 @@ class ProcessDriver(CommandDriver):
         finally:
             os.close(reader)
             os.close(writer)
-        return launch, supervisor
-
-    def _prepare_launch(
-        self,
-        entry: ProcessEntry,
-        environ: Mapping[str, str],
-        cwd: str,
-        confinement: Confinement | None,
-    ) -> LaunchSpec:
-        return prepare_launch(entry, self._calls, environ, cwd=cwd, confinement=confinement)
+        return supervisor
 
     @property
     def cpu_ns(self) -> int:

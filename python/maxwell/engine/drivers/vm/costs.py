@@ -7,23 +7,30 @@ from __future__ import annotations
 
 from typing import Final
 
+from maxwell.engine.core.clock import EPOCH_NS
+from maxwell.engine.direct.usage_counters import TAX_PER_KIB
+from maxwell.rent import rent_per_second
 from maxwell.units import PPM
 
 SHUTDOWN_CPU_NS: Final = 500_000_000
 """CPU time to deliver a warning, run a short signal handler and copy a few MiB of files back."""
-SNAPSHOT_CPU_NS: Final = 400_000_000
+SHUTDOWN_RENT_S: Final = 5
+SNAPSHOT_CPU_NS: Final = 100_000_000
 """CPU time to write or restore a snapshot, apart from the guest's memory."""
-SNAPSHOT_NS_PER_BYTE: Final = 2
-"""CPU time to write and hash each resident byte."""
+SNAPSHOT_NS_PER_BYTE: Final = 4
+"""CPU time to write and hash each resident byte. Measured: 0.4 s for 173 MiB, 1.8 s for 465."""
 
 
-def shutdown_credits(power_mw: int, price_ppm: int = PPM) -> int:
-    """Returns the cost of an orderly exit after a warning.
+def shutdown_credits(memory_bytes: int, power_mw: int, cores: int, price_ppm: int = PPM) -> int:
+    """Returns the cost of an orderly exit after a warning: CPU time, rent and erasure tax.
 
-    >>> shutdown_credits(5_000)
-    2500000
+    >>> shutdown_credits(180 << 20, 1_200, cores=1)
+    1827280
     """
-    return _credits(SHUTDOWN_CPU_NS, power_mw, price_ppm)
+    cpu = _credits(SHUTDOWN_CPU_NS + cores * EPOCH_NS, power_mw, price_ppm)
+    return (
+        cpu + SHUTDOWN_RENT_S * rent_per_second(memory_bytes) + TAX_PER_KIB * (memory_bytes >> 10)
+    )
 
 
 def snapshot_credits(memory_bytes: int, power_mw: int, price_ppm: int = PPM) -> int:

@@ -10,8 +10,9 @@ from maxwell.engine.drivers.process.launch_setup import check_sandbox
 from maxwell.engine.drivers.vm.costs import shutdown_credits
 from maxwell.engine.drivers.vm.launch_setup import (
     admitted_machine,
+    open_vm_services,
     prepare_machine,
-    prepare_vm_launch,
+    runner_launch,
 )
 from maxwell.engine.drivers.vm.state_machine import VmMonitor
 
@@ -51,14 +52,20 @@ class DirectVmDriver(DirectDriver):
         return os.path.realpath(self._command.cwd or ".")
 
     def _prepare_launch(self, entry: ProcessEntry) -> LaunchSpec:
+        self._update_reserve(entry)
+        command, cwd = self._command, self._cwd
+        services = open_vm_services(entry, self._calls, command.environ, cwd=cwd)
+        return runner_launch(
+            entry, self._prepared, services, cwd=cwd, confinement=command.confinement
+        )
+
+    def _check_funds(self, entry: ProcessEntry) -> None:
+        self._update_reserve(entry)
+        super()._check_funds(entry)
+
+    def _update_reserve(self, entry: ProcessEntry) -> None:
         assert entry.vm is not None
-        entry.vm.shutdown_credits = shutdown_credits(self._scheduler.power_mw)
-        command = self._command
-        return prepare_vm_launch(
-            entry,
-            self._prepared,
-            self._calls,
-            command.environ,
-            cwd=self._cwd,
-            confinement=command.confinement,
+        scheduler = self._scheduler
+        entry.vm.shutdown_credits = shutdown_credits(
+            scheduler.slot.memory_bytes_max, scheduler.power_mw, self._command.cores or 1
         )

@@ -18,14 +18,15 @@ from msgspec.structs import replace
 
 from maxwell.config.schema import ALL_CORES
 from maxwell.engine.core.background_pool import BackgroundPool
-from maxwell.engine.core.process_state import PAUSED_STATE, ExitStatus
+from maxwell.engine.core.process_state import STATES, ExitStatus
 from maxwell.engine.drivers.process.driver import ProcessDriver
 from maxwell.engine.drivers.process.launch_setup import check_sandbox, command_environment
 from maxwell.engine.drivers.vm.costs import shutdown_credits
 from maxwell.engine.drivers.vm.launch_setup import (
     admitted_machine,
+    open_vm_services,
     prepare_machine,
-    prepare_vm_launch,
+    runner_launch,
     verify_checkpoint,
 )
 from maxwell.engine.drivers.vm.state_machine import VM_GRACE_NS, VmMonitor, restore_failure
@@ -55,7 +56,6 @@ if TYPE_CHECKING:
     from maxwell.engine.drivers.process.launch_setup import LaunchSpec
     from maxwell.engine.drivers.process.result_socket import Reports
     from maxwell.engine.subsystems.stdin import StdinSubsystem
-    from maxwell.executor.confine.bubblewrap_sandbox import Confinement
     from maxwell.records.states import Outcome
     from maxwell.vm.launch import PreparedVm
 
@@ -63,13 +63,18 @@ HOLD_TIMEOUTS_NS: Final = {"move": 60 * NS_PER_S, "shutdown": 45 * NS_PER_S}
 """How long a VM may take to reach the disk. systemd allows 90 s for the whole shutdown."""
 SNAPSHOTS_PER_CORE: Final = 2
 """Limits concurrent snapshots, so that some finish in time when many VMs are suspended at once."""
-_BIDDING_STATES: Final = frozenset({1, 2, 3})
+_BIDDING_STATES: Final = frozenset({"born", "ready", "running"})
 
 
 class _PendingStart(NamedTuple):
     entry: ProcessEntry
     cpus: Sequence[int]
     ready: Callable[[Message], None]
+
+
+class _Prepared(NamedTuple):
+    admitted: Admitted
+    launch: LaunchSpec
 
 
 class _Vm:
@@ -106,8 +111,7 @@ class VmDriver(ProcessDriver):
         self._checkpoints = checkpoints
         self._vms: dict[int, _Vm] = {}
         self._pending: dict[int, _PendingStart] = {}
-        self._prepared: dict[int, PreparedVm] = {}
-        self._results: deque[tuple[int, PreparedVm | MaxwellError]] = deque()
+        self._results: deque[tuple[int, _Prepared | OSError | MaxwellError]] = deque()
         self._pool = BackgroundPool()
         # A thread may outlive `close`. Unlike a bare descriptor, a closed socket is never reused.
         self._wakeup, self._waker = socket.socketpair()
@@ -136,10 +140,13 @@ class VmDriver(ProcessDriver):
     def _prepare_machine(self, spec: ProcessConfig) -> PreparedVm:
         return prepare_machine(
             spec,
-            vcpus=self._engine.config.cells if spec.cores == ALL_CORES else spec.cores,
-            cwd=os.path.realpath(spec.folder or self._base),
+            vcpus=self._cores_of(spec),
+            cwd=os.path.realpath(self._directory_of(spec)),
             progress=self._engine.journal.on_progress,
         )
+
+    def _cores_of(self, spec: ProcessConfig) -> int:
+        return self._engine.config.cells if spec.cores == ALL_CORES else spec.cores
 
     def start(
         self, entry: ProcessEntry, cpus: Sequence[int], ready: Callable[[Message], None]
@@ -149,20 +156,30 @@ class VmDriver(ProcessDriver):
         Since admission, its template may have been removed or its directories may have grown. The
         job pays nothing, and its deadline does not run, until the runner starts.
         """
-        self._pending[entry.pid] = _PendingStart(entry, cpus, ready)
-        self._pool.submit(partial(self._prepare_start, entry))
-
-    def _prepare_start(self, entry: ProcessEntry) -> None:
-        result: PreparedVm | MaxwellError
+        cwd = os.path.realpath(self._directory_of(entry.config))
         try:
-            result = self._find_machine(entry)
-        except MaxwellError as error:
-            result = error
-        except OSError as error:
-            result = VmError(f"failed to prepare the VM: {error}")
+            environ, confinement = self._host_settings(entry)
+            services = open_vm_services(entry, self._calls, environ, cwd=cwd)
+        except (OSError, MaxwellError) as error:
+            self._fail_start(entry, error)
+            return
+
+        def prepare() -> _Prepared:
+            machine = self._find_machine(entry)
+            launch = runner_launch(entry, machine, services, cwd=cwd, confinement=confinement)
+            return _Prepared(admitted_machine(machine), launch)
+
+        self._pending[entry.pid] = _PendingStart(entry, cpus, ready)
+        self._pool.submit(partial(self._run_in_background, entry.pid, prepare))
+
+    def _run_in_background(self, pid: int, prepare: Callable[[], _Prepared]) -> None:
+        try:
+            self._results.append((pid, prepare()))
+        except (OSError, MaxwellError) as error:
+            self._results.append((pid, error))
         except Exception as error:
-            result = InternalError(f"preparing a VM: {type(error).__name__}: {error}")
-        self._results.append((entry.pid, result))
+            message = f"preparing a VM: {type(error).__name__}: {error}"
+            self._results.append((pid, InternalError(message)))
         with suppress(OSError):
             self._waker.send(b"!")
 
@@ -172,8 +189,7 @@ class VmDriver(ProcessDriver):
         try:
             return self._prepare_machine(replace(entry.config, image=entry.admitted.digest))
         except VmError as error:
-            # A grant may allow only the admitted digest.
-            if error.code != "MX2102" or entry.config.holder:
+            if error.code != "MX2102":  # Otherwise its name may now refer to another image.
                 raise
         return self._prepare_machine(entry.config)
 
@@ -188,17 +204,22 @@ class VmDriver(ProcessDriver):
                     self._start_runner(pending, result)
             super().poll()
 
-    def _start_runner(self, pending: _PendingStart, result: PreparedVm | MaxwellError) -> None:
+    def _start_runner(
+        self, pending: _PendingStart, result: _Prepared | OSError | MaxwellError
+    ) -> None:
         entry = pending.entry
-        assert entry.vm is not None
-        if isinstance(result, MaxwellError):
+        if not isinstance(result, _Prepared):
             self._fail_start(entry, result)
             return
-        entry.admitted, self._prepared[entry.pid] = admitted_machine(result), result
-        backend = result.machine.backend
-        entry.vm.backend, entry.vm.is_emulated = backend.description, backend.is_emulated
-        super().start(entry, pending.cpus, partial(self._register, pending))
-        del self._prepared[entry.pid]
+        vm, backend = entry.vm, result.admitted.vm
+        assert vm is not None
+        assert backend is not None
+        if entry.config.is_tenant and backend.is_emulated and not vm.is_emulated:
+            self._fail_start(entry, VmError("KVM is no longer available", code="MX2108"))
+            return
+        entry.admitted = result.admitted
+        vm.backend, vm.is_emulated = backend.backend, backend.is_emulated
+        self._launch(entry, result.launch, pending.cpus, partial(self._register, pending))
         if (tree := self._trees.get(entry.pid)) is not None:
             monitor = tree.monitor
             assert isinstance(monitor, VmMonitor)
@@ -214,18 +235,6 @@ class VmDriver(ProcessDriver):
             super()._fail_start(entry, error)
         else:
             self._engine.end(entry, restore_failure(error), self._engine.clock.elapsed_ns)
-
-    def _prepare_launch(
-        self,
-        entry: ProcessEntry,
-        environ: Mapping[str, str],
-        cwd: str,
-        confinement: Confinement | None,
-    ) -> LaunchSpec:
-        prepared, cwd = self._prepared[entry.pid], os.path.realpath(cwd)
-        return prepare_vm_launch(
-            entry, prepared, self._calls, environ, cwd=cwd, confinement=confinement
-        )
 
     def _register(self, pending: _PendingStart, fields: Message) -> None:
         """Registers a started runner with its worker."""
@@ -264,8 +273,9 @@ class VmDriver(ProcessDriver):
         self._update(vm)
 
     def release(self, entry: ProcessEntry) -> None:
-        """Lets a held VM resume."""
-        if (vm := self._vms.get(entry.pid)) is not None:
+        """Lets a VM that is held for a move resume."""
+        vm = self._vms.get(entry.pid)
+        if vm is not None and (hold := vm.suspension.hold) is not None and hold.cause == "move":
             vm.suspension.release("the request was cancelled")
             self._update(vm)
 
@@ -287,9 +297,10 @@ class VmDriver(ProcessDriver):
         if vm is None:
             status.is_preserved = True
             self.stop(entry, reason)
-        elif vm.suspension.hold is not None:
+        elif vm.suspension.is_handed_over:
             self.stop(entry, reason)
         else:
+            vm.suspension.release("its node is stopping")
             self.hold(entry, "shutdown", on_done)
 
     def _on_report(self, tree: CommandTree, report: tuple[object, ...]) -> None:
@@ -305,7 +316,7 @@ class VmDriver(ProcessDriver):
             return
         slot = self._engine.settle(entry)
         if slot.pid == entry.pid:  # Otherwise the worker has not yet registered the VM.
-            has_capacity = not vm.suspension.needs_cpu or self._has_snapshot_capacity()
+            has_capacity = not vm.suspension.is_due or self._has_snapshot_capacity()
             vm.suspension.update(slot, Market(self._tariff.power_mw, self._rival_ppm, has_capacity))
         entry.warnings += vm.monitor.take_warnings()
         self._apply(vm.tree)
@@ -314,7 +325,7 @@ class VmDriver(ProcessDriver):
         slots = (
             vm.tree.entry.slot for vm in self._vms.values() if vm.monitor.phase == "suspending"
         )
-        count = sum(slot is not None and slot.state != PAUSED_STATE for slot in slots)
+        count = sum(slot is not None and STATES.get(slot.state) != "broke" for slot in slots)
         return count < SNAPSHOTS_PER_CORE * self._engine.config.cells
 
     # Settlement and exit.
@@ -328,12 +339,12 @@ class VmDriver(ProcessDriver):
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         if not self._vms:
             return
-        suspending = {pid for pid, vm in self._vms.items() if vm.suspension.needs_cpu}
+        suspending = {pid for pid, vm in self._vms.items() if vm.suspension.has_priority}
         self._rival_ppm = max(
             (
                 slot.bid_ppm
                 for pid, slot in slots.items()
-                if slot.state in _BIDDING_STATES and pid not in suspending
+                if STATES.get(slot.state) in _BIDDING_STATES and pid not in suspending
             ),
             default=0,
         )
@@ -342,8 +353,11 @@ class VmDriver(ProcessDriver):
     def _check_limits(self, tree: CommandTree, now_ns: int) -> None:
         entry, vm = tree.entry, self._vms[tree.entry.pid]
         assert entry.vm is not None
-        price_ppm = 0 if entry.slot is None else entry.slot.price_ppm
-        entry.vm.shutdown_credits = shutdown_credits(self._tariff.power_mw, price_ppm)
+        if (slot := entry.slot) is not None:
+            cores = self._cores_of(entry.config)
+            entry.vm.shutdown_credits = shutdown_credits(
+                slot.memory_bytes, self._tariff.power_mw, cores, slot.price_ppm
+            )
         if vm.deadline_ns is not None and now_ns >= vm.deadline_ns:
             tree.monitor.terminate("deadline", "its deadline passed", now_ns)
         elif vm.suspension.hold is None:  # A snapshot may use the funds kept for the warning.

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.drivers.process.gateway_manager import CommandCalls
+    from maxwell.engine.drivers.process.launch_setup import HostServices
     from maxwell.executor.confine.bubblewrap_sandbox import Confinement
     from maxwell.vm.launch import PreparedVm
 
@@ -65,30 +66,39 @@ def admitted_image(digest: str, backend: AdmittedVm) -> Admitted:
     return Admitted(path=Path(), digest=digest, artifact=Path(), info=NO_MODULE, vm=backend)
 
 
-def prepare_vm_launch(
+def open_vm_services(
+    entry: ProcessEntry, calls: CommandCalls | None, environ: Mapping[str, str], *, cwd: str
+) -> HostServices:
+    """Calls `open_services`. A restored guest's gateway accepts the key that the guest has.
+
+    Raises:
+        MaxwellError: the checkpoint is corrupt, or a limit cannot be enforced.
+    """
+    if (vm := entry.vm) is not None and vm.checkpoint is not None:
+        from maxwell.vm.checkpoint import read_manifest
+
+        command = read_manifest(vm.checkpoint).command
+        vm.gateway_key, vm.gateway_port = gateway_key(command.environ), command.gateway_port
+    return open_services(entry, calls, environ, cwd=cwd)
+
+
+def runner_launch(
     entry: ProcessEntry,
     prepared: PreparedVm,
-    calls: CommandCalls | None,
-    environ: Mapping[str, str],
+    services: HostServices,
     *,
     cwd: str,
     confinement: Confinement | None,
 ) -> LaunchSpec:
-    """Opens the VM's model gateway if it needs one, and returns the runner to execute.
+    """Returns the runner to execute. Lists every shared file, and may run on any thread.
 
     Raises:
-        MaxwellError: a directory cannot be shared, or a limit cannot be enforced.
+        MaxwellError: a directory cannot be shared.
     """
-    from maxwell.vm.checkpoint import read_manifest
     from maxwell.vm.launch import wrap
 
-    vm = entry.vm
-    assert vm is not None, "BUG: process is not a VM; please report"
+    assert entry.vm is not None, "BUG: process is not a VM; please report"
     assert confinement is not None, "BUG: VM is not confined; please report"
-    if vm.checkpoint is not None:
-        command = read_manifest(vm.checkpoint).command
-        vm.gateway_key, vm.gateway_port = gateway_key(command.environ), command.gateway_port
-    services = open_services(entry, calls, environ, cwd=cwd)
     launch = wrap(
         prepared,
         entry.config,
@@ -98,7 +108,7 @@ def prepare_vm_launch(
         gateway_address=None if entry.calls is None else entry.calls.address,
         network=services.network,
         sockets=services.sockets,
-        checkpoint=vm.checkpoint,
+        checkpoint=entry.vm.checkpoint,
     )
     return LaunchSpec(
         launch.argv, launch.environ, services.environ, launch.memory_max, launch.runner_spec

@@ -35,6 +35,10 @@ RESUME_FACTOR: Final = 3
 """A VM resumes when it can pay for its restore, its next snapshot and as much useful work."""
 STUB_BYTES: Final = 1 << 20
 """The resident memory of a suspended VM."""
+MONITOR_BYTES: Final = 96 << 20
+"""The resident memory of the runner and the monitor, which a checkpoint does not include."""
+QUOTA_PPM_MIN: Final = 50_000
+"""On a hot node, a snapshot takes about 20 s at this share of a core."""
 RESTORING_BYTES: Final = 48 << 20
 """A runner with more resident memory than this has started its monitor."""
 
@@ -105,15 +109,25 @@ class Suspension:
             monitor.phase = "suspended" if self._is_dormant else "resuming"
 
     @property
-    def needs_cpu(self) -> bool:
-        """Whether the VM is on its way to disk."""
+    def is_due(self) -> bool:
+        """Whether the VM belongs on disk."""
+        return self._vm.is_broke or self.hold is not None
+
+    @property
+    def has_priority(self) -> bool:
+        """Whether the runner needs CPU time to get the VM to disk."""
         phase = self._monitor.phase
-        is_wanted = self._vm.is_broke or self.hold is not None
-        return phase == "suspending" or (is_wanted and phase != "suspended")
+        return phase == "suspending" or (self.is_due and phase in {"starting", "resuming"})
+
+    @property
+    def is_handed_over(self) -> bool:
+        """Whether the holder has the checkpoint, so that the VM may be running on another node."""
+        return self.hold is not None and not self.hold.on_done
 
     def spawn_fields(self, power_mw: int) -> dict[str, object]:
         """Returns the pause reserve with which the VM is registered with its worker."""
-        self._snapshot_credits = snapshot_credits(self._vm.checkpoint_bytes, power_mw)
+        memory_bytes = self._vm.checkpoint_bytes + MONITOR_BYTES
+        self._snapshot_credits = snapshot_credits(memory_bytes, power_mw)
         self._entry.pause_reserve_credits = self._pause_reserve()
         return {"pause_reserve": self._entry.pause_reserve_credits}
 
@@ -150,7 +164,7 @@ class Suspension:
     def update(self, slot: Slot, market: Market) -> None:
         """Starts the suspension or resumption that is due, and adjusts the reserve and the bid."""
         monitor, now_ns = self._monitor, self._engine.clock.elapsed_ns
-        if monitor.phase == "running" and not self.needs_cpu:
+        if monitor.phase == "running" and not self.is_due:
             self._snapshot_credits = snapshot_credits(
                 slot.memory_bytes, market.power_mw, slot.price_ppm
             )
@@ -164,7 +178,7 @@ class Suspension:
                 self.release("it cannot pay for the snapshot")
         if monitor.phase == "suspended":
             self._update_suspended(slot)
-        elif monitor.phase == "running" and self.needs_cpu and market.has_capacity:
+        elif monitor.phase == "running" and self.is_due and market.has_capacity:
             self._suspend()
         self._send_reserve()
         self._send_bid(slot, market)
@@ -175,8 +189,7 @@ class Suspension:
     def _update_suspended(self, slot: Slot) -> None:
         monitor = self._monitor
         if not monitor.is_running:
-            # A held VM may already be running on another node.
-            is_handed_over = self.hold is not None and not self.hold.on_done
+            is_handed_over = self.is_handed_over
             self.release("it is exiting")
             if is_handed_over or self._balance() < self._snapshot_credits:
                 monitor.stop_now()
@@ -265,7 +278,7 @@ class Suspension:
         reserve = self._rent_reserve()
         if not reserve:
             return 0
-        if self.needs_cpu:
+        if self.has_priority:
             return 1  # An unfinished snapshot would leave the VM paying for all of its memory.
         if self._vm.is_broke:
             return self._resume_threshold()
@@ -279,7 +292,7 @@ class Suspension:
 
     def _send_bid(self, slot: Slot, market: Market) -> None:
         """Raises the bid while the VM is on its way to disk, and restores it afterwards."""
-        entry, is_raised = self._entry, self.needs_cpu
+        entry, is_raised = self._entry, self.has_priority
         if is_raised or self._has_raised_bid:
             bid_ppm = self._snapshot_bid(slot, market) if is_raised else entry.current_bid_ppm
             self._engine.send(entry, {"op": "bid", "pid": entry.pid, "bid_ppm": bid_ppm})
@@ -288,13 +301,17 @@ class Suspension:
     def _snapshot_bid(self, slot: Slot, market: Market) -> int | None:
         """Returns twice the highest rival bid, within what the VM can pay for a whole snapshot.
 
-        On a hot node it returns None, an automatic bid, which is throttled but pays no surcharge.
+        On a hot node it prefers None, an automatic bid, which is throttled but pays no surcharge.
         """
-        if self._entry.thermal_quota_ppm < PPM:
-            return None
+        quota_ppm = self._entry.thermal_quota_ppm
+        floor_ppm = self._engine.config.reserve_ppm * PPM // max(1, quota_ppm)
         cost = snapshot_credits(slot.memory_bytes, market.power_mw)
         affordable_ppm = self._balance() * PPM // max(1, cost)
-        return max(self._engine.config.reserve_ppm, min(2 * market.rival_ppm, affordable_ppm))
+        if quota_ppm < PPM:
+            floor_ppm *= 2  # The thermal price may still be rising.
+            if quota_ppm >= QUOTA_PPM_MIN or affordable_ppm < floor_ppm:
+                return None
+        return max(floor_ppm, min(2 * market.rival_ppm, affordable_ppm))
 
 
 def delete_checkpoint(entry: ProcessEntry) -> None:
