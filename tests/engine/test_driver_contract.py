@@ -22,6 +22,7 @@ DRIVERS = [
     pytest.param(name, marks=[pytest.mark.extended] if name == "vm" else [])
     for name in sorted(CAPABILITIES)
 ]
+SUSPENDABLE = [driver for driver in DRIVERS if CAPABILITIES[driver.values[0]].suspendable]
 
 
 @pytest.fixture(scope="module", params=DRIVERS)
@@ -103,9 +104,8 @@ def test_only_movable_workloads_can_migrate_after_placement(node):
     node.wait(entry)
 
 
+@pytest.mark.parametrize("node", SUSPENDABLE, indirect=True)
 def test_suspended_workload_resumes_where_it_was(node, monkeypatch):
-    if not node.driver.capabilities.suspendable:
-        pytest.skip("the driver cannot suspend workloads")
     monkeypatch.setitem(HOLD_TIMEOUTS_NS, "move", HANG_S * SLOWDOWN * 10**9)
     entry = node.start("hello", command=("sh", "-c", "i=0; while :; do echo $((i += 1)); done"))
     node.run_until(lambda: node.stdout.get(entry.name))

@@ -1,0 +1,221 @@
+"""VMs pay, die, pause on disk and resume, on real QEMU under emulation."""
+
+import os
+import shutil
+import threading
+from contextlib import ExitStack
+
+import pytest
+from msgspec.structs import replace
+
+from engine.driver_harness import Harness
+from maxwell.engine.drivers.vm import driver as vm_driver
+from maxwell.engine.drivers.vm.suspension import PAUSE_DELAY_NS
+from support.fleets import run
+
+pytestmark = [pytest.mark.native, pytest.mark.usefixtures("vm_environment")]
+
+J = 1_000_000
+COUNT = "i=0; while :; do j=0; while [ $((j += 1)) -lt 100 ]; do :; done; echo $((i += 1)); done"
+SAVE = "trap 'echo saved > result; exit' TERM; "
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory, vm_environment):
+    with ExitStack() as stack:
+        harness = Harness(stack, tmp_path_factory.mktemp("vm"), "vm")
+        yield harness
+        harness.engine.stop("killed", "the test is over")
+
+
+def start(node, script, folder, **settings):
+    defaults = {"command": ("sh", "-c", script), "folder": folder, "bid_ppm": None}
+    return node.start("hello", **defaults | settings)
+
+
+def start_suspended(node, folder, **settings):
+    entry = start(node, SAVE + COUNT, folder, funds_uj=20 * J, on_broke="pause", **settings)
+    node.run_until(lambda: entry.exit_status or entry.vm.state == "suspended")
+    assert entry.exit_status is None, entry.exit_status
+    return entry
+
+
+def fund(node, entry, credits):
+    node.engine.economy.ledger.lease(entry.pid, "a", credits)
+    node.engine.fund(entry, credits)
+
+
+def run_for(node, ns):
+    until_ns = node.engine.clock.elapsed_ns + ns
+    node.run_until(lambda: node.engine.clock.elapsed_ns > until_ns)
+
+
+def numbers(node, entry):
+    return [int(line) for line in node.stdout.get(entry.name, b"").split(b"\n")[:-1]]
+
+
+def hold(node, entry):
+    results = []
+    node.driver.hold(entry, "move", results.append)
+    node.run_until(lambda: results)
+    return results[0]
+
+
+@pytest.mark.extended
+def test_bankrupt_vm_is_warned_and_pays_rent_and_tax(node, tmp_path):
+    record = node.wait(start(node, SAVE + COUNT, tmp_path, funds_uj=10 * J))
+    assert record.outcome == "bankrupt"
+    assert "reserved for shutdown" in record.reason
+    assert (tmp_path / "result").read_text() == "saved\n"
+    assert record.rent_credits > 0
+    assert record.tax_credits > 0
+    assert record.memory_bytes_max > 32 << 20
+
+
+@pytest.mark.extended
+def test_broke_vm_waits_on_disk_and_resumes_when_funded(node, tmp_path):
+    entry = start_suspended(node, tmp_path)
+    checkpoint = entry.vm.checkpoint
+    node.run_until(lambda: entry.slot.memory_bytes < 8 << 20 and entry.view().paused)
+    count = len(numbers(node, entry))
+    fund(node, entry, J // 10)
+    run_for(node, PAUSE_DELAY_NS)
+    assert (entry.vm.state, entry.vm.checkpoint) == ("suspended", checkpoint)
+    fund(node, entry, 100 * J)
+    node.run_until(lambda: len(numbers(node, entry)) > count + 5)
+    assert not checkpoint.exists()
+    node.driver.stop(entry, "requested")
+    node.wait(entry, added_credits=100 * J + J // 10)
+    assert numbers(node, entry) == list(range(1, len(numbers(node, entry)) + 1))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("outcome", ["killed", "deadline", "bankrupt"])
+def test_suspended_vm_can_end_and_leaves_no_checkpoint(node, tmp_path, outcome):
+    entry = start_suspended(node, tmp_path)
+    checkpoint = entry.vm.checkpoint
+    if outcome == "killed":
+        node.driver.stop(entry, "requested")
+    elif outcome == "deadline":
+        node.driver._vms[entry.pid].deadline_ns = 0
+    else:
+        with pytest.MonkeyPatch.context() as patch:  # Let the rent use up the reserve at once.
+            patch.setattr(node.driver, "_schedule", lambda *_: None)
+            node.engine.send(entry, {"op": "weigh", "pid": entry.pid, "bytes": 1 << 40})
+            node.wait(entry)
+    assert node.wait(entry).outcome == outcome
+    assert not checkpoint.exists()
+
+
+@pytest.mark.slow
+def test_vm_pauses_in_memory_if_its_checkpoint_cannot_be_written(node, tmp_path, monkeypatch):
+    monkeypatch.setattr(node.driver, "_checkpoints", lambda: tmp_path / "file/checkpoints")
+    (tmp_path / "file").touch()
+    entry = start(node, COUNT, tmp_path, funds_uj=20 * J, on_broke="pause")
+    node.run_until(lambda: entry.warnings and entry.view().paused)
+    assert "paused in memory" in entry.warnings[0]
+    assert (entry.vm.state, entry.vm.checkpoint) == ("running", None)
+    count = len(numbers(node, entry))
+    fund(node, entry, 100 * J)
+    node.run_until(lambda: len(numbers(node, entry)) > count + 5)
+    node.driver.stop(entry, "requested")
+    assert node.wait(entry, added_credits=100 * J).outcome == "killed"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("obstacle", ["low bid", "rival", "heat"])
+def test_vm_without_cpu_time_can_be_held_and_never_runs_again(node, tmp_path, obstacle):
+    entry = start(node, SAVE + COUNT, tmp_path, bid_ppm=1_000_000)
+    node.run_until(lambda: numbers(node, entry))
+    rival = None
+    if obstacle == "low bid":
+        entry.rebid(bid_ppm=1, urgency_millis=None)
+        node.engine.send(entry, {"op": "bid", "pid": entry.pid, "bid_ppm": 1})
+    elif obstacle == "heat":
+        entry.thermal_quota_ppm = 250_000
+        node.engine.broadcast({"op": "thermal_price", "ppm": 4_000_000})
+    else:
+        node.engine.economy.common_account = "a"
+        spec = replace(node.spec("spin", bid_ppm=20_000_000), vm=False, confine=False)
+        rival = node.engine.add(spec, node.engine.prepare([spec], node.base)[spec.name])
+        node.run_until(lambda: rival.energy_uj)
+    try:
+        assert hold(node, entry) is None
+    finally:
+        node.engine.economy.common_account = ""
+        node.engine.broadcast({"op": "thermal_price", "ppm": 0})
+        if rival is not None:
+            node.engine.driver_of(rival.config).stop(rival, "the test is over")
+    checkpoint = entry.vm.checkpoint
+    assert (checkpoint / "manifest.json").exists()
+    node.driver.stop(entry, "moved")
+    assert node.wait(entry).reason == "moved"
+    assert not checkpoint.exists()
+    assert not (tmp_path / "result").exists()
+
+
+@pytest.mark.slow
+def test_deadline_lets_the_guest_copy_its_files_back(node, tmp_path):
+    entry = start(node, SAVE + COUNT, tmp_path, deadline_ns=1_000 * 10**9)
+    node.run_until(lambda: numbers(node, entry))
+    node.driver._vms[entry.pid].deadline_ns = 0
+    assert node.wait(entry).outcome == "deadline"
+    assert (tmp_path / "result").exists()
+
+
+@pytest.mark.slow
+def test_end_of_a_fleet_run_lets_the_guest_copy_its_files_back(tmp_path):
+    process = {"name": "vm", "vm": True, "command": ["sh", "-c", SAVE + "sleep 1000 & wait"]}
+    process |= {"funds": "100 J", "folder": str(tmp_path)}
+    report = run([process], budget="200 J", duration="15 s", deterministic=False).report
+    assert report.processes["vm"].outcome == "deadline"
+    assert (tmp_path / "result").exists()
+
+
+@pytest.mark.slow
+def test_memory_limit_is_enforced_in_the_guest(node, tmp_path):
+    script = "exec python3 -c 'bytearray(b\"x\") * (200 << 20)'"
+    record = node.wait(start(node, script, tmp_path, memory_max_bytes=64 << 20))
+    assert record.outcome == "out_of_memory"
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="needs two cores")
+def test_guest_has_one_processor_for_each_core(tmp_path):
+    script = "while read -r key _; do [ $key = processor ] && echo; done < /proc/cpuinfo 2>&-"
+    with ExitStack() as stack:
+        node = Harness(stack, tmp_path, "vm", cells=2)
+        entry = start(node, script, tmp_path, cores=2)
+        node.wait(entry)
+        node.engine.stop("killed", "the test is over")
+    assert node.stdout[entry.name] == b"\n\n"
+
+
+@pytest.mark.slow
+def test_vm_starts_after_its_template_is_removed(node, tmp_path, vm_environment, monkeypatch):
+    store, folder = tmp_path / "store", tmp_path / "work"
+    shutil.copytree(
+        vm_environment, store, symlinks=True, ignore=shutil.ignore_patterns("templates", "check*")
+    )
+    folder.mkdir()
+    monkeypatch.setenv("MAXWELL_VM_DIR", str(store))
+    spec = node.spec("hello", folder=folder, funds_uj=10 * J, bid_ppm=None)
+    admitted = node.driver.prepare([spec], node.base)[spec.name]
+    shutil.rmtree(store / "templates")
+    entry = node.engine.add(spec, admitted)
+    assert node.wait(entry).outcome == "finished"
+
+
+@pytest.mark.extended
+def test_slow_preparation_blocks_neither_the_engine_nor_a_kill(node, monkeypatch):
+    spec = node.spec("hello", deadline_ns=1)
+    admitted = node.driver.prepare([spec], node.base)[spec.name]
+    done = threading.Event()
+    monkeypatch.setattr(vm_driver, "prepare_machine", lambda *_, **__: done.wait())
+    entry = node.engine.add(spec, admitted)
+    run_for(node, 200_000_000)
+    assert entry.is_alive
+    node.driver.stop(entry, "requested")
+    done.set()
+    record = node.wait(entry)
+    assert (record.outcome, record.paid_credits) == ("killed", 0)
