@@ -8,6 +8,7 @@ from maxwell.errors import ConfigError, VmError
 from maxwell.vm.monitors import selection
 from maxwell.vm.monitors.selection import known_backends, select_backend
 from maxwell.vm.timeout import ActiveTimeout
+from support.program import HANG_S
 
 VERSIONS = {
     "qemu-system-x86_64": "QEMU emulator version 7.2.22 (Debian)",
@@ -94,3 +95,10 @@ def test_timeout_excludes_time_spent_frozen(monkeypatch):
     now_s[0] += 0.125
     with pytest.raises(VmError, match="timed out after 1 s waiting for the VM to boot"):
         timeout.check()
+
+
+@pytest.mark.extended
+@pytest.mark.usefixtures("vm_environment")
+def test_probe_succeeds_with_a_working_monitor(monkeypatch):
+    monkeypatch.setattr(selection, "PROBE_TIMEOUT_S", HANG_S)
+    assert selection._probe(select_backend(emulate=True), None) == ""

@@ -60,7 +60,8 @@ fn switch_to_image() -> io::Result<()> {
     env::set_current_dir("/new")?;
     mount(Some("."), "/", None::<&str>, MsFlags::MS_MOVE, None::<&str>)?;
     chroot(".")?;
-    env::set_current_dir("/")
+    env::set_current_dir("/")?;
+    mount_at("/dev", "devtmpfs", "")
 }
 
 fn load_modules() -> io::Result<()> {
@@ -78,7 +79,6 @@ fn load_modules() -> io::Result<()> {
 }
 
 fn mount_system_directories() -> io::Result<()> {
-    mount_at("/dev", "devtmpfs", "")?;
     mount_at("/dev/pts", "devpts", "ptmxmode=666")?;
     mount_at("/dev/shm", "tmpfs", "size=100%,mode=1777")?;
     mount_at("/proc", "proc", "")?;
