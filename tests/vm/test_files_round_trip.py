@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 
 from maxwell.config.schema import DirConfig
-from maxwell.errors import VmError
 from maxwell.util.archive.directory_tarball import write_archive
 from maxwell.util.archive.directory_walk import remove_tree
 from maxwell.util.archive.extract import extract_all
@@ -90,6 +89,7 @@ def test_host_follows_random_changes_across_restarts_and_migrations(tmp_path, wo
         guest.sync()
         assert guest.transfer.take_warnings() == []
         assert snapshot(work) == snapshot(guest.cwd)
+        assert guest.transfer.take_failure() == ""
 
 
 def test_migration_to_an_extracted_archive_keeps_all_changes(tmp_path, work, start):
@@ -157,6 +157,7 @@ def test_nested_and_renamed_directories(tmp_path, work, start):
     assert texts == ["old", "new", "new"]
     assert guest.transfer.take_warnings() == []
 
+assert guest.transfer.take_failure() == ""
 
 def test_protected_directories_are_not_sent_and_are_reported_once(work, start):
     guest = start(write_tree(work, {"env/pyvenv.cfg": "", ".env": "OPENAI_API_KEY=secret"}))
@@ -176,6 +177,6 @@ def test_oversized_file_fails_without_losing_other_files(work, start):
     (guest.cwd / "source").rename(guest.cwd / "sparse")
     os.truncate(guest.cwd / "sparse", 1 << 40)
     write_tree(guest.cwd, {"result": "new"})
-    with pytest.raises(VmError, match=r"over the limit of 1 MiB\): 'sparse'"):
-        guest.sync()
+    guest.sync()
+    assert "over the limit of 1 MiB): 'sparse'" in guest.transfer.take_failure()
     assert read_tree(work) == {"source": "old", "result": "new"}

@@ -54,6 +54,11 @@ def rejection(transfer, stream) -> str:
     return str(caught.value)
 
 
+def write_failure(transfer, stream) -> str:
+    transfer.feed(stream)
+    return transfer.take_failure()
+
+
 @pytest.mark.parametrize(
     "path", ["../outside/b", "d/../../outside/b", "{}/b", "", ".", "d/", "a\0"]
 )
@@ -68,7 +73,7 @@ def test_symlinks_are_never_followed(work, outside):
     (work / "host").symlink_to(outside)
     for link in ("host", "guest"):
         stream = change_set(symlink("guest", outside), file(f"{link}/b", "new"))
-        assert "not a directory" in rejection(start(work), stream)
+        assert "not a directory" in write_failure(start(work), stream)
     (work / "last").symlink_to(outside / "b")
     metadata = [Record(Kind.METADATA, path, 0o777).encode() for path in ("last", "host/b")]
     with suppress(VmError):
@@ -82,7 +87,7 @@ def test_directory_that_became_a_symlink_on_the_host_is_not_followed(work, outsi
     (work / "d").rename(work / "moved")
     (work / "d").symlink_to(outside)
     remover.feed(change_set(deleted("d/b")))
-    assert "'d/b'" in rejection(writer, change_set(file("d/b", "new")))
+    assert "'d/b'" in write_failure(writer, change_set(file("d/b", "new")))
 
 
 def test_protected_paths_are_not_written(work):
@@ -183,11 +188,13 @@ def test_write_error_keeps_the_old_file_and_deletes_nothing(work):
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (4_096, limits[1]))
     try:
-        message = rejection(transfer, stream)
+        message = write_failure(transfer, stream)
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, limits)
     assert f"({os.strerror(errno.EFBIG)}): 'a'" in message
     assert read_tree(work) == TREE | {"c": "fits"}
+    assert write_failure(transfer, change_set(file("a", "retried"))) == ""
+    assert read_tree(work) == TREE | {"a": "retried", "c": "fits"}
 
 
 def test_file_changed_on_both_sides_is_saved_once_under_another_name(work):

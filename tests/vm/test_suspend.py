@@ -134,3 +134,19 @@ def test_memory_that_the_guest_returns_counts_as_erased(tmp_path):
         os.write(vm.supervisor.process.stdin.fileno(), b"\n")
         await_true("the memory is released", lambda: erasure().freed_bytes > 150 << 20)
         assert erasure().freed_bytes < 260 << 20
+
+
+def test_file_that_could_not_be_written_is_retried_at_exit(tmp_path):
+    (tmp_path / "old").write_text("x")
+    script = "head -c 9M /dev/zero > new; rm old; echo done; read line"
+    with started(tmp_path, script=script) as vm:
+        assert vm.supervisor.process.stdout.readline() == b"done\n"
+        unlimited = resource.prlimit(vm.pid, resource.RLIMIT_FSIZE)
+        resource.prlimit(vm.pid, resource.RLIMIT_FSIZE, (8 << 20, unlimited[1]))
+        vm.supervisor.send_to_runner("suspend", str(tmp_path.with_suffix(".checkpoint")))
+        vm.wait_for("vm", "suspend_failed")
+        assert os.listdir(tmp_path) == ["old"]
+        resource.prlimit(vm.pid, resource.RLIMIT_FSIZE, unlimited)
+        vm.echo(b"")
+        assert vm.wait_for("gone")[0] == 0
+    assert [(path.name, path.stat().st_size) for path in tmp_path.iterdir()] == [("new", 9 << 20)]

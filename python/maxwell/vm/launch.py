@@ -51,6 +51,8 @@ class PreparedVm(NamedTuple):
     image: Image
     template: str
     sandbox: tuple[str, ...]
+    excluded: tuple[str, ...] = ()
+    """The host paths to leave out. A checkpoint remembers its own."""
 
 
 class VmLaunch(NamedTuple):
@@ -92,7 +94,9 @@ def prepare_vm(
     backend = select_backend(emulate=spec.emulate, progress=progress)
     image = resolve_image(spec.image, progress)
     machine = _machine(backend, image, memory_mib, min(vcpus, VCPUS_MAX), progress)
-    return PreparedVm(machine, image, str(ensure_template(machine, sandbox, progress)), sandbox)
+    template = ensure_template(machine, sandbox, progress)
+    excluded = tuple(path for share in shares for path in share.excluded)
+    return PreparedVm(machine, image, str(template), sandbox, excluded)
 
 
 def prepare_restore(checkpoint: Path, spec: ProcessConfig) -> PreparedVm:
@@ -161,10 +165,11 @@ def wrap(
 
     Raises:
         ConfigError: MX1060 if a directory cannot be shared.
-        VmError: MX2107 if the directories are too large.
     """
     gateway = {} if gateway_address is None else gateway_variables(environ) | retained_keys(environ)
-    shares = plan_shares(cwd or Path.cwd(), spec.dirs, environ, confinement, gateway)
+    shares = plan_shares(
+        cwd or Path.cwd(), spec.dirs, environ, confinement, gateway, excluded=prepared.excluded
+    )
     gateway_port = gateway_address.port if gateway_address else 0
     proxy_ports, proxy = network.proxy_settings(gateway_port) if network else ([], {})
     services = Services(

@@ -127,7 +127,6 @@ class Runner:
         if state.start_errno:
             raise _exec_error(self._command.argv[0], state.start_errno)
         self.report("running")
-        self._report_file_warnings()
 
     def _wake(self, timeout: ActiveTimeout) -> None:
         channel = self._session.channel
@@ -152,6 +151,8 @@ class Runner:
                 os.kill(os.getpid(), signal.SIGSTOP)
                 self._signal(signal.SIGCONT, SignalTarget.GROUP)
             session.is_stopped = False
+            self._report_file_warnings()
+            self._report_write_failure()
         return session.state.exit
 
     def _finish(self, result: CommandExit) -> int:
@@ -162,24 +163,35 @@ class Runner:
         if count := result.orphan_count:
             noun = "process" if count == 1 else "processes"
             self.report("warning", f"{count} {noun} that it had left running ended with it")
+        # The result of an earlier change set decides whether the last one must repeat it.
+        self._drain_until(lambda: session.is_synced)
         session.sync_files()
-        while session.has_output or not session.is_synced:
-            # Copying continues through a warning, but the user can interrupt it.
-            if session.poll(IDLE_S, (self._signals,)) and signal.SIGINT in self._take_signals():
-                return -signal.SIGINT
+        self._drain_until(lambda: session.is_synced and not session.has_output)
         self._report_file_warnings()
-        if session.state.files_error:
+        if reason := session.state.files_error or session.write_failure:
             raise VmError(
-                session.state.files_error,
+                reason,
                 code="MX2107",
                 hint=f"the command exited with status {result.status}, but not all of its changes "
-                "were saved",
+                "were saved; check the free space and permissions of the directory",
             )
         return result.status
+
+    def _drain_until(self, condition: Callable[[], bool]) -> None:
+        """Keeps copying through a bankruptcy warning, but not through Ctrl-C."""
+        while not condition():
+            ready = self._session.poll(IDLE_S, (self._signals,))
+            if ready and signal.SIGINT in self._take_signals():
+                raise _SignalledError(signal.SIGINT)
 
     def _report_file_warnings(self) -> None:
         for text in self._session.transfer.take_warnings():
             self.report("warning", text[:1_000])
+
+    def _report_write_failure(self) -> None:
+        if failure := self._session.write_failure:
+            self._session.write_failure = ""
+            self.report("warning", f"{failure[:1_000]}; retrying when the command exits")
 
     def _wait_until(self, condition: Callable[[], bool], timeout: ActiveTimeout) -> None:
         while not condition():
@@ -230,6 +242,7 @@ class Runner:
         session.sync_files()
         self._wait_until(lambda: session.is_synced, timeout)
         self._report_file_warnings()
+        self._report_write_failure()
         session.channel.quiesce()
         self._wait_until(lambda: not session.channel.is_awake, timeout)
         session.poll(0)
@@ -275,7 +288,7 @@ class Runner:
 
 
 class _SignalledError(Exception):
-    """A fatal signal arrived before the command had started."""
+    """A fatal signal arrived before the command had started or after it had exited."""
 
 
 def _exec_error(program: str, number: int) -> MaxwellError:

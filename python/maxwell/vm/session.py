@@ -61,7 +61,7 @@ class SessionState(msgspec.Struct):
     files_error: str = ""
     """The reason why no more files can be copied."""
     needs_all_files: bool = False
-    """Whether the host's directories may lack changes that were copied back before a move."""
+    """Whether the host's directories may lack earlier changes, after a move or a write error."""
     streams: dict[int, StreamState] = {}
     deferred: bytes = b""
     files: bytes | None = None
@@ -72,6 +72,7 @@ class Session:
 
     Attributes:
         is_stopped: set when the command is stopped by a signal; the caller clears it.
+        write_failure: why some changed files are missing on the host. The next sync retries them.
     """
 
     def __init__(
@@ -87,6 +88,7 @@ class Session:
         self.transfer: Final = FileTransfer(spec.shares, spec.machine.memory_mib << 20, state.files)
         self._syncs_due = self.transfer.completed
         self.is_stopped = False
+        self.write_failure = ""
 
     def start(self) -> None:
         """Sends the command and its files. The agent starts it once it has received them."""
@@ -159,7 +161,7 @@ class Session:
         """Asks the guest for the files that have changed."""
         self._syncs_due += 1
         self.channel.send(Kind.SYNC, self.state.needs_all_files)
-        self.state.needs_all_files = False
+        self.state.needs_all_files, self.write_failure = False, ""
 
     @property
     def is_synced(self) -> bool:
@@ -201,6 +203,8 @@ class Session:
             {None, *(descriptor for descriptor, events in ready.items() if events & _WRITABLE)},
             may_read=channel.has_room,
         )
+        if failure := self.transfer.take_failure():
+            self.state.needs_all_files, self.write_failure = True, failure
         return ready.keys() & set(others)
 
     def _handle(self, frame: Frame) -> None:

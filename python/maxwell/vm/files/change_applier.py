@@ -36,6 +36,7 @@ class ChangeApplier:
         self, writers: dict[int, WriteBack], limit_bytes: int, warn: Callable[[str, str], None]
     ) -> None:
         self.completed = 0
+        self.failure = ""
         self._writers = writers
         self._limit_bytes = limit_bytes
         self._warn = warn
@@ -135,14 +136,10 @@ class ChangeApplier:
         )
 
     def _commit(self) -> None:
-        if failures := self._failures.warnings("failed to copy files out of the VM"):
-            raise VmError(
-                "; ".join(failures),
-                code="MX2107",
-                hint="check the free space and permissions of the directory; the other files were "
-                "copied, and none was deleted",
-            )
+        failures, self._failures = self._failures, SkippedPaths()
+        messages = failures.warnings("failed to copy files out of the VM")
+        self.failure = "; ".join(messages) or self.failure
         for writer in self._writers.values():
-            writer.commit()
+            writer.cancel_deletions() if messages else writer.commit()
         self._writer, self._records, self._bytes = None, 0, 0
         self.completed += 1

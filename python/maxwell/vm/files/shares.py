@@ -36,6 +36,8 @@ def plan_shares(
     environ: Mapping[str, str],
     confinement: Confinement | None = None,
     gateway_variables: Mapping[str, str] | None = None,
+    *,
+    excluded: Iterable[str] | None = None,
 ) -> tuple[Share, ...]:
     """Returns the working directory, followed by the additional directories.
 
@@ -48,6 +50,7 @@ def plan_shares(
         environ: the caller's environment.
         confinement: the paths to protect and the additional files to mask.
         gateway_variables: the values for provider variables in `.env` files.
+        excluded: the paths that an earlier plan excluded, which avoids listing every file again.
 
     Raises:
         ConfigError: MX1060 if a directory is unsafe or conflicts with another.
@@ -63,7 +66,8 @@ def plan_shares(
     for root in layout.directories:
         layout.exclude(filter(None, (root / ".git", find_repository(root))))
     counter = SizeCounter()
-    for root in layout.directories:
+    layout.exclude(map(Path, excluded or ()))
+    for root in layout.directories if excluded is None else ():
         layout.exclude(_find_environments(layout.share(root), counter))
     mask_env_files(layout, confinement.env_files if confinement else (), gateway_variables or {})
     shares = {root: layout.share(root) for root in layout.directories}

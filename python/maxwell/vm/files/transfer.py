@@ -60,7 +60,7 @@ class FileTransfer:
 
     @property
     def completed(self) -> int:
-        """The number of change sets that this object has applied completely."""
+        """The number of change sets that this object has received completely."""
         return self._applier.completed
 
     def outgoing(self) -> Iterator[bytes]:
@@ -86,8 +86,8 @@ class FileTransfer:
         """Applies the next bytes from the guest.
 
         Raises:
-            VmError: MX2107 if the stream is invalid or exceeds a limit, or at the end of a change
-                set that could not be written completely. Later calls raise the same error.
+            VmError: MX2107 if the stream is invalid or exceeds a limit. Later calls raise the same
+                error.
         """
         if self._error is not None:
             raise self._error
@@ -97,6 +97,14 @@ class FileTransfer:
             self._error = error
             self.close()
             raise
+
+    def take_failure(self) -> str:
+        """Returns why a change set since the last call was not written completely, or `""`.
+
+        Its other files were written, but nothing was deleted. Repeating all changes retries it.
+        """
+        failure, self._applier.failure = self._applier.failure, ""
+        return failure
 
     def take_warnings(self) -> list[str]:
         """Returns the warnings since the last call."""

@@ -139,6 +139,10 @@ class WriteBack:
         if self.baseline.versions(path):
             self._deleted.add(path)
 
+    def cancel_deletions(self) -> None:
+        """Forgets the deletions of a change set that could not be written completely."""
+        self._deleted.clear()
+
     def commit(self) -> None:
         """Applies the deletions and type changes of a change set that was written completely."""
         displaced, self._displaced = self._displaced, {}

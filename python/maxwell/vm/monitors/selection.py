@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 import subprocess
+import threading
 from typing import TYPE_CHECKING, Final, Literal
 
 from maxwell.errors import ConfigError, VmError, choices_hint
@@ -28,6 +29,7 @@ PROBE_TIMEOUT_S: Final = 20
 PROBE_FAILURE_AGE_S_MAX: Final = 7 * 24 * 3_600
 _QEMU: Final = "qemu-system-x86_64"
 _KVM: Final = "/dev/kvm"
+_PROBE_LOCK: Final = threading.Lock()
 
 _Monitor = Literal["qemu", "firecracker"]
 
@@ -40,15 +42,7 @@ def select_backend(*, emulate: bool = False, progress: Progress | None = None) -
         VmError: MX2101 if no monitor is usable.
     """
     for backend, needs_probe in _candidates(emulate=emulate):
-        failure = _cached_failure(backend) if needs_probe else ""
-        if failure is None:
-            if progress is not None:
-                progress(f"checking whether {backend.description} boots a VM")
-            failure = _probe(backend, progress)
-            store_measurement("kvm", _probe_key(backend), failure)
-            if failure and progress is not None:
-                progress(f"not using {backend.description}: {failure}")
-        if not failure:
+        if not (needs_probe and _probe_once(backend, progress)):
             return backend
     raise _missing_qemu()
 
@@ -163,6 +157,20 @@ def _cached_failure(backend: Backend) -> str | None:
     failure = load_measurement("kvm", key, str)
     # A probe can fail because of load, so a failure is not cached forever.
     return failure and load_measurement("kvm", key, str, age_s_max=PROBE_FAILURE_AGE_S_MAX)
+
+
+def _probe_once(backend: Backend, progress: Progress | None) -> str:
+    """Returns the result of a monitor's probe. A daemon's threads share one test VM."""
+    with _PROBE_LOCK:
+        failure = _cached_failure(backend)
+        if failure is None:
+            if progress is not None:
+                progress(
+                    f"checking whether {backend.description} works (up to {PROBE_TIMEOUT_S} s)"
+                )
+            failure = _probe(backend, progress)
+            store_measurement("kvm", _probe_key(backend), failure)
+    return failure
 
 
 def _probe(backend: Backend, progress: Progress | None) -> str:
