@@ -157,7 +157,6 @@ def test_nested_and_renamed_directories(tmp_path, work, start):
     assert texts == ["old", "new", "new"]
     assert guest.transfer.take_warnings() == []
 
-assert guest.transfer.take_failure() == ""
 
 def test_protected_directories_are_not_sent_and_are_reported_once(work, start):
     guest = start(write_tree(work, {"env/pyvenv.cfg": "", ".env": "OPENAI_API_KEY=secret"}))
