@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import os
+import re
 import signal
 from pathlib import Path
 
@@ -11,7 +13,7 @@ import pytest
 from daemon.daemon_process import DaemonProcess
 from gateway.provider import serving
 from maxwell.client.sync import SyncProcess
-from support.program import await_true, children_of, maxwell, read_cmdline
+from support.program import await_true, children_of, maxwell, read_cmdline, started
 
 pytestmark = pytest.mark.usefixtures("vm_environment")
 
@@ -147,27 +149,49 @@ def test_model_calls_work_after_a_restart(state: Path) -> None:
 
 
 @pytest.mark.slow
-def test_corrupt_checkpoint_falls_back_to_the_restart_policy(state: Path) -> None:
+def test_unusable_checkpoint_falls_back_to_the_restart_policy(state: Path) -> None:
     with DaemonProcess(state) as node:
         for policy in ("never", "lost"):
             job = node.client.submit(TICK, name=policy, restart=policy, vm=True, funds="200 J")
             await_progress(job)
-    for checkpoint in checkpoints(state):
-        largest = max(checkpoint.iterdir(), key=lambda path: path.stat().st_size)
-        with largest.open("r+b") as file:
-            file.seek(4_096)
-            file.write(b"damage")
+    corrupt, incompatible = checkpoints(state)
+    with max(corrupt.iterdir(), key=lambda path: path.stat().st_size).open("r+b") as file:
+        file.seek(4_096)
+        file.write(b"damage")
+    manifest = json.loads((incompatible / "manifest.json").read_text())
+    manifest["machine"]["backend"]["cpu"] = "another processor"
+    (incompatible / "manifest.json").write_text(json.dumps(manifest))
     with DaemonProcess(state) as node:
         never, lost = map(node.client.process, ("never", "lost"))
         assert never.wait().outcome == "lost"
         await_true("the job restarts", lambda: lost.info().restarts == 1)
         await_progress(lost)
-        assert "MX2105" in never.why()
-        assert "MX2105" in lost.why()
+        codes = [re.findall(r"MX21\d\d", job.why()) for job in (never, lost)]
+        assert sorted(codes) == [["MX2105"], ["MX2106"]]
         lost.kill()
         lost.wait()
     assert not checkpoints(state)
     assert_audit_passes(node)
+
+
+@pytest.mark.slow
+def test_vm_that_cannot_be_written_follows_its_restart_policy(state: Path) -> None:
+    with DaemonProcess(state) as node:
+        await_progress(node.client.submit(TICK, name="job", vm=True, funds="200 J"))
+        (state / "checkpoints").touch()
+    with DaemonProcess(state) as node:
+        job = node.client.process("job")
+        assert job.info().reason == "its node was stopped"
+        assert "could not write 'job' to disk" in job.why()
+
+
+@pytest.mark.slow
+def test_sigkill_of_a_standalone_run_leaves_no_vm(state: Path) -> None:
+    with started("run", "--vm", "--budget", "100J", "--", *TICK, cwd=state.parent) as run:
+        await_true("the VM runs", (state.parent / "stdout").read_bytes, while_runs=run)
+        tree = descendants(run.pid)
+        assert any(b"qemu" in read_cmdline(pid) for pid in tree)
+    await_true("every process exits", lambda: not any(map(read_cmdline, tree)))
 
 
 @pytest.mark.slow

@@ -181,14 +181,18 @@ def test_memory_limit_is_enforced_in_the_guest(node, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="needs two cores")
-def test_guest_has_one_processor_for_each_core(tmp_path):
-    script = "while read -r key _; do [ $key = processor ] && echo; done < /proc/cpuinfo 2>&-"
+def test_vm_with_two_cores_has_two_processors_and_can_pause(tmp_path):
+    script = f"grep -c ^processor /proc/cpuinfo; {COUNT}"
     with ExitStack() as stack:
         node = Harness(stack, tmp_path, "vm", cells=2)
-        entry = start(node, script, tmp_path, cores=2)
-        node.wait(entry)
+        entry = start(node, script, tmp_path, cores=2, funds_uj=30 * J, on_broke="pause")
+        node.run_until(lambda: entry.exit_status or entry.vm.state == "suspended")
+        assert entry.exit_status is None
+        count = len(numbers(node, entry))
+        fund(node, entry, 100 * J)
+        node.run_until(lambda: len(numbers(node, entry)) > count + 5)
         node.engine.stop("killed", "the test is over")
-    assert node.stdout[entry.name] == b"\n\n"
+    assert numbers(node, entry)[0] == 2
 
 
 @pytest.mark.slow

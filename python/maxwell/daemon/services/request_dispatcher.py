@@ -26,8 +26,8 @@ from maxwell.daemon.services.restarts import RestartTracker, has_failed
 from maxwell.daemon.services.reward_funding import SponsorManager
 from maxwell.daemon.services.submissions import Payers, SubmissionManager
 from maxwell.daemon.services.usage_checkpoints import Checkpoints
-from maxwell.daemon.services.vm_moves import hand_over_checkpoint, resume_vm, suspend_vm
-from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR, continuation_of
+from maxwell.daemon.services.vm_suspension import VmSuspender
+from maxwell.daemon.storage.checkpoints import CHECKPOINTS_DIR
 from maxwell.daemon.storage.process_status_views import (
     exited_process,
     explain_process,
@@ -187,8 +187,7 @@ class RequestDispatcher:
         self._awaiting_commit: list[int] = []
         """IDs of requests whose responses are waiting for a commit."""
         self._is_shutting_down = False
-        self._preserved: list[ProcessConfig] = []
-        """The VMs that shutdown has written to disk. Their accounts and files are still in use."""
+        self._vms = VmSuspender(engine, persistent, state)
         self._shutdown_error: NodeError | None = None
         self._has_subscribers = False
         self._sampled_s = 0.0
@@ -220,7 +219,7 @@ class RequestDispatcher:
         """Yields the configuration of every batch and running, pending or compiling process."""
         yield from (entry.config for entry in self._engine.processes.current.values())
         yield from self._submissions.processes
-        yield from self._preserved
+        yield from self._vms.preserved
         yield from (template.config for template in self.batches.templates)
 
     @property
@@ -253,7 +252,7 @@ class RequestDispatcher:
     def _pay_idle_income(self) -> None:
         """Pays the income that accrued while the idle node ran no epochs, at most once an epoch."""
         now_ns = self._engine.clock.elapsed_ns
-        if self._preserved:
+        if self._vms.preserved:
             return
         if self._engine.config.power_mw is None or now_ns - self._income_paid_ns < EPOCH_NS:
             return
@@ -291,7 +290,7 @@ class RequestDispatcher:
         """
         self._publish_and_reap()
         self._checkpoints.epoch()
-        if not self._preserved:  # The next boot takes their balances from the accounts again.
+        if not self._vms.preserved:  # The next boot takes their balances from the accounts again.
             self._accounts.expire_income()
         self._accounts.close_unused(self.processes)
         self._metrics.sample()
@@ -307,11 +306,8 @@ class RequestDispatcher:
         self._shutdown_error = NodeError(
             "the node is shutting down", hint="restart it with `maxwell up`, then try again"
         )
-        vms = self._engine.vms
         for entry in list(self._engine.processes):
-            if vms is not None and entry.vm is not None and not entry.is_attached:
-                vms.preserve(entry, messages.SHUTDOWN_REASON)
-            elif entry.capabilities.graceful_stop:
+            if entry.capabilities.graceful_stop and not self._vms.preserve(entry):
                 self._engine.placement.kill(entry.name, messages.SHUTDOWN_REASON)
         self._engine.placement.apply_kills()
 
@@ -365,10 +361,10 @@ class RequestDispatcher:
                 self._kill_without_restart(self._require_active(name), reason)
                 return messages.ProcessList([self._find(name)])
             case messages.SuspendVm(name=name):
-                suspend_vm(self._engine, self._require_active(name), partial(self._respond, number))
+                self._vms.suspend(self._require_active(name), partial(self._respond, number))
                 return None
             case messages.ResumeVm(name=name, note=note):
-                resume_vm(self._engine, self._require_active(name), note)
+                self._vms.resume(self._require_active(name), note)
                 return messages.Done()
             case messages.Give(name=name, credits=credits, is_account=True):
                 self._accounts.fund(name, credits)
@@ -556,7 +552,8 @@ class RequestDispatcher:
             self._checkpoints.forget(entry)
             billed = replace(exited.record, account=usage_account(entry.config))
             self._metrics.record_exit(entry.number, billed)
-            if self._continues_next_boot(entry):
+            if self._vms.store(entry):  # To its clients, the VM has not exited.
+                self._engine.forget(entry)
                 continue
             self._exited[entry.number] = self._persistent.ended[entry.number] = exited
             self._exited_by_name[entry.name] = entry.number
@@ -605,21 +602,6 @@ class RequestDispatcher:
         self._persistent.delete_process(entry)
         self._persistent.save_process(restarted, now_ns=self._engine.clock.elapsed_ns)
         self._publish_event("restarted", restarted)
-        return True
-
-    def _continues_next_boot(self, entry: ProcessEntry) -> bool:
-        """Persists a VM that shutdown has written to disk. To its clients, it has not exited."""
-        if entry.vm is None or not entry.vm.is_preserved:
-            return False
-        if entry.epoch:
-            hand_over_checkpoint(entry, self._state)
-            return False
-        if self._restarts.is_suppressed(entry):
-            return False  # The next boot removes its checkpoint.
-        entry.continuation = continuation_of(entry)
-        self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
-        self._preserved.append(entry.config)
-        self._engine.forget(entry)
         return True
 
     def _persist_for_next_boot(self, entry: ProcessEntry) -> None:

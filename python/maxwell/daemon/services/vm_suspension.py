@@ -1,0 +1,104 @@
+"""Suspends VMs for a restart of the daemon, or for the cluster, which moves them between nodes."""
+
+from __future__ import annotations
+
+import shutil
+from typing import TYPE_CHECKING, Final
+
+from maxwell.daemon.rpc import messages
+from maxwell.daemon.storage.checkpoints import CLUSTER_CHECKPOINTS_DIR, continuation_of
+from maxwell.engine.drivers.vm.suspension import suspend_error
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from maxwell.config import ProcessConfig
+    from maxwell.daemon.storage.state import PersistentState
+    from maxwell.engine.auction_engine import AuctionEngine
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.errors import VmError
+
+NOTES_MAX: Final = 20
+"""A process with this many warnings receives no further notes about failed moves."""
+
+
+class VmSuspender:
+    """Writes VMs to disk, and records those that the next boot continues.
+
+    Args:
+        engine: the node's engine.
+        persistent: the persistent state.
+        state: the state directory.
+
+    Attributes:
+        preserved: the VMs that shutdown has stored. Their accounts and files are still in use.
+    """
+
+    def __init__(self, engine: AuctionEngine, persistent: PersistentState, state: Path) -> None:
+        assert engine.vms is not None, "the daemon has a VM driver"
+        self._engine = engine
+        self._driver = engine.vms
+        self._persistent = persistent
+        self._state = state
+        self.preserved: Final[list[ProcessConfig]] = []
+
+    def suspend(self, entry: ProcessEntry, respond: Callable[[messages.Result], None]) -> None:
+        """Handles `SuspendVm`. Calls `respond` once the VM is on disk, or has failed to get there.
+
+        Raises:
+            VmError: MX2105 if the process cannot be moved.
+        """
+        if (vm := entry.vm) is None:
+            raise suspend_error(entry, "it is not a VM")
+        if entry.is_attached:
+            raise suspend_error(entry, "a client is attached to its standard input")
+
+        def on_done(error: VmError | None) -> None:
+            if error is None:
+                respond(messages.VmSuspended(str(vm.checkpoint), vm.checkpoint_bytes))
+            else:
+                respond(messages.ErrorResult(error.code, error.message, error.hint))
+
+        self._driver.hold(entry, "move", on_done)
+
+    def resume(self, entry: ProcessEntry, note: str) -> None:
+        """Handles `ResumeVm`."""
+        if note and note not in entry.warnings and len(entry.warnings) < NOTES_MAX:
+            entry.warnings.append(note)
+        self._driver.release(entry)
+
+    def preserve(self, entry: ProcessEntry) -> bool:
+        """Starts writing a VM to disk at shutdown; returns False if the process must be stopped."""
+        if entry.vm is None or entry.is_attached:
+            return False
+        self._driver.preserve(entry, messages.SHUTDOWN_REASON)
+        return True
+
+    def store(self, entry: ProcessEntry) -> bool:
+        """Stores an exited process if the next boot continues it; returns whether it does."""
+        if entry.vm is None or not entry.vm.is_preserved:
+            return False
+        if entry.epoch:
+            self._hand_over(entry)
+            return False
+        entry.continuation = continuation_of(entry)
+        self._persistent.save_process(entry, now_ns=self._engine.clock.elapsed_ns)
+        self.preserved.append(entry.config)
+        return True
+
+    def _hand_over(self, entry: ProcessEntry) -> None:
+        """Gives the checkpoint of a cluster job to the cluster, which decides where it runs."""
+        if entry.vm is None or (checkpoint := entry.vm.checkpoint) is None:
+            return
+        from maxwell.vm.images.store import find_image
+        from maxwell.vm.images.usage import pin_image
+
+        target = self._state / CLUSTER_CHECKPOINTS_DIR / f"pid-{entry.number}"
+        try:
+            target.parent.mkdir(mode=0o700, exist_ok=True)
+            checkpoint.rename(target)
+            if (image := find_image(entry.admitted.digest)) is not None:
+                pin_image(image.path, target)
+        except OSError:
+            shutil.rmtree(checkpoint, ignore_errors=True)  # The job follows its restart policy.
