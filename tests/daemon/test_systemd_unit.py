@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from maxwell.daemon.main_loop import VM_DRAIN_TIMEOUT_NS
 from maxwell.daemon.systemd_unit import quoted, unit_text
 
 OPTIONS = ["--power", "12W", "--state", '/srv/a "b" 100% $HOME;é']
@@ -35,6 +36,14 @@ def test_unit_passes_systemd_analyze(tmp_path: Path, system: bool, options: list
         check=False,
     )
     assert (checked.returncode, checked.stdout, checked.stderr) == (0, "", "")
+
+
+def test_unit_keeps_the_vm_settings_and_allows_time_for_snapshots() -> None:
+    environ = {"MAXWELL_VM_DIR": "/srv/vm", "MAXWELL_FIRECRACKER": "firecracker"}
+    unit = unit_text([], system=False, environ=environ)
+    for name, value in environ.items():
+        assert f"Environment={name}={value}\n" in unit
+    assert int(fields(unit)["TimeoutStopSec"]) * 10**9 > VM_DRAIN_TIMEOUT_NS
 
 
 def test_system_unit_sets_state_directory_and_user() -> None:

@@ -16,11 +16,12 @@ START_TIMEOUT_S: Final = 600
 """Calibration and recovery can take longer than systemd's default of 90 s."""
 _PATH_VARIABLES: Final = (
     "MAXWELL_CACHE_DIR", "MAXWELL_DATA_DIR", "MAXWELL_TARIFF", "SSL_CERT_FILE",
-    "MAXWELL_NATS_CREDS", "MAXWELL_NATS_CERT", "MAXWELL_NATS_KEY",
+    "MAXWELL_NATS_CREDS", "MAXWELL_NATS_CERT", "MAXWELL_NATS_KEY", "MAXWELL_VM_DIR",
 )  # fmt: skip
 _OTHER_VARIABLES: Final = (
     "MAXWELL_DEBUG", "MAXWELL_GATEWAY_SKIP", "MAXWELL_METER", "PATH", "SSL_CERT_DIR",
     "XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME", "MAXWELL_CORE_POWER",
+    "MAXWELL_VM_MONITOR", "MAXWELL_FIRECRACKER",
 )  # fmt: skip
 """With `_PATH_VARIABLES`, the variables that configure the daemon and hold no secrets."""
 _PLAIN: Final = re.compile(r"[A-Za-z0-9_@%+=:,./-]+")
@@ -43,7 +44,8 @@ Restart=on-failure
 RestartSec=10
 WatchdogSec=60
 
-# Let the daemon settle accounts and stop its commands before systemd kills what remains.
+# Let the daemon settle accounts, stop commands and write VMs to disk before systemd kills
+# what remains.
 KillMode=mixed
 TimeoutStopSec=90
 
@@ -124,7 +126,7 @@ def _environment_lines(environ: Mapping[str, str]) -> str:
     lines: list[str] = []
     for name in filter(environ.get, sorted(_PATH_VARIABLES + _OTHER_VARIABLES)):
         value = environ[name]
-        if name in _PATH_VARIABLES:
+        if name in _PATH_VARIABLES or (name == "MAXWELL_FIRECRACKER" and "/" in value):
             value = os.path.abspath(os.path.expanduser(value))
         lines.append(f"Environment={quoted(f'{name}={value}')}\n")
     return "".join(lines)
