@@ -84,7 +84,7 @@ def test_concurrent_callers_unpack_the_kernel_once(store: Path) -> None:
     steps: list[str] = []
     with ThreadPoolExecutor(6) as pool:
         results = set(pool.map(boot_files, [steps.append] * 6))
-    assert len(results) == steps.count("Unpacking the guest kernel") == 1
+    assert len(results) == steps.count("unpacking the guest kernel") == 1
     assert debris(store) == []
 
 

@@ -61,6 +61,7 @@ def start_build() -> subprocess.Popen[bytes]:
     [
         (["build"], "mkfs.erofs"),
         (["build"], "bwrap"),
+        (["build"], "zstd"),
         (["import", "localhost:1/agent"], "skopeo"),
         (["import", "localhost:1/agent"], "umoci"),
     ],
@@ -221,7 +222,7 @@ def test_concurrent_first_uses_build_one_image(store: Path) -> None:
     processes = [subprocess.Popen(argv, stdout=subprocess.PIPE, text=True) for _ in range(3)]
     output = "".join(process.communicate()[0] for process in processes)
     assert [process.returncode for process in processes] == [0, 0, 0]
-    assert output.count("Writing the image") == output.count("packages: 100%") == 1
+    assert output.count("writing the image") == output.count("packages: 100%") == 1
     assert (len(list_images()), debris(store)) == (1, [])
 
 

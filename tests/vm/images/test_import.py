@@ -69,7 +69,7 @@ def test_docker_archive(maxwell: Maxwell, archive: Path, store: Path, here: Path
     result = maxwell("image", "import", archive.name)
     image = resolve_image("agent:v1")
     assert (result.code, result.out) == (0, f"{image.digest}\n")
-    assert "Unpacking 2 layers" in result.err
+    assert "unpacking 2 layers" in result.err
     assert image.env == {"PATH": "/opt/bin", "A": "b=c", "EMPTY": ""}
     assert image.description == "Test 1"
     root = extract(image.path, here / "root")

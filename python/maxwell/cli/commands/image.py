@@ -231,7 +231,7 @@ def _print_image(image: Image, settings: Settings, *, json: bool) -> None:
         return
     if not settings.quiet:
         print_note(
-            f"Image {', '.join(image.names) or image.label}, {format_bytes(image.size_bytes)}"
+            f"image {', '.join(image.names) or image.label}, {format_bytes(image.size_bytes)}"
         )
     click.echo(image.digest)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 import shutil
@@ -11,11 +12,19 @@ from maxwell.errors import VmError
 from maxwell.vm.images.apt import Apt
 from maxwell.vm.images.chroot import PATH, run_in_tree
 from maxwell.vm.images.erofs import pack_image
+from maxwell.vm.images.kernel import KERNEL_VARIABLE, cached_kernel
 from maxwell.vm.images.names import require_name
 from maxwell.vm.images.pip import pip_install
 from maxwell.vm.images.staging import no_progress, staging_directory, translate_os_errors
 from maxwell.vm.images.store import Image, add_image
-from maxwell.vm.images.tools import BUILD_TOOLS, find_tool, require_tools, require_x86_64, run_tool
+from maxwell.vm.images.tools import (
+    BUILD_TOOLS,
+    KERNEL_TOOLS,
+    find_tool,
+    require_tools,
+    require_x86_64,
+    run_tool,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -103,16 +112,18 @@ def check_build(packages: Sequence[str]) -> None:
             code="MX2101",
             hint="import one instead: `maxwell image import python:3-slim --tag default`",
         )
-    require_tools(BUILD_TOOLS, "build an image")
+    # The kernel is downloaded next, so one error names all the packages to install.
+    has_kernel = bool(os.environ.get(KERNEL_VARIABLE) or cached_kernel())
+    require_tools({*BUILD_TOOLS, *(() if has_kernel else KERNEL_TOOLS)}, "build an image")
 
 
 def _install_packages(
     staging: Path, root: Path, packages: Sequence[str], progress: Progress
 ) -> None:
-    progress("Reading the package lists")
+    progress("reading the package lists")
     apt = Apt(staging / "apt")
     apt.update()
-    progress("Downloading packages")
+    progress("downloading packages")
     essential = apt.download_with_dependencies(ESSENTIAL_PACKAGES)
     archives = apt.download_with_dependencies([*ESSENTIAL_PACKAGES, *packages])
     _bootstrap(root, essential, progress)
@@ -123,9 +134,9 @@ def _install_packages(
         nonlocal reported
         if match := re.match(r"(Unpacking|Setting up) \S+", line):
             steps.add(match[0])
-        if (percent := min(100, 5 * len(steps) // len(archives) * 10)) > reported:
+        if (percent := min(100, 5 * len(steps) // (2 * len(archives)) * 20)) > reported:
             reported = percent
-            progress(f"Installing {len(archives)} packages: {percent}%")
+            progress(f"installing {len(archives)} packages: {percent}%")
 
     def run_dpkg(commands: Sequence[Sequence[str]]) -> None:
         script = "\n".join([*(shlex.join(["dpkg", *x]) for x in commands), _CLEAN_UP])
@@ -150,7 +161,7 @@ def _install_packages(
 
 def _bootstrap(root: Path, archives: Sequence[Path], progress: Progress) -> None:
     """Extracts enough packages for dpkg to run in the tree."""
-    progress("Extracting the base system")
+    progress("extracting the base system")
     for archive in archives:
         run_tool(["dpkg-deb", "--extract", archive, root], f"extract {archive.name}")
     for name in _MERGED_DIRECTORIES:

@@ -40,7 +40,7 @@ def pack_image(root: Path, output: Path, env: dict[str, str], progress: Progress
     The image is not compressed, because an emulated guest decompresses slowly. Modification times
     are kept, because Python compares them with its bytecode cache.
     """
-    progress("Writing the image")
+    progress("writing the image")
     grant_owner_access(root)
     newest_s = _newest_file_time(root)
     _add_defaults(root)

@@ -86,7 +86,7 @@ def import_image(
         names = names or [name for name in source.names if name != DEFAULT_NAME]
         with staging_directory() as staging:
             if source.transport == "maxwell" and source.path is not None:
-                progress("Copying the image")
+                progress("copying the image")
                 shutil.copyfile(source.path, staging / "image")
             else:
                 _convert(source, staging, action, insecure=insecure, progress=progress)
@@ -97,7 +97,7 @@ def _convert(
     source: Source, staging: Path, action: str, *, insecure: bool, progress: Progress
 ) -> None:
     require_tools(IMPORT_TOOLS, action)
-    progress(f"Pulling {source.reference}" if source.path is None else "Reading the image")
+    progress(f"pulling {source.reference}" if source.path is None else "reading the image")
     # Older versions of umoci cannot read zstd layers. Layers that are already gzip are not changed.
     copy = [*_SKOPEO, "copy", "--quiet", "--remove-signatures"]
     copy += ["--dest-compress-format=gzip", "--dest-compress-level=1"]
@@ -117,7 +117,7 @@ def _convert(
             code="MX2104",
             hint="build or pull it with `--platform linux/amd64`",
         )
-    progress(f"Unpacking {len(manifest.layers)} layer{'' if len(manifest.layers) == 1 else 's'}")
+    progress(f"unpacking {len(manifest.layers)} layer{'' if len(manifest.layers) == 1 else 's'}")
     unpack = ["umoci", "raw", "unpack", "--rootless", "--image", "layout:image", "root"]
     try:
         run_tool(unpack, action, cwd=staging, environ={"TMPDIR": str(staging)})

@@ -74,7 +74,7 @@ def ensure_kernel(
         return kernel
     with (
         translate_os_errors("store the guest kernel"),
-        locked("kernel", lambda: progress("Waiting for another download of the guest kernel")),
+        locked("kernel", lambda: progress("waiting for another download of the guest kernel")),
     ):
         if not update and (kernel := cached_kernel(modules)):
             return kernel
@@ -106,7 +106,7 @@ def _extract(staging: Path, modules: Sequence[str], progress: Progress) -> Kerne
         packages = kernel_package.download_kernel(staging, progress)
     else:
         packages = sorted(source.glob("*.deb")) if source.is_dir() else [source]
-    progress("Unpacking the guest kernel")
+    progress("unpacking the guest kernel")
     tree = source if source is not None and not packages else staging / "tree"
     kernel_package.unpack_packages(packages, tree)
     contents = {"vmlinux": kernel_package.read_kernel(tree, staging)}

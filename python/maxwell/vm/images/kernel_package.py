@@ -36,7 +36,7 @@ def download_kernel(staging: Path, progress: Progress) -> list[Path]:
             "cannot download the guest kernel: this system has no apt", code="MX2101", hint=_HINT
         )
     require_tools(KERNEL_TOOLS, "download the guest kernel")
-    progress("Reading the package lists")
+    progress("reading the package lists")
     apt = Apt(staging / "apt")
     apt.update()
     packages = next(filter(None, (_kernel_packages(apt, name) for name in _METAPACKAGES)), None)
@@ -47,7 +47,7 @@ def download_kernel(staging: Path, progress: Progress) -> list[Path]:
             code="MX2104",
             hint=f"set {SOURCES_VARIABLE} to a file that lists a Debian mirror, or {_HINT}",
         )
-    progress(f"Downloading the guest kernel ({max(packages, key=len)})")
+    progress(f"downloading the guest kernel ({max(packages, key=len)})")
     return apt.download(packages)
 
 

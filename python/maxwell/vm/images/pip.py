@@ -43,7 +43,7 @@ def pip_install(
     Of the host's files, pip can read only the directories of the requirements files and the paths
     in its settings.
     """
-    progress("Installing Python packages")
+    progress("installing Python packages")
     options = ["--share-net", "--tmpfs", "/tmp"]  # noqa: S108
     for name in ("/etc/resolv.conf", "/etc/hosts"):
         options += ["--ro-bind-try", name, name]

@@ -174,10 +174,10 @@ def corrupt_error(image: Image) -> VmError:
 def _build_default(progress: Progress) -> Image:
     from maxwell.vm.images.build import build_image
 
-    with locked("default-image", lambda: progress("Waiting for another build of the image")):
+    with locked("default-image", lambda: progress("waiting for another build of the image")):
         if (image := find_image(DEFAULT_NAME)) is not None:
             return image
-        progress("Building the default VM image, which later runs reuse")
+        progress("building the default VM image, which later runs reuse")
         return build_image([DEFAULT_NAME], progress=progress)
 
 

@@ -74,7 +74,7 @@ def missing_packages(tools: Iterable[str]) -> list[str]:
 
 def require_tools(tools: Iterable[str], action: str) -> None:
     """Raises MX2101, naming all missing packages at once."""
-    if missing := [name for name in tools if find_tool(name) is None]:
+    if missing := sorted(name for name in tools if find_tool(name) is None):
         raise VmError(
             f"cannot {action}: {', '.join(missing)} {'is' if len(missing) == 1 else 'are'} "
             "not installed",
