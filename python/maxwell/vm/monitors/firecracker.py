@@ -2,66 +2,123 @@
 
 from __future__ import annotations
 
-import json
-import os
-import re
-import select
-import shutil
-import socket
+import resource
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import VmError
+from maxwell.vm.monitors import firecracker_memory
 from maxwell.vm.monitors.base import Monitor
+from maxwell.vm.monitors.firecracker_api import (
+    API_SOCKET,
+    SOCKET_DIRECTORY,
+    VSOCK_SOCKET,
+    ApiClient,
+    RequestRejectedError,
+    connect_vsock,
+)
 from maxwell.vm.monitors.process import INITRAMFS, KERNEL, ROOT, MonitorProcess
-from maxwell.vm.protocol import printable
-from maxwell.vm.storage import vm_directory
 
 if TYPE_CHECKING:
+    import socket
+    from typing import BinaryIO
+
     from maxwell.vm.timeout import ActiveTimeout
 
 AGENT_PORT: Final = 52
-_SCRATCH: Final = "/vm/scratch"
-_SNAPSHOT: Final = "/vm/snapshot"
-_FILES: Final = ("state", "memory")
-_RETRY_S: Final = 0.02
-_REPLY_BYTES_MAX: Final = 64 << 10
+VERSION_MIN: Final = (1, 8)
+"""The first version with ACPI, which the guest kernel needs to find its devices."""
+_FREE_PAGE_REPORTING_VERSION: Final = (1, 14)
+_STATE: Final = "state"
+_STATE_BYTES_MAX: Final = 10_000_000
+"""Firecracker's own limit when it loads a snapshot."""
+_SAVED_STATE: Final = "/vm/state"
+_SAVED_MEMORY: Final = "/vm/memory"
 
 
 class Firecracker(Monitor):
-    """Runs a VM in Firecracker, which needs a scratch directory for its sockets and snapshots."""
+    """Runs a VM in Firecracker.
+
+    It has no writable host directory, so nothing is left behind when it is killed. Its sockets are
+    on a private tmpfs, and it writes snapshots to inherited temporary files.
+
+    Attributes:
+        api: the API client, once `start` has been called.
+    """
+
+    api: ApiClient
+    _channel: socket.socket | None = None
+    _is_paused = False
 
     def start(self, snapshot: Path | None, timeout: ActiveTimeout) -> None:
-        machine = self._machine
-        self._scratch = Path(tempfile.mkdtemp(prefix="firecracker-", dir=vm_directory()))
-        self._resources.callback(shutil.rmtree, self._scratch, ignore_errors=True)
-        self._scratch_fd = os.open(self._scratch, os.O_PATH)
-        self._resources.callback(os.close, self._scratch_fd)
-        mounts = ["--bind", str(self._scratch), _SCRATCH]
+        version = self._machine.backend.version
+        self._version = tuple(map(int, version.split(".")))
+        if self._version < VERSION_MIN:
+            raise VmError(
+                f"Firecracker {version} is too old",
+                code="MX2101",
+                hint=f"install version {'.'.join(map(str, VERSION_MIN))} or later",
+            )
+        self._was_booted = snapshot is None
+        self._state_file, self._memory_file = self._temporary_file(), self._temporary_file()
+        inherited = [self._state_file, self._memory_file]
+        mounts, memory = ["--tmpfs", SOCKET_DIRECTORY], _SAVED_MEMORY
         if snapshot is not None:
-            mounts += ["--ro-bind", str(snapshot), _SNAPSHOT]
-        arguments = ["--api-sock", f"{_SCRATCH}/api", "--level", "Error"]
-        self.process = MonitorProcess(machine, self._sandbox, arguments, mounts=mounts)
-        self._resources.callback(self.process.close)
-        self._api = self._resources.enter_context(self._connect("api", timeout))
-        if snapshot is not None:
-            memory = {"backend_type": "File", "backend_path": f"{_SNAPSHOT}/memory"}
-            state = f"{_SNAPSHOT}/state"
-            self._put("/snapshot/load", timeout, snapshot_path=state, mem_backend=memory)
-            self.resume(timeout)
-            return
-        self._put(
-            "/machine-config", timeout, vcpu_count=machine.vcpus, mem_size_mib=machine.memory_mib
+            mounts += ["--ro-bind", str(snapshot / _STATE), _SAVED_STATE]
+            if firecracker_memory.is_packed(snapshot):
+                inherited.append(self._temporary_file())
+                firecracker_memory.unpack(snapshot, inherited[-1], self._machine.memory_mib << 20)
+                memory = _inherited_path(inherited[-1])
+            else:
+                mounts += ["--ro-bind", str(snapshot / firecracker_memory.MEMORY), memory]
+        self._launch(mounts, inherited, timeout)
+        if snapshot is None:
+            self._boot(timeout)
+        else:
+            self.api.put(
+                "/snapshot/load",
+                timeout,
+                snapshot_path=_SAVED_STATE,
+                mem_backend={"backend_type": "File", "backend_path": memory},
+                resume_vm=True,
+            )
+
+    def _temporary_file(self) -> BinaryIO:
+        # The system's temporary directory may be in RAM.
+        directory = Path(self._machine.root).parent
+        return self._resources.enter_context(tempfile.TemporaryFile(buffering=0, dir=directory))
+
+    def _launch(self, mounts: list[str], inherited: list[BinaryIO], timeout: ActiveTimeout) -> None:
+        self.process = MonitorProcess(
+            self._machine,
+            self._sandbox,
+            ["--api-sock", API_SOCKET, "--level", "Error"],
+            mounts=mounts,
+            pass_fds=[file.fileno() for file in inherited],
         )
-        self._put(
+        self._resources.callback(self.process.close)
+        self.api = ApiClient(self.process, timeout)
+        self._resources.callback(self.api.close)
+        self._resources.callback(self._disconnect)
+        # A guest that escapes into the monitor must not be able to fill the disk.
+        assert self.process.pid is not None
+        limit_bytes = max(self._machine.memory_mib << 20, _STATE_BYTES_MAX)
+        with suppress(OSError):  # The process has exited, or already has a lower limit.
+            resource.prlimit(self.process.pid, resource.RLIMIT_FSIZE, (limit_bytes, limit_bytes))
+
+    def _boot(self, timeout: ActiveTimeout) -> None:
+        machine, put = self._machine, self.api.put
+        put("/machine-config", timeout, vcpu_count=machine.vcpus, mem_size_mib=machine.memory_mib)
+        put(
             "/boot-source",
             timeout,
             kernel_image_path=KERNEL,
             initrd_path=INITRAMFS,
             boot_args=f"{self._kernel_arguments} reboot=k i8042.noaux i8042.nokbd maxwell_vsock=1",
         )
-        self._put(
+        put(
             "/drives/root",
             timeout,
             drive_id="root",
@@ -69,66 +126,49 @@ class Firecracker(Monitor):
             is_root_device=False,
             is_read_only=True,
         )
-        self._put("/vsock", timeout, guest_cid=3, uds_path=f"{_SCRATCH}/vsock")
-        self._put("/balloon", timeout, amount_mib=0, deflate_on_oom=True, free_page_reporting=True)
-        self._put("/actions", timeout, action_type="InstanceStart")
+        put("/vsock", timeout, guest_cid=3, uds_path=VSOCK_SOCKET)
+        if self._version >= _FREE_PAGE_REPORTING_VERSION:
+            put("/balloon", timeout, amount_mib=0, deflate_on_oom=True, free_page_reporting=True)
+        put("/actions", timeout, action_type="InstanceStart")
 
     def connect(self, timeout: ActiveTimeout) -> socket.socket:
-        while True:
-            channel = self._connect("vsock", timeout)
-            try:
-                channel.sendall(b"CONNECT %d\n" % AGENT_PORT)
-                if self._receive(channel, timeout).startswith(b"OK"):
-                    return self._resources.enter_context(socket.socket(fileno=channel.detach()))
-            except ConnectionError:
-                pass  # The agent is not listening yet.
-            finally:
-                channel.close()
-            self.process.wait_for(timeout, None, _RETRY_S)
+        # Every snapshot resets the guest's vsock connections, even a failed one.
+        self._disconnect()
+        self._channel = connect_vsock(self.process, AGENT_PORT, timeout)
+        return self._channel
+
+    def _disconnect(self) -> None:
+        if self._channel is not None:
+            self._channel.close()
 
     def save(self, directory: Path, timeout: ActiveTimeout) -> None:
-        self._call("PATCH", "/vm", timeout, {"state": "Paused"})
-        state, memory = (f"{_SCRATCH}/{name}" for name in _FILES)
+        self.api.request("PATCH", "/vm", timeout, {"state": "Paused"})
+        self._is_paused = True
         try:
-            self._put("/snapshot/create", timeout, snapshot_path=state, mem_file_path=memory)
-        except VmError as error:
-            raise OSError(0, error.message) from error
-        for name in _FILES:
-            shutil.move(self._scratch / name, directory / name)
+            self.api.put(
+                "/snapshot/create",
+                timeout,
+                snapshot_path=_inherited_path(self._state_file),
+                mem_file_path=_inherited_path(self._memory_file),
+            )
+            self._state_file.seek(0)
+            (directory / _STATE).write_bytes(self._state_file.read(_STATE_BYTES_MAX))
+            # A booted VM becomes a template, whose memory file is mapped by many VMs at once.
+            size_bytes = self._machine.memory_mib << 20
+            firecracker_memory.store(
+                self._memory_file, size_bytes, directory, pack=not self._was_booted
+            )
+        except RequestRejectedError as error:
+            raise OSError(0, error.reason) from error
+        finally:
+            self._memory_file.truncate(0)
 
     def resume(self, timeout: ActiveTimeout) -> None:
-        self._call("PATCH", "/vm", timeout, {"state": "Resumed"})
+        # In version 1.16.1, a resume that follows no snapshot attempt blocks vsock permanently.
+        if self._is_paused:
+            self._is_paused = False
+            self.api.request("PATCH", "/vm", timeout, {"state": "Resumed"})
 
-    def _connect(self, name: str, timeout: ActiveTimeout) -> socket.socket:
-        while True:
-            connection = socket.socket(socket.AF_UNIX)
-            # The directory's own path may be too long for a socket address.
-            if connection.connect_ex(f"/proc/self/fd/{self._scratch_fd}/{name}") == 0:
-                return connection
-            connection.close()
-            self.process.wait_for(timeout, None, _RETRY_S)
 
-    def _receive(self, connection: socket.socket, timeout: ActiveTimeout) -> bytes:
-        while not self.process.wait_for(timeout, (connection.fileno(), select.POLLIN)):
-            pass
-        return connection.recv(_REPLY_BYTES_MAX)
-
-    def _put(self, path: str, timeout: ActiveTimeout, **fields: object) -> None:
-        self._call("PUT", path, timeout, fields)
-
-    def _call(
-        self, method: str, path: str, timeout: ActiveTimeout, fields: dict[str, object]
-    ) -> None:
-        body = json.dumps(fields)
-        try:
-            self._api.sendall(
-                f"{method} {path} HTTP/1.1\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
-            )
-            reply = self._receive(self._api, timeout)
-        except OSError as error:
-            raise self.process.failure() from error
-        if not reply:
-            raise self.process.failure()
-        if not re.match(rb"HTTP/1\.[01] 204", reply):
-            reason = printable(reply.partition(b"\r\n\r\n")[2])
-            raise VmError(f"Firecracker rejected {method} {path}: {reason}")
+def _inherited_path(file: BinaryIO) -> str:
+    return f"/proc/self/fd/{file.fileno()}"
