@@ -246,9 +246,9 @@ DOCGEN := PYTHONPATH=tools:benches $(PY) -m docgen
 
 BENCH ?=
 .PHONY: bench
-bench: $(DEV_STAMP) build guests fleet lua ## Updates docs/measurements.md (15 minutes). Select benchmarks with BENCH='gateway market/decision'.
+bench: $(DEV_STAMP) build guests fleet lua test-vm-setup ## Updates docs/measurements.md (15 minutes). Select benchmarks with BENCH='gateway market/decision'.
 	@.ci/system-packages parallel
-	@$(PY) benches $(BENCH)
+	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' $(PY) benches $(BENCH)
 	@$(DOCGEN)
 
 LAB_OUT ?= docs/experiments/scientist-vs-leech
