@@ -1,0 +1,61 @@
+"""Runs inside the outer guest, and tests `maxwell run --vm` with the monitor that uses KVM."""
+
+import os
+import random
+import subprocess
+import sys
+
+from support.program import CODE, HANG_S, environment, maxwell
+from vm.nested.monitor_plugin import MEMORY_MAX_BYTES
+
+RUN = ("run", "--vm", "--memory-max", f"{MEMORY_MAX_BYTES >> 20}MiB")
+
+
+def test_probe_selects_kvm_and_streams_and_files_make_a_round_trip(tmp_path):
+    name = "Firecracker" if os.environ["MAXWELL_VM_MONITOR"] == "firecracker" else "QEMU"
+    data = random.Random(31).randbytes(1 << 20)
+    (tmp_path / "input").write_text("from the host\n")
+    script = "tee output; cat input >&2; exit 7"
+    result = subprocess.run(
+        [sys.executable, "-c", CODE, *RUN, "--budget", "1kJ", "--", "sh", "-c", script],
+        cwd=tmp_path,
+        env=environment({"MAXWELL_VM_MONITOR": "auto"}),
+        input=data,
+        capture_output=True,
+        timeout=HANG_S,
+        check=False,
+    )
+    messages = result.stderr.decode()
+    assert result.returncode == 7, messages
+    assert f"on {name}" in messages
+    assert "not using" not in messages
+    assert "with emulation" not in messages
+    assert "from the host\n" in messages
+    assert result.stdout == (tmp_path / "output").read_bytes() == data
+
+
+def test_each_start_from_the_template_has_fresh_randomness_and_the_current_time(tmp_path):
+    script = "date +%s; od -An -N16 -tx8 /dev/urandom"
+    outputs = []
+    for _ in range(2):
+        before_s = int(subprocess.check_output(["date", "+%s"]))
+        result = maxwell(*RUN, "--budget", "1kJ", "--", "sh", "-c", script, cwd=tmp_path)
+        assert result.code == 0, result.err
+        now_s, *words = result.out.split()
+        assert int(now_s) >= before_s - 1
+        outputs.append(words)
+    assert outputs[0] != outputs[1]
+
+
+def test_bankrupt_command_is_warned_and_its_files_are_saved(tmp_path):
+    script = "trap 'echo warned >note; exit' TERM; while :; do :; done"
+    result = maxwell(*RUN, "--budget", "30J", "--", "sh", "-c", script, cwd=tmp_path)
+    assert result.code == 120, result.err
+    assert (tmp_path / "note").read_text() == "warned\n"
+
+
+def test_kernel_panic_is_reported(tmp_path):
+    script = "echo c >/proc/sysrq-trigger"
+    result = maxwell(*RUN, "--budget", "1kJ", "--", "sh", "-c", script, cwd=tmp_path)
+    assert result.code == 125, result.err
+    assert "Kernel panic" in result.err

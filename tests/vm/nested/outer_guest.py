@@ -1,0 +1,113 @@
+"""An emulated Linux host with KVM and only cgroup v2, for tests that this machine cannot run.
+
+QEMU emulates AMD's virtualization extensions, so a real monitor can run inside. The guest has no
+network. Its clock counts instructions, so it behaves like an idle 1 GHz machine however slow or
+loaded the host is, and the tests' timeouts and energy budgets need no adjustment.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final, NamedTuple
+from xml.etree import ElementTree
+
+from support.guests import REPOSITORY
+from vm.nested.outer_kernel import build_boot_files
+from vm.nested.root_disk import QEMU, build_root_disk, find_program
+
+_ENVIRONMENT: Final = {
+    "PATH": f"{Path(sys.executable).parent}:/usr/bin",
+    "HOME": "/root",
+    "LANG": "C.UTF-8",
+    "PYTHONHASHSEED": "0",
+}
+_KERNEL_ARGUMENTS: Final = (
+    "console=ttyS0 quiet panic=-1 reboot=t pci=off no_timer_check tsc=reliable "
+    "tsc_early_khz=1000000 mitigations=off"
+)
+
+
+class Completed(NamedTuple):
+    status: int
+    output: str
+
+
+class OuterGuest:
+    """Runs commands in a guest over its serial port."""
+
+    def __init__(self, channel: socket.socket, console: Path) -> None:
+        self._channel = channel
+        self._console = console
+
+    def run(
+        self, *argv: str, environ: Mapping[str, str] | None = None, stdin: bytes = b""
+    ) -> Completed:
+        """Runs a command in the checkout, and echoes its output as it arrives."""
+        request = {
+            "argv": argv,
+            "cwd": str(REPOSITORY),
+            "environ": {**_ENVIRONMENT, **(environ or {})},
+            "stdin": base64.b64encode(stdin).decode(),
+        }
+        self._channel.sendall(json.dumps(request).encode() + b"\n")
+        output = ""
+        with self._channel.makefile("rb") as replies:
+            for reply in map(json.loads, replies):
+                if "status" in reply:
+                    return Completed(reply["status"], output)
+                output += reply["output"]
+                sys.stdout.write(reply["output"])
+                sys.stdout.flush()
+        raise AssertionError(f"the outer guest stopped:\n{self._console.read_text()[-4000:]}")
+
+    def assert_tests_pass(self, *arguments: str, environ: Mapping[str, str] | None = None) -> None:
+        """Runs pytest, and asserts that it selects tests and that none fails or is skipped."""
+        results = "/tmp/results.xml"
+        pytest = (sys.executable, "-m", "pytest", "-v", "-m", "", f"--junit-xml={results}")
+        assert self.run(*pytest, *arguments, environ=environ).status == 0
+        report = ElementTree.fromstring(self.run("cat", results).output)
+        assert [case.get("name") for case in report.iterfind(".//testcase[skipped]")] == []
+
+
+@contextmanager
+def boot(directory: Path, extra_paths: Sequence[Path] = ()) -> Generator[OuterGuest]:
+    """Boots a guest whose disk also contains `extra_paths`, and kills it on exit."""
+    kernel, initramfs = build_boot_files(directory)
+    disk, console = directory / "root.ext4", directory / "console.log"
+    build_root_disk(disk, extra_paths)
+    channel, guest_end = socket.socketpair()
+    options = f"""
+        -M microvm,acpi=on,rtc=on -bios qboot.rom -accel tcg,tb-size=512 -icount shift=0
+        -cpu EPYC,+svm,+npt -m 4096 -rtc clock=vm -nodefaults -no-user-config -display none
+        -no-reboot -nic none -global virtio-mmio.force-legacy=false
+        -device virtio-blk-device,drive=root -device virtio-serial-device
+        -chardev socket,id=commands,fd={guest_end.fileno()} -device virtserialport,chardev=commands
+    """.split()
+    options += ("-drive", f"if=none,id=root,format=raw,cache=unsafe,file={disk}")
+    options += ("-kernel", str(kernel), "-initrd", str(initramfs), "-append", _KERNEL_ARGUMENTS)
+    with channel, console.open("wb") as log:
+        with guest_end:
+            qemu = subprocess.Popen(
+                [find_program(QEMU), *options, "-serial", "stdio"],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                pass_fds=[guest_end.fileno()],
+            )
+        try:
+            guest = OuterGuest(channel, console)
+            # Cached bytecode and file digests assume that files are not from the future.
+            assert guest.run("date", "-s", f"@{int(time.time())}").status == 0
+            yield guest
+        finally:
+            qemu.kill()
+            qemu.wait()
+            disk.unlink()
