@@ -29,6 +29,7 @@ BENCHES: Final = (
     "command",
     "node",
     "multicore",
+    "microvm",
     "batch",
     "books",
     "grants",
@@ -56,8 +57,8 @@ Excludes `scientist_vs_leech` and `proofs_vs_ezkl`, because `make lab` and `make
 separate tables.
 """
 
-BY_NAME_ONLY: Final = {"heat_scenarios", "metering"}
-"""Skipped by default: `heat_scenarios` is machine-independent and `metering` is slow."""
+BY_NAME_ONLY: Final = {"heat_scenarios", "metering", "microvm"}
+"""Skipped by default: `heat_scenarios` is machine-independent, and the others are slow."""
 
 START_DEADLINE_S: Final = 12 * 60
 

@@ -31,10 +31,8 @@ EXTENDED = {
     "wakeup",
 }
 """Benchmarks whose smoke runs are too slow for `make test`."""
-BENCHES_MARKED = [
-    pytest.param(path, marks=[pytest.mark.extended] if path.stem in EXTENDED else [])
-    for path in BENCHES
-]
+MARKS = {name: [pytest.mark.extended] for name in EXTENDED} | {"microvm": [pytest.mark.slow]}
+BENCHES_MARKED = [pytest.param(path, marks=MARKS.get(path.stem, [])) for path in BENCHES]
 
 TIME_UNITS = {"ns", "us", "ms", "s"}
 """Time units. Timings vary by CPU, so their targets must be relative to a baseline."""
@@ -44,7 +42,7 @@ def test_expected_benchmarks_exist() -> None:
     names = ["batch"]
     names += ["books", "cluster", "command", "erasure", "gateway", "grants", "heat_cost"]
     names += ["heat_scenarios"]
-    names += ["information", "market_cost", "metering", "multicore", "node"]
+    names += ["information", "market_cost", "metering", "microvm", "multicore", "node"]
     names += ["onnx_agreement", "proofs", "proofs_vs_ezkl", "receipts", "scientist_vs_leech"]
     names += ["secret_vectors", "startup", "streams", "wakeup"]
     assert [path.stem for path in BENCHES] == names

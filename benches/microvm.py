@@ -1,0 +1,281 @@
+"""Benchmarks the start, steady-state overhead, billing, snapshots and file copies of VMs.
+
+The baseline is the bare monitor: the same guest in the same sandbox, counting only the monitor's
+process. Figures are CPU time unless stated. `MAXWELL_VM_MONITOR` selects the monitor.
+
+- A start from a template, including the runner, may cost at most a quarter of a bare cold boot.
+- A CPU-bound guest may cost at most 2 % more than in the bare monitor, including all of Maxwell's
+  processes. Both VMs run at the same time on one core, which cancels changes in processor speed.
+- Billed CPU time must be within 2 % of the kernel's CPU clocks of the runner and the monitor.
+
+`python benches/microvm.py [--smoke]` takes about three minutes under emulation.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import select
+import subprocess
+import sys
+import tempfile
+import time
+from contextlib import ExitStack
+from pathlib import Path
+from statistics import median
+from typing import Final, NamedTuple
+
+from harness import emit, note, parse_options
+from harness.vms import (
+    BARE,
+    process_cpu_s,
+    process_tree,
+    runner_spec,
+    supervised,
+    timeout,
+    tree_cpu_s,
+    vm_launch,
+)
+from maxwell.vm.monitors.factory import create_monitor
+from maxwell.vm.monitors.selection import select_backend
+
+START_TIMES_BOOT: Final = 0.25
+OVERHEAD_MAX: Final = 0.02
+BILLING_ERROR_MAX: Final = 0.02
+MIB: Final = 1 << 20
+MAXWELL: Final = (sys.executable, "-m", "maxwell", "run", "--vm", "--quiet", "--budget", "100kJ")
+ENVIRONMENT: Final = {"PYTHONPATH": str(Path(__file__).parent)}
+# Prints a line after each step of fixed work, and then waits for the end of its input.
+WORK: Final = """
+import sys
+for _ in range(int(sys.argv[1])):
+    for _ in range(int(sys.argv[2])):
+        pow(3, 1 << 4096, (1 << 1023) - 1)
+    print(flush=True)
+sys.stdin.read()
+"""
+
+
+def bare_cpu_s(start: str, directory: Path) -> float:
+    """Returns the monitor's CPU time for running `true` after a `boot` or a `restore`."""
+    return float(
+        subprocess.check_output(
+            [*BARE, start, "true"],
+            cwd=directory,
+            env=os.environ | ENVIRONMENT,
+            stdin=subprocess.DEVNULL,
+        )
+    )
+
+
+def billed_s(directory: Path, *command: str) -> float:
+    """Returns the billed CPU time of a command in a VM."""
+    with supervised(vm_launch(command, directory)) as vm:
+        assert vm.wait_for("gone")[1] == 0
+        return vm.supervisor.cpu_ns / 1e9
+
+
+def command_line_wall_s(directory: Path) -> float:
+    """Returns the elapsed time of `maxwell run --vm -- true`."""
+    before_s = time.perf_counter()
+    subprocess.run(
+        [*MAXWELL, "--", "true"], cwd=directory, stdin=subprocess.DEVNULL, capture_output=True
+    ).check_returncode()
+    return time.perf_counter() - before_s
+
+
+def measure_start(directory: Path, runs: int, *, has_targets: bool) -> None:
+    rounds = [
+        (
+            bare_cpu_s("boot", directory),
+            bare_cpu_s("restore", directory),
+            billed_s(directory, "true"),
+            command_line_wall_s(directory),
+        )
+        for _ in range(runs)
+    ]
+    boot, restore, billed, elapsed = (median(column) for column in zip(*rounds, strict=True))
+    what = "billed CPU time of an empty command, from a template"
+    emit(
+        "vm_start",
+        billed,
+        "s",
+        what=what,
+        times_peer=START_TIMES_BOOT if has_targets else None,
+        peer="cold boot of the bare monitor",
+        peer_value=boot,
+    )
+    peer = "bare monitor, from a template"
+    emit("vm_start_against_restore", billed, "s", what=what, peer=peer, peer_value=restore)
+    what = "elapsed time of `maxwell run --vm -- true`"
+    emit("vm_start_elapsed", elapsed, "s", what=what)
+
+
+class SteadyState(NamedTuple):
+    """The result of one comparison with the bare monitor."""
+
+    overhead: float
+    """The relative extra CPU time of all processes under Maxwell."""
+    maxwell_share: float
+    """The CPU time of Maxwell's own processes, relative to that of its monitor."""
+    billed_s: float
+    kernel_s: float
+
+
+def monitor_of(pid: int) -> int:
+    """Returns the monitor among a process's descendants."""
+    executable = select_backend().executable
+    return next(x for x in process_tree(pid) if os.path.realpath(f"/proc/{x}/exe") == executable)
+
+
+def parent_of(pid: int) -> int:
+    return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
+
+
+def steady_state(directory: Path, steps: int) -> SteadyState:
+    """Runs the same work in both VMs at once, and compares the steps that overlap."""
+    repeats = 1 if select_backend().is_emulated else 10
+    work = ("python3", "-ISc", WORK, str(steps), str(repeats))
+    out = directory.with_name("run")
+    with ExitStack() as stack:
+        ours, bare = (
+            stack.enter_context(
+                subprocess.Popen(
+                    [*prefix, *work],
+                    bufsize=0,
+                    cwd=directory,
+                    env=os.environ | ENVIRONMENT,
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.PIPE,
+                    stderr=subprocess.DEVNULL,
+                )
+            )
+            for prefix in ((*MAXWELL, "--out", str(out), "--"), (*BARE, "restore"))
+        )
+        # After each step: the CPU time of the monitor and of all processes.
+        samples: dict[int, list[tuple[float, float]]] = {ours.pid: [], bare.pid: []}
+        outputs = {process.stdout: process.pid for process in (ours, bare) if process.stdout}
+        monitors: dict[int, int] = {}
+        while running := [output for output, pid in outputs.items() if len(samples[pid]) < steps]:
+            for output in select.select(running, [], [])[0]:
+                assert output.read(1) == b"\n", "the guest has exited"
+                if (pid := outputs[output]) not in monitors:
+                    monitors[pid] = monitor_of(pid)
+                samples[pid].append((process_cpu_s(monitors[pid]), tree_cpu_s(pid)))
+        kernel_s = tree_cpu_s(parent_of(parent_of(monitors[ours.pid])))
+        ours.communicate()
+        bare.communicate()
+    # One VM starts later and finishes later, so the first and last steps run without the other.
+    first, last = steps // 8, steps - 1 - steps // 8
+    (monitor_s, total_s), (bare_s, _) = (
+        [end - start for start, end in zip(series[first], series[last], strict=True)]
+        for series in samples.values()
+    )
+    (record,) = json.loads((out / "report.json").read_text())["processes"]
+    return SteadyState(
+        total_s / bare_s - 1, total_s / monitor_s - 1, int(record["cpu_ns"]) / 1e9, kernel_s
+    )
+
+
+def measure_steady_state(directory: Path, runs: int, steps: int, *, has_targets: bool) -> None:
+    cores = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, {max(cores)})
+    results = [steady_state(directory, steps) for _ in range(runs)]
+    os.sched_setaffinity(0, cores)
+    emit(
+        "vm_overhead",
+        median(result.overhead for result in results),
+        "ratio",
+        what="steady-state CPU overhead against the bare monitor",
+        target=OVERHEAD_MAX if has_targets else None,
+        more={"runs": [round(result.overhead, 4) for result in results]},
+    )
+    what = "steady-state CPU time of Maxwell's processes, relative to the monitor's"
+    emit("vm_supervision", median(result.maxwell_share for result in results), "ratio", what=what)
+    worst = max(results, key=lambda result: abs(result.billed_s / result.kernel_s - 1))
+    emit(
+        "vm_billing_error",
+        abs(worst.billed_s / worst.kernel_s - 1),
+        "ratio",
+        what="difference between billed CPU time and the kernel's clocks, worst run",
+        target=BILLING_ERROR_MAX if has_targets else None,
+        more={"billed_s": round(worst.billed_s, 3), "kernel_s": round(worst.kernel_s, 3)},
+    )
+
+
+def snapshot_costs(directory: Path, held_mib: int) -> tuple[float, float, float, float, float]:
+    """Returns a snapshot's MiB, and the CPU time to save and restore it in Maxwell and bare."""
+    program = f"data = b'x' * ({held_mib} << 20); print(flush=True); input()"
+    launch = vm_launch(["python3", "-ISc", program], directory)
+    spec = runner_spec(launch)
+    with tempfile.TemporaryDirectory(dir=directory.parent) as scratch, supervised(launch) as vm:
+        checkpoint, copy = Path(scratch, "checkpoint"), Path(scratch, "copy")
+        vm.wait_for("vm", "running")
+        assert vm.supervisor.process.stdout is not None
+        vm.supervisor.process.stdout.readline()
+        running_s = tree_cpu_s(vm.runner_pid)
+        vm.supervisor.send_to_runner("suspend", str(checkpoint))
+        size_bytes = int(str(vm.wait_for("vm", "suspended")[2]))
+        suspended_s = tree_cpu_s(vm.runner_pid)
+        with create_monitor(spec.machine, spec.sandbox) as monitor:
+            monitor.start(checkpoint, timeout())
+            assert monitor.process.pid is not None
+            bare_restore_s = process_cpu_s(monitor.process.pid)
+            copy.mkdir()
+            monitor.save(copy, timeout())
+            bare_save_s = process_cpu_s(monitor.process.pid) - bare_restore_s
+        vm.supervisor.send_to_runner("resume")
+        vm.wait_for("vm", "running")
+        restore_s = tree_cpu_s(vm.runner_pid) - suspended_s
+    return size_bytes / MIB, suspended_s - running_s, bare_save_s, restore_s, bare_restore_s
+
+
+def measure_snapshots(directory: Path, runs: int, held_mib: int) -> None:
+    rounds = [snapshot_costs(directory, held_mib) for _ in range(runs)]
+    mib, save, bare_save, restore, bare_restore = map(median, zip(*rounds, strict=True))
+    emit("vm_snapshot_size", mib, "MiB", what=f"snapshot of a command that holds {held_mib} MiB")
+    for name, ours_s, bare_s in (("snapshot", save, bare_save), ("restore", restore, bare_restore)):
+        emit(
+            f"vm_{name}_throughput",
+            mib / ours_s,
+            "MiB/s",
+            what=f"{name} throughput per CPU second, with checksums",
+            peer="bare monitor, without file writes or checksums",
+            peer_value=mib / bare_s,
+        )
+
+
+def measure_copies(directory: Path, runs: int, mib: int) -> None:
+    write = f"head -c {mib}M /dev/zero >"
+    copy_in: list[float] = []
+    copy_out: list[float] = []
+    for _ in range(runs):
+        empty_s = billed_s(directory, "true")
+        kept_s = billed_s(directory, "sh", "-c", f"{write}/dev/shm/data")
+        copy_out.append(billed_s(directory, "sh", "-c", f"{write}data") - kept_s)
+        copy_in.append(billed_s(directory, "true") - empty_s)
+        (directory / "data").unlink()
+    for name, costs_s in (("in", copy_in), ("out", copy_out)):
+        what = f"throughput of copying a {mib} MiB file {name}, per CPU second"
+        emit(f"vm_copy_{name}_throughput", mib / median(costs_s), "MiB/s", what=what)
+
+
+def main() -> None:
+    smoke: bool = parse_options(__doc__ or "").smoke
+    runs, has_targets = (1 if smoke else 5), not smoke
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as scratch:
+        directory = Path(scratch, "work")
+        directory.mkdir()
+        note(f"microvm: preparing {select_backend().description}")
+        command_line_wall_s(directory)
+        note("microvm: starts")
+        measure_start(directory, runs, has_targets=has_targets)
+        note("microvm: steady state")
+        measure_steady_state(directory, runs, 8 if smoke else 40, has_targets=has_targets)
+        note("microvm: snapshots and copies")
+        measure_snapshots(directory, runs, 8 if smoke else 128)
+        measure_copies(directory, runs, 8 if smoke else 32)
+
+
+if __name__ == "__main__":
+    main()
