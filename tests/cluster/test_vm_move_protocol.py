@@ -102,6 +102,15 @@ def test_incompatible_vm_stays_or_follows_its_restart_policy(restart: str, boots
     assert ("no node could take its checkpoint" in simulation.history) == (restart == "lost")
 
 
+def test_vm_is_not_restarted_on_a_node_with_a_broken_monitor() -> None:
+    simulation = QuickSimulation("lost", duration_ms=90_000)
+    for node in simulation.peers:
+        node.cpu = ""
+    simulation.source.core.is_draining = True
+    simulation.finish()
+    assert (simulation.row(JOB).node, simulation.boots[JOB]) == (simulation.source.name, 1)
+
+
 def test_vm_is_not_placed_on_a_node_that_cannot_run_vms() -> None:
     simulation = QuickSimulation("lost")
     for node in simulation.peers:

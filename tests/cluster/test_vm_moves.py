@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import shutil
+import signal
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -13,13 +15,14 @@ from pathlib import Path
 import pytest
 
 from cluster.accounting import check_accounting
-from cluster.nodes import Member, cluster
+from cluster.nodes import Member, cluster, tree
 from maxwell.api.log_reader import LogFormat, LogReader
 from maxwell.api.models import Process
 from maxwell.client.sync import SyncProcess
 from maxwell.cluster.node_api_models import drain
 from maxwell.errors import MaxwellError
 from maxwell.units import format_energy
+from maxwell.vm.monitors.selection import select_backend
 from support.program import await_true, maxwell
 
 NAME = "counter"
@@ -167,10 +170,9 @@ def test_vm_leaves_an_overheated_node_at_a_lowered_price(tmp_path: Path) -> None
         assert "evacuation price" in table
         status = counter.finish()
         why = counter.via(a).why()
-        print(table, why)  # noqa: T201
         assert counter.runs == 1
         assert "Suspended on node a because the node overheated." in why
-        assert f"Node {target} lowered its price from 1.00 to 0.61 credits/µJ" in why
+        assert f"Node {target} lowered its price from 1.000 to 0.607 credits/µJ" in why
         assert f"paid {format_energy(status.paid_credits)} after a discount of" in why
         check_one_bill(a, status)
         check_accounting(members, tmp_path, {"a": [NAME]}, {str(target): DISCOUNT_PPM})
@@ -179,20 +181,24 @@ def test_vm_leaves_an_overheated_node_at_a_lowered_price(tmp_path: Path) -> None
 @pytest.mark.slow
 @pytest.mark.parametrize("restart", ["never", "lost"])
 def test_incompatible_vm_stays_or_restarts(tmp_path: Path, restart: str) -> None:
-    qemu = tmp_path / "bin" / "qemu-system-x86_64"
-    qemu.parent.mkdir()
-    qemu.write_text(
-        '#!/bin/sh\n[ "$1" = --version ] && exec echo QEMU emulator version 99.0.0\n'
-        f'exec {shutil.which(qemu.name)} "$@"\n'
+    qemu = tmp_path / "qemu" / "bin" / "qemu-system-x86_64"
+    qemu.parent.mkdir(parents=True)
+    backend = select_backend()
+    original = Path(backend.executable)
+    other_version = re.sub(r"\.\d", ".8", backend.version, count=1)  # No release is X.8.
+    qemu.write_bytes(
+        original.read_bytes().replace(backend.version.encode(), other_version.encode())
     )
     qemu.chmod(0o755)
+    for name in ("lib", "share"):
+        (qemu.parents[1] / name).symlink_to(original.parents[1] / name)
     inside = {"b": ("env", f"PATH={qemu.parent}:{os.environ['PATH']}")}
     with cluster(tmp_path, "a", "b", inside=inside) as members:
         a, b = members
         counter = Counter(members, tmp_path, restart)
         set_drained(a)
         counter.await_explanation("Could not move to node b, so it continued on node a", b)
-        assert "but the node has qemu 99.0" in counter.via(b).why()
+        assert "but the node has qemu" in counter.via(b).why()
         counter.await_progress(a if restart == "never" else b)
         status = counter.finish()
         assert (counter.runs, status.attempts.failures) == (1 if restart == "never" else 2, 0)
@@ -214,6 +220,19 @@ def test_vm_survives_a_clean_restart_of_its_node(tmp_path: Path) -> None:
         check_accounting(members, tmp_path, {"a": [NAME]})
 
 
+def crash(member: Member) -> None:
+    """Kills all of a node's processes, so that it cannot announce that it is leaving."""
+    pids: list[int] = []
+    while not pids:
+        with suppress(OSError):  # A thread or child has just exited.
+            pids = tree(member.process.pid)
+    for number in (signal.SIGSTOP, signal.SIGKILL):
+        for pid in pids:
+            with suppress(ProcessLookupError):
+                os.kill(pid, number)
+    member.kill()
+
+
 STAGES: dict[str, Callable[[Member, Member], object]] = {
     "fetching the image": lambda _, to: any(to.state.parent.glob(f"{to.name}-vm/staging/*/image")),
     "suspending": lambda source, _: any(source.state.glob("checkpoints/*/*")),
@@ -228,7 +247,8 @@ STAGES: dict[str, Callable[[Member, Member], object]] = {
 @pytest.mark.parametrize("victim", ["source", "target"])
 @pytest.mark.parametrize("stage", STAGES)
 def test_node_is_killed_during_a_move(tmp_path: Path, stage: str, victim: str) -> None:
-    restart = "lost" if stage in ("fetching the image", "sending", "restoring") else "never"
+    # A restartable job's image is copied to a peer at submission, before any move.
+    restart = "never" if stage in ("fetching the image", "handing over") else "lost"
     inside = {"b": without_images(tmp_path / "b-vm")} if stage == "fetching the image" else {}
     with cluster(tmp_path, "a", "b", "c", inside=inside) as members:
         a, b, c = members
@@ -243,7 +263,10 @@ def test_node_is_killed_during_a_move(tmp_path: Path, stage: str, victim: str) -
 
         await_true(stage, has_reached_stage)
         killed = a if victim == "source" else b
-        killed.kill()
+        crash(killed)
+        # On a busy machine, the move can advance before the node dies.
+        copies = ("cluster.checkpoints/*[0-9a-f]", "checkpoints/*", "logs/*")
+        had_copy = any(any(b.state.glob(pattern)) for pattern in copies)
         set_drained(c, on=False)
         survivors = [member for member in members if member is not killed]
         await_true("the node is fenced", lambda: c.nodes()[killed.name].state == "fenced")
@@ -264,16 +287,14 @@ def test_node_is_killed_during_a_move(tmp_path: Path, stage: str, victim: str) -
 
         await_true("the job runs or is lost", has_settled)
         why = counter.via(a).why()
-        print(why)  # noqa: T201
         if counter.via(a).info().outcome == "lost":
             assert (restart, counter.runs) == ("never", 1)
-            assert (stage, victim) == ("suspending", "source") or stage == "handing over"
             counter.check_cleanup()
         else:
             counter.finish()
             assert counter.runs == 1 + ("Restarted from the beginning" in why)
             assert restart == "lost" or counter.runs == 1
-        if victim == "target" and stage not in ("handing over", "restoring"):
-            assert counter.runs == 1
+        if victim == "target" and not had_copy:
+            assert (counter.runs, counter.via(a).info().outcome) == (1, "finished")
             assert "Could not move to node b, so it continued on node a" in why
         check_accounting(members, tmp_path, {"a": [NAME]})

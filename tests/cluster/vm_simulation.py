@@ -38,6 +38,7 @@ class VmNode(Node):
         self.checkpoints: dict[str, int] = {}
         """The remaining work of each stored checkpoint. Survives crashes."""
         self.cpu = "x"
+        """Empty if the node's monitor is broken."""
         super().__init__(simulation, name)
 
     def new_reconciler(self) -> Reconciler:
@@ -105,12 +106,13 @@ class VmNode(Node):
             self.later(stage, self.name, target.name, lambda: None if vm.has_ended else then())
 
         def has_failed() -> bool:
-            is_permanent = target.cpu != self.cpu
+            failure = "transfer" if target.cpu == self.cpu else "incompatible"
+            failure = failure if target.cpu else "unsupported"
             is_down = target.is_dead or target.is_stopped or target.is_partitioned
-            if is_permanent or is_down or simulation.rng.random() < simulation.failure_rate:
+            is_down = is_down or simulation.rng.random() < simulation.failure_rate
+            if failure != "transfer" or is_down:
                 vm.is_held = False
-                reason = "incompatible" if is_permanent else "unreachable"
-                self.core.on_move_failed(row.name, row.fence, reason, is_permanent=is_permanent)
+                self.core.on_move_failed(row.name, row.fence, failure, failure)
                 return True
             return False
 

@@ -23,7 +23,7 @@ def describe_cost(row: JobRow, process: Process, price_ppm: int) -> str:
 
     Args:
         process: the status of the latest attempt, as its engine reports it.
-        price_ppm: the regular price of the node that runs the job.
+        price_ppm: the price before the discount.
     """
     cost, text = net_cost(process, row.discount_ppm), ""
     if row.discount_ppm:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 
 from maxwell.cluster.core.state_schema import NO_COST
 
@@ -20,6 +20,11 @@ WITHDRAWN_MAX: Final = 1_000
 """Maximum number of failed submissions' job IDs to retain. The oldest is evicted first."""
 
 
+MoveFailure: TypeAlias = Literal["transfer", "incompatible", "unsupported"]
+"""Why a node did not take a VM: the transfer failed, the node cannot restore its checkpoints, or
+it cannot run the VM at all."""
+
+
 class VmMove:
     """The progress of moving a running VM off this node."""
 
@@ -28,8 +33,8 @@ class VmMove:
         """The requested or latest destination; empty if no move is due."""
         self.is_active = False
         """Whether the VM is being sent to `target`."""
-        self.failed: dict[str, bool] = {}
-        """The nodes tried in this round, and whether each failure is permanent."""
+        self.failed: dict[str, MoveFailure] = {}
+        """The nodes tried in this round."""
         self.rounds = 0
         self.retry_at_ms = 0
 

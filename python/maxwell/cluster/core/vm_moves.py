@@ -11,7 +11,7 @@ from maxwell.cluster.core.actions import Action, MoveVm
 from maxwell.cluster.core.assignment import JobAssignment
 
 if TYPE_CHECKING:
-    from maxwell.cluster.core.state_cache import LocalAttempt, VmMove
+    from maxwell.cluster.core.state_cache import LocalAttempt, MoveFailure, VmMove
     from maxwell.cluster.core.state_schema import JobRow
 
 MOVE_RETRY_MS: Final = 20_000
@@ -27,18 +27,14 @@ class VmMoves(JobAssignment):
     any failure resumes the VM here.
     """
 
-    def on_move_failed(self, name: str, fence: int, reason: str, *, is_permanent: bool) -> None:
-        """Records that a VM could not be sent to its target and continues on this node.
-
-        Args:
-            is_permanent: whether the target can never restore this VM.
-        """
+    def on_move_failed(self, name: str, fence: int, failure: MoveFailure, reason: str) -> None:
+        """Records that a VM could not be sent to its target and continues on this node."""
         attempt = self.attempts.get(name)
         if attempt is None or attempt.fence != fence or not attempt.move.is_active:
             return
         move = attempt.move
         move.is_active = False
-        move.failed[move.target] = is_permanent
+        move.failed[move.target] = failure
         text = f"Could not move to node {move.target}, so it continued on node {self.name}"
         self.amend(name, attempt.id, vm_rows.add_event(f"{text}: {reason}."))
 
@@ -71,12 +67,13 @@ class VmMoves(JobAssignment):
     def _end_round(self, row: JobRow, move: VmMove, now_ms: int) -> str:
         """Handles a VM that no node could take. Returns a node to restart it on, if that is due."""
         move.rounds += 1
-        is_hopeless = all(move.failed.values()) or move.rounds >= MOVE_ROUNDS_MAX
+        is_hopeless = "transfer" not in move.failed.values() or move.rounds >= MOVE_ROUNDS_MAX
+        unsupported = [node for node, failure in move.failed.items() if failure == "unsupported"]
         move.failed.clear()
         move.retry_at_ms = now_ms + MOVE_RETRY_MS
         if not is_hopeless or row.restart == "never":
             return ""
-        return self._choose_node(replace(row, refused=(self.name,)))
+        return self._choose_node(replace(row, refused=(self.name, *unsupported)))
 
     def _move_cause(self, target: str) -> str:
         if self.is_overheated:

@@ -78,7 +78,7 @@ class LocalHandlers(Handlers):
         text = ""
         if row is not None and (row.node, row.pid) == (self.name, process.pid):
             text = describe_history(row)
-            text += describe_cost(row, process, reconciler.metrics.price_ppm)
+            text += describe_cost(row, process, process.price_ppm or reconciler.metrics.price_ppm)
             if process.outcome is None:
                 text += self._describe_pending_move(row)
         elif process.vm_state and process.outcome is None and self._is_evacuating:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from maxwell.api.models import Submission
-from maxwell.errors import VmError
+from maxwell.errors import ConfigError, VmError
 
 if TYPE_CHECKING:
     from maxwell.cluster.core.state_schema import JobRow
@@ -28,12 +28,19 @@ async def backend_for(row: JobRow) -> Backend:
 
 
 async def prepare_host(row: JobRow) -> None:
-    """Checks the sandbox and the monitor, and downloads the guest kernel on first use."""
+    """Checks the sandbox and the monitor, and downloads the guest kernel on first use.
+
+    Raises:
+        VmError: MX2101 or MX2104 if this node cannot run the VM.
+    """
     from maxwell.executor.confine.probe import checked_bubblewrap
     from maxwell.vm.images.boot_files import boot_files
 
-    await asyncio.to_thread(checked_bubblewrap)
-    await backend_for(row)
+    try:
+        await asyncio.to_thread(checked_bubblewrap)
+        await backend_for(row)
+    except ConfigError as error:  # The node's configuration is wrong, not the job's.
+        raise VmError(error.message, code="MX2101", hint=error.hint) from error
     await asyncio.to_thread(boot_files)
 
 

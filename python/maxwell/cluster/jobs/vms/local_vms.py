@@ -23,10 +23,12 @@ from maxwell.errors import MaxwellError, NodeError
 from maxwell.vm.images.store import resolve_image
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
     from pathlib import Path
 
     from maxwell.api.models import Process
     from maxwell.cluster.core.actions import MoveVm
+    from maxwell.cluster.core.state_cache import MoveFailure
     from maxwell.cluster.core.state_schema import JobRow, VmJob
     from maxwell.cluster.jobs.member_interface import MemberContext
     from maxwell.config import ProcessConfig
@@ -36,7 +38,12 @@ START_POLL_S: Final = 0.2
 STATUS_POLL_S: Final = 2.0
 SWEEP_INTERVAL_S: Final = 1.0
 _MOVED_REASON: Final = "its VM was suspended to move to another node"
-_INCOMPATIBLE: Final = ("MX2101", "MX2106")
+_FAILURES: Final[dict[str, MoveFailure]] = {
+    "MX2101": "unsupported",
+    "MX2102": "unsupported",
+    "MX2104": "unsupported",
+    "MX2106": "incompatible",
+}
 _UNUSABLE: Final = ("MX2105", "MX2106")
 
 
@@ -169,11 +176,12 @@ class LocalVms:
                 raise NodeError("it is paused, and cannot pay for a restore until it is funded")
             await self.sender.send(row, action.target)
         except Exception as cause:
+            if self._engine.ended.is_set():
+                return
             error = as_job_error(cause)
             log(f"failed to move job {row.name} to node {action.target}: {error.message}")
-            self._member.reconciler.on_move_failed(
-                row.name, row.fence, error.message, is_permanent=error.code in _INCOMPATIBLE
-            )
+            failure = _FAILURES.get(error.code, "transfer")
+            self._member.reconciler.on_move_failed(row.name, row.fence, failure, error.message)
             self._member.wake()
         else:
             vm.sent = action
@@ -225,25 +233,32 @@ class LocalVms:
         member = self._member
         while True:
             await asyncio.sleep(SWEEP_INTERVAL_S)
-            needed = self.receiver.expire()
+            incoming = self.receiver.expire()
             names = self.store.names()
             # Without a lease, this node's view of the jobs may be empty or stale.
             if not (names and member.is_connected and member.reconciler.has_lease(member.now_ms())):
                 continue
-            prefixes: list[str] = []
-            for row in member.jobs.values():
-                if row.vm is None or row.state == "ended":
-                    continue
-                if row.vm.checkpoint is not None:
-                    needed.add(row.vm.checkpoint.id)
-                if row.node == member.name:
-                    prefixes.append(checkpoint_store.id_prefix(row.id, row.fence))
-                    pid = member.reconciler.with_local_state(row).pid
-                    needed.add(checkpoint_store.shutdown_id(pid))
-            for name in names:
-                stem = name.removesuffix(checkpoint_store.PARTIAL_SUFFIX)
-                if stem not in needed and not name.startswith(tuple(prefixes)):
-                    await asyncio.to_thread(self.store.remove, name)
+            rows = map(member.reconciler.with_local_state, member.jobs.values())
+            for name in stale_checkpoints(names, rows, member.name, incoming):
+                await asyncio.to_thread(self.store.remove, name)
+
+
+def stale_checkpoints(
+    names: Iterable[str], rows: Iterable[JobRow], node: str, incoming: Iterable[str]
+) -> list[str]:
+    """Returns the entries of a node's store that no job can resume, except `incoming` ones."""
+    needed = {*incoming}
+    prefixes: list[str] = []
+    for row in rows:
+        if row.vm is None or row.state == "ended":
+            continue
+        if row.vm.checkpoint is not None:
+            needed.add(row.vm.checkpoint.id)
+        if row.node == node:  # The attempt may have ended with a checkpoint that is not published.
+            prefixes.append(checkpoint_store.id_prefix(row.id, row.fence))
+            needed.add(checkpoint_store.shutdown_id(row.pid))
+    stems = {name: name.removesuffix(checkpoint_store.PARTIAL_SUFFIX) for name in names}
+    return [n for n, stem in stems.items() if stem not in needed and not n.startswith((*prefixes,))]
 
 
 def resumed_config(process: ProcessConfig, vm: VmJob) -> ProcessConfig:

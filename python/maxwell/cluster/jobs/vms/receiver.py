@@ -108,8 +108,8 @@ class VmReceiver:
         row = member.jobs.get(request.name)
         if row is None or row.vm is None or row.id != request.job_id:
             raise NodeError(f"node {member.name} does not know job {request.name}", code="MX2002")
-        await require_compatible(row, request.backend)
         await prepare_host(row)
+        await require_compatible(row, request.backend)
         image = await self._images.fetch(request.image)
         await member.files.fetch(digests_of(row))
         if request.files:
