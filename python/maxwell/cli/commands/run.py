@@ -50,7 +50,7 @@ INTERRUPTED_S: Final = 1.0
     "--budget",
     metavar="ENERGY",
     help="Total energy budget, such as 5J.  [default: the fleet file's setting, else "
-    "--energy-max, else 10kJ of CPU time with --spend-max, else 10J]",
+    "--energy-max, else 10kJ of CPU time with --spend-max, else 10J, or 100J for a VM]",
 )
 @click.option(
     "--power",

@@ -87,7 +87,7 @@ def run(
     Args:
         args: the program and its arguments. No shell is used.
         budget: the energy budget, such as `"50 J"`. Without `power` it defaults to `energy_max`,
-            else to 10 kJ with `spend_max`, else to 10 J.
+            else to 10 kJ with `spend_max`, else to 10 J, or 100 J for a VM.
         power: a power cap to use instead of a budget, such as `"10 W"`.
         duration: the time limit, such as `"75 s"`.
         cores: the number of CPU cores to use, or `"all"` (the default).

@@ -40,6 +40,8 @@ if TYPE_CHECKING:
 
 BUDGET_UJ_DEFAULT: Final = 10_000_000
 """The default budget of a command that sets no limit: 10 J, a few seconds of CPU time."""
+VM_BUDGET_UJ_DEFAULT: Final = 100_000_000
+"""The same for a VM: 100 J, because starting Python under emulation can take 10 J."""
 FUNDS_UJ_POWER: Final = 2_000_000
 """The initial balance of a power-capped command, before it receives any income."""
 
@@ -86,7 +88,8 @@ def command_fleet(
     default_uj = None
     if config.budget_uj is None and config.power_mw is None:
         default_uj = energy_limit or (None if cost_limit is None else CPU_BUDGET_UJ_DEFAULT)
-        config = msgspec.structs.replace(config, budget_uj=default_uj or BUDGET_UJ_DEFAULT)
+        fallback_uj = BUDGET_UJ_DEFAULT if vm is None else VM_BUDGET_UJ_DEFAULT
+        config = msgspec.structs.replace(config, budget_uj=default_uj or fallback_uj)
     title = name or process_name(argv[0])
     funds_uj = FUNDS_UJ_POWER if config.budget_uj is None else config.budget_uj
     has_power = config.power_mw is not None
