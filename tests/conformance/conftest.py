@@ -5,10 +5,39 @@ import pytest
 
 from conformance.deployment import AMPLE_SUPPLY, deploy
 from conformance.modes import MODES, ClusterMode, CommandMode, FleetMode, NodeMode
+from conformance.vm_journal import JournalServer
 from support.provider import serving
 
 LOCAL = {"command": CommandMode, "fleet": FleetMode}
 REMOTE = {"node": NodeMode, "cluster": ClusterMode}
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items):
+    """Marks the VM variants of scenarios, before `-m` deselects any."""
+    for item in list(items):
+        parameters = item.callspec.params if hasattr(item, "callspec") else {}
+        if parameters.get("is_vm") and parameters.get("confine"):
+            items.remove(item)  # A VM is always confined, so this would repeat another variant.
+        elif parameters.get("is_vm"):
+            is_extended = parameters.get("mode_name") in item.function.extended_modes
+            item.add_marker(pytest.mark.extended if is_extended else pytest.mark.slow)
+
+
+@pytest.fixture
+def is_vm():
+    return False
+
+
+@pytest.fixture
+def vm_journal(is_vm, request, tmp_path):
+    """Yields the server that receives the journals of VMs, or None for plain commands."""
+    if not is_vm:
+        yield None
+        return
+    request.getfixturevalue("vm_environment")
+    with closing(JournalServer(tmp_path)) as server:
+        yield server
 
 
 @pytest.fixture
@@ -30,24 +59,28 @@ def mode_name(request):
 
 
 @pytest.fixture
-def mode(mode_name, tmp_path, provider, shared_deployment):
+def mode(mode_name, tmp_path, provider, shared_deployment, vm_journal):
     if mode_name in LOCAL:
-        yield LOCAL[mode_name](tmp_path, provider)
+        yield LOCAL[mode_name](tmp_path, provider, vm_journal)
     else:
-        with closing(REMOTE[mode_name](tmp_path, provider, shared_deployment(mode_name))) as remote:
+        with closing(
+            REMOTE[mode_name](tmp_path, provider, shared_deployment(mode_name), vm_journal)
+        ) as remote:
             yield remote
 
 
 @pytest.fixture
-def private_mode(mode_name, tmp_path, tmp_path_factory, provider):
+def private_mode(mode_name, tmp_path, tmp_path_factory, provider, vm_journal):
     """Creates the mode with its own daemons, for scenarios that configure or disrupt them."""
 
-    def create(supply=AMPLE_SUPPLY):
+    def create(supply=AMPLE_SUPPLY, **settings):
         if mode_name in LOCAL:
-            return LOCAL[mode_name](tmp_path, provider)
+            return LOCAL[mode_name](tmp_path, provider, vm_journal)
         root = tmp_path_factory.mktemp(mode_name)
-        deployment = stack.enter_context(deploy(mode_name, root, supply))
-        return stack.enter_context(closing(REMOTE[mode_name](tmp_path, provider, deployment)))
+        deployment = stack.enter_context(deploy(mode_name, root, supply, **settings))
+        return stack.enter_context(
+            closing(REMOTE[mode_name](tmp_path, provider, deployment, vm_journal))
+        )
 
     with ExitStack() as stack:
         yield create

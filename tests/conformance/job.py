@@ -24,7 +24,17 @@ OPTIONS = (
     "pause_reserve",
     "retries",
     "model_servers",
+    "vm",
+    "dirs",
+    "allow_hosts",
+    "rewards",
 )
+REPEATED_FLAGS = {
+    "model_servers": "--model-server",
+    "dirs": "--dir",
+    "allow_hosts": "--allow-host",
+    "rewards": "--reward",
+}
 
 
 @dataclass(frozen=True)
@@ -54,6 +64,13 @@ class Job:
     pause_reserve: str | None = None
     retries: int | None = None
     model_servers: tuple[str, ...] = ()
+    vm: bool = False
+    dirs: tuple[str, ...] = ()
+    allow_hosts: tuple[str, ...] = ()
+    rewards: tuple[str, ...] = ()
+
+    journal_server: str = ""
+    """The address to which a workload in a VM sends its journal."""
 
     def options(self) -> dict[str, str | bool]:
         return {name: getattr(self, name) for name in OPTIONS if getattr(self, name)}
@@ -61,8 +78,8 @@ class Job:
     def flags(self) -> list[str]:
         flags = []
         for name, value in self.options().items():
-            if name == "model_servers":
-                flags += [f"--model-server={address}" for address in self.model_servers]
+            if name in REPEATED_FLAGS:
+                flags += [f"{REPEATED_FLAGS[name]}={item}" for item in value]
                 continue
             flag = "--budget" if name == "funds" else f"--{name.replace('_', '-')}"
             flags += [flag] if value is True else [flag, str(value)]
@@ -76,11 +93,20 @@ class Job:
             (directory / name).write_text(text)
 
     def command(self, directory: Path) -> list[str]:
-        return [sys.executable, "-IS", "workload.py", str(self.journal(directory))]
+        return [self.python, "-IS", "workload.py", self.journal_argument(directory)]
+
+    @property
+    def python(self) -> str:
+        return "python3" if self.vm else sys.executable
+
+    def journal_argument(self, directory: Path) -> str:
+        url = f"tcp://{self.journal_server}/{directory.name}"
+        return url if self.vm else str(self.journal(directory))
 
     def journal(self, directory: Path) -> Path:
         """The journal is outside the job's directory where possible, to survive a lost node."""
-        return Path("journal.jsonl") if self.confine else directory.with_suffix(".jsonl")
+        is_inside = self.confine and not self.vm
+        return Path("journal.jsonl") if is_inside else directory.with_suffix(".jsonl")
 
 
 def millionths(quantity: str) -> int:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import itertools
 import json
+from dataclasses import replace
 from pathlib import Path
 
 from conformance.deployment import CORE_POWER_MW, Deployment, cli, output_of
 from conformance.job import Job, toml_table
 from conformance.result import Result, Run
+from conformance.vm_journal import JournalServer
 from support.program import CliResult, report_of
 from support.provider import Provider
 
@@ -16,6 +18,8 @@ MODES = ("command", "fleet", "node", "cluster")
 DAEMON_MODES = ("node", "cluster")
 RESTARTS_MAX = 8
 """No scenario restarts a job this often unless its limit is being renewed."""
+VM_SCALE = 12
+"""An emulated VM needs 8 to 15 J to start the workload, and a command about 0.3 J."""
 
 _job_numbers = itertools.count(1)
 
@@ -23,11 +27,24 @@ _job_numbers = itertools.count(1)
 class Mode:
     forwards_exit_code = True
 
-    def __init__(self, root: Path, provider: Provider) -> None:
+    def __init__(
+        self, root: Path, provider: Provider, vm_journal: JournalServer | None = None
+    ) -> None:
         self.root = root
         self.provider = provider
+        self.vm_journal = vm_journal
+        self.is_vm = vm_journal is not None
+        self.scale = VM_SCALE if self.is_vm else 1
+
+    def joules(self, amount: float) -> str:
+        """Scales a small amount of energy, so that a VM can start on a part of it."""
+        return f"{amount * self.scale:g}J"
 
     def prepare(self, job: Job) -> Run:
+        if self.vm_journal is not None and not job.module:
+            address = self.vm_journal.address
+            hosts = (*job.allow_hosts, address)
+            job = replace(job, vm=True, journal_server=address, allow_hosts=hosts)
         directory = self.root / f"job{next(_job_numbers)}"
         job.write(directory)
         return Run(job, directory, self.provider)
@@ -41,7 +58,7 @@ class CommandMode(Mode):
 
     def run(self, job: Job) -> Result:
         run = self.prepare(job)
-        return self._execute(run, "--name", run.name, *job.flags(), *run.target)
+        return self._execute(run, "--name", run.name, *run.job.flags(), *run.target)
 
     def _execute(self, run: Run, *arguments: str) -> Result:
         out = self._records(run)
@@ -69,17 +86,26 @@ class FleetMode(CommandMode):
     def run(self, job: Job, tables: str = "", **keys: object) -> Result:
         """Runs a fleet of one process, with further `[[process]]` keys and further tables."""
         run = self.prepare(job)
+        job = run.job
         target = {"module": job.module} if job.module else {"command": job.command(run.directory)}
         process = toml_table("[[process]]", {"name": run.name, **target, **job.options(), **keys})
         (run.directory / "fleet.toml").write_text(process + tables)
-        return self._execute(run, "fleet.toml", "--cells", "1", "--no-progress")
+        return self._execute(
+            run, "fleet.toml", "--cells", "2" if job.cores == 2 else "1", "--no-progress"
+        )
 
 
 class NodeMode(Mode):
     """`maxwell submit` to a daemon"""
 
-    def __init__(self, root: Path, provider: Provider, deployment: Deployment) -> None:
-        super().__init__(root, provider)
+    def __init__(
+        self,
+        root: Path,
+        provider: Provider,
+        deployment: Deployment,
+        vm_journal: JournalServer | None = None,
+    ) -> None:
+        super().__init__(root, provider, vm_journal)
         self.deployment = deployment
         self.home, self.worker = deployment.home, deployment.worker
         self._unfinished: set[str] = set()
@@ -117,6 +143,9 @@ class NodeMode(Mode):
 
     def _submit(self, run: Run, *flags: str) -> CliResult:
         self._unfinished.add(run.name)
+        if run.job.vm and not (run.job.spend_max or run.job.energy_max):
+            # Without a limit, `submit` sends a sandbox only the variables that are named.
+            flags += tuple(f"--env={name}" for name in run.environ)
         arguments = ("--node", self.home.state, "--name", run.name, *run.job.flags(), *flags)
         return cli("submit", *arguments, *run.target, cwd=run.directory, environ=run.environ)
 

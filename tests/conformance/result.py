@@ -20,6 +20,8 @@ METERING_TOLERANCE = 0.02
 """SPECIFICATION.md, L9."""
 UNJOURNALED_CPU_NS = 250_000_000
 """Allowance for CPU time that the workload cannot see: its sandbox's setup and its own exit."""
+UNJOURNALED_VM_CPU_NS = 600_000_000
+"""The same for a VM, whose journal includes its start: copying files back, and shutting down."""
 PREEMPTION_CPU_NS = 100_000_000
 """A process may exceed an energy limit by one slice (SPECIFICATION.md, C4)."""
 
@@ -44,7 +46,8 @@ class Run:
         await_true(f"pause {count}", lambda: len(self.events("pause")) >= count, within_s=120)
 
     def resume(self) -> None:
-        Path(self.events("start")[-1]["cwd"], "resume").touch()
+        in_directory = Path(self.events("start")[-1]["cwd"], "resume")
+        (self.directory.with_suffix(".resume") if self.job.vm else in_directory).touch()
 
     def cpu_ns(self) -> int:
         """CPU time of all attempts, from the first journal entry of each to its last."""
@@ -175,5 +178,11 @@ class Result:
             return
         assert len(self.run.events("start")) == 1
         total_ns = self.run.events()[-1]["cpu_ns"]
-        high_uj = self.cpu_uj(total_ns + UNJOURNALED_CPU_NS) * (1 + METERING_TOLERANCE)
+        allowance_ns = UNJOURNALED_CPU_NS
+        if self.run.job.vm:
+            allowance_ns, low_uj = (
+                UNJOURNALED_VM_CPU_NS,
+                self.cpu_uj(total_ns) * (1 - METERING_TOLERANCE),
+            )
+        high_uj = self.cpu_uj(total_ns + allowance_ns) * (1 + METERING_TOLERANCE)
         assert low_uj <= int(self.record["energy_uj"]) <= high_uj

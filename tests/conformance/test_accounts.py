@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from conformance import only
+from conformance import also_in_vm, only
 from conformance.job import Job, millionths
 from conformance.modes import DAEMON_MODES
 from conformance.steps import TARIFF_MODEL, call_drawing, chat, prompt
@@ -17,11 +17,13 @@ def balance(mode, account):
 
 @pytest.mark.extended
 @only(*DAEMON_MODES)
+@also_in_vm()
 def test_submitting_account_pays_for_calls_beyond_the_funds(private_mode):
     mode = private_mode()
     mode.home.request("account", "new", "team", "--funds", "2kJ")
-    mode.run(Job([call_drawing(500)], funds="20J", account="team")).verify("finished")
-    assert millionths("1480J") <= balance(mode, "team") <= millionths("1500J")
+    funds = mode.joules(20)
+    mode.run(Job([call_drawing(500)], funds=funds, account="team")).verify("finished")
+    assert millionths("1500J") - millionths(funds) <= balance(mode, "team") <= millionths("1500J")
 
 
 @pytest.mark.extended

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from conformance import only, steps
+from conformance import also_in_vm, only, steps
 from conformance.job import Job, toml_table
 from conformance.modes import DAEMON_MODES, CommandMode
 from conformance.steps import chat, ignore_refusal, message, parallel, prompt, response
@@ -12,6 +12,7 @@ from support.program import await_true
 from support.provider import ANSWER, KEYS
 
 
+@also_in_vm("command")
 def test_plain_streamed_and_concurrent_calls(mode):
     calls = [api(stream=stream) for stream in (False, True) for api in (chat, response, message)]
     plan = [*calls, parallel(*([call] for call in calls)), steps.spin(0.1), steps.exit_with(3)]
@@ -48,6 +49,7 @@ def test_special_prices(mode):
 
 
 @pytest.mark.extended
+@also_in_vm()
 def test_unknown_usage_is_listed_separately_and_errors_are_free(mode):
     plan = [
         steps.one_cent_call(),
@@ -77,6 +79,7 @@ def verify_overrun(mode, model, **limit):
 
 
 @pytest.mark.extended
+@also_in_vm()
 def test_cost_above_the_dollar_limit_is_an_overrun(mode):
     result = verify_overrun(mode, "gpt-4o", spend_max="0.05USD")
     assert result.billed("overrun_microusd") == result.invoice.total_microusd - 50_000

@@ -5,14 +5,14 @@ from contextlib import contextmanager
 
 import pytest
 
-from conformance import only
+from conformance import also_in_vm, only
 from conformance.deployment import cli
 from conformance.job import Job, millionths, toml_table
 from conformance.modes import DAEMON_MODES
 from conformance.steps import PAUSE, call_drawing, on_sigterm, parallel, sleep, spin
 from support import guests
 
-LONG_SPIN = spin(10)
+LONG_SPIN = spin(60)
 """Far beyond every limit here, but finite, so that a broken limit does not hang the test."""
 
 
@@ -26,20 +26,25 @@ def spinning_module(tmp_path):
 
 
 @pytest.mark.extended
+@also_in_vm("command", "node")
 def test_bankrupt_job_that_exits_zero_on_sigterm_is_bankrupt(mode):
-    result = mode.run(Job([on_sigterm("exit"), LONG_SPIN], funds="3J", services=()))
+    result = mode.run(Job([on_sigterm("exit"), LONG_SPIN], funds=mode.joules(3), services=()))
     result.verify("bankrupt")
-    assert result.drawn_uj <= millionths("3J") + result.slice_uj
+    assert result.drawn_uj <= millionths(mode.joules(3)) + result.slice_uj
 
 
+@also_in_vm()
 def test_energy_max_covers_calls_and_cpu_together(mode):
-    job = Job([on_sigterm("ignore"), call_drawing(3), LONG_SPIN], energy_max="7J")
+    job = Job(
+        [on_sigterm("ignore"), call_drawing(3 * mode.scale), LONG_SPIN], energy_max=mode.joules(7)
+    )
     result = mode.run(job).verify("bankrupt")
-    assert result.billed("energy_uj") == millionths("3J")
-    assert int(result.record["energy_uj"]) >= millionths("3J")
+    assert result.billed("energy_uj") == millionths(mode.joules(3))
+    assert int(result.record["energy_uj"]) >= millionths(mode.joules(3))
 
 
 @pytest.mark.extended
+@also_in_vm()
 def test_energy_max_alone_limits_concurrent_calls(mode):
     job = Job([parallel(*[[call_drawing(100)] * 10] * 4)], funds=None, energy_max="2kJ")
     result = mode.run(job).verify("bankrupt")
@@ -54,9 +59,12 @@ def test_energy_max_limits_a_module(mode, spinning_module):
 
 @pytest.mark.extended
 @only("fleet", *DAEMON_MODES)
+@also_in_vm()
 def test_energy_max_limits_top_ups(mode_name, private_mode):
-    job = Job([LONG_SPIN], funds="2J", top_up=True, energy_max="5J", services=())
     mode = private_mode(("--power", "200W"))
+    job = Job(
+        [LONG_SPIN], funds=mode.joules(2), top_up=True, energy_max=mode.joules(5), services=()
+    )
     if mode_name == "fleet":
         tables = toml_table("[node]", {"power": "200 W"})
         tables += toml_table("[[account]]", {"name": "a", "income_share": 1})
@@ -64,20 +72,25 @@ def test_energy_max_limits_top_ups(mode_name, private_mode):
     else:
         result = mode.run(job)
     result.verify("bankrupt")
-    assert int(result.record["energy_uj"]) > millionths("3J"), "the purse was not topped up"
+    assert int(result.record["energy_uj"]) > millionths(mode.joules(3)), (
+        "the purse was not topped up"
+    )
 
 
 @pytest.mark.extended
 @only(*DAEMON_MODES)
+@also_in_vm()
 def test_energy_max_limits_maxwell_fund(mode):
-    run = mode.start(Job([PAUSE, LONG_SPIN], funds="2J", energy_max="5J", services=()))
+    run = mode.start(
+        Job([PAUSE, LONG_SPIN], funds=mode.joules(2), energy_max=mode.joules(5), services=())
+    )
     run.await_pause()
-    mode.home.request("fund", run.name, "2J")
+    mode.home.request("fund", run.name, mode.joules(2))
     # Rejecting this one and capping it are both correct.
     cli("fund", run.name, "100J", "--node", mode.home.state)
     run.resume()
     result = mode.wait(run).verify("bankrupt")
-    assert int(result.record["energy_uj"]) > millionths("3J"), "the purse was not funded"
+    assert int(result.record["energy_uj"]) > millionths(mode.joules(3)), "the purse was not funded"
 
 
 @pytest.mark.extended

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from conformance import only
+from conformance import also_in_vm, only
 from conformance.job import Job
 from conformance.modes import DAEMON_MODES
 from conformance.steps import INSPECT, LOAD_DOTENV, PAUSE, one_cent_call
@@ -33,6 +33,7 @@ def assert_key_is_replaced(result):
 
 
 @pytest.mark.extended
+@also_in_vm()
 def test_keys_from_an_env_file_go_through_the_gateway(mode, dotenv):
     files = {"keys": "\ufeff" + dotenv.replace("\n", "\r\n")}
     plan = [INSPECT, one_cent_call()]
@@ -41,6 +42,7 @@ def test_keys_from_an_env_file_go_through_the_gateway(mode, dotenv):
 
 
 @pytest.mark.extended
+@also_in_vm()
 def test_confined_job_reads_dotenv_with_gateway_values(mode, dotenv):
     skip_without_sandbox()
     plan = [LOAD_DOTENV, INSPECT, one_cent_call()]

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 import numpy as np
 import pytest
 
-from conformance import only
+from conformance import also_in_vm, only
 from conformance.deployment import AMPLE_SUPPLY, Daemon, cli, output_of
 from conformance.job import Job, toml_table
 from conformance.modes import DAEMON_MODES
@@ -55,10 +55,11 @@ class ScriptJob(Job):
     script: str = SCRIPT
 
     def command(self, directory):
-        return [sys.executable, "-S", "-c", self.script, str(self.journal(directory))]
+        return [self.python, "-S", "-c", self.script, self.journal_argument(directory)]
 
 
 @pytest.mark.parametrize("confine", [False, pytest.param(True, marks=pytest.mark.slow)])
+@also_in_vm("cluster")
 def test_job_reads_its_spending_and_changes_its_bid(mode, mode_name, confine):
     if confine:
         skip_without_sandbox()

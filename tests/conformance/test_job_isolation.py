@@ -4,6 +4,7 @@ import os
 
 import pytest
 
+from conformance import also_in_vm
 from conformance.job import Job
 from conformance.steps import INSPECT
 from executor.meters import MEMORY_METERS
@@ -13,6 +14,7 @@ pytestmark = pytest.mark.extended
 
 
 @pytest.mark.parametrize("confine", [False, True])
+@also_in_vm()
 def test_job_gets_umask_and_pwd(mode, confine):
     if confine:
         skip_without_sandbox()
@@ -26,8 +28,10 @@ def test_job_gets_umask_and_pwd(mode, confine):
     assert seen["environ"]["PWD"] == run.events("start")[0]["cwd"]
 
 
-@pytest.mark.skipif(not MEMORY_METERS, reason="requires the cgroup memory controller")
+@also_in_vm()
 def test_memfd_counts_against_the_memory_limit(mode):
+    if not (MEMORY_METERS or mode.is_vm):
+        pytest.skip("requires the cgroup memory controller")
     result = mode.run(Job([("fill_memfd", 200)], memory_max="64MiB", services=()))
     assert result.record["outcome"] == "out_of_memory"
     assert result.done.code == (137 if mode.forwards_exit_code else 0)

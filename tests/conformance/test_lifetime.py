@@ -4,7 +4,7 @@ import signal
 
 import pytest
 
-from conformance import only
+from conformance import also_in_vm, only
 from conformance.job import Job, millionths
 from conformance.modes import DAEMON_MODES
 from conformance.steps import PAUSE, call_drawing, chat, one_cent_call, prompt, spin
@@ -27,6 +27,7 @@ def interruptible(call, limit, pauses=1):
 @pytest.mark.extended
 @only(*DAEMON_MODES)
 @LIMITS
+@also_in_vm()
 def test_limit_spans_restarts(mode, call, limit):
     result = mode.run(Job([call] * 6, restart="always", **limit)).verify("bankrupt")
     assert len(result.run.events("start")) == 2
@@ -35,8 +36,11 @@ def test_limit_spans_restarts(mode, call, limit):
 
 @pytest.mark.extended
 @only(*DAEMON_MODES)
+@also_in_vm()
 def test_energy_max_spans_restarts_of_a_job_that_empties_its_purse(mode):
-    job = Job([spin(10)], funds="2J", energy_max="5J", restart="always", services=())
+    job = Job(
+        [spin(60)], funds=mode.joules(2), energy_max=mode.joules(5), restart="always", services=()
+    )
     result = mode.run(job).verify("bankrupt")
     assert len(result.run.events("start")) >= 2
 
@@ -76,6 +80,7 @@ def test_limit_spans_a_daemon_restart(mode_name, private_mode, call, limit, stop
 
 @pytest.mark.extended
 @only(*DAEMON_MODES)
+@also_in_vm()
 def test_call_in_flight_at_a_daemon_crash_is_billed_as_unconfirmed(private_mode):
     mode = private_mode()
     first_attempt = [one_cent_call(hold=True), PAUSE]

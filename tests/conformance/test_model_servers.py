@@ -4,7 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from conformance import only
+from conformance import also_in_vm, only
 from conformance.deployment import cli
 from conformance.job import Job, millionths
 from conformance.steps import PAUSE, chat, parallel
@@ -43,9 +43,10 @@ def assert_bills_cover(server, *results):
         *(pytest.param(m, marks=pytest.mark.extended) for m in ("fleet", "node", "cluster")),
     ],
 )
+@also_in_vm()
 def test_calls_are_billed_for_server_cpu_time(mode, server):
     steps = parallel([compute(0.2)], [compute(0.2, stream=True)])
-    result = mode.run(job_for(server, steps, energy_max="100J"))
+    result = mode.run(job_for(server, steps, energy_max=mode.joules(100)))
     assert (result.record["outcome"], result.statuses) == ("finished", [200, 200]), result.summary
     assert_bills_cover(server, result)
     assert (result.billed("calls"), result.billed("input_tokens")) == (2, 40)

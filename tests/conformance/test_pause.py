@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from conformance import only
+from conformance import also_in_vm, only
 from conformance.deployment import cli
 from conformance.job import Job, toml_table
 from conformance.modes import DAEMON_MODES
@@ -87,8 +87,11 @@ def test_sleeping_command_pauses_and_then_goes_bankrupt(mode):
 @pytest.mark.extended
 @only("node")
 @pytest.mark.parametrize("action", ["exit", "ignore"])
+@also_in_vm()
 def test_paused_command_can_be_killed(mode, action):
-    run = mode.start(pausable(on_sigterm(action), spin(10), funds="3J", pause_reserve="1J"))
+    run = mode.start(
+        pausable(on_sigterm(action), spin(60), funds=mode.joules(3), pause_reserve=mode.joules(1))
+    )
     before = await_paused(mode, run)
     mode.home.request("kill", run.name)
     assert mode.wait(run).verify("killed").record["energy_uj"] > before["energy_uj"]
@@ -140,9 +143,12 @@ def test_drain_moves_a_paused_job(private_mode):
 
 @pytest.mark.extended
 @only(*DAEMON_MODES)
+@also_in_vm()
 def test_top_up_runs_to_completion_within_energy_max(mode):
-    job = Job([spin(0.8)], funds="2J", top_up=True, energy_max="100J", services=())
-    assert mode.run(job).verify("finished").record["energy_uj"] > 4_000_000
+    job = Job(
+        [spin(0.8 * mode.scale)], funds=mode.joules(2), top_up=True, energy_max="100J", services=()
+    )
+    assert mode.run(job).verify("finished").record["energy_uj"] > 4_000_000 * mode.scale
 
 
 @pytest.mark.extended

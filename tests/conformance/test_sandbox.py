@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 import pytest
 
+from conformance import also_in_vm
 from conformance.deployment import cli
 from conformance.job import Job, toml_table
 from conformance.steps import one_cent_call
@@ -22,25 +23,13 @@ class SandboxJob(Job):
 
     confine: bool = True
     script: str = "pass"
-    dirs: tuple[str, ...] = ()
-    allow_hosts: tuple[str, ...] = ()
-
-    def options(self):
-        lists = {"dirs": self.dirs, "allow_hosts": self.allow_hosts}
-        return super().options() | {key: value for key, value in lists.items() if value}
-
-    def flags(self):
-        return [
-            *Job.flags(replace(self, dirs=(), allow_hosts=())),
-            *(f"--dir={entry}" for entry in self.dirs),
-            *(f"--allow-host={entry}" for entry in self.allow_hosts),
-        ]
 
     def command(self, directory):
         python, flags, workload, *arguments = super().command(directory)
         return [python, flags, "-c", f"{self.script}; exec(open({workload!r}).read())", *arguments]
 
 
+@also_in_vm("fleet")
 def test_allowed_host_is_reachable_and_model_calls_are_billed(mode):
     skip_without_sandbox()
     with package_index() as host:
@@ -56,6 +45,7 @@ def test_allowed_host_is_reachable_and_model_calls_are_billed(mode):
     assert "allowed hosts" in result.summary
 
 
+@also_in_vm()
 def test_directory_is_mounted(mode, mode_name, tmp_path):
     skip_without_sandbox()
     (tmp_path / "results").mkdir()
@@ -70,6 +60,7 @@ def test_directory_is_mounted(mode, mode_name, tmp_path):
         assert (tmp_path / "results/file").exists()
 
 
+@also_in_vm()
 def test_model_provider_cannot_be_allowed(mode, provider):
     host = urlsplit(provider.environ("openai")["OPENAI_BASE_URL"]).netloc
     with pytest.raises(AssertionError, match=r"error: .*allow_hosts: .* is a model provider"):

@@ -5,12 +5,13 @@ from dataclasses import replace
 
 import pytest
 
-from conformance import only, steps
+from conformance import also_in_vm, only, steps
 from conformance.job import Job, millionths
 from conformance.modes import DAEMON_MODES
 from conformance.steps import chat, message, one_cent_call, parallel, prompt, response
 
 
+@also_in_vm()
 def test_one_cent_calls_spend_at_least_90_percent_of_the_limit(mode):
     """Uses the output maxima that frameworks send by default: none, or the model's own."""
     calls = [
@@ -26,6 +27,7 @@ def test_one_cent_calls_spend_at_least_90_percent_of_the_limit(mode):
 
 
 @pytest.mark.extended
+@also_in_vm()
 def test_concurrent_calls_share_the_limit(mode):
     job = Job([parallel(*[[one_cent_call()] * 10] * 8)], spend_max="0.30USD")
     result = mode.run(job).verify("bankrupt")

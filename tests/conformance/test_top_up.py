@@ -2,7 +2,7 @@
 
 import pytest
 
-from conformance import only
+from conformance import also_in_vm, only
 from conformance.job import Job, toml_table
 from conformance.steps import spin
 
@@ -15,20 +15,24 @@ while True: pass
 
 @pytest.mark.extended
 @only("fleet", "node")
-@pytest.mark.parametrize("funds", ["5J", "1J"])
-def test_command_gets_sigterm_when_its_account_runs_out(mode, mode_name, funds):
-    account = f"finite-{funds.lower()}"
+@pytest.mark.parametrize("joules", [5, 1])
+@also_in_vm()
+def test_command_gets_sigterm_when_its_account_runs_out(mode, mode_name, joules):
+    funds = mode.joules(joules)
+    account = f"finite-{joules}-{mode.scale}"
     files = {"workload.py": SAVE_ON_SIGTERM}
     job = Job(funds=funds, top_up=True, account=account, files=files, services=())
     if mode_name == "fleet":
-        result = mode.run(job, toml_table("[[account]]", {"name": account, "funds": "5J"}))
+        result = mode.run(
+            job, toml_table("[[account]]", {"name": account, "funds": mode.joules(5)})
+        )
     else:
-        mode.home.request("account", "new", account, "--funds", "5J")
+        mode.home.request("account", "new", account, "--funds", mode.joules(5))
         result = mode.run(job)
     assert result.record["outcome"] == "bankrupt"
     assert (result.run.directory / "saved").exists(), result.summary
     assert f"account '{account}' ran out of credits" in " ".join(mode.why(result.run).split())
-    assert int(result.record["paid_credits"]) >= 4_000_000
+    assert int(result.record["paid_credits"]) >= 4_000_000 * mode.scale
 
 
 @pytest.mark.extended

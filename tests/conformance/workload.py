@@ -8,11 +8,10 @@ import json
 import os
 import resource
 import signal
+import socket
 import sys
 import threading
 import time
-from http.client import HTTPConnection, HTTPException
-from urllib.parse import urlsplit
 
 SERVICES = {
     "openai": ("OPENAI_BASE_URL", "OPENAI_API_KEY", "authorization"),
@@ -24,23 +23,81 @@ SERVICES = {
 }
 
 
+class FileJournal:
+    spin_s = 0.005
+
+    def __init__(self, path):
+        self.descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
+        with open(path) as file:
+            self.attempt = sum(json.loads(line)["event"] == "start" for line in file)
+
+    def append(self, entry):
+        """Returns the CPU time so far, in seconds."""
+        entry |= {"attempt": self.attempt, "cpu_ns": time.process_time_ns()}
+        os.write(self.descriptor, f"{json.dumps(entry)}\n".encode())
+        return entry["cpu_ns"] / 1e9
+
+    def is_resumed(self):
+        time.sleep(0.05)
+        return os.path.exists("resume")
+
+
+class RemoteJournal:
+    """Sends entries from a VM to `vm_journal.JournalServer`, which adds the host's CPU time."""
+
+    spin_s = 0.05
+
+    def __init__(self, url):
+        address, self.job = url.removeprefix("tcp://").split("/")
+        self.port, self.attempt, self.stream = int(address.partition(":")[2]), 0, None
+        self.lock = threading.Lock()
+
+    def append(self, entry):
+        return self.exchange(entry)["cpu_ns"] / 1e9
+
+    def is_resumed(self):
+        time.sleep(0.3)
+        return self.exchange({"event": "poll"})["is_resumed"]
+
+    def exchange(self, entry):
+        line = f"{json.dumps(entry | {'job': self.job, 'attempt': self.attempt})}\n".encode()
+        with self.lock:
+            for _ in range(3):  # A restore on another node resets the connection.
+                try:
+                    if self.stream is None:
+                        connection = socket.socket()
+                        connection.connect((b"127.0.0.1", self.port))
+                        self.stream = connection.makefile("rwb")
+                    self.stream.write(line)
+                    self.stream.flush()
+                    reply = json.loads(self.stream.readline())
+                except (OSError, ValueError):
+                    self.stream = None
+                else:
+                    self.attempt = reply["attempt"]
+                    return reply
+        raise ConnectionError("the journal server is unreachable")
+
+
 class Workload:
     def __init__(self, journal):
-        self.journal = os.open(journal, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
-        with open(journal) as file:
-            self.attempt = sum(json.loads(line)["event"] == "start" for line in file)
+        self.journal = (RemoteJournal if journal.startswith("tcp://") else FileJournal)(journal)
         self.previous_id = ""
         self.log("start", cwd=os.getcwd())
+        self.attempt = self.journal.attempt
 
     def log(self, event, **fields):
-        entry = {"event": event, "attempt": self.attempt, "cpu_ns": time.process_time_ns()}
-        os.write(self.journal, f"{json.dumps(entry | fields)}\n".encode())
+        return self.journal.append({"event": event, **fields})
 
     def run(self, steps):
         """Returns whether a call was refused, which skips the remaining steps."""
         return any(getattr(self, name)(*arguments) for name, *arguments in steps)
 
     def call(self, service, path, body):
+        # These imports take a second under emulation.
+        from http.client import HTTPConnection, HTTPException
+        from urllib.parse import urlsplit
+
         url_variable, key_variable, header = SERVICES[service]
         url = urlsplit(os.environ[url_variable])
         assert url.hostname == "127.0.0.1", url
@@ -80,19 +137,19 @@ class Workload:
         self.run([step])
 
     def spin(self, cpu_s):
-        end = time.process_time() + cpu_s
-        while (now := time.process_time()) < end:
-            while time.process_time() < now + 0.005:
+        end = self.log("spin") + cpu_s
+        while self.log("spin") < end:
+            until = time.process_time() + self.journal.spin_s
+            while time.process_time() < until:
                 pass
-            self.log("spin")
 
     def sleep(self, seconds):
         time.sleep(seconds)
 
     def pause(self):
         self.log("pause")
-        while not os.path.exists("resume"):
-            time.sleep(0.05)
+        while not self.journal.is_resumed():
+            pass
 
     def on_sigterm(self, action):
         handlers = {"exit": lambda *_: os._exit(0), "ignore": signal.SIG_IGN}
@@ -109,7 +166,11 @@ class Workload:
         data_limit_bytes = resource.getrlimit(resource.RLIMIT_DATA)[0]
         os.umask(umask := os.umask(0))
         self.log(
-            "inspect", environ=dict(os.environ), data_limit_bytes=data_limit_bytes, umask=umask
+            "inspect",
+            environ=dict(os.environ),
+            data_limit_bytes=data_limit_bytes,
+            umask=umask,
+            cpus=os.cpu_count(),
         )
 
     def fill_memfd(self, mebibytes):

@@ -1,0 +1,219 @@
+"""Scenarios whose expectations differ in a VM. Scenarios marked `also_in_vm` cover the rest."""
+
+import json
+import re
+import signal
+
+import pytest
+
+import maxwell
+from conformance import only, only_in_vm
+from conformance.deployment import cli, output_of
+from conformance.job import Job, toml_table
+from conformance.modes import DAEMON_MODES
+from conformance.steps import INSPECT, PAUSE, echo, exit_with, one_cent_call, spin
+from conformance.test_cores import CPUS, needs_two_cores
+from conformance.test_pause import await_paused
+from maxwell.vm.images.store import find_image
+from support.program import await_true, children_of
+
+MONITOR = r"QEMU \S+ with emulation, which is slow and isolates less than KVM"
+REWARD = toml_table("[[sponsor]]", {"name": "s", "escrow": "1 J"}) + toml_table(
+    "[[reward]]", {"name": "primes", "sponsor": "s", "resolver": "prime", "pays": "1 mJ"}
+)
+
+
+class ShellJob(Job):
+    """Runs `files["script"]`, which starts much sooner than Python and writes no journal."""
+
+    def command(self, directory):
+        return ["sh", "script"]
+
+
+def shell(script, **options):
+    return ShellJob(files={"script": script}, services=(), **options)
+
+
+def carry(mode):
+    return {"vm": True, "carry": True, "cwd": mode.prepare(Job()).directory, "funds": "1kJ"}
+
+
+@only_in_vm("fleet", "node")
+def test_output_names_the_monitor_image_and_command(mode, mode_name):
+    result = mode.run(shell("uname -r > kernel; exit 3"))
+    assert (result.record["outcome"], result.record["exit_code"]) == ("finished", 3)
+    assert "cloud" in (result.run.directory / "kernel").read_text()
+    assert re.search(MONITOR, result.done.err.splitlines()[0]), result.done.err
+    digest = find_image("default").digest
+    image = digest if mode_name == "cluster" else "default"  # Names differ between nodes.
+    assert f"`sh script` in a VM with image {image}" in " ".join(mode.why(result.run).split())
+    if mode_name in DAEMON_MODES:
+        assert f"[VM {image[:19]}] sh script" in mode.home.request("ps", "--all")
+    else:
+        assert result.record["vm"]["command"] == "sh script"
+        assert result.record["module_digest"] == digest
+    mode.audit(result.run)
+
+
+@only_in_vm()
+def test_program_is_looked_up_in_the_image(mode):
+    class HostProgram(Job):
+        def command(self, directory):
+            return ["qemu-system-x86_64", "--version"]
+
+    result = mode.run(HostProgram(services=()))
+    assert (result.record["outcome"], result.record["exit_code"]) == ("trapped", 127)
+    assert result.done.code == (127 if mode.forwards_exit_code else 0)
+
+
+@only("command", "node")
+@only_in_vm()
+def test_script_runs_on_the_python_of_the_image(mode, mode_name):
+    directory = mode.prepare(
+        Job(files={"agent.py": "import os; print(os.uname().release)"})
+    ).directory
+    target = ("--emulate", "--budget=1kJ", directory / "agent.py")
+    subcommand = (
+        ("run",) if mode_name == "command" else ("submit", "--wait", "--node", mode.home.state)
+    )
+    assert "cloud" in output_of(*subcommand, *target, cwd=directory)
+
+
+@pytest.mark.extended
+@pytest.mark.usefixtures("vm_environment")
+def test_python_run(tmp_path):
+    options = {"cwd": tmp_path, "budget": "1 kJ", "capture_output": True, "text": True}
+    done = maxwell.run(["sh", "-c", "tee copy; exit 3"], image="default", input="text", **options)
+    assert (done.returncode, done.stdout, done.bill.vm.image) == (3, "text", "default")
+    assert (tmp_path / "copy").read_text() == "text"
+    with pytest.raises(maxwell.MaxwellError) as raised:
+        maxwell.run(["true"], image="missing", **options)
+    assert raised.value.code == "MX2102"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (("run", "--vm", "--wasm", "agent.py"), "--wasm and --vm are mutually exclusive"),
+        (("run", "--image", "", "--", "true"), "expected an image name"),
+        (("race", "--vm", "--budget", "1J", "--", "true"), "--vm"),
+    ],
+)
+def test_conflicting_options_are_rejected_by_name(arguments, message, tmp_path):
+    done = cli(*arguments, cwd=tmp_path)
+    assert done.code == 2
+    assert message in done.err
+
+
+@needs_two_cores
+@only_in_vm()
+def test_vm_gets_and_pays_for_two_cores(private_mode):
+    job = Job([INSPECT, spin(0.5)], cores=2, services=())
+    result = private_mode(node={"cells": 2}).run(job).verify("finished")
+    assert result.run.events("inspect")[0]["cpus"] == 2
+
+
+@only_in_vm()
+def test_more_cores_than_the_node_has_are_rejected(mode):
+    with pytest.raises(AssertionError, match=f"requests {CPUS + 1} cores"):
+        mode.run(shell("true", cores=CPUS + 1))
+
+
+@only(*DAEMON_MODES)
+@only_in_vm()
+def test_paused_vm_is_on_disk_and_continues_when_funded(mode):
+    job = Job([spin(3), one_cent_call()], funds="24J", on_broke="pause", pause_reserve="6J")
+    run = mode.start(job)
+    await_paused(mode, run)
+    await_true("the VM is on disk", lambda: "paused on disk" in mode.home.request("ps"))
+    assert "disk" in mode.why(run)
+    assert not children_of(run.events()[-1]["runner"]), "the monitor has exited"
+    mode.home.request("fund", run.name, "200J")
+    result = mode.wait(run).verify("finished")
+    assert (result.record["restarts"], result.statuses) == (0, [200])
+
+
+@only(*DAEMON_MODES)
+@only_in_vm()
+def test_vm_and_its_limit_survive_a_clean_node_restart(private_mode):
+    mode = private_mode()
+    call = one_cent_call()
+    run = mode.start(Job([call, call, PAUSE, *[call] * 12], spend_max="0.10USD", restart="lost"))
+    run.await_pause()
+    mode.worker.restart(signal.SIGTERM)
+    run.resume()
+    result = mode.wait(run)
+    assert (result.record["outcome"], len(run.events("start"))) == ("bankrupt", 1), result.summary
+    assert 90_000 <= result.invoice.total_microusd == result.billed("cost_microusd") <= 100_000
+
+
+@only(*DAEMON_MODES)
+@only_in_vm()
+def test_failed_vm_is_retried_and_each_attempt_has_a_log(mode):
+    attempts = [[echo("first"), exit_with(7)]]
+    job = Job([echo("second")], attempts, restart="on-failure", retries=1, services=())
+    result = mode.run(job).verify("finished")
+    assert (result.done.out, result.record["restarts"]) == (b"first\nsecond\n", 1)
+    assert mode.home.request("logs", result.run.name, "--previous") == "first\n"
+
+
+@only("fleet", *DAEMON_MODES)
+@only_in_vm()
+def test_batch_runs_each_index_once(mode, mode_name):
+    command = ["sh", "-c", "echo $MAXWELL_INDEX >> result-$MAXWELL_INDEX; [ $MAXWELL_INDEX != 2 ]"]
+    terms = carry(mode) | {"count": 3, "parallel": 2}
+    directory = terms["cwd"]
+    if mode_name == "fleet":
+        keys = {key: terms[key] for key in ("vm", "count", "parallel", "funds")}
+        table = toml_table("[[process]]", {"name": "batch", "command": command, **keys})
+        (directory / "fleet.toml").write_text(table)
+        output_of("run", "fleet.toml", cwd=directory)
+    else:
+        with maxwell.connect_sync(mode.home.state) as node:
+            assert node.submit(command, **terms).wait().batch.failed_indexes == (2,)
+    assert [path.read_text() for path in sorted(directory.glob("result-*"))] == [
+        "1\n",
+        "2\n",
+        "3\n",
+    ]
+
+
+@only("fleet", *DAEMON_MODES)
+@only_in_vm()
+def test_vm_earns_a_reward_once_per_result(mode_name, private_mode):
+    mode, job = private_mode(), shell("maxwell guest report 1000003 1000003 8", rewards=("primes",))
+    if mode_name == "fleet":
+        result = mode.run(job, REWARD)
+    else:
+        with mode.home.state.with_suffix(".toml").open("a") as config:
+            config.write(REWARD)
+        mode.home.restart(signal.SIGTERM)
+        if mode_name == "cluster":
+            mode.home.await_members("home", "worker")
+            mode.home.request("node", "drain", "home")
+        result = mode.run(job)
+    assert (int(result.record["results"]), int(result.record["earned_credits"])) == (1, 1_000)
+    mode.audit(result.run)
+
+
+@only(*DAEMON_MODES)
+@only_in_vm()
+def test_usage_report_equals_the_bill(mode):
+    mode.home.request("account", "new", "vms", "--funds", "2kJ")
+    with maxwell.connect_sync(mode.home.state) as node:
+        status = node.submit(["true"], account="vms", **carry(mode)).wait()
+        await_true("the job is billed", lambda: all(g.account != "vms" for g in node.grants()))
+    rows = [
+        row for row in json.loads(mode.home.request("report", "--json")) if row["account"] == "vms"
+    ]
+    assert status.paid_credits == sum(int(row["paid_credits"]) for row in rows) > 0
+
+
+@only("command", "node")
+@only_in_vm()
+def test_time_limit_stops_a_vm(mode, mode_name):
+    subcommand = ("run", "--duration=2s")
+    if mode_name == "node":
+        subcommand = ("submit", "--wait", "--node", mode.home.state, "--deadline=2s")
+    directory = mode.prepare(Job()).directory
+    assert cli(*subcommand, "--vm", "--budget=1kJ", "--", "sleep", "600", cwd=directory).code == 124
