@@ -52,7 +52,7 @@ def ls(*, json: bool, node: str | None) -> int:
 @node_option
 @common_options
 def drain(*, name: str, off: bool, json: bool, node: str | None) -> int:
-    """Stop scheduling jobs on a node and move restartable jobs away.
+    """Stop scheduling jobs on a node and move VMs and restartable jobs away.
 
     Other jobs stay on the node until they exit. `maxwell ps` shows where each job runs.
     """
