@@ -129,6 +129,20 @@ def test_paused_and_outbid_vms_survive_two_restarts(state: Path) -> None:
 
 
 @pytest.mark.slow
+def test_vm_with_top_ups_resumes_when_its_account_is_funded(state: Path) -> None:
+    with DaemonProcess(state) as node:
+        node.client.open_account("lab", funds="15 J")
+        keys = {"account": "lab", "funds": "12 J", "top_up": True, "on_broke": "pause"}
+        job = node.client.submit(["sh", "-c", COUNT], name="job", vm=True, **keys)
+        await_true("the VM is on disk", lambda: job.info().vm_state == "suspended")
+        node.client.fund_account("lab", "100 J")
+        await_progress(job)
+        job.kill()
+        job.wait()
+        assert_counts_from_one(job)
+
+
+@pytest.mark.slow
 def test_model_calls_work_after_a_restart(state: Path) -> None:
     # The guest's uptime stops while it is on disk, so a jump in the date reveals the restart.
     wait = (

@@ -82,6 +82,17 @@ def test_stop_ends_the_workload_with_the_given_reason(node, is_running, requests
     assert (record.outcome, record.reason, record.exit_code) == ("killed", "requested", None)
 
 
+def test_bid_that_changes_during_the_start_takes_effect(node):
+    entry = node.start("spin", bid_ppm=1)
+    entry.rebid(bid_ppm=3_000_000, urgency_millis=None)
+    node.engine.send(entry, {"op": "bid", "pid": entry.pid, "bid_ppm": 3_000_000})
+    node.run_until(lambda: entry.slot and entry.slot.pid == entry.pid)
+    node.run_until(lambda: entry.view().state not in {"pending", "broke"})
+    for _ in range(2):
+        node.driver.stop(entry, "requested")
+    node.wait(entry)
+
+
 def test_workload_that_exhausts_its_funds_is_bankrupt(node):
     assert node.wait(node.start("spin", funds_uj=200_000)).outcome == "bankrupt"
 

@@ -181,8 +181,6 @@ class Placement(Subsystem):
             "account": self._engine.economy.bidder_number(entry),
             "artifact": str(entry.admitted.artifact),
             "args": [unqualified_name(entry.name), *config.args],
-            "urgency_millis": config.urgency_millis,
-            "bid_ppm": config.bid_ppm,
             "horizon_uj": horizon,
             "memory_bytes_max": config.memory_max_bytes,
             "deadline_ns": config.deadline_ns,
@@ -192,7 +190,9 @@ class Placement(Subsystem):
         def spawn(driver_fields: Message) -> None:
             purse, entry.withheld_credits = credits + entry.withheld_credits, 0
             entry.is_scheduled = True
-            deliver({**common, **driver_fields, "credits": purse})
+            # The owner may have changed the bid while the driver was starting the process.
+            bid = {"urgency_millis": entry.config.urgency_millis, "bid_ppm": entry.config.bid_ppm}
+            deliver({**common, **bid, **driver_fields, "credits": purse})
 
         if not entry.capabilities.movable:
             self._processes.begin(entry)  # Started processes are never migrated.
