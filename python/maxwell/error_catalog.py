@@ -550,14 +550,15 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "if the TLS handshake or verification fails."
     ),
     "MX2022": (
-        "A file upload failed and was discarded. The file or `--carry` directory is too large, "
-        "the node's upload storage or disk is full, or the file changed during the upload. "
-        "Uploads that no process uses are deleted after an hour."
+        "A file upload failed and was discarded. The file or directory is too large, a directory's "
+        "archive is invalid, the node's upload storage or disk is full, or the file changed during "
+        "the upload. Uploads that no process uses are deleted after an hour."
     ),
     "MX2023": (
         "The job requires a local directory, but the node is on another machine, so nothing was "
-        "submitted. Maxwell uploads modules, fleet files and standard input, but not directories. "
-        "Commands use the directories, programs and environment of the node's machine."
+        "submitted. Maxwell uploads modules, fleet files and standard input, but not directories, "
+        "except the working directory of a VM. Other commands use the directories, programs and "
+        "environment of the node's machine."
     ),
     "MX2030": (
         "The node cannot reach or join the cluster. No NATS server with JetStream is reachable at "
