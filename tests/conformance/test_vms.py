@@ -2,13 +2,15 @@
 
 import json
 import re
+import shutil
 import signal
+from contextlib import ExitStack
 
 import pytest
 
 import maxwell
 from conformance import only, only_in_vm
-from conformance.deployment import cli, output_of
+from conformance.deployment import cli, deploy, output_of
 from conformance.job import Job, toml_table
 from conformance.modes import DAEMON_MODES
 from conformance.steps import INSPECT, PAUSE, echo, exit_with, one_cent_call, spin
@@ -77,6 +79,24 @@ def test_script_runs_on_the_python_of_the_image(mode, mode_name):
         ("run",) if mode_name == "command" else ("submit", "--wait", "--node", mode.home.state)
     )
     assert "cloud" in output_of(*subcommand, *target, cwd=directory)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("subcommand", ["run", "submit"])
+def test_first_use_shows_progress_after_the_monitor(subcommand, vm_environment, tmp_path):
+    environ = {"MAXWELL_VM_DIR": str(tmp_path / "vm")}
+    ignored = shutil.ignore_patterns("templates", "staging")
+    shutil.copytree(vm_environment, tmp_path / "vm", symlinks=True, ignore=ignored)
+    (tmp_path / "work").mkdir()
+    with ExitStack() as stack:
+        flags = ("--vm", "--budget=100J")
+        if subcommand == "submit":
+            node = stack.enter_context(deploy("node", tmp_path, environ=environ)).home
+            flags += ("--wait", "--node", node.state)
+        done = cli(subcommand, *flags, "--", "true", cwd=tmp_path / "work", environ=environ)
+    first, second, *_ = done.err.splitlines()
+    assert (done.code, bool(re.search(MONITOR, first))) == (0, True), done.err
+    assert "template" in second
 
 
 @pytest.mark.extended

@@ -38,7 +38,7 @@ _COMMAND_HINT: Final = (
 )
 GRANT_HINT: Final = (
     "a remote grant holder can run only Wasm modules and commands with --vm, without mounted "
-    "directories"
+    "directories; for anything else, ask the node's owner"
 )
 
 
