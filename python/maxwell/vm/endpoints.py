@@ -7,7 +7,7 @@ import select
 import socket
 import stat
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import VmError
 from maxwell.vm.protocol import OutputMode
@@ -18,13 +18,16 @@ if TYPE_CHECKING:
 
     from maxwell.vm.files.transfer import FileTransfer
 
+_PTMX: Final = os.makedev(5, 2)
+"""The master side of every pseudoterminal. Opening it again creates a new terminal."""
+
 
 def output_mode() -> int:
     """Returns the `OutputMode` flags of this process's standard output and error."""
     flags = {
         OutputMode.STDOUT_IS_TERMINAL: os.isatty(1),
         OutputMode.STDERR_IS_TERMINAL: os.isatty(2),
-        # One stream keeps the order of the two. /dev/null has no order to keep.
+        # One stream keeps the order of the two.
         OutputMode.STDERR_IS_STDOUT: os.path.sameopenfile(1, 2),
     }
     return sum(flag for flag, is_set in flags.items() if is_set)
@@ -36,6 +39,18 @@ def _detach(descriptor: int) -> None:
         os.dup2(null.fileno(), descriptor)
 
 
+def _reopen_nonblocking(number: int, access: int) -> int:
+    """Returns a non-blocking descriptor for a standard stream, or else `number`.
+
+    Other processes share the file description, so its flags must not change.
+    """
+    status = os.fstat(number)
+    if stat.S_ISFIFO(status.st_mode) or (os.isatty(number) and status.st_rdev != _PTMX):
+        with suppress(OSError):
+            return os.open(f"/proc/self/fd/{number}", access | os.O_NONBLOCK | os.O_NOCTTY)
+    return number
+
+
 class StandardInput(Endpoint):
     """This process's standard input.
 
@@ -45,6 +60,8 @@ class StandardInput(Endpoint):
 
     def __init__(self, skip_bytes: int = 0) -> None:
         self.fd = 0
+        # Another reader, such as a pager, can take the input between the poll and the read.
+        self._descriptor = _reopen_nonblocking(0, os.O_RDONLY)
         self._is_terminal = os.isatty(0)
         if skip_bytes and stat.S_ISREG(os.fstat(0).st_mode):
             os.lseek(0, skip_bytes, os.SEEK_CUR)
@@ -57,29 +74,24 @@ class StandardInput(Endpoint):
         return True
 
     def read(self, size: int) -> bytes:
-        return os.read(0, size)
+        return os.read(self._descriptor, size)
 
     def close(self) -> None:
+        if self._descriptor != 0:
+            os.close(self._descriptor)
         _detach(0)
 
 
 class StandardOutput(Endpoint):
-    """This process's standard output or error.
-
-    Other processes share the file description, so it cannot be made non-blocking. A pipe or
-    terminal is opened again instead. Where that fails, writes are small enough not to block.
-    """
+    """This process's standard output or error."""
 
     def __init__(self, number: int) -> None:
-        self._number = self._descriptor = number
+        self._number = number
+        self.fd = self._descriptor = _reopen_nonblocking(number, os.O_WRONLY)
         mode = os.fstat(number).st_mode
-        self._write_bytes = None if stat.S_ISREG(mode) else select.PIPE_BUF
-        if stat.S_ISFIFO(mode) or stat.S_ISCHR(mode):
-            flags = os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY
-            with suppress(OSError):
-                self._descriptor = os.open(f"/proc/self/fd/{number}", flags)
-                self._write_bytes = None
-        self.fd = self._descriptor
+        may_block = self._descriptor == number and not stat.S_ISREG(mode)
+        # A write of this size does not block after a poll.
+        self._write_bytes = select.PIPE_BUF if may_block else None
 
     def write(self, data: bytearray) -> int:
         return os.write(self._descriptor, data[: self._write_bytes])
