@@ -15,7 +15,8 @@ from maxwell.errors import VmError
 from maxwell.vm import protocol
 from maxwell.vm import session as session_module
 from maxwell.vm.protocol import WINDOW_BYTES, Frame, FrameDecoder, Kind, encode, printable
-from maxwell.vm.session import CONNECTIONS_MAX, Session, SessionState
+from maxwell.vm.services import CONNECTIONS_MAX
+from maxwell.vm.session import Session, SessionState
 from maxwell.vm.spec import GuestCommand, Services, Share
 from maxwell.vm.streams import Endpoint
 from maxwell.vm.timeout import ActiveTimeout

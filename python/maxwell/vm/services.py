@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import signal
 import socket
 from contextlib import suppress
 from functools import cached_property
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from maxwell.vm.endpoints import Connection
 from maxwell.vm.protocol import GUEST_API
@@ -14,6 +15,9 @@ from maxwell.vm.streams import Endpoint
 if TYPE_CHECKING:
     from maxwell.executor.confine.http_proxy import HttpProxy
     from maxwell.vm.spec import GuestCommand, Services
+
+CONNECTIONS_MAX: Final = 512
+"""Twice the agent's limit, because a connection can close in the guest before it closes here."""
 
 
 class ServiceConnector:
@@ -31,10 +35,16 @@ class ServiceConnector:
             if service == self._command.gateway_port:
                 return _connect_unix(self._services.gateway)
             if service in self._command.proxy_ports and self._services.proxy:
-                near, far = socket.socketpair()
-                self._proxy.serve_connection(far, service)
-                return Connection(near, is_durable=False)
+                return self._connect_proxy(service)
         return Endpoint()
+
+    def _connect_proxy(self, port: int) -> Endpoint:
+        # The new thread inherits the mask. Signals must stay pending while the runner suspends.
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        try:
+            return Connection(self._proxy.open_connection(port), is_durable=False)
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
     def send_result(self, result: bytes) -> None:
         """Forwards a datagram. It is dropped if the job has no rewards."""
@@ -46,7 +56,7 @@ class ServiceConnector:
     def _proxy(self) -> HttpProxy:
         from maxwell.executor.confine.http_proxy import HttpProxy
 
-        return HttpProxy.from_json(self._services.proxy)
+        return HttpProxy.from_json(self._services.proxy, CONNECTIONS_MAX)
 
 
 def _connect_unix(path: str) -> Endpoint:

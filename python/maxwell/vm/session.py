@@ -27,7 +27,7 @@ from maxwell.vm.protocol import (
     printable,
     protocol_error,
 )
-from maxwell.vm.services import ServiceConnector
+from maxwell.vm.services import CONNECTIONS_MAX, ServiceConnector
 from maxwell.vm.streams import Endpoint, Streams, StreamState
 
 if TYPE_CHECKING:
@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from maxwell.vm.protocol import Frame
     from maxwell.vm.spec import GuestCommand, RunnerSpec
 
-CONNECTIONS_MAX: Final = 512
-"""Twice the agent's limit, because a connection can close in the guest before it closes here."""
 _READABLE: Final = select.POLLIN | select.POLLHUP | select.POLLERR
 _WRITABLE: Final = select.POLLOUT | select.POLLHUP | select.POLLERR
 

@@ -14,7 +14,7 @@ import select
 import socket
 import threading
 import time
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from itertools import chain, zip_longest
 from typing import TYPE_CHECKING, Final
 
@@ -50,19 +50,25 @@ class HttpProxy:
     Args:
         allowed: the endpoints that the command may connect to.
         providers: the configured model servers, which it must call through the gateway.
+        connections_max: the number of connections that are served at once.
     """
 
-    def __init__(self, allowed: Iterable[Endpoint], providers: Iterable[Endpoint]) -> None:
+    def __init__(
+        self,
+        allowed: Iterable[Endpoint],
+        providers: Iterable[Endpoint],
+        connections_max: int | None = None,
+    ) -> None:
         self._allowed = tuple(allowed)
         self._providers = tuple(providers)
         self._forwarded = {e.port: e for e in self._allowed if e.host in SANDBOX_LOOPBACK}
-        self._slots = threading.Semaphore(CONNECTIONS_MAX)
+        self._slots = threading.Semaphore(connections_max or CONNECTIONS_MAX)
 
     @classmethod
-    def from_json(cls, text: str) -> HttpProxy:
-        """Creates a proxy from a JSON array of its arguments."""
+    def from_json(cls, text: str, connections_max: int | None = None) -> HttpProxy:
+        """Creates a proxy from a JSON array of its endpoints."""
         allowed, providers = json.loads(text)
-        return cls(map(Endpoint._make, allowed), map(Endpoint._make, providers))
+        return cls(map(Endpoint._make, allowed), map(Endpoint._make, providers), connections_max)
 
     def start(self, descriptors: Sequence[int]) -> None:
         """Serves the listening sockets in the background until this process exits."""
@@ -71,11 +77,23 @@ class HttpProxy:
             listener = socket.socket(fileno=descriptor)
             threading.Thread(target=self._accept, args=(listener,), daemon=True).start()
 
-    def serve_connection(self, client: socket.socket, port: int) -> None:
-        """Serves a connection that a VM made to a loopback port. The caller limits their number."""
+    def open_connection(self, port: int) -> socket.socket:
+        """Returns a connection to one of the loopback ports, for a VM.
+
+        Raises:
+            OSError: too many connections or descriptors are open.
+            RuntimeError: no thread could be started.
+        """
+        if not self._slots.acquire(blocking=False):
+            raise ConnectionRefusedError
         threading.stack_size(_STACK_BYTES)
-        arguments = (client, self._forwarded.get(port))
-        threading.Thread(target=self._serve, args=arguments, daemon=True).start()
+        with ExitStack() as on_error:
+            on_error.callback(self._slots.release)
+            near, far = map(on_error.enter_context, socket.socketpair())
+            arguments = (far, self._forwarded.get(port))
+            threading.Thread(target=self._serve, args=arguments, daemon=True).start()
+            on_error.pop_all()
+        return near
 
     def addresses(self, target: Endpoint) -> list[str]:
         """Returns the addresses to connect to for a target.
