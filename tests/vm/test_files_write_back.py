@@ -69,6 +69,18 @@ def test_escaping_path_is_rejected(work, outside, path):
     assert read_tree(work) == TREE
 
 
+def test_unwritable_bytecode_cache_is_not_a_failure(work, monkeypatch):
+    def deny(*_, **__):
+        raise PermissionError(errno.EACCES, "Permission denied")
+
+    transfer = start(work)
+    monkeypatch.setattr(os, "mkdir", deny)
+    stream = change_set(directory("d/__pycache__"), file("d/__pycache__/b.pyc", "x"), deleted("a"))
+    assert write_failure(transfer, stream) == ""
+    assert read_tree(work) == {"d": None, "d/b": "old"}
+    assert "Permission denied" in write_failure(transfer, change_set(directory("results")))
+
+
 def test_symlinks_are_never_followed(work, outside):
     (work / "host").symlink_to(outside)
     for link in ("host", "guest"):

@@ -106,7 +106,9 @@ class ChangeApplier:
         try:
             yield
         except OSError as error:
-            self._failures.add(record.path, error)
+            # Python runs without its bytecode cache in a directory that is not writable.
+            if "__pycache__" not in record.path.split("/")[-2:]:
+                self._failures.add(record.path, error)
             self.discard_file()
 
     def _check_limits(self, record: Record) -> None:
