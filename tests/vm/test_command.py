@@ -112,6 +112,28 @@ def test_signal_reaches_the_command_while_its_output_is_stalled(tmp_path):
         assert process.wait(HANG_S) == 5
 
 
+def test_sigterm_ends_a_job_whose_output_is_stalled(tmp_path):
+    script = "echo saved > result; head -c 200K /dev/zero; echo ready >&2; exec sleep 600"
+    with running(script, tmp_path, stderr=subprocess.PIPE) as process:
+        assert b"ready\n" in process.stderr
+        process.terminate()
+        assert process.wait(HANG_S) == 128 + signal.SIGTERM
+        assert b"output was discarded" in process.stderr.read()
+    assert (tmp_path / "result").read_text() == "saved\n"
+
+
+def test_sigcont_continues_a_command_that_stopped_itself(tmp_path):
+    with running("echo ready; kill -STOP $$; exit 4", tmp_path, process_group=0) as process:
+        assert process.stdout.readline() == b"ready\n"
+
+        def has_exited():
+            os.killpg(process.pid, signal.SIGCONT)
+            return process.poll() is not None
+
+        await_true("the command has exited", has_exited)
+        assert process.returncode == 4
+
+
 def test_closed_output_ends_the_command_with_sigpipe(tmp_path):
     with running("exec yes", tmp_path, stderr=subprocess.PIPE) as process:
         assert process.stdout.readline() == b"y\n"

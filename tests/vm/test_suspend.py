@@ -4,6 +4,7 @@ import os
 import resource
 import subprocess
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
@@ -90,6 +91,7 @@ def test_vm_resumes_in_place_and_then_in_another_directory(tmp_path):
         assert vm.suspend(tmp_path / "other") == size_bytes
         vm.supervisor.send_to_runner("resume")
         assert vm.echo(b"b") == b"2 b"
+        assert not any("memfd" in os.readlink(fd) for fd in Path(f"/proc/{vm.pid}/fd").iterdir())
         assert not checkpoint.exists()
         vm.suspend(checkpoint)
         vm.wait_for("used")

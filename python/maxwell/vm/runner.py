@@ -42,12 +42,18 @@ if TYPE_CHECKING:
 SUSPEND_TIMEOUT_S: Final = 300
 IDLE_S: Final = 1.0
 """The interval at which a job in the background checks whether it may read the terminal."""
+STALLED_OUTPUT_TIMEOUT_S: Final = 5
+"""The time that a terminated job waits for a reader to accept its remaining output."""
+WARNINGS_MAX: Final = 100
+"""Limit on the warnings about files, whose number the guest controls."""
+_TERMINATING: Final = frozenset({signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM})
 _SIGNALS: Final[dict[int, SignalTarget]] = {
     # A terminal sends these to the whole process group.
     signal.SIGHUP: SignalTarget.GROUP,
     signal.SIGINT: SignalTarget.GROUP,
     signal.SIGQUIT: SignalTarget.GROUP,
     signal.SIGTSTP: SignalTarget.GROUP,
+    signal.SIGCONT: SignalTarget.GROUP,
     signal.SIGWINCH: SignalTarget.GROUP,
     signal.SIGTERM: SignalTarget.MAIN,
     signal.SIGALRM: SignalTarget.MAIN,
@@ -74,6 +80,8 @@ class Runner:
         self._signals, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
         self._is_stop_requested = False
+        self._received: set[int] = set()
+        self._warning_count = 0
 
     def run(self) -> int:
         """Returns the command's exit code or negated signal number."""
@@ -147,10 +155,8 @@ class Runner:
                         self.report("running")
             if session.is_stopped and self._is_stop_requested:
                 # Stop as the command did, so that the shell shows a stopped job.
-                self._is_stop_requested = False
                 os.kill(os.getpid(), signal.SIGSTOP)
-                self._signal(signal.SIGCONT, SignalTarget.GROUP)
-            session.is_stopped = False
+                self._continue_command()
             self._report_file_warnings()
             self._report_write_failure()
         return session.state.exit
@@ -163,11 +169,14 @@ class Runner:
         if count := result.orphan_count:
             noun = "process" if count == 1 else "processes"
             self.report("warning", f"{count} {noun} that it had left running ended with it")
+        # Signals that the command survived are not requests to end the job.
+        self._received &= {-result.status}
         # The result of an earlier change set decides whether the last one must repeat it.
-        self._drain_until(lambda: session.is_synced)
+        self._drain_files()
         session.sync_files()
-        self._drain_until(lambda: session.is_synced and not session.has_output)
+        self._drain_files()
         self._report_file_warnings()
+        self._drain_output()
         if reason := session.state.files_error or session.write_failure:
             raise VmError(
                 reason,
@@ -177,21 +186,41 @@ class Runner:
             )
         return result.status
 
-    def _drain_until(self, condition: Callable[[], bool]) -> None:
-        """Keeps copying through a bankruptcy warning, but not through Ctrl-C."""
-        while not condition():
+    def _drain_files(self) -> None:
+        """Keeps copying through SIGTERM and a bankruptcy warning, but not through Ctrl-C."""
+        while not self._session.is_synced:
             ready = self._session.poll(IDLE_S, (self._signals,))
             if ready and signal.SIGINT in self._take_signals():
+                self.report("warning", "interrupted before all changed files were copied back")
                 raise _SignalledError(signal.SIGINT)
+
+    def _drain_output(self) -> None:
+        """Waits for the reader of the output, but only briefly if the job is being terminated."""
+        timeout: ActiveTimeout | None = None
+        while self._session.has_output:
+            if self._received & _TERMINATING:
+                timeout = timeout or ActiveTimeout(STALLED_OUTPUT_TIMEOUT_S, "write its output")
+                if timeout.has_expired():
+                    self.report("warning", "its last output was discarded, because nothing read it")
+                    return
+            if self._session.poll(STEP_S if timeout else IDLE_S, (self._signals,)):
+                self._take_signals()
 
     def _report_file_warnings(self) -> None:
         for text in self._session.transfer.take_warnings():
-            self.report("warning", text[:1_000])
+            self._warn_about_files(text[:1_000])
 
     def _report_write_failure(self) -> None:
         if failure := self._session.write_failure:
             self._session.write_failure = ""
-            self.report("warning", f"{failure[:1_000]}; retrying when the command exits")
+            self._warn_about_files(f"{failure[:1_000]}; retrying when the command exits")
+
+    def _warn_about_files(self, text: str) -> None:
+        self._warning_count += 1
+        if self._warning_count <= WARNINGS_MAX:
+            self.report("warning", text)
+        elif self._warning_count == WARNINGS_MAX + 1:
+            self.report("warning", "further warnings about the VM's files are omitted")
 
     def _wait_until(self, condition: Callable[[], bool], timeout: ActiveTimeout) -> None:
         while not condition():
@@ -209,23 +238,35 @@ class Runner:
 
     def _take_signals(self) -> bytes:
         with suppress(BlockingIOError):
-            return os.read(self._signals, 4_096)
+            numbers = os.read(self._signals, 4_096)
+            self._received.update(numbers)
+            return numbers
         return b""
 
     def _forward_signals(self) -> None:
         session = self._session
         for number in self._take_signals():
+            if number == signal.SIGCONT:
+                self._continue_command()
+                continue
             target = _SIGNALS[number]
             number = signal.SIGTERM if number == WARNING_SIGNAL else number
             if number == signal.SIGWINCH:
                 session.resize()
             elif session.state.start_errno is None and number != signal.SIGTSTP:
                 raise _SignalledError(number)
-            self._is_stop_requested |= number == signal.SIGTSTP
+            if number == signal.SIGTSTP:
+                self._is_stop_requested, session.is_stopped = True, False
             self._signal(number, target)
             if target is SignalTarget.ALL:
                 # A command that ignores the warning is killed, so save its files now.
                 session.sync_files()
+
+    def _continue_command(self) -> None:
+        # Without a freezer, the scheduler also sends SIGCONT, for every time slice.
+        if self._is_stop_requested or self._session.is_stopped:
+            self._is_stop_requested = self._session.is_stopped = False
+            self._signal(signal.SIGCONT, SignalTarget.GROUP)
 
     def _signal(self, number: int, target: SignalTarget) -> None:
         self._session.channel.send(Kind.SIGNAL, number, bytes([target]))
@@ -273,8 +314,9 @@ class Runner:
 
     def _become_placeholder(self, launch: Launch) -> NoReturn:
         """Executes a small program that starts this one again when the next request arrives."""
-        launch_fd = memory_file(checkpoint.encode_json(launch))
         report_fd = memory_file(marshal.dumps(("vm", "suspended", launch.snapshot_bytes)))
+        launch = msgspec.structs.replace(launch, report_fd=report_fd)
+        launch_fd = memory_file(checkpoint.encode_json(launch))
         for descriptor in (
             self._control,
             launch_fd,
@@ -311,6 +353,8 @@ def main() -> NoReturn:
     control, launch_fd = map(int, sys.argv[-2:])
     with open(launch_fd, "rb") as file:
         launch = msgspec.convert(json.load(file), Launch, str_keys=True)
+    if launch.report_fd is not None:
+        os.close(launch.report_fd)
     runner = Runner(launch, control)
     try:
         status = runner.run()

@@ -116,3 +116,5 @@ class Launch(msgspec.Struct, frozen=True):
     connections: dict[int, int] | None = None
     """If this process suspended the VM, the descriptor of each connection that stayed open."""
     snapshot_bytes: int = 0
+    report_fd: int | None = None
+    """A descriptor that the placeholder left open."""

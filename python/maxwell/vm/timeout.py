@@ -27,12 +27,15 @@ class ActiveTimeout:
         self._elapsed_s = 0.0
         self._checked_s = time.monotonic()
 
-    def check(self) -> None:
-        """Raises MX2100 if the timeout has expired."""
+    def has_expired(self) -> bool:
         now_s = time.monotonic()
         self._elapsed_s += min(now_s - self._checked_s, 2 * STEP_S)
         self._checked_s = now_s
-        if self._elapsed_s > self._limit_s:
+        return self._elapsed_s > self._limit_s
+
+    def check(self) -> None:
+        """Raises MX2100 if the timeout has expired."""
+        if self.has_expired():
             raise VmError(
                 f"timed out after {self._limit_s:g} s waiting for the VM to {self._activity}",
                 hint="run `maxwell doctor` to check the monitor",
