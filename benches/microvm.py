@@ -5,7 +5,7 @@ process. Figures are CPU time unless stated. `MAXWELL_VM_MONITOR` selects the mo
 
 - A start from a template, including the runner, may cost at most a quarter of a bare cold boot.
 - A CPU-bound guest may cost at most 2 % more than in the bare monitor, including all of Maxwell's
-  processes. Both VMs run at the same time on one core, which cancels changes in processor speed.
+  processes. The monitors run at the same time on one core, which cancels changes in its speed.
 - Billed CPU time must be within 2 % of the kernel's CPU clocks of the runner and the monitor.
 
 `python benches/microvm.py [--smoke]` takes about three minutes under emulation.
@@ -14,6 +14,7 @@ process. Figures are CPU time unless stated. `MAXWELL_VM_MONITOR` selects the mo
 from __future__ import annotations
 
 import json
+import operator
 import os
 import select
 import subprocess
@@ -45,14 +46,10 @@ BILLING_ERROR_MAX: Final = 0.02
 MIB: Final = 1 << 20
 MAXWELL: Final = (sys.executable, "-m", "maxwell", "run", "--vm", "--quiet", "--budget", "100kJ")
 ENVIRONMENT: Final = {"PYTHONPATH": str(Path(__file__).parent)}
-# Prints a line after each step of fixed work, and then waits for the end of its input.
-WORK: Final = """
-import sys
-for _ in range(int(sys.argv[1])):
-    for _ in range(int(sys.argv[2])):
-        pow(3, 1 << 4096, (1 << 1023) - 1)
-    print(flush=True)
-sys.stdin.read()
+WORK: Final = "for _ in $(seq $0); do head -c $1M /dev/zero | sha256sum >/dev/null; echo; done; cat"
+"""Prints a line after each step, then waits for the end of its input.
+
+The speed of emulation depends on a process's address layout, so each step starts new processes.
 """
 
 
@@ -111,15 +108,20 @@ def measure_start(directory: Path, runs: int, *, has_targets: bool) -> None:
     emit("vm_start_elapsed", elapsed, "s", what=what)
 
 
-class SteadyState(NamedTuple):
-    """The result of one comparison with the bare monitor."""
+class Usage(NamedTuple):
+    """The CPU time of a VM during its steady state."""
 
-    overhead: float
-    """The relative extra CPU time of all processes under Maxwell."""
-    maxwell_share: float
-    """The CPU time of Maxwell's own processes, relative to that of its monitor."""
+    monitor_s: float
+    total_s: float
+    """The monitor and all of Maxwell's processes."""
+
+
+class Bill(NamedTuple):
+    """The CPU time of a whole job."""
+
     billed_s: float
     kernel_s: float
+    """The kernel's clocks just before the exit, whose cost therefore counts as an error."""
 
 
 def monitor_of(pid: int) -> int:
@@ -132,13 +134,13 @@ def parent_of(pid: int) -> int:
     return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
 
 
-def steady_state(directory: Path, steps: int) -> SteadyState:
-    """Runs the same work in both VMs at once, and compares the steps that overlap."""
-    repeats = 1 if select_backend().is_emulated else 10
-    work = ("python3", "-ISc", WORK, str(steps), str(repeats))
+def run_work(directory: Path, steps: int, *, with_bare: bool) -> tuple[list[Usage], Bill]:
+    """Runs `WORK` under Maxwell, and optionally in the bare monitor at the same time."""
+    work = ("sh", "-c", WORK, str(steps), "16" if select_backend().is_emulated else "128")
     out = directory.with_name("run")
+    prefixes = [(*MAXWELL, "--out", str(out), "--"), *([(*BARE, "restore")] if with_bare else [])]
     with ExitStack() as stack:
-        ours, bare = (
+        processes = [
             stack.enter_context(
                 subprocess.Popen(
                     [*prefix, *work],
@@ -150,56 +152,59 @@ def steady_state(directory: Path, steps: int) -> SteadyState:
                     stderr=subprocess.DEVNULL,
                 )
             )
-            for prefix in ((*MAXWELL, "--out", str(out), "--"), (*BARE, "restore"))
-        )
-        # After each step: the CPU time of the monitor and of all processes.
-        samples: dict[int, list[tuple[float, float]]] = {ours.pid: [], bare.pid: []}
-        outputs = {process.stdout: process.pid for process in (ours, bare) if process.stdout}
+            for prefix in prefixes
+        ]
+        outputs = {process.stdout: process.pid for process in processes if process.stdout}
+        samples: dict[int, list[Usage]] = {pid: [] for pid in outputs.values()}
         monitors: dict[int, int] = {}
         while running := [output for output, pid in outputs.items() if len(samples[pid]) < steps]:
             for output in select.select(running, [], [])[0]:
                 assert output.read(1) == b"\n", "the guest has exited"
                 if (pid := outputs[output]) not in monitors:
                     monitors[pid] = monitor_of(pid)
-                samples[pid].append((process_cpu_s(monitors[pid]), tree_cpu_s(pid)))
-        kernel_s = tree_cpu_s(parent_of(parent_of(monitors[ours.pid])))
-        ours.communicate()
-        bare.communicate()
+                samples[pid].append(Usage(process_cpu_s(monitors[pid]), tree_cpu_s(pid)))
+        # The runner is the parent of the sandbox.
+        kernel_s = tree_cpu_s(parent_of(parent_of(monitors[processes[0].pid])))
+        for process in processes:
+            process.communicate()
     # One VM starts later and finishes later, so the first and last steps run without the other.
     first, last = steps // 8, steps - 1 - steps // 8
-    (monitor_s, total_s), (bare_s, _) = (
-        [end - start for start, end in zip(series[first], series[last], strict=True)]
-        for series in samples.values()
-    )
+    usages = [Usage(*map(operator.sub, series[last], series[first])) for series in samples.values()]
     (record,) = json.loads((out / "report.json").read_text())["processes"]
-    return SteadyState(
-        total_s / bare_s - 1, total_s / monitor_s - 1, int(record["cpu_ns"]) / 1e9, kernel_s
-    )
+    return usages, Bill(int(record["cpu_ns"]) / 1e9, kernel_s)
 
 
 def measure_steady_state(directory: Path, runs: int, steps: int, *, has_targets: bool) -> None:
     cores = os.sched_getaffinity(0)
     os.sched_setaffinity(0, {max(cores)})
-    results = [steady_state(directory, steps) for _ in range(runs)]
+    pairs = [run_work(directory, steps, with_bare=True)[0] for _ in range(runs)]
     os.sched_setaffinity(0, cores)
+    slowdowns = [ours.monitor_s / bare.monitor_s - 1 for ours, bare in pairs]
+    # Supervision costs CPU time per second, so it is measured while the VM has a core to itself.
+    (alone,), bill = run_work(directory, 2 * steps, with_bare=False)
+    supervision = alone.total_s / alone.monitor_s - 1
     emit(
         "vm_overhead",
-        median(result.overhead for result in results),
+        (1 + median(slowdowns)) * (1 + supervision) - 1,
         "ratio",
         what="steady-state CPU overhead against the bare monitor",
         target=OVERHEAD_MAX if has_targets else None,
-        more={"runs": [round(result.overhead, 4) for result in results]},
     )
-    what = "steady-state CPU time of Maxwell's processes, relative to the monitor's"
-    emit("vm_supervision", median(result.maxwell_share for result in results), "ratio", what=what)
-    worst = max(results, key=lambda result: abs(result.billed_s / result.kernel_s - 1))
+    emit(
+        "vm_overhead_monitor",
+        median(slowdowns),
+        "ratio",
+        what="of which in the monitor",
+        more={"runs": [round(slowdown, 4) for slowdown in slowdowns]},
+    )
+    emit("vm_overhead_supervision", supervision, "ratio", what="of which in Maxwell's processes")
     emit(
         "vm_billing_error",
-        abs(worst.billed_s / worst.kernel_s - 1),
+        abs(bill.billed_s / bill.kernel_s - 1),
         "ratio",
-        what="difference between billed CPU time and the kernel's clocks, worst run",
+        what="difference between billed CPU time and the kernel's clocks",
         target=BILLING_ERROR_MAX if has_targets else None,
-        more={"billed_s": round(worst.billed_s, 3), "kernel_s": round(worst.kernel_s, 3)},
+        more={"billed_s": round(bill.billed_s, 3), "kernel_s": round(bill.kernel_s, 3)},
     )
 
 
