@@ -136,7 +136,7 @@ def parent_of(pid: int) -> int:
 
 def run_work(directory: Path, steps: int, *, with_bare: bool) -> tuple[list[Usage], Bill]:
     """Runs `WORK` under Maxwell, and optionally in the bare monitor at the same time."""
-    work = ("sh", "-c", WORK, str(steps), "16" if select_backend().is_emulated else "128")
+    work = ("sh", "-c", WORK, str(steps), "4" if select_backend().is_emulated else "64")
     out = directory.with_name("run")
     prefixes = [(*MAXWELL, "--out", str(out), "--"), *([(*BARE, "restore")] if with_bare else [])]
     with ExitStack() as stack:

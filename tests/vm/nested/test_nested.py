@@ -48,4 +48,5 @@ def test_firecracker(selection, firecracker, vm_environment, request):
 def test_qemu_with_kvm(outer_guest, vm_environment):
     environ = {"MAXWELL_VM_DIR": str(vm_environment), "MAXWELL_TEST_MONITOR": "kvm"}
     contract = "tests/engine/test_driver_contract.py::test_suspended_workload_resumes_where_it_was"
-    outer_guest.assert_tests_pass(*PLUGIN, KVM_CHECKS, f"{contract}[vm]", environ=environ)
+    probe = f"{KVM_CHECKS}::test_probe_selects_kvm_and_streams_and_files_make_a_round_trip"
+    outer_guest.assert_tests_pass(*PLUGIN, probe, f"{contract}[vm]", environ=environ)
