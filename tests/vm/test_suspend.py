@@ -152,3 +152,21 @@ def test_file_that_could_not_be_written_is_retried_at_exit(tmp_path):
         vm.echo(b"")
         assert vm.wait_for("gone")[0] == 0
     assert [(path.name, path.stat().st_size) for path in tmp_path.iterdir()] == [("new", 9 << 20)]
+
+
+def test_file_that_is_being_renamed_is_never_deleted_on_the_host(tmp_path):
+    work = tmp_path / "work"
+    for name in ("a", "m", "z"):
+        (work / name).mkdir(parents=True)
+    for number in range(200):
+        (work / "m" / str(number)).touch()
+    (work / "a/data").write_text("precious")
+    program = "import os\nprint(flush=True)\nwhile 1: os.rename(*p); p.reverse()"
+    script = f"""exec python3 -S -c 'p = ["a/data", "z/data"]; {program}'"""
+    with started(work, script=script) as vm:
+        vm.supervisor.process.stdout.readline()
+        # A file in place of the checkpoint's parent fails each snapshot after the files are copied.
+        for _ in range(20):
+            vm.supervisor.send_to_runner("suspend", str(work / "m/0/checkpoint"))
+            vm.wait_for("vm", "suspend_failed")
+            assert [path.read_text() for path in work.glob("*/data")] == ["precious"]

@@ -20,6 +20,8 @@ use crate::sys;
 
 const CGROUP: &str = "/sys/fs/cgroup/command";
 const PROCESSES_MAX: &str = "4096";
+const FREEZE_POLL_INTERVAL: Duration = Duration::from_millis(2);
+const FREEZE_POLLS_MAX: u32 = 500;
 // The same delays as the host's supervisor uses for orphaned processes.
 const TERM_DELAY: Duration = Duration::from_millis(100);
 const KILL_DELAY: Duration = Duration::from_secs(5);
@@ -54,6 +56,18 @@ pub(crate) fn create_cgroup() -> io::Result<()> {
 
 pub(crate) fn set_frozen(is_frozen: bool) -> io::Result<()> {
     write_cgroup("cgroup.freeze", if is_frozen { "1" } else { "0" })
+}
+
+/// Freezes the command and waits, for a bounded time, until its system calls have returned.
+pub(crate) fn freeze_and_wait() -> io::Result<()> {
+    set_frozen(true)?;
+    for _ in 0..FREEZE_POLLS_MAX {
+        if read_cgroup("cgroup.events").contains("frozen 1") {
+            break;
+        }
+        std::thread::sleep(FREEZE_POLL_INTERVAL);
+    }
+    Ok(())
 }
 
 fn write_cgroup(name: &str, value: &str) -> io::Result<()> {

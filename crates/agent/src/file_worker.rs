@@ -8,6 +8,7 @@ use std::thread;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::getpid;
 
+use crate::command;
 use crate::files::Shares;
 
 pub(crate) struct FileWorker {
@@ -32,7 +33,11 @@ impl FileWorker {
                     if repeats_all {
                         shares.mark_unsent();
                     }
-                    shares.send_changes(&stream)?;
+                    // A file that is renamed during the scan would look deleted.
+                    command::freeze_and_wait()?;
+                    let result = shares.send_changes(&stream);
+                    command::set_frozen(false)?;
+                    result?;
                 }
                 Ok(())
             })();
