@@ -227,3 +227,9 @@ def test_corrupt_template_is_replaced(tmp_path, vm_environment):
     with state.open("r+b") as file:
         os.pwrite(file.fileno(), b"corrupt", 20 << 20)
     assert run() == ["replacing"]
+
+
+def test_quiet_run_still_explains_a_failure(tmp_path):
+    result = maxwell(*RUN, "--quiet", "--", "no-such-program", cwd=tmp_path)
+    assert result.code == 127
+    assert "command not found in the VM: no-such-program" in result.err

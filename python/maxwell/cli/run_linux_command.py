@@ -203,6 +203,8 @@ def _show(
     if not settings.quiet:
         for line in exit_summary_lines(report):
             _print_status(line)
+    elif (process := report.record.processes[0]).vm and process.outcome in {"trapped", "lost"}:
+        _print_status(exit_summary_lines(report)[0])  # A failed VM prints no error of its own.
     for warning in report.warnings:
         print_note(f"warning: {warning_text(warning)}")
     return saved

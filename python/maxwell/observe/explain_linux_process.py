@@ -117,7 +117,7 @@ def counterfactuals(process: ProcessRecord, spending: int) -> list[str]:
         return []
     if process.energy_max_uj is not None and process.used_uj * 10 >= process.energy_max_uj * 9:
         return ["Increase `--energy-max` to let the command run longer."]
-    extra_credits = max(process.paid_credits, 1_000_000)
+    extra_credits = process.paid_credits
     texts = [
         "Budget: doubling the budget would add about "
         f"{format_elapsed(extra_credits * NS_PER_S // spending)} at the final spending rate of "

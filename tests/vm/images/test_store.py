@@ -188,3 +188,10 @@ def test_unusable_directory_is_reported(maxwell: Maxwell, here: Path, store: Pat
     result = maxwell("image", "import", str(image_file(here / "image")))
     assert "MX2104" in result.err
     assert "MAXWELL_VM_DIR" in result.err
+
+
+def test_name_without_a_tag_suggests_the_tagged_image() -> None:
+    stored_image("agent:v1")
+    with pytest.raises(VmError) as error:
+        resolve_image("agent")
+    assert "did you mean agent:v1?" in error.value.hint

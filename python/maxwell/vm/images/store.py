@@ -156,11 +156,12 @@ def name_link(name: str) -> Path:
 
 def not_found_error(reference: str) -> VmError:
     source = reference if parse_name(reference) and not parse_digest_prefix(reference) else "SOURCE"
-    return VmError(
-        f"no such image: {reference}",
-        code="MX2102",
-        hint=f"`maxwell image ls` lists the images, and `maxwell image import {source}` adds one",
-    )
+    hint = f"`maxwell image ls` lists the images, and `maxwell image import {source}` adds one"
+    if ":" not in reference:
+        names = (name for image in list_images() for name in image.names)
+        if tagged := sorted(name for name in names if name.rpartition(":")[0] == reference):
+            hint = f"a name without a tag means `:latest`; did you mean {tagged[0]}?"
+    return VmError(f"no such image: {reference}", code="MX2102", hint=hint)
 
 
 def corrupt_error(image: Image) -> VmError:
