@@ -174,7 +174,7 @@ def explain_record(process: ProcessRecord, history: ProcessHistory) -> Explanati
     spending, income = _rates(process, history)
     if process.metered_by:
         rule, facts = (
-            explain_linux_process.RULES[process.outcome],
+            explain_linux_process.rule(process),
             explain_linux_process.what_happened(process),
         )
         if process.results or process.beliefs:

@@ -40,6 +40,22 @@ RULES: Final = {
 }
 
 
+_VM_RULES: Final = {
+    "bankrupt": (
+        "A VM pays for the CPU time and resident memory of its monitor, and for the memory that it "
+        "releases. When only its shutdown reserve is left, it is bankrupt: its processes receive "
+        "SIGTERM and its files are copied back. It is killed ten seconds later, or as soon as the "
+        "budget runs out. Limits on model calls apply as for any command."
+    ),
+    "deadline": "A VM receives SIGTERM at its time limit, and is killed ten seconds later.",
+}
+
+
+def rule(process: ProcessRecord) -> str:
+    """Returns the general rule that ended a command."""
+    return (RULES | _VM_RULES if process.vm else RULES)[process.outcome]
+
+
 def what_happened(process: ProcessRecord) -> list[str]:
     """Returns sentences that describe how a command ended."""
     lifetime = format_elapsed(process.died_ns - process.born_ns)

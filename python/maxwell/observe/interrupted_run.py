@@ -167,6 +167,7 @@ def unfinished_process(events: Path, name: str) -> ProcessRecord:
         request_credits=replay.calls.paid_credits,
         larger_purse="",
         energy_basis=None,
+        vm=None,
         **replay.counters,
         admission_credits=replay.admission_credits,
         cpu_ns=0,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from typing import TYPE_CHECKING
 
@@ -16,7 +17,7 @@ from maxwell.cli.daemon_connection import (
     print_json,
 )
 from maxwell.cli.options.output_flags import common_options
-from maxwell.cli.ui.console import print_warning, printable
+from maxwell.cli.ui.console import print_note, print_warning, printable
 
 if TYPE_CHECKING:
     from maxwell.api.models import Process
@@ -55,6 +56,9 @@ def command(*, names: tuple[str, ...], download: str | None, json: bool, node: s
             if download is not None:
                 client.on_warning = print_warning
                 client.process(name).download(download, delete=True)
+            elif process.directory_id and not json:
+                option = f"{shlex.quote(name)} --download DIR"
+                print_note(f"maxwell: to get its files, run `maxwell wait {option}` within a day")
             return process
 
         exited, code = for_each(names, wait)

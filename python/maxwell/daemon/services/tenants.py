@@ -37,7 +37,12 @@ def prepare_with_tenant_checks(
 
             backend = select_backend(emulate=process.emulate)
             check_tenant_vm(node, process, is_emulated=backend.is_emulated)
-    return prepare(processes, base)
+    try:
+        return prepare(processes, base)
+    except VmError as error:
+        if error.code in {"MX2102", "MX2103"} and any(process.is_tenant for process in processes):
+            error.hint = "omit --image, or ask the node's owner which images are available"
+        raise
 
 
 def check_tenant_vm(node: NodeConfig, process: ProcessConfig, *, is_emulated: bool) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import shutil
 from typing import TYPE_CHECKING, Final
 
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
 
 NOTES_MAX: Final = 20
 """A process with this many warnings receives no further notes about failed moves."""
+
+_log = logging.getLogger(__name__)
 
 
 class VmSuspender:
@@ -72,6 +75,7 @@ class VmSuspender:
         """Starts writing a VM to disk at shutdown; returns False if the process must be stopped."""
         if entry.vm is None or entry.is_attached:
             return False
+        _log.warning("writing the VM %s to disk, so that it can continue later", entry.name)
         self._driver.preserve(entry, messages.SHUTDOWN_REASON)
         return True
 

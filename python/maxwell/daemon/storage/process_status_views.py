@@ -132,7 +132,11 @@ def explain_process(
     console = Console(width=TEXT_WIDTH, color_system=None, force_terminal=False)
     with console.capture() as captured:
         console.print(explanation_view(explanation, width=TEXT_WIDTH))
-    return captured.get() + bids
+    restarted = (
+        "It continued across a node restart. The totals cover all boots, but the samples and their "
+        "times cover only the last.\n"
+    )
+    return captured.get() + ("" if process.earlier is None else restarted) + bids
 
 
 def format_bill(exited: ExitedProcess, reading: NodeReading) -> str:
