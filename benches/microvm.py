@@ -16,12 +16,12 @@ from __future__ import annotations
 import json
 import operator
 import os
-import select
 import subprocess
 import sys
 import tempfile
 import time
 from contextlib import ExitStack
+from itertools import pairwise
 from pathlib import Path
 from statistics import median
 from typing import Final, NamedTuple
@@ -46,8 +46,8 @@ BILLING_ERROR_MAX: Final = 0.02
 MIB: Final = 1 << 20
 MAXWELL: Final = (sys.executable, "-m", "maxwell", "run", "--vm", "--quiet", "--budget", "100kJ")
 ENVIRONMENT: Final = {"PYTHONPATH": str(Path(__file__).parent)}
-WORK: Final = "for _ in $(seq $0); do head -c $1M /dev/zero | sha256sum >/dev/null; echo; done; cat"
-"""Prints a line after each step, then waits for the end of its input.
+WORK: Final = "while read _; do head -c $0M /dev/zero | sha256sum >/dev/null; echo; done"
+"""Runs one step for each line of input, and prints a line after it.
 
 The speed of emulation depends on a process's address layout, so each step starts new processes.
 """
@@ -109,7 +109,7 @@ def measure_start(directory: Path, runs: int, *, has_targets: bool) -> None:
 
 
 class Usage(NamedTuple):
-    """The CPU time of a VM during its steady state."""
+    """The CPU time of one step."""
 
     monitor_s: float
     total_s: float
@@ -134,9 +134,19 @@ def parent_of(pid: int) -> int:
     return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
 
 
-def run_work(directory: Path, steps: int, *, with_bare: bool) -> tuple[list[Usage], Bill]:
-    """Runs `WORK` under Maxwell, and optionally in the bare monitor at the same time."""
-    work = ("sh", "-c", WORK, str(steps), "4" if select_backend().is_emulated else "64")
+def run_step(processes: list[subprocess.Popen[bytes]]) -> None:
+    """Runs one step in all VMs at the same time."""
+    for process in processes:
+        assert process.stdin is not None
+        process.stdin.write(b"\n")
+    for process in processes:
+        assert process.stdout is not None
+        assert process.stdout.read(1) == b"\n", "the guest has exited"
+
+
+def run_work(directory: Path, steps: int, *, with_bare: bool) -> tuple[list[list[Usage]], Bill]:
+    """Runs `WORK` under Maxwell, and optionally in the bare monitor; returns each VM's steps."""
+    work = ("sh", "-c", WORK, "4" if select_backend().is_emulated else "64")
     out = directory.with_name("run")
     prefixes = [(*MAXWELL, "--out", str(out), "--"), *([(*BARE, "restore")] if with_bare else [])]
     with ExitStack() as stack:
@@ -154,22 +164,18 @@ def run_work(directory: Path, steps: int, *, with_bare: bool) -> tuple[list[Usag
             )
             for prefix in prefixes
         ]
-        outputs = {process.stdout: process.pid for process in processes if process.stdout}
-        samples: dict[int, list[Usage]] = {pid: [] for pid in outputs.values()}
-        monitors: dict[int, int] = {}
-        while running := [output for output, pid in outputs.items() if len(samples[pid]) < steps]:
-            for output in select.select(running, [], [])[0]:
-                assert output.read(1) == b"\n", "the guest has exited"
-                if (pid := outputs[output]) not in monitors:
-                    monitors[pid] = monitor_of(pid)
-                samples[pid].append(Usage(process_cpu_s(monitors[pid]), tree_cpu_s(pid)))
+        run_step(processes)  # Waits for the VMs to start.
+        monitors = [monitor_of(process.pid) for process in processes]
+        samples: list[list[Usage]] = [[] for _ in processes]
+        for _ in range(steps + 1):
+            run_step(processes)
+            for series, process, monitor in zip(samples, processes, monitors, strict=True):
+                series.append(Usage(process_cpu_s(monitor), tree_cpu_s(process.pid)))
         # The runner is the parent of the sandbox.
-        kernel_s = tree_cpu_s(parent_of(parent_of(monitors[processes[0].pid])))
+        kernel_s = tree_cpu_s(parent_of(parent_of(monitors[0])))
         for process in processes:
             process.communicate()
-    # One VM starts later and finishes later, so the first and last steps run without the other.
-    first, last = steps // 8, steps - 1 - steps // 8
-    usages = [Usage(*map(operator.sub, series[last], series[first])) for series in samples.values()]
+    usages = [[Usage(*map(operator.sub, b, a)) for a, b in pairwise(x)] for x in samples]
     (record,) = json.loads((out / "report.json").read_text())["processes"]
     return usages, Bill(int(record["cpu_ns"]) / 1e9, kernel_s)
 
@@ -179,10 +185,13 @@ def measure_steady_state(directory: Path, runs: int, steps: int, *, has_targets:
     os.sched_setaffinity(0, {max(cores)})
     pairs = [run_work(directory, steps, with_bare=True)[0] for _ in range(runs)]
     os.sched_setaffinity(0, cores)
-    slowdowns = [ours.monitor_s / bare.monitor_s - 1 for ours, bare in pairs]
+    slowdowns = [
+        median(ours.monitor_s / bare.monitor_s for ours, bare in zip(*pair, strict=True)) - 1
+        for pair in pairs
+    ]
     # Supervision costs CPU time per second, so it is measured while the VM has a core to itself.
     (alone,), bill = run_work(directory, 2 * steps, with_bare=False)
-    supervision = alone.total_s / alone.monitor_s - 1
+    supervision = sum(step.total_s for step in alone) / sum(step.monitor_s for step in alone) - 1
     emit(
         "vm_overhead",
         (1 + median(slowdowns)) * (1 + supervision) - 1,

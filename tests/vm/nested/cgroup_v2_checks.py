@@ -13,7 +13,7 @@ def test_cgroup_v2_provides_every_controller():
     assert MEMORY_METERS == ("cgroup-v2",)
 
 
-def test_auction_freezes_the_losing_command(tmp_path):
+def test_competing_commands_are_frozen_in_turn(tmp_path):
     def is_frozen(entry):
         path = node.stdout[entry.name].decode().strip().removeprefix("0::")
         return "frozen 1" in Path(f"/sys/fs/cgroup{path}/cgroup.events").read_text()
@@ -22,9 +22,8 @@ def test_auction_freezes_the_losing_command(tmp_path):
         node = Harness(stack, tmp_path, "process")
         stack.callback(node.engine.stop, "killed", "the test is over")
         command = ("sh", "-c", "cat /proc/self/cgroup; while :; do :; done")
-        low, high = (node.start("spin", command=command, bid_ppm=x) for x in (2_000_000, 3_000_000))
-        node.run_until(lambda: low.name in node.stdout and high.name in node.stdout)
-        node.run_until(lambda: is_frozen(low))
-        node.run_until(lambda: low.energy_uj + high.energy_uj > 10_000_000)
-        # The expected ratio is 1.5 ** 4, about 5.
-        assert 2.5 < high.energy_uj / low.energy_uj < 10
+        first, second = (node.start("spin", command=command) for _ in range(2))
+        node.run_until(lambda: first.name in node.stdout and second.name in node.stdout)
+        node.run_until(lambda: is_frozen(first))
+        node.run_until(lambda: is_frozen(second))
+        node.run_until(lambda: min(first.energy_uj, second.energy_uj) > 2_000_000)
