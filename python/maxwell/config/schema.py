@@ -279,6 +279,8 @@ class ProcessConfig(msgspec.Struct, frozen=True, kw_only=True):
     """A tenant's variables. Unlike `env`, they affect no host process. Set by the daemon."""
     directory_id: str = ""
     """Identifies the uploaded working directory, if there is one. Set by the daemon."""
+    guest_folder: str = ""
+    """A VM's working directory in the guest, if `folder` is a copy of it. Set by the cluster."""
     has_default_funds: bool = False
     """Whether a grant's job omitted `funds` and so may start with less. Set by the daemon."""
     cores: int = 1

@@ -170,6 +170,8 @@ def wrap(
     shares = plan_shares(
         cwd or Path.cwd(), spec.dirs, environ, confinement, gateway, excluded=prepared.excluded
     )
+    if spec.guest_folder:
+        shares = (msgspec.structs.replace(shares[0], guest=spec.guest_folder), *shares[1:])
     gateway_port = gateway_address.port if gateway_address else 0
     proxy_ports, proxy = network.proxy_settings(gateway_port) if network else ([], {})
     services = Services(

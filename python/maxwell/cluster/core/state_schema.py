@@ -68,6 +68,8 @@ class NodeRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=
     """Names of active processes that can run only on this node; None if too many to list."""
     runs_vms: bool = False
     """Whether the programs that VMs need are installed."""
+    providers: tuple[str, ...] = ()
+    """The model providers that the node's environment configures."""
     discount_ppm: int = 0
     """The credits per microjoule that the node waives for jobs that leave an overheated peer."""
 
@@ -153,6 +155,17 @@ class VmJob(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fa
     """The run time of those attempts, which counts against the deadline."""
     events: tuple[str, ...] = ()
     """The latest moves, failed moves and restarts, for `maxwell why`."""
+    is_implicit: bool = False
+    """Whether it was submitted without `--carry`, and so starts on its home node if it can."""
+    providers: tuple[str, ...] = ()
+    """The model providers that a node must have configured to run it."""
+    excluded: tuple[str, ...] = ()
+    """Relative paths in the submitted directory that were not sent and must not be written."""
+    has_unsaved_files: bool = False
+    """Whether files are missing from `JobRow.folder` that the guest did not delete."""
+    bid_ppm: int | None = None
+    urgency_millis: int | None = None
+    """With `bid_ppm`, the latest `maxwell bid`. At most one of them is set."""
 
 
 class JobRow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):

@@ -81,6 +81,7 @@ OPTIONAL_PROCESS_KEYS: Final = (
     "is_tenant",
     "guest_env",
     "directory_id",
+    "guest_folder",
 )
 """Newer process keys, omitted from the fleet hash when unset so old hashes stay valid."""
 LEGACY_PROCESS_VALUES: Final = {"retries": 3, "cores": 1, "on_broke": "kill", "umask": None}
