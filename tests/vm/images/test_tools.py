@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import subprocess
 import sys
 
@@ -29,3 +30,13 @@ def test_error_has_the_status_and_the_end_of_the_output() -> None:
         run_tool(["sh", "-c", r"seq 100; printf 'a\033[2J' >&2; exit 7"], "count")
     assert error.value.message.startswith("cannot count: sh exited with status 7\n  90\n")
     assert error.value.message.endswith("\n  100\n  a [2J")
+
+
+@pytest.mark.timeout(60)
+def test_tool_returns_if_the_caller_ignores_sigterm() -> None:
+    """The daemon's API process does, and its children inherit that."""
+    before = signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    try:
+        assert run_tool(["echo", "done"], "print") == ["done"]
+    finally:
+        signal.signal(signal.SIGTERM, before)

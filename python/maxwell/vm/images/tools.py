@@ -39,7 +39,7 @@ _WATCHDOG: Final = """
 { (read -r _ <&3; kill -KILL 0) >/dev/null 2>&1 & } 3<&0
 "$@" </dev/null
 status=$?
-kill $!
+kill -KILL $!
 wait 2>/dev/null
 exit $status
 """
