@@ -31,7 +31,7 @@ from maxwell.errors import MaxwellError
 CHUNKS = [b"memory", bytes(1 << 20), b"state", bytes(4_096)]
 CONTENT = b"".join(CHUNKS)
 DIGEST = f"sha256:{hashlib.sha256(CONTENT).hexdigest()}"
-ID = new_id("job", 1)
+ID = "5e8c9902207afaeb.1.a5027d3561062b6a"
 
 
 def fetch(target: Path, chunks: list[bytes], *, then_stalls: bool = False) -> None:

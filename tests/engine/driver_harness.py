@@ -1,6 +1,5 @@
 """An engine with real cells and a minimal event loop, for testing drivers."""
 
-import os
 from itertools import count
 
 from maxwell.config.schema import (
@@ -31,8 +30,6 @@ WORKLOADS["vm"] = {
     name: settings | {"vm": True, "confine": True, "memory_max_bytes": VM_MEMORY_MAX_BYTES}
     for name, settings in WORKLOADS["process"].items()
 }
-SLOWDOWN = int(os.environ.get("MAXWELL_TEST_SLOWDOWN", "1"))
-"""Multiplies timeouts and funds, for running these tests inside an emulated guest."""
 
 
 class Harness:
@@ -55,9 +52,7 @@ class Harness:
             self.stdout[name] = self.stdout.get(name, b"") + data
 
     def spec(self, workload, **settings):
-        defaults = {"funds_uj": 10**9 * SLOWDOWN, "bid_ppm": 2_000_000} | WORKLOADS[
-            self.driver.name
-        ][workload]
+        defaults = {"funds_uj": 10**9, "bid_ppm": 2_000_000} | WORKLOADS[self.driver.name][workload]
         return ProcessConfig(name=f"p{next(self._numbers)}", account="a", **defaults | settings)
 
     def start(self, workload, **settings):
@@ -73,7 +68,7 @@ class Harness:
             self.engine.end_epoch()  # Also checks that credits are conserved.
             return bool(condition())
 
-        await_true("the engine reaches the expected state", step, within_s=HANG_S * SLOWDOWN)
+        await_true("the engine reaches the expected state", step, within_s=HANG_S)
 
     def wait(self, entry, *, added_credits=0):
         self.run_until(lambda: entry.exit_status)

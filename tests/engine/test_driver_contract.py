@@ -10,7 +10,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from engine.driver_harness import SLOWDOWN, Harness
+from engine.driver_harness import Harness
 from maxwell.engine.core.driver import CAPABILITIES
 from maxwell.engine.drivers.vm.driver import HOLD_TIMEOUTS_NS
 from maxwell.errors import MaxwellError
@@ -117,7 +117,7 @@ def test_only_movable_workloads_can_migrate_after_placement(node):
 
 @pytest.mark.parametrize("node", SUSPENDABLE, indirect=True)
 def test_suspended_workload_resumes_where_it_was(node, monkeypatch):
-    monkeypatch.setitem(HOLD_TIMEOUTS_NS, "move", HANG_S * SLOWDOWN * 10**9)
+    monkeypatch.setitem(HOLD_TIMEOUTS_NS, "move", HANG_S * 10**9)
     entry = node.start("hello", command=("sh", "-c", "i=0; while :; do echo $((i += 1)); done"))
     node.run_until(lambda: node.stdout.get(entry.name))
     results = []
