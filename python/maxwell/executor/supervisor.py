@@ -55,6 +55,8 @@ if TYPE_CHECKING:
 
 POLL_NS: Final = 100_000_000
 """The usage polling interval while the command is far from its CPU time limit."""
+VM_POLL_NS: Final = 400_000_000
+"""The same for a VM, whose guest enforces its own limits and returns memory only every 2 s."""
 POLL_NS_MAX: Final = 1_000_000_000
 """The longest polling interval, for very large or idle trees."""
 POLL_SHARE: Final = 100
@@ -142,7 +144,8 @@ class Supervisor:
         self._next_sample_ns = 0
         self._sample_cost_ns = 0
         self._min_interval_ns = POLL_NS_MIN
-        self._interval_ns = POLL_NS
+        self._base_interval_ns = POLL_NS if self._runner is None else VM_POLL_NS
+        self._interval_ns = self._base_interval_ns
         self._cores = len(os.sched_getaffinity(0))
 
     def run(self) -> None:
@@ -410,7 +413,8 @@ class Supervisor:
             self._is_scheduled and self._memory_max is None and self._tree.limits_processes
         )
         backs_off = is_idle and may_back_off
-        self._interval_ns = min(POLL_NS_MAX, 2 * self._interval_ns) if backs_off else POLL_NS
+        longer_ns = min(POLL_NS_MAX, 2 * self._interval_ns)
+        self._interval_ns = longer_ns if backs_off else self._base_interval_ns
         self._sample_cost_ns = time.process_time_ns() - spent_ns
         self._next_sample_ns = time.monotonic_ns() + self._sample_delay_ns()
 
