@@ -8,6 +8,7 @@ import pytest
 
 from maxwell.config.schema import DirConfig
 from maxwell.errors import ConfigError, VmError
+from maxwell.executor.confine import env_secret_masking
 from maxwell.executor.confine.bubblewrap_sandbox import Confinement
 from maxwell.vm.files import share_tree
 from maxwell.vm.files.shares import plan_shares, share_bytes
@@ -64,6 +65,23 @@ def test_nothing_outside_the_directory_is_read(tmp_path):
     work = write_tree(tmp_path / "work", {".git": f"gitdir: {tmp_path / 'repo'}"})
     (work / "link").symlink_to(tmp_path / "repo")
     assert b"top secret" not in outgoing(plan_shares(work, (), {}))
+
+
+@pytest.mark.parametrize("swapped", ["sub/.env", "sub"])
+def test_symlink_created_during_masking_is_not_followed(tmp_path, monkeypatch, swapped):
+    """Another job of the same batch can write its results back at any time."""
+    private = write_tree(tmp_path / "private", {"sub/.env": f"OPENAI_API_KEY={KEY}\nPIN=hunter2"})
+    work = write_tree(tmp_path / "work", {"sub/.env": ""})
+    read = env_secret_masking.read_regular_file
+
+    def swap_and_read(*arguments, **options):
+        (work / swapped).rename(tmp_path / "replaced")
+        (work / swapped).symlink_to(private / swapped)
+        return read(*arguments, **options)
+
+    monkeypatch.setattr(env_secret_masking, "read_regular_file", swap_and_read)
+    (share,) = plan_shares(work, (), {})
+    assert not any(b"hunter2" in content for _, content in share.replaced)
 
 
 def test_home_directory_is_rejected(tmp_path):

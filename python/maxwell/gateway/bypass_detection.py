@@ -113,8 +113,10 @@ def retained_keys(environ: Mapping[str, str]) -> dict[str, str]:
     }
 
 
-def read_regular_file(path: Path, bytes_max: int) -> bytes | None:
+def read_regular_file(path: Path, bytes_max: int, *, is_resolved: bool = False) -> bytes | None:
     """Reads a file without blocking; returns None for a special file or one over the limit.
+
+    With `is_resolved`, it also returns None if a symlink has replaced any component of `path`.
 
     Raises:
         OSError: the file cannot be read.
@@ -124,6 +126,8 @@ def read_regular_file(path: Path, bytes_max: int) -> bytes | None:
         return None
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY)
     try:
+        if is_resolved and os.readlink(f"/proc/self/fd/{descriptor}") != str(path):
+            return None
         return os.read(descriptor, status.st_size)
     finally:
         os.close(descriptor)

@@ -76,7 +76,7 @@ def mask_env_files(mounts: FileLayout, explicit: Sequence[str], gateway: Mapping
         ConfigError: MX1060 when there are too many files to mask.
     """
     explicit_paths = [Path(os.path.realpath(path)) for path in explicit]
-    targets = dict.fromkeys(filter(mounts.is_visible, explicit_paths))
+    targets = {path: path for path in explicit_paths if mounts.is_visible(path)}
     candidates = chain.from_iterable(map(_find_env_files, mounts.directories))
     found = list(islice(candidates, FILES_MAX + 1))
     if len(found) > FILES_MAX:
@@ -84,16 +84,17 @@ def mask_env_files(mounts: FileLayout, explicit: Sequence[str], gateway: Mapping
     for path in found:
         real = Path(os.path.realpath(path))
         if mounts.is_visible(real):
-            targets[real] = None
+            targets[real] = real
         elif real in explicit_paths and mounts.is_visible(path):
             # Other links out of the sandbox stay dangling: an earlier run may have created them.
-            targets[mounts.follow(path)] = None
+            targets[mounts.follow(path)] = real
     remaining_bytes = SCAN_BYTES_MAX
-    for path in targets:
+    for path, real in targets.items():
         if not os.path.exists(path) or os.path.isdir(path):
             continue
         try:
-            data = read_regular_file(path, remaining_bytes)
+            # Another job in this directory may have redirected the path since it was checked.
+            data = read_regular_file(real, remaining_bytes, is_resolved=True)
         except OSError:
             data = None  # the command could make it readable with chmod
         remaining_bytes -= len(data or b"")
