@@ -1,15 +1,20 @@
 """Uploading a VM's working directory, and downloading its results."""
 
+import asyncio
 import io
 import os
 import tarfile
 import time
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
 from maxwell.api.models import Submission
 from maxwell.client.work_directory import pack_directory, write_results
+from maxwell.config import ProcessConfig
+from maxwell.daemon.http.work_directories import WorkDirectoryService
+from maxwell.daemon.rpc import messages
 from maxwell.daemon.storage import work_directories
 from maxwell.daemon.storage.uploads import UploadError
 from maxwell.daemon.storage.work_directories import RETENTION_S, WorkDirectories
@@ -177,3 +182,21 @@ def test_directory_expires_a_day_after_its_last_use(store):
     assert [store.path(one).exists() for one in (used, unused, recent)] == [True, False, True]
     with pytest.raises(NodeError, match="no longer exists"):
         store.archive_changes(unused)
+
+
+def test_retried_submission_leaves_one_directory(tmp_path):
+    accepted = []
+
+    async def request(operation, _kind):
+        if isinstance(operation, messages.GetProcess):
+            return messages.ProcessList(accepted)
+        if not accepted:  # The engine recognises the idempotency key of a retry.
+            accepted.extend(operation.processes)
+        return messages.SubmitResult(["job"])
+
+    uploads = SimpleNamespace(directory=tmp_path / "uploads")
+    service = WorkDirectoryService(SimpleNamespace(request=request), uploads)
+    process = ProcessConfig(name="job", account="a", funds_uj=1, vm=True, is_tenant=True)
+    for _ in range(2):
+        asyncio.run(service.submit(Submission(id="key"), messages.Submit("key", (process,))))
+    assert [path.name for path in (tmp_path / "workdirs").iterdir()] == [accepted[0].directory_id]

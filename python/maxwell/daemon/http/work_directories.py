@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import IO, TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -54,11 +55,16 @@ class WorkDirectoryService:
         )
         try:
             operation = replace(operation, processes=tuple(processes))
-            return (await self._engine.request(operation, messages.SubmitResult)).names
+            names = (await self._engine.request(operation, messages.SubmitResult)).names
         except MaxwellError as error:
             if error.code != _ENGINE_STOPPED:  # Otherwise the job may have been committed.
                 await asyncio.to_thread(self._directories.remove, directory_id)
             raise
+        with suppress(MaxwellError):  # The directory expires later.
+            # A retried submission returns the first job, which has its own directory.
+            if body.id and await self._directory_of(names[0]) != directory_id:
+                await asyncio.to_thread(self._directories.remove, directory_id)
+        return names
 
     def _create(self, owner: str, digest: str) -> str:
         archive = self._uploads.link_as(digest, "directory.tar") if digest else None
