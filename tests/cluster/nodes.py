@@ -42,12 +42,15 @@ class Member:
         web_options = ["--port", "0"] if has_page else ["--no-page"]
         self._argv = [*inside, sys.executable, "-m", "maxwell"]
         self._argv += ["up", "--state", str(state), *web_options, "--cells", "1", "--join", url]
-        self._argv += ["--as", state.name, *(options or ("--budget", "100kJ"))]
+        self._argv += ["--as", state.name]
+        self._options = options or ("--budget", "100kJ")
         self._log = state.with_suffix(".log")
 
-    def start(self) -> None:
+    def start(self, *options: str) -> None:
+        """Starts the node, with `options` instead of its usual ones if there are any."""
+        argv = [*self._argv, *(options or self._options)]
         with self._log.open("ab") as log:
-            self.process = subprocess.Popen(self._argv, stderr=log, process_group=0)
+            self.process = subprocess.Popen(argv, stderr=log, process_group=0)
         self.client: SyncNode = connect_sync(self.state)
 
     def await_joined(self) -> None:

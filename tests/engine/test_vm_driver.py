@@ -155,6 +155,19 @@ def test_vm_without_cpu_time_can_be_held_and_never_runs_again(node, tmp_path, ob
 
 
 @pytest.mark.slow
+def test_shutdown_keeps_the_checkpoint_of_a_vm_that_is_being_moved(node, tmp_path):
+    entry = start(node, COUNT, tmp_path)
+    node.run_until(lambda: numbers(node, entry))
+    assert hold(node, entry) is None
+    checkpoint = entry.vm.checkpoint
+    node.driver.preserve(entry, "shutdown")
+    assert node.wait(entry).reason == "shutdown"
+    assert entry.vm.is_preserved
+    assert (checkpoint / "manifest.json").exists()
+    shutil.rmtree(checkpoint)
+
+
+@pytest.mark.slow
 def test_deadline_lets_the_guest_copy_its_files_back(node, tmp_path):
     entry = start(node, SAVE + COUNT, tmp_path, deadline_ns=1_000 * 10**9)
     node.run_until(lambda: numbers(node, entry))

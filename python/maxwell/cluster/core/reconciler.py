@@ -298,6 +298,8 @@ class Reconciler(VmMoves):
             self._write(self._ended_row(row, attempt), actions)
 
     def _ended_row(self, row: JobRow, attempt: LocalAttempt) -> JobRow:
+        if row.vm is not None and not attempt.exit_record:
+            row = replace(row, pid=0)  # The engine has no record of the process.
         return replace(row, state="ended", ending=attempt.exit_record, refused=(), reason="")
 
     def _has_name_conflict(self, row: JobRow) -> bool:

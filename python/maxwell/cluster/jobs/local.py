@@ -276,6 +276,7 @@ class LocalJobs:
             await self._kill(name, fence, "its job is another node's by now")
         top_ups = asyncio.create_task(self._top_ups.maintain(name, fence))
         vm = asyncio.create_task(self._member.vms.supervise(name, fence))
+        had_ended = watch.has_ended
         try:
             while not watch.has_ended:
                 await watch.wait_for_update()
@@ -295,6 +296,9 @@ class LocalJobs:
             discount_ppm = row.discount_ppm
             if row.vm is not None:
                 vm_exit = await self._member.vms.on_exit(row, process)
+            if vm_exit.checkpoint and process.reason == messages.SHUTDOWN_REASON and not had_ended:
+                # The engine may take a minute to exit, and cannot resume the VM in the meantime.
+                self._reconciler.is_shutting_down = True
             if row.result_streams:
                 process = await self._member.rewards.final_status(process)
             if row.folder:

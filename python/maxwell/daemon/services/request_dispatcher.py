@@ -306,8 +306,9 @@ class RequestDispatcher:
         self._shutdown_error = NodeError(
             "the node is shutting down", hint="restart it with `maxwell up`, then try again"
         )
-        for entry in list(self._engine.processes):
-            if entry.capabilities.graceful_stop and not self._vms.preserve(entry):
+        for entry in list(self._engine.processes.current.values()):
+            is_preserved = self._vms.preserve(entry)
+            if not is_preserved and entry.capabilities.graceful_stop and entry.placed:
                 self._engine.placement.kill(entry.name, messages.SHUTDOWN_REASON)
         self._engine.placement.apply_kills()
 

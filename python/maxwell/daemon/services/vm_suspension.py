@@ -72,11 +72,17 @@ class VmSuspender:
         self._driver.release(entry)
 
     def preserve(self, entry: ProcessEntry) -> bool:
-        """Starts writing a VM to disk at shutdown; returns False if the process must be stopped."""
-        if entry.vm is None or entry.is_attached:
+        """Starts storing a VM at shutdown; returns False if it is treated like any command."""
+        if entry.vm is None or entry.is_attached or entry.exit_status is not None:
             return False
-        _log.warning("writing the VM %s to disk, so that it can continue later", entry.name)
-        self._driver.preserve(entry, messages.SHUTDOWN_REASON)
+        if entry.placed:
+            _log.warning("writing the VM %s to disk, so that it can continue later", entry.name)
+            self._driver.preserve(entry, messages.SHUTDOWN_REASON)
+        elif entry.epoch and entry.vm.checkpoint is not None:  # A moved VM is waiting for funds.
+            entry.vm.is_preserved = True
+            self._engine.placement.kill(entry.name, messages.SHUTDOWN_REASON)
+        else:
+            return False
         return True
 
     def store(self, entry: ProcessEntry) -> bool:

@@ -151,8 +151,8 @@ def recover(persistent: PersistentState, meters: MeterFiles) -> RecoveryResult:
 
 
 def _is_cluster_restart(row: ProcessRow) -> bool:
-    """Returns whether the cluster restarted this process, so resuming it would run it twice."""
-    return row.restarts > 0 and row.config.restart == "never"
+    """Returns whether the cluster restarted or moved a process, which must not run twice."""
+    return row.is_moved_vm or (row.restarts > 0 and row.config.restart == "never")
 
 
 def _read_ledger(persistent: PersistentState, leases: dict[int, LeaseRow]) -> Ledger:

@@ -90,6 +90,8 @@ class ProcessRow(msgspec.Struct, frozen=True):
     replicates_usage: bool = False
     attempts: AttemptHistory = NO_ATTEMPTS
     continuation: Continuation | None = None
+    is_moved_vm: bool = False
+    """Whether the cluster submitted the process with a checkpoint, which a restart deletes."""
 
 
 class AccountRow(msgspec.Struct, frozen=True):
@@ -197,6 +199,7 @@ class PersistentState:
             models=entry.worst_case if entry.exit_status is None else (),
             replicates_usage=entry.replicates_usage,
             continuation=entry.continuation,
+            is_moved_vm=bool(entry.epoch and entry.vm and entry.vm.checkpoint),
         )
 
     def delete_process(self, entry: ProcessEntry) -> None:

@@ -165,7 +165,7 @@ class LocalVms:
     async def _refresh(self, name: str, vm: _RunningVm) -> Process:
         listing = await self._engine.request(messages.GetProcess(name), messages.ProcessList)
         status = listing.processes[0]
-        if status.outcome is None:
+        if status.outcome is None and status.state != "pending":  # That shows no balance yet.
             vm.status = status
         return status
 
@@ -224,7 +224,8 @@ class LocalVms:
     def _final_checkpoint(self, row: JobRow, pid: int) -> str:
         """Returns the ID of the checkpoint with which an attempt ended, or an empty string."""
         store, at_shutdown = self.store, checkpoint_store.shutdown_id(pid)
-        if store.has(at_shutdown):
+        # If a move has just been committed, the target knows the same state by that ID.
+        if store.has(at_shutdown) and not store.find(row.id, row.fence):
             store.add(checkpoint_store.new_id(row.id, row.fence), store.path(at_shutdown))
         return store.find(row.id, row.fence)
 
@@ -278,10 +279,12 @@ def _remaining_limits(
 ) -> VmCheckpoint:
     """Adds a job's remaining balance, budget and run time to its checkpoint."""
     assert row.vm is not None
-    if vm.status is None:  # The process exited while no API process was running.
-        funds = row.funds - row.vm.cost.paid_credits - final.paid_credits
-    else:
+    if vm.status is not None:
         funds = vm.status.balance_credits - (final.paid_credits - vm.status.paid_credits)
+    elif row.vm.checkpoint is not None:  # The process was never seen running.
+        funds = row.vm.checkpoint.funds - final.paid_credits
+    else:  # The process exited while no API process was running.
+        funds = row.funds - row.vm.cost.paid_credits - final.paid_credits
     budget_uj = final.default_budget_uj
     return replace(
         checkpoint,

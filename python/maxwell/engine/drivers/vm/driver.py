@@ -297,9 +297,8 @@ class VmDriver(ProcessDriver):
         if vm is None:
             status.is_preserved = True
             self.stop(entry, reason)
-        elif vm.suspension.is_handed_over:
-            self.stop(entry, reason)
         else:
+            # The checkpoint of an unfinished move is kept: no peer resumes it before this exit.
             vm.suspension.release("its node is stopping")
             self.hold(entry, "shutdown", on_done)
 

@@ -121,7 +121,7 @@ class Suspension:
 
     @property
     def is_handed_over(self) -> bool:
-        """Whether the holder has the checkpoint, so that the VM may be running on another node."""
+        """Whether the holder has the checkpoint, so that the VM must not run here again."""
         return self.hold is not None and not self.hold.on_done
 
     def spawn_fields(self, power_mw: int) -> dict[str, object]:
