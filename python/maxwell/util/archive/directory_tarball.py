@@ -14,7 +14,7 @@ from maxwell.util.archive.skipped_paths import OUTSIDE_LINK, SPECIAL_FILE, Skipp
 from maxwell.util.user_file_io import CHUNK_BYTES, size_text
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
     from pathlib import Path
 
 _END_MARKER: Final = bytes(2 * tarfile.BLOCKSIZE)
@@ -27,6 +27,7 @@ def write_archive(
     state: os.stat_result | None = None,
     *,
     is_excluded: Callable[[TreeEntry], bool] | None = None,
+    replaced: Mapping[str, bytes] | None = None,
 ) -> SkippedPaths:
     """Archives a directory. Equal trees give equal archives; hard links become copies.
 
@@ -36,6 +37,7 @@ def write_archive(
         bytes_max: entries that would grow the archive past this size are skipped.
         state: the node's state directory, which is never archived.
         is_excluded: selects entries to omit. If it raises `OSError`, the omission is reported.
+        replaced: content to store instead of the entry at a path, with a modification time of 0.
 
     Raises:
         OSError: the root cannot be read, or the archive cannot be written.
@@ -46,13 +48,20 @@ def write_archive(
         for entry in walk(fd, skipped.add, state=state, is_excluded=is_excluded):
             start = out.tell()
             try:
-                member = _member(entry, real_root)
+                content = (replaced or {}).get(entry.path)
+                if content is None:
+                    member = _member(entry, real_root)
+                else:
+                    member = tarfile.TarInfo(f"./{entry.path}")
+                    member.size = len(content)
                 header = member.tobuf(tarfile.PAX_FORMAT)
                 padding = -member.size % tarfile.BLOCKSIZE
                 if start + len(header) + member.size + padding + len(_END_MARKER) > bytes_max:
                     raise OSError(errno.EFBIG, f"over the limit of {size_text(bytes_max)}")
                 out.write(header)
-                if member.isfile():
+                if content is not None:
+                    out.write(content + bytes(padding))
+                elif member.isfile():
                     _copy(entry, out)
                     out.write(bytes(padding))
             except OSError as error:

@@ -61,6 +61,7 @@ def extract_changes(
     suffix: str,
     *,
     is_protected: Callable[[str], bool] = lambda path: False,
+    allows_outside_links: bool = False,
 ) -> tuple[SkippedPaths, SkippedPaths]:
     """Extracts the entries that differ from a baseline archive, skipping those that fail.
 
@@ -87,7 +88,8 @@ def extract_changes(
             try:
                 if is_protected(path):
                     raise OSError(errno.EPERM, "protected directory")
-                if member.issym() and not is_internal_link(path, member.linkname):
+                is_outside = member.issym() and not is_internal_link(path, member.linkname)
+                if is_outside and not allows_outside_links:
                     raise OSError(errno.EINVAL, OUTSIDE_LINK)
                 written = _extract(archive, member, fd, path, before, suffix=suffix)
                 if written != path:
@@ -95,6 +97,27 @@ def extract_changes(
             except OSError as error:
                 skipped.add(path, error)
     return skipped, copies
+
+
+def apply_deletions(source: Path, baseline: Path, root: Path) -> None:
+    """Removes the entries that are in `baseline` but not in `source`.
+
+    Entries that changed in `root`, and directories that still have content, are kept.
+
+    Raises:
+        OSError: the directory or an archive cannot be opened.
+        tarfile.TarError: an archive is invalid.
+    """
+    with tarfile.open(source, "r:") as archive:
+        present = {path for path, _ in _members(archive)}
+    with tarfile.open(baseline, "r:") as archive, open_directory(root) as root_fd:
+        deleted = [(path, member) for path, member in _members(archive) if path not in present]
+        for path, member in reversed(deleted):
+            name = os.path.basename(path)
+            with suppress(OSError), open_parent(root_fd, path, create=False) as fd:
+                local = TreeEntry(path, fd, name, os.lstat(name, dir_fd=fd))
+                if local_fingerprint(local) == _fingerprint(member):
+                    (os.rmdir if member.isdir() else os.unlink)(name, dir_fd=fd)
 
 
 def _members(archive: tarfile.TarFile) -> Iterator[tuple[str, tarfile.TarInfo]]:
