@@ -91,7 +91,7 @@ def test_target_crashes_while_the_vm_waits_for_funds(tmp_path: Path) -> None:
                 return counter.steps_on(b) or "was lost" in counter.via(a).why()
 
         await_true("the job ends or runs", has_settled)
-        assert counter.via(a).wait().outcome == "lost"
+        assert counter.via(a).wait().outcome == counter.via(a).info().outcome == "lost"
         status = b.client.info()
         assert (status.processes, status.ended, counter.runs) == (0, 0, 1)
         counter.check_cleanup()

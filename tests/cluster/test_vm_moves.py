@@ -40,11 +40,10 @@ class Counter:
         shutil.copy(Path(__file__).with_name("vm_counter.py"), self.directory)
         (self.directory / "seed").write_bytes(b"seed")
         self.home.client.submit(
-            ["python3", "vm_counter.py"],
+            ["python3", str(self.directory / "vm_counter.py")],
             name=NAME,
             cwd=self.directory,
             vm=True,
-            carry=True,
             funds="2 kJ",
             restart=restart,
         )
@@ -86,7 +85,7 @@ class Counter:
         assert result == value.hex()
         assert (self.directory / "started").read_text() == run
         assert {path.name for path in self.directory.iterdir()} == {
-            *("vm_counter.py", "seed", "started", "result")
+            *("vm_counter.py", "started", "result")
         }
         logged = [line.split()[:2] for line in job.logs()]
         assert logged == [[run, str(step + 1)] for step in range(int(steps))]
@@ -124,9 +123,12 @@ def test_vm_continues_on_another_node_after_a_drain(tmp_path: Path) -> None:
         a, b = members
         counter = Counter(members, tmp_path)
         follower = pool.submit(lambda: list(counter.via(b).logs()))
+        assert a.client.supply().granted_credits == 0, "nothing is reserved before the drain"
+        counter.via(b).bid(price=1.5)
         set_drained(a)
         counter.await_progress(b)
-        assert counter.via(a).info().node == "b"
+        moved = counter.via(a).info()
+        assert (moved.node, moved.bid_ppm) == ("b", 1_500_000)
         status = counter.finish()
         assert (counter.runs, status.restarts, status.attempts.failures) == (1, 0, 0)
         assert follower.result() == list(counter.via(a).logs())
@@ -138,6 +140,43 @@ def test_vm_continues_on_another_node_after_a_drain(tmp_path: Path) -> None:
         assert f"paid {format_energy(status.paid_credits)}.\n" in why
         check_one_bill(a, status)
         check_accounting(members, tmp_path, {"a": [NAME]})
+
+
+@pytest.mark.slow
+def test_pinned_vm_says_why_it_stays(tmp_path: Path) -> None:
+    for name in ("work", "data"):
+        (tmp_path / name).mkdir()
+    with cluster(tmp_path, "a", "b") as (a, b):
+        flags = ("--vm", "--funds=1kJ", "--node", str(a.state))
+        options = ("--name=pinned", "--dir", f"{tmp_path / 'data'}:/data")
+        done = maxwell("submit", *flags, *options, "--", "sleep", "600", cwd=tmp_path / "work")
+        assert "the VM cannot move to another node: it uses --dir" in done.err
+        set_drained(a)
+        await_true(
+            "why names the cause",
+            lambda: "It stays on node a: it uses --dir." in b.client.process("pinned").why(),
+        )
+        script = ("sh", "-c", "pwd > result")
+        done = maxwell("submit", *flags, "--name=new", "--", *script, cwd=tmp_path / "work")
+        assert a.client.process("new").wait().node == "b", done.err
+        assert (tmp_path / "work" / "result").read_text() == f"{tmp_path / 'work'}\n"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("account", ["default", "default@b"])
+def test_waiting_client_gets_results_from_another_node(tmp_path: Path, account: str) -> None:
+    work, settings = tmp_path / "work", "OPENAI_API_KEY=sk-0123456789abcdefghij\nMODE=fast\n"
+    work.mkdir()
+    (work / ".env").write_text(settings)
+    with cluster(tmp_path, "a", "b") as (a, b):
+        set_drained(a)
+        await_true("node a is drained", lambda: b.nodes()["a"].state == "draining")
+        flags = ("--vm", "--wait", "--name=job", "--funds=1kJ", f"--account={account}")
+        script = ("sh", "-c", "cp .env seen; rm -f .env; true")
+        done = maxwell("submit", *flags, "--node", str(a.state), "--", *script, cwd=work)
+        assert (done.code, a.client.process("job").info().node) == (0, "b"), done.err
+        assert (work / "seen").read_text() == "OPENAI_API_KEY=\nMODE=fast\n"
+        assert (work / ".env").read_text() == settings
 
 
 def check_one_bill(home: Member, status: Process) -> None:

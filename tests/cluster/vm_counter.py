@@ -19,4 +19,5 @@ while balance < 3_000_000_000:
         balance = 0  # A move resets open connections.
     os.write(1, f"{run} {step} {balance}\n".encode())
     time.sleep(0.2)
+Path("seed").unlink()
 Path("result").write_text(f"{run} {step} {value.hex()}")

@@ -171,7 +171,8 @@ class ClusterMode(NodeMode):
     def placements(self, run: Run) -> list[str]:
         """Returns the node of each attempt, judging by its working directory."""
         root = self.home.state.parent
-        return [Path(start["cwd"]).relative_to(root).parts[0] for start in run.events("start")]
+        paths = (start.get("host_cwd", start["cwd"]) for start in run.events("start"))
+        return [Path(path).relative_to(root).parts[0] for path in paths]
 
     def _submit(self, run: Run, *flags: str) -> CliResult:
         if not run.job.module:

@@ -47,6 +47,8 @@ class _Handler(StreamRequestHandler):
     def _append(self, entry: dict) -> dict:
         directory = self.server.root / entry.pop("job")
         entry |= {"cpu_ns": _tree_cpu_ns(self._runner), "runner": self._runner}
+        if entry["event"] == "start":
+            entry["host_cwd"] = os.readlink(f"/proc/{self._runner}/cwd")
         with self.server.lock, directory.with_suffix(".jsonl").open("a+") as journal:
             if entry["event"] == "start":
                 journal.seek(0)

@@ -41,7 +41,8 @@ class Submission(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknow
     attach: bool = False
     """Whether the client writes the standard input of the process."""
     carry: bool = False
-    """Whether to copy the command's directory if another cluster node runs it."""
+    """Whether to copy the command's directory if another cluster node runs it. Most VMs can
+    move between nodes without it."""
     umask: int | None = None
     """The umask of commands that do not set their own."""
     masked_files: list[str] = []

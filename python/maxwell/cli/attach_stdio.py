@@ -18,6 +18,7 @@ from maxwell.cli.ui.pause_notices import warn_when_paused
 from maxwell.cli.ui.process_notices import announce, print_bill
 from maxwell.cli.ui.vm_progress import show_vm_preparation
 from maxwell.client.requests import returncode
+from maxwell.config.vm_options import requests_vm
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.util import fdio
 
@@ -95,6 +96,9 @@ def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
                 "--carry is ignored because --wait passes standard input through; "
                 "use --input FILE, or redirect from /dev/null"
             )
+    if forwards_stdin and requests_vm(work.process or {}):
+        # Attaching /dev/null would pin a VM to its cluster node for no benefit.
+        forwards_stdin = not os.path.samestat(os.fstat(0), os.stat(os.devnull))
     retries = (work.process or {}).get("restart") == "on-failure"
     if forwards_stdin and retries:
         forwards_stdin = not stat.S_ISCHR(os.fstat(0).st_mode)

@@ -52,7 +52,10 @@ class Terms(TypedDict, total=False):
     instead gets a copy of the local directory if this is omitted or the client uses a grant.
     """
     carry: bool
-    """Whether any cluster node may run the command, in a copy of its directory."""
+    """Whether any cluster node may run the command, in a copy of its directory.
+
+    Most VMs can move between nodes without it.
+    """
     requests: Sequence[str]
     """Outbound request rules from the node's configuration that the module may use."""
     models: Sequence[str]

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import itertools
+import os
 import secrets
 import socket
 import time
@@ -36,6 +37,7 @@ from maxwell.cluster.transport.relay import Relay
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.storage.uploads import CLUSTER_KEY_FILE
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.gateway.environment import configured_providers
 from maxwell.util.user_file_io import put_file
 from maxwell.version import __version__
 
@@ -94,7 +96,11 @@ class Member:
             free_slots=self._free_slots,
             has_checkpoint=self.vms.store.has,
         )
-        self.reconciler.metrics = replace(self.reconciler.metrics, runs_vms=has_vm_programs())
+        self.reconciler.metrics = replace(
+            self.reconciler.metrics,
+            runs_vms=has_vm_programs(),
+            providers=configured_providers(os.environ),
+        )
         self._store: ClusterStore | None = None
         self._is_full = False
         """Whether the current out-of-storage condition has been logged."""

@@ -60,6 +60,11 @@ def is_set_up(environ: Mapping[str, str]) -> bool:
     return bool(_routed(environ))
 
 
+def configured_providers(environ: Mapping[str, str]) -> tuple[str, ...]:
+    """Returns the names of the providers that `is_set_up` finds."""
+    return tuple(_routed(environ))
+
+
 def without_keys(environ: Mapping[str, str]) -> dict[str, str]:
     """Removes the keys and addresses that the gateway replaces."""
     removed = {

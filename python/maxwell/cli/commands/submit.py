@@ -82,7 +82,7 @@ UPLOAD_NOTICE_BYTES: Final = 16 << 20
     is_flag=True,
     help="Allow a command to run on any cluster node, using that node's programs and "
     "environment. The working directory is copied there, and changes are copied back on "
-    "exit. A VM needs it to move between nodes.",
+    "exit. Most VMs can move between nodes without it.",
 )
 @click.option(
     "--request",

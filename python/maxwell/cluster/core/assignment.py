@@ -171,6 +171,9 @@ class JobAssignment(LeaseManager):
         if row.vm_checkpoint is not None:
             names = [node.name for node in eligible]
             return min(names, key=row.vm_checkpoint.holders.index, default="")
+        is_first_start = row.vm is not None and row.vm.is_implicit and not row.fence
+        if is_first_start and any(node.name == row.home for node in eligible):
+            return row.home
         eligible = [
             self._with_current_load(node) if node.name == self.name else node for node in eligible
         ]
@@ -198,7 +201,7 @@ class JobAssignment(LeaseManager):
             return is_holder and node.is_up and not (is_local and self.is_shutting_down)
         if node.state != "up" or node.heat in TOO_HOT or max(1, node.cells) < row.cores:
             return False
-        if row.vm is not None and not node.runs_vms:
+        if row.vm is not None and not (node.runs_vms and {*row.vm.providers} <= {*node.providers}):
             return False
         return not (is_local and (self.is_draining or self._free_slots() <= 0))
 

@@ -49,6 +49,17 @@ def set_image(digest: str) -> Amendment:
     return change
 
 
+def set_bid(bid_ppm: int | None, urgency_millis: int | None) -> Amendment:
+    """Returns an amendment that sets the bid of all later attempts."""
+
+    def change(row: JobRow) -> JobRow:
+        if row.vm is None:
+            return row
+        return replace(row, vm=replace(row.vm, bid_ppm=bid_ppm, urgency_millis=urgency_millis))
+
+    return change
+
+
 def mark_resumed(node: str, checkpoint_id: str) -> Amendment:
     """Returns an amendment that records a restore, after which all copies can be deleted."""
 

@@ -15,8 +15,9 @@ from maxwell.api import models as api
 from maxwell.cluster.http.account_home_lookup import home_down_error
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S, PeerProcesses
 from maxwell.cluster.http.submit import CarriedDirectory
-from maxwell.cluster.jobs.spec import is_portable, upload_files
+from maxwell.cluster.jobs.spec import is_portable, to_submit_request, upload_files
 from maxwell.cluster.jobs.vms.images import with_image_digest
+from maxwell.cluster.jobs.vms.portability import is_plain_vm, pin_reason
 from maxwell.daemon.http.handlers import read_submit_body
 from maxwell.daemon.http.responses import encode, error_response, json_response
 from maxwell.daemon.http.validation import read_json_body
@@ -111,6 +112,9 @@ class HomeForwarder:
 
     async def _forward(self, submission: api.Submission, account: str, node: str) -> ASGIApp:
         member = self._member
+        if is_plain_vm(submission):
+            config = (await to_submit_request(submission, self._uploads)).processes[0]
+            submission = replace(submission, carry=not pin_reason(submission, config))
         if not _is_forwardable(submission):
             raise ConfigError(
                 f"account {account!r} is on node {node} and cannot pay for a job that is pinned to "

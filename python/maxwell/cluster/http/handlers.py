@@ -11,6 +11,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from maxwell.api import models as api
+from maxwell.cluster.core import vm_rows
 from maxwell.cluster.core.job_status import (
     describe_funding_wait,
     describe_status,
@@ -26,6 +27,7 @@ from maxwell.cluster.http.kill import JobKiller
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
 from maxwell.cluster.http.samples import with_cluster_samples
 from maxwell.cluster.http.submit import SubmissionRouter
+from maxwell.cluster.jobs.vms.portability import PINNED_WARNING
 from maxwell.cluster.node_api_models import NODES
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.http.handlers import Handlers
@@ -82,7 +84,9 @@ class LocalHandlers(Handlers):
             if process.outcome is None:
                 text += self._describe_pending_move(row)
         elif process.vm_state and process.outcome is None and self._is_evacuating:
-            text = f"It stays on node {self.name}: only a VM submitted with --carry can move.\n"
+            found = (w for w in process.warnings if w.startswith(PINNED_WARNING))
+            reason = next(found, "it was submitted with a grant, in a fleet file or without NATS")
+            text = f"It stays on node {self.name}: {reason.removeprefix(PINNED_WARNING)}.\n"
         return Response(bytes(response.body) + text.encode(), media_type="text/plain")
 
     @property
@@ -128,7 +132,17 @@ class LocalHandlers(Handlers):
         self, operation: messages.GetProcess | messages.Kill | messages.Give | messages.Rebid
     ) -> Response:
         found = (await self._engine.request(operation, messages.ProcessList)).processes[0]
+        self._remember_bid(operation, found)
         return json_response(replace(found, node=self.name))
+
+    def _remember_bid(self, operation: object, process: api.Process) -> None:
+        """Stores a VM's new bid in its job's row, so that the bid survives a move."""
+        reconciler = self._member.reconciler
+        row = reconciler.jobs.get(process.name)
+        if isinstance(operation, messages.Rebid) and row and row.vm and row.state != "ended":
+            change = vm_rows.set_bid(operation.bid_ppm, operation.urgency_millis)
+            reconciler.amend(row.name, row.id, change)
+            self._member.wake()
 
 
 class ClusterHandlers(LocalHandlers):
@@ -146,7 +160,7 @@ class ClusterHandlers(LocalHandlers):
         self._locator = JobLocator(member, engine)
         self.killer: Final = JobKiller(member, self._process_response)
         self.router: Final = SubmissionRouter(
-            member, uploads, self._locator, super().take, engine=engine, killer=self.killer
+            member, uploads, self._locator, self.submit_local, engine=engine, killer=self.killer
         )
         self.funding: Final = JobFunding(member, engine)
 
@@ -208,6 +222,7 @@ class ClusterHandlers(LocalHandlers):
         self, operation: messages.GetProcess | messages.Kill | messages.Give | messages.Rebid
     ) -> Response:
         found = (await self._engine.request(operation, messages.ProcessList)).processes[0]
+        self._remember_bid(operation, found)
         return json_response(self._with_job_details(found, self.name))
 
     def _is_current(self, process: api.Process, node: str) -> bool:
@@ -233,7 +248,7 @@ class ClusterHandlers(LocalHandlers):
             return await self._locator.route_to_owner(request, super().process)
         if row.state not in ("running", "ended") or self._locator.is_lost(row):
             return json_response(process_of(row, is_lost=self._locator.is_lost(row)))
-        if row.state == "ended" and row.ending:
+        if row.state == "ended" and (row.ending or not row.pid):
             return json_response(process_of(row))
         response = await self._locator.forward(row.node, request)
         return json_response(

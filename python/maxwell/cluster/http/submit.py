@@ -6,7 +6,7 @@ import asyncio
 import hashlib
 import secrets
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -15,6 +15,7 @@ from maxwell.cluster.core.job_status import decode_error, name_taken_error
 from maxwell.cluster.core.state_schema import JobRow, VmJob
 from maxwell.cluster.http.batches import BatchSubmitter
 from maxwell.cluster.http.job_registration import JobRegistration
+from maxwell.cluster.jobs.error_boundary import encodable
 from maxwell.cluster.jobs.spec import (
     DEFAULT_UMASK,
     carried_directory,
@@ -22,12 +23,16 @@ from maxwell.cluster.jobs.spec import (
     pending_uploads,
     to_submit_request,
     upload_files,
+    with_relative_masks,
 )
 from maxwell.cluster.jobs.vms.images import image_digest, with_image_digest
+from maxwell.cluster.jobs.vms.portability import PINNED_WARNING, is_plain_vm, pin_reason
 from maxwell.config.batches import batch_names, is_member_name
 from maxwell.config.cores import check_cores
+from maxwell.config.vm_options import requests_vm
+from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.name_generator import NameGenerator
-from maxwell.errors import ConfigError, VmError
+from maxwell.errors import ConfigError, MaxwellError, VmError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -38,6 +43,7 @@ if TYPE_CHECKING:
     from maxwell.cluster.member import Member
     from maxwell.config import ProcessConfig
     from maxwell.daemon.http.engine_client import EngineClient
+    from maxwell.daemon.rpc.messages import Submit
     from maxwell.daemon.storage.uploads import UploadStore
 
 PLACEMENT_TIMEOUT_S: Final = 10.0
@@ -53,6 +59,15 @@ class CarriedDirectory(msgspec.Struct, frozen=True):
     path: str = ""
     digest: str = ""
     warnings: tuple[str, ...] = ()
+    excluded: tuple[str, ...] = ()
+
+
+class _PreparedJob(NamedTuple):
+    """A cluster job whose files are stored, and that has not been registered."""
+
+    row: JobRow
+    spec: api.Submission
+    parsed: Submit
 
 
 class SubmissionRouter:
@@ -62,7 +77,7 @@ class SubmissionRouter:
         member: the local cluster member.
         uploads: the upload store.
         locator: looks up processes on this node and its peers.
-        submit_local: submits to the local engine and returns the process names.
+        submit_local: submits to the local engine with warnings, and returns the process names.
         engine: stores portable batches.
         killer: kills the jobs of a killed batch.
     """
@@ -72,7 +87,7 @@ class SubmissionRouter:
         member: Member,
         uploads: UploadStore,
         locator: JobLocator,
-        submit_local: Callable[[api.Submission], Awaitable[list[str]]],
+        submit_local: Callable[[api.Submission, tuple[str, ...]], Awaitable[list[str]]],
         *,
         engine: EngineClient,
         killer: JobKiller,
@@ -91,8 +106,18 @@ class SubmissionRouter:
         path = carried_directory(submission)
         if path is None:
             return None
-        digest, warnings = await asyncio.to_thread(self._member.directories.pack, path)
-        return CarriedDirectory(self._member.name, str(path), digest, tuple(warnings))
+        directories, excluded = self._member.directories, ()
+        if requests_vm(submission.process or {}):
+            packed, excluded = await asyncio.to_thread(
+                directories.pack_for_vm, path, submission.masked_files
+            )
+        else:
+            packed = await asyncio.to_thread(directories.pack, path)
+        if any(encodable(name) != name for name in excluded):
+            raise ConfigError(f"{path} has a virtual environment whose path is not valid UTF-8")
+        return CarriedDirectory(
+            self._member.name, str(path), packed.digest, tuple(packed.warnings), excluded
+        )
 
     async def submit(
         self, submission: api.Submission, directory: CarriedDirectory | None = None
@@ -101,8 +126,46 @@ class SubmissionRouter:
 
         `directory` is set if a peer forwarded the submission with its `--carry` directory.
         """
-        if not is_portable(submission):
+        if is_plain_vm(submission) and not REQUEST_GRANT.get():
+            job = await self._prepare_vm(submission)
+            if isinstance(job, str):
+                return await self._submit_pinned(submission, warnings=(PINNED_WARNING + job,))
+        elif not is_portable(submission) or not (job := await self._prepare(submission, directory)):
             return await self._submit_pinned(submission)
+        if job.parsed.processes[0].is_template:
+            return await self._submit_pinned(job.spec, batch_template=job.row)
+        return await self._start(job, submission, directory)
+
+    async def _prepare_vm(self, submission: api.Submission) -> _PreparedJob | str:
+        """Prepares a VM without `--carry` as a cluster job, or returns why it must be pinned."""
+        member, reconciler = self._member, self._member.reconciler
+        config = (await to_submit_request(submission, self._uploads)).processes[0]
+        if reason := pin_reason(submission, config):
+            return reason
+        # A retry must find its job, although that job has changed the account's balance.
+        is_retry = any(row.id == submission.id for row in member.jobs.values())
+        needs_reservation = config.restart != "never" and not is_retry
+        if needs_reservation and await member.billing.balance(config.account) < 2 * config.funds_uj:
+            return f"account {config.account!r} cannot reserve --funds again for a restart"
+        try:
+            job = await self._prepare(replace(submission, carry=True), None)
+        except MaxwellError as error:  # The engine reports it if it also affects a pinned VM.
+            return error.message
+        except OSError as error:
+            return f"failed to store its files: {error.strerror}"
+        if job is None:
+            return "only this node accepts its reward"
+        if job.row.warnings:
+            return "its directory has files that cannot be sent, such as symlinks that leave it"
+        assert job.row.vm is not None
+        vm = replace(job.row.vm, is_implicit=True, providers=reconciler.metrics.providers)
+        job = job._replace(row=replace(job.row, vm=vm))
+        return job if is_retry or reconciler.pick_node(job.row) else "no node can accept it now"
+
+    async def _prepare(
+        self, submission: api.Submission, directory: CarriedDirectory | None
+    ) -> _PreparedJob | None:
+        """Stores a portable job's files and builds its row; returns None if it must run here."""
         if pending_uploads(submission):
             spec = await asyncio.to_thread(upload_files, submission, self._uploads)
         else:
@@ -110,14 +173,13 @@ class SubmissionRouter:
         if spec.umask == DEFAULT_UMASK:
             spec = replace(spec, umask=None)
         assert spec.process is not None
-        is_named = "name" in spec.process
         if directory is not None:  # The path exists only on the peer.
             spec.process = spec.process | {"folder": "/"}
         parsed = await to_submit_request(spec, self._uploads)
         if parsed.processes[0].index:  # `count` without `parallel` behaves like a fleet file.
             if submission.carry:
                 raise ConfigError("count: requires parallel when carry is set", code="MX1009")
-            return await self._submit_local(submission)
+            return None
         config = parsed.processes[0]
         result_streams = await self._member.rewards.streams_of(config.rewards)
         if result_streams is None:
@@ -126,7 +188,7 @@ class SubmissionRouter:
                     f"--reward: node {self._member.name} offers no such reward to --carry jobs",
                     code="MX1008",
                 )
-            return await self._submit_pinned(submission)
+            return None
         reconciler = self._member.reconciler
         sizes = [node.cells for node in reconciler.nodes.values() if node.state != "left"]
         check_cores(config, max(1, reconciler.metrics.cells, *sizes), "the largest node")
@@ -138,10 +200,12 @@ class SubmissionRouter:
                 spec = await with_image_digest(spec)
             vm = VmJob(image=image_digest(spec), memory_max_bytes=config.memory_max_bytes)
         carried = directory or await self.pack(submission) or CarriedDirectory(self._member.name)
-        id_ = spec.id or secrets.token_hex(16)
+        if vm is not None:
+            vm = replace(vm, excluded=carried.excluded)
+            spec = with_relative_masks(spec, carried.path)
         row = JobRow(
             name=config.name,
-            id=id_,
+            id=spec.id or secrets.token_hex(16),
             home=self._member.name,
             work=msgspec.json.encode(replace(spec, id="")).decode(),
             account=config.account,
@@ -158,15 +222,20 @@ class SubmissionRouter:
             vm=vm,
             made_at=datetime.now(UTC).isoformat(timespec="seconds"),
         )
-        if len(msgspec.json.encode(row.work)) > SPEC_BYTES_MAX:
+        if len(msgspec.json.encode([row.work, *carried.excluded])) > SPEC_BYTES_MAX:
             raise ConfigError(
                 f"job {row.name!r}: arguments and environment exceed {SPEC_BYTES_MAX >> 10} KiB",
                 code="MX1006",
                 hint="pass large input with --input FILE",
             )
-        if config.is_template:
-            return await self._submit_pinned(spec, batch_template=row)
-        self._member.local_jobs.parsed[id_] = parsed
+        return _PreparedJob(row, spec, parsed)
+
+    async def _start(
+        self, job: _PreparedJob, submission: api.Submission, directory: CarriedDirectory | None
+    ) -> list[str]:
+        """Registers a job, and waits briefly for it to start."""
+        row, id_, is_named = job.row, job.row.id, "name" in (submission.process or {})
+        self._member.local_jobs.parsed[id_] = job.parsed
         try:
             row = await self._registration.register(row, is_named=is_named)
             await self._member.wait_until(
@@ -192,7 +261,11 @@ class SubmissionRouter:
         return [row.name]
 
     async def _submit_pinned(
-        self, submission: api.Submission, batch_template: JobRow | None = None
+        self,
+        submission: api.Submission,
+        batch_template: JobRow | None = None,
+        *,
+        warnings: tuple[str, ...] = (),
     ) -> list[str]:
         """Submits a pinned process or a batch to the engine, under a cluster-wide unique name."""
         process, pinned = submission.process, self._member.pinned
@@ -200,7 +273,7 @@ class SubmissionRouter:
             return await self._submit_local(submission)
         config = (await to_submit_request(submission, self._uploads)).processes[0]
         if config.index:
-            return await self._submit_local(submission)
+            return await self._submit_local(submission, warnings)
         stem = config.name
         candidates = batch_names if config.is_template else self._names.candidates
         for name in (stem,) if "name" in process else candidates(stem):
@@ -218,7 +291,7 @@ class SubmissionRouter:
                     # Without an explicit name, the engine could choose one that is not claimed.
                     named = replace(submission, process=process | {"name": name})
                     if batch_template is None:
-                        return await self._submit_local(named)
+                        return await self._submit_local(named, warnings)
                     request = await to_submit_request(named, self._uploads)
                     request = replace(request, warnings=request.warnings + batch_template.warnings)
                     names = await self.batches.submit(request, batch_template)
@@ -228,9 +301,11 @@ class SubmissionRouter:
                 pinned.release(name)
         raise name_taken_error(stem)
 
-    async def _submit_local(self, submission: api.Submission) -> list[str]:
+    async def _submit_local(
+        self, submission: api.Submission, warnings: tuple[str, ...] = ()
+    ) -> list[str]:
         await self._member.rewards.wait_registered()
-        names = await self._submit_to_engine(submission)
+        names = await self._submit_to_engine(submission, warnings)
         await self._member.pinned.wait_superseded(names)
         return names
 

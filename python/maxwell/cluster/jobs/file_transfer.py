@@ -168,7 +168,9 @@ class JobFiles:
                 with suppress(MaxwellError):  # `write_back` reports it and retains the results.
                     await self.fetch([row.sent], verify=True)
                 write, directory = member.directories.write_back, Path(row.folder_at)
-                warnings = await asyncio.to_thread(write, row.folder, row.sent, directory, row.name)
+                warnings = await asyncio.to_thread(
+                    write, row.folder, row.sent, directory, row.name, row.vm
+                )
                 self.warn(row, warnings)
         except Exception as cause:
             error = as_job_error(cause)

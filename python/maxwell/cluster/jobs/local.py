@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.jobs.member_interface import MemberContext
+    from maxwell.cluster.jobs.workdir_transfer import PackedDirectory
     from maxwell.daemon.http.engine_client import EngineClient, ProcessWatch
     from maxwell.daemon.storage.uploads import UploadStore
 
@@ -242,6 +243,13 @@ class LocalJobs:
         if parsed is None or row.node != row.home or row.folder:
             parsed = await to_submit_request(replace(work, process=settings), self._uploads)
         process = replace(parsed.processes[0], name=row.name, restart="never")
+        if row.vm is not None:
+            process = replace(process, guest_folder=row.folder_at)
+            if row.vm.urgency_millis is not None:
+                process = replace(process, bid_ppm=None, urgency_millis=row.vm.urgency_millis)
+            elif row.vm.bid_ppm is not None:
+                process = replace(process, bid_ppm=row.vm.bid_ppm)
+            self._bids[row.name] = process.bid_ppm
         if row.vm is not None and row.vm.checkpoint is not None:
             process = resumed_config(process, row.vm)
             if row.node != row.home and process.funds_uj > row.funds:
@@ -347,7 +355,7 @@ class LocalJobs:
         )
         self._member.files.warn(row, saved.warnings)
         if saved.digest:
-            self._reconciler.amend(row.name, row.id, lambda row: replace(row, folder=saved.digest))
+            self._reconciler.amend(row.name, row.id, lambda row: _with_directory(row, saved))
             holders = () if vm_exit.checkpoint is None else vm_exit.checkpoint.holders
             for node in {row.home, *holders}:
                 with suppress(MaxwellError):  # The node fetches it when it needs it.
@@ -367,6 +375,12 @@ class LocalJobs:
         bid_ppm = _PAUSE_BID_PPM if self.is_frozen(name) else self._bids.get(name)
         with suppress(MaxwellError):  # The process has exited.
             await self._engine.request(messages.Rebid(name, bid_ppm=bid_ppm), messages.ProcessList)
+
+
+def _with_directory(row: JobRow, saved: PackedDirectory) -> JobRow:
+    if row.vm is not None and saved.warnings:
+        row = replace(row, vm=replace(row.vm, has_unsaved_files=True))
+    return replace(row, folder=saved.digest)
 
 
 def _directory_name(name: str, fence: int) -> str:

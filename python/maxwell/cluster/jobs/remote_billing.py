@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.api.daily_usage import Used
+from maxwell.cluster.core.assignment import TOO_HOT
 from maxwell.cluster.core.discounts import discount_credits
 from maxwell.daemon.rpc import messages
 from maxwell.errors import InsufficientEnergy, MaxwellError, NodeError, choices_hint
@@ -68,6 +69,11 @@ class RemoteBilling:
             raise NodeError(
                 f"account {account!r} not found", code="MX2002", hint=choices_hint(account, names)
             )
+
+    async def balance(self, account: str) -> int:
+        """Returns the credits of an account on this node, or 0 if it does not exist."""
+        listing = await self._engine.request(messages.ListAccounts(), messages.AccountList)
+        return sum(item.balance_credits for item in listing.accounts if item.name == account)
 
     async def reserve(self, account: str, credits: int) -> str:
         """Reserves energy for one run of a job on another node, and returns the grant ID.
@@ -179,12 +185,22 @@ class RemoteBilling:
                 reconciler.amend(row.name, row.id, lambda row: replace(row, grants=()))
         elif row.grants:
             self._next_grants[row.id] = row.grants[0]
-        elif row.is_movable or row.state == "waiting":
+        elif self._needs_reservation(row):
             if next_grant and next_grant in {attempt.grant for attempt in row.lives}:
                 next_grant = ""
             if not next_grant:
                 next_grant = self._next_grants[row.id] = await self.reserve(row.account, row.funds)
             reconciler.amend(row.name, row.id, _add_grant(next_grant))
+
+    def _needs_reservation(self, row: JobRow) -> bool:
+        """Returns whether a job may soon need credits on another node."""
+        if row.state == "waiting" or row.restart != "never":
+            return True
+        if row.vm is None or not row.vm.is_implicit:
+            return row.is_movable
+        # Reserving earlier would halve the number of VMs that an account can start.
+        node = self._member.reconciler.nodes.get(row.node)
+        return node is not None and (node.state == "draining" or node.heat in TOO_HOT)
 
 
 def _remove_attempt(attempt: RemoteAttempt) -> Amendment:

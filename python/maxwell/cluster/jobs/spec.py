@@ -78,6 +78,12 @@ async def to_submit_request(submission: Submission, uploads: UploadStore) -> Sub
         raise
 
 
+def with_relative_masks(submission: Submission, directory: str) -> Submission:
+    """Makes `masked_files` relative to a job's directory, so that they apply to its copies."""
+    paths = (os.path.join(directory, name) for name in submission.masked_files)
+    return replace(submission, masked_files=[os.path.relpath(path, directory) for path in paths])
+
+
 def carried_directory(submission: Submission) -> Path | None:
     """Returns the directory of a `--carry` job, with symlinks resolved.
 

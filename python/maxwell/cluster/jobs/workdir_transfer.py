@@ -1,4 +1,4 @@
-"""Working directories of `--carry` jobs: packing, unpacking and writing results back."""
+"""Working directories of VMs and `--carry` jobs: packing, unpacking and writing results back."""
 
 from __future__ import annotations
 
@@ -18,10 +18,14 @@ from maxwell.errors import ConfigError, NodeError
 from maxwell.records.run_directory import file_name
 from maxwell.util.archive.directory_tarball import is_larger_than, write_archive
 from maxwell.util.archive.directory_walk import remove_tree
-from maxwell.util.archive.extract import extract_all, extract_changes
+from maxwell.util.archive.extract import apply_deletions, extract_all, extract_changes
 from maxwell.util.user_file_io import size_text
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from maxwell.cluster.core.state_schema import VmJob
+    from maxwell.cluster.jobs.vms.directory_filter import VmDirectoryFilter
     from maxwell.daemon.storage.uploads import UploadStore
     from maxwell.util.archive.skipped_paths import SkippedPaths
 
@@ -53,20 +57,36 @@ class JobDirectories:
         self._undelivered = root / "undelivered"
         self._uploads = uploads
 
-    def pack(self, directory: Path) -> PackedDirectory:
+    def pack_for_vm(
+        self, directory: Path, masked_files: Sequence[str]
+    ) -> tuple[PackedDirectory, tuple[str, ...]]:
+        """Archives the part of a submitted directory that a VM receives.
+
+        Also returns the relative paths that the VM neither receives nor may write.
+
+        Raises:
+            MaxwellError: see `pack` and `VmDirectoryFilter`.
+        """
+        from maxwell.cluster.jobs.vms.directory_filter import VmDirectoryFilter
+
+        selection = VmDirectoryFilter(directory, masked_files, self._root.parent)
+        return self.pack(directory, selection), tuple(sorted(selection.excluded))
+
+    def pack(self, directory: Path, selection: VmDirectoryFilter | None = None) -> PackedDirectory:
         """Archives a submitted directory.
 
         Raises:
             ConfigError: MX2022 if it is too large or the disk is full, MX1101 if it is unreadable.
         """
         try:
-            if is_larger_than(directory, FILE_BYTES_MAX, self._root.parent.stat()):
+            state, is_excluded = self._root.parent.stat(), selection and selection.is_excluded
+            if is_larger_than(directory, FILE_BYTES_MAX, state, is_excluded=is_excluded):
                 raise ConfigError(
                     f"{directory} exceeds the --carry limit of {size_text(FILE_BYTES_MAX)}",
                     code="MX2022",
                     hint="choose a smaller directory with --folder",
                 )
-            digest, skipped = self._archive(directory)
+            digest, skipped = self._archive(directory, selection)
         except OSError as error:
             code = "MX2022" if error.errno in (errno.ENOSPC, errno.EDQUOT) else "MX1101"
             raise ConfigError(
@@ -108,7 +128,9 @@ class JobDirectories:
         """Removes a working directory."""
         remove_tree(self._root / name)
 
-    def write_back(self, digest: str, baseline: str, directory: Path, job: str) -> list[str]:
+    def write_back(
+        self, digest: str, baseline: str, directory: Path, job: str, vm: VmJob | None = None
+    ) -> list[str]:
         """Writes a job's changes to the directory it was submitted from, and returns warnings.
 
         Args:
@@ -116,6 +138,7 @@ class JobDirectories:
             baseline: the archive that was submitted.
             directory: the destination.
             job: the job's name, which is appended to the names of conflicting files.
+            vm: applies the rules for a VM, whose deletions and symlinks are written back too.
 
         Raises:
             UploadError: MX2022 if the final archive is missing.
@@ -126,9 +149,18 @@ class JobDirectories:
             if not os.path.lexists(directory):
                 directory.mkdir(mode=0o700)
                 warnings.append(f"{directory} no longer existed and was recreated for the results")
+            submitted = self._uploads.link_as(baseline, "submitted.tar")
+            protected = tuple(f"{path.lower()}/" for path in (vm.excluded if vm else ()))
             skipped, copies = extract_changes(
-                source, self._uploads.link_as(baseline, "submitted.tar"), directory, file_name(job)
+                source,
+                submitted,
+                directory,
+                file_name(job),
+                is_protected=lambda path: f"{path.lower()}/".startswith(protected),
+                allows_outside_links=vm is not None,
             )
+            if vm is not None and not (vm.has_unsaved_files or skipped.has_data):
+                apply_deletions(source, submitted, directory)
         except Exception as error:
             reason = as_job_error(error).message
             return [f"results not written back: {reason}", *self._retain(source)]
@@ -144,10 +176,19 @@ class JobDirectories:
             if modified_s < oldest_s or self._is_disk_low():
                 remove_tree(path)
 
-    def _archive(self, directory: Path) -> tuple[str, SkippedPaths]:
+    def _archive(
+        self, directory: Path, selection: VmDirectoryFilter | None = None
+    ) -> tuple[str, SkippedPaths]:
         self._root.mkdir(mode=0o700, exist_ok=True)
         with tempfile.NamedTemporaryFile(dir=self._root, suffix=".tar") as out:
-            skipped = write_archive(directory, out, FILE_BYTES_MAX, self._root.parent.stat())
+            skipped = write_archive(
+                directory,
+                out,
+                FILE_BYTES_MAX,
+                self._root.parent.stat(),
+                is_excluded=selection and selection.is_excluded,
+                replaced=selection and selection.replaced,
+            )
             return self._uploads.add_pinned(Path(out.name)), skipped
 
     def _retain(self, path: Path) -> list[str]:

@@ -74,6 +74,12 @@ class Handlers:
 
     async def take(self, submission: api.Submission) -> list[str]:
         """Validates a submission, sends it to the engine and returns the process names."""
+        return await self.submit_local(submission)
+
+    async def submit_local(
+        self, submission: api.Submission, warnings: tuple[str, ...] = ()
+    ) -> list[str]:
+        """Submits to this node's engine, and attaches `warnings` to the process."""
         try:
             check_submission(submission)
             operation = restrict_tenant(await read_submission(submission, self._uploads))
@@ -82,7 +88,7 @@ class Handlers:
             name = (submission.process or {}).get("name")
             if isinstance(name, str) and self._may_supersede(name):
                 operation = replace(operation, supersedes=name)
-            if warnings := self._submission_warnings():
+            if warnings := warnings + self._submission_warnings():
                 operation = replace(operation, warnings=operation.warnings + warnings)
             return await self._directories.submit(submission, operation)
         except MaxwellError as error:

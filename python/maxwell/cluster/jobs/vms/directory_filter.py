@@ -1,0 +1,59 @@
+"""Selects the part of a VM's working directory that is sent between nodes."""
+
+from __future__ import annotations
+
+import os
+import stat
+from typing import TYPE_CHECKING, Final
+
+from maxwell.executor.confine.bubblewrap_sandbox import Confinement
+from maxwell.gateway.providers import PROVIDERS
+from maxwell.vm.files.share_tree import relative_paths
+from maxwell.vm.files.shares import plan_shares
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from pathlib import Path
+
+    from maxwell.util.archive.directory_walk import TreeEntry
+
+_PLACEHOLDERS: Final = {
+    name: f"masked-by-maxwell-{name}"
+    for spec in PROVIDERS.values()
+    for name in (*spec.credentials, *spec.addresses)
+}
+"""Stand-ins for provider settings. The executing node replaces them with its gateway's."""
+
+
+class VmDirectoryFilter:
+    """Omits what a guest never receives, and masks provider keys. Lists every file.
+
+    Args:
+        directory: the working directory, with symlinks resolved.
+        masked_files: files to mask besides `.env`, relative to `directory`.
+        state: the node's state directory.
+
+    Attributes:
+        excluded: the relative paths that are omitted.
+        replaced: the masked content of files, by relative path.
+
+    Raises:
+        MaxwellError: MX1060 if the directory is unsafe, MX2107 if it is too large or unreadable.
+    """
+
+    def __init__(self, directory: Path, masked_files: Sequence[str], state: Path) -> None:
+        env_files = tuple(str(directory / name) for name in masked_files)
+        confinement = Confinement(kept=(str(state.absolute()),), env_files=env_files)
+        (share,) = plan_shares(directory, (), os.environ, confinement, _PLACEHOLDERS)
+        self.excluded: Final = frozenset(relative_paths(share, share.excluded))
+        self.replaced: Final = {os.path.relpath(p, directory): data for p, data in share.replaced}
+
+    def is_excluded(self, entry: TreeEntry) -> bool:
+        """Returns whether to omit an entry and its contents."""
+        kind = stat.S_IFMT(entry.status.st_mode)
+        is_special = kind not in {stat.S_IFDIR, stat.S_IFREG, stat.S_IFLNK}
+        return (
+            (is_special and entry.path not in self.replaced)
+            or entry.name.lower() == ".git"
+            or entry.path in self.excluded
+        )
