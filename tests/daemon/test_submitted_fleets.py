@@ -35,6 +35,7 @@ EARNERS = {
     "mixed": "scientist-low",
     "research": "methodical",
     "scientist": "scientist",
+    "vms": None,
 }
 """A process that earns a reward, by example. `node.toml` configures `maxwell up` instead."""
 SPONSOR = 'sponsor = [{ name = "s", escrow = "10 J" }]\n'
@@ -120,7 +121,11 @@ def test_every_example_is_covered() -> None:
     [pytest.param(n, marks=getattr(pytest.mark, "slow" if n == "fleet" else "extended"))
      for n in EARNERS],
 )  # fmt: skip
-def test_example_runs_on_a_node(node: SyncNode, directory: Path, name: str) -> None:
+def test_example_runs_on_a_node(
+    node: SyncNode, directory: Path, name: str, request: pytest.FixtureRequest
+) -> None:
+    if name == "vms":
+        request.getfixturevalue("vm_environment")
     if name == "fleet" and not (REPOSITORY / ".cache/maxwell/fleet/design").is_dir():
         pytest.skip("`make fleet` has not prepared its inputs")
     jobs = node.submit_fleet(EXAMPLES / f"{name}.toml")
