@@ -626,8 +626,8 @@ EXPLANATIONS: Final[dict[str, str]] = {
     ),
     "MX2108": (
         "The node has no working KVM and does not run a grant holder's commands under emulation, "
-        "which isolates less. The operator can allow it with `maxwell up --allow-emulated- "
-        "tenants`."
+        "which isolates less. The operator can allow it with "
+        "`maxwell up --allow-emulated-tenants`."
     ),
     "MX2109": (
         "The VM image is used by a running or suspended VM, so it was not removed. With `--force`, "
