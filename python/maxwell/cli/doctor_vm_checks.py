@@ -26,7 +26,7 @@ def check_monitor() -> Check:
         else:
             detail = "; ".join([", otherwise ".join([*choices, backend.description]), *rejected])
             is_ok = not backend.is_emulated
-            hint = None if is_ok or choices else "for KVM, see `maxwell docs vms`"
+            hint = None if is_ok or choices else "for KVM, see `maxwell docs guides/vms`"
             return Check(name="--vm", status="ok" if is_ok else "note", detail=detail, hint=hint)
     return Check(
         name="--vm",

@@ -92,7 +92,7 @@ def require_agent() -> None:
             f"the guest agent is missing: {AGENT_PATH}",
             code="MX2101",
             hint="install the static C library (libc6-dev or glibc-static), then reinstall "
-            "Maxwell or run `make build`",
+            "Maxwell, or run `make build` in a checkout",
         )
 
 
