@@ -186,7 +186,8 @@ def error_of(code: str, message: str, *, hint: str | None = None) -> MaxwellErro
     >>> type(error_of("MX1301", "too little")).__name__, type(error_of("MX1109", "x")).__name__
     ('InsufficientEnergy', 'ModuleError')
     """
-    kinds = {kind.default_code: kind for kind in _kinds(MaxwellError)}
+    # A subclass that only inherits its code describes one particular failure.
+    kinds = {k.default_code: k for k in _kinds(MaxwellError) if "default_code" in vars(k)}
     kind = kinds.get(code) or kinds.get(f"{code[:4]}00") or MaxwellError
     return kind(message, code=code, hint=hint)
 

@@ -32,12 +32,10 @@ _AGENT_RETRY_S: Final = 0.02
 class RequestRejectedError(VmError):
     """Firecracker answered a request with an error."""
 
-    def __init__(self, request: str, reason: str) -> None:
-        super().__init__(
-            f"Firecracker rejected {request}: {reason}",
-            hint="run `maxwell doctor`, or set MAXWELL_VM_MONITOR=qemu",
-        )
-        self.reason = reason
+    @property
+    def reason(self) -> str:
+        """Firecracker's own message."""
+        return self.message.partition(": ")[2]
 
 
 class ApiClient:
@@ -70,7 +68,10 @@ class ApiClient:
             raise self._process.failure() from error
         status, message = response
         if status != 204:
-            raise RequestRejectedError(f"{method} {path}", message or f"status {status}")
+            raise RequestRejectedError(
+                f"Firecracker rejected {method} {path}: {message or f'status {status}'}",
+                hint="run `maxwell doctor`, or set MAXWELL_VM_MONITOR=qemu",
+            )
 
     def close(self) -> None:
         self._socket.close()
