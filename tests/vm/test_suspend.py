@@ -133,9 +133,11 @@ def test_memory_that_the_guest_returns_counts_as_erased(tmp_path):
             return vm.supervisor.erasure
 
         await_true("the memory is resident", lambda: erasure().held_bytes > 250 << 20)
+        # This sample may precede the peak, and only sampled memory can count as erased.
+        held_bytes = vm.supervisor.erasure.held_bytes
         os.write(vm.supervisor.process.stdin.fileno(), b"\n")
-        await_true("the memory is released", lambda: erasure().freed_bytes > 150 << 20)
-        assert erasure().freed_bytes < 260 << 20
+        await_true("the memory is released", lambda: erasure().held_bytes < 225 << 20)
+        assert held_bytes - (225 << 20) < erasure().freed_bytes < 260 << 20
 
 
 def test_file_that_could_not_be_written_is_retried_at_exit(tmp_path):
