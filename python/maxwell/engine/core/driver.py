@@ -32,15 +32,13 @@ class Capabilities(NamedTuple):
     """A workload is asked to exit before it is killed, and keeps an energy reserve to do so."""
     model_gateway: bool
     """A workload can call models through a gateway."""
-    isolated: bool = False
-    """A workload has no access to the host's kernel."""
     suspendable: bool = False
     """A workload can be written to disk. Its driver manages its pause reserve."""
 
 
 CAPABILITIES: Final = {
     "wasm": Capabilities(
-        deterministic=True, movable=True, graceful_stop=False, model_gateway=False, isolated=True
+        deterministic=True, movable=True, graceful_stop=False, model_gateway=False
     ),
     "process": Capabilities(
         deterministic=False, movable=False, graceful_stop=True, model_gateway=True
@@ -50,7 +48,6 @@ CAPABILITIES: Final = {
         movable=False,
         graceful_stop=True,
         model_gateway=True,
-        isolated=True,
         suspendable=True,
     ),
 }

@@ -27,7 +27,7 @@ from maxwell.config.schema import (
 from maxwell.config.table_reader import Source
 from maxwell.energy import EnergyModel, HostPaths
 from maxwell.energy.sources.rapl import RaplSource
-from maxwell.engine.core.prepared_workload import Admitted, ModuleInfo
+from maxwell.engine.core.prepared_workload import NO_MODULE, Admitted
 from maxwell.errors import EnergyError
 from maxwell.measurement_cache import load_measurement, store_measurement
 from maxwell.units import parse_bytes, parse_cost_microusd
@@ -170,16 +170,4 @@ def admitted_program(name: str, environ: Mapping[str, str]) -> Admitted:
         digest = known.digest
     except OSError:
         digest = f"sha256:{'0' * 64}"  # The file may be executable but not readable.
-    info = ModuleInfo(
-        module_bytes=0,
-        functions=0,
-        function_bytes_max=0,
-        memory_bytes_min=0,
-        memory_bytes_max=None,
-        has_start=True,
-        imports=[],
-        counted=[],
-        artifact_bytes=0,
-        cached=True,
-    )
-    return Admitted(path=path, digest=digest, artifact=path, info=info)
+    return Admitted(path=path, digest=digest, artifact=path, info=NO_MODULE)
