@@ -27,6 +27,7 @@ from maxwell.proofs.openings import (
     MemoryOpenings,
 )
 from maxwell.proofs.optional_imports import import_optional
+from maxwell.util.durability import sync_path
 
 if TYPE_CHECKING:
     from maxwell.proofs.openings import Openings
@@ -98,11 +99,11 @@ class HidingCommitment:
             FileOpenings.create(
                 staging / "openings", self.openings.total, used=self.openings.used()
             )
-            _fsync_dir(staging)
+            sync_path(staging)
             if target.exists():
                 raise FileExistsError(target)
             staging.rename(target)
-        _fsync_dir(directory)
+        sync_path(directory)
         return replace(self, openings=FileOpenings(target / "openings", self.openings.total))
 
     @classmethod
@@ -139,15 +140,6 @@ def _write_private(path: Path, data: bytes) -> None:
         file.write(data)
         file.flush()
         os.fsync(file.fileno())
-
-
-def _fsync_dir(directory: Path) -> None:
-    """Flushes directory entries to disk."""
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def encode_lineage(lineage: Lineage) -> bytes:

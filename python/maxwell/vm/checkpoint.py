@@ -7,13 +7,13 @@ It is written last, so a directory without it is incomplete.
 from __future__ import annotations
 
 import json
-import os
 import re
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from maxwell.errors import VmError
+from maxwell.util.durability import sync_path
 from maxwell.vm.spec import GuestCommand, Machine
 from maxwell.vm.storage import file_digest
 
@@ -70,25 +70,15 @@ def write_manifest(directory: Path, machine: Machine, command: GuestCommand) -> 
     files: dict[str, SnapshotFile] = {}
     for path in sorted(directory.iterdir()):
         files[path.name] = SnapshotFile(path.stat().st_size, file_digest(path))
-        _sync(path, drop_cache=bool(command.argv))
+        sync_path(path, drop_cache=bool(command.argv))
     manifest = Manifest(version=VERSION, machine=machine, files=files, command=command)
     draft = directory / f"{MANIFEST}.draft"
     draft.write_bytes(encode_json(manifest))
-    _sync(draft)
+    sync_path(draft)
     draft.rename(directory / MANIFEST)
-    _sync(directory)
-    _sync(directory.parent)
+    sync_path(directory)
+    sync_path(directory.parent)
     return manifest
-
-
-def _sync(path: Path, *, drop_cache: bool = False) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-        if drop_cache:
-            os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
-    finally:
-        os.close(descriptor)
 
 
 def read_manifest(directory: Path) -> Manifest:

@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 from maxwell.client.upload_selection import UploadFile, digest_and_size
 from maxwell.errors import ConfigError
+from maxwell.util.durability import sync_path
 from maxwell.util.user_file_io import size_text
 
 if TYPE_CHECKING:
@@ -225,7 +226,7 @@ class UploadStore:
                 for marker in new:
                     marker.touch(0o600)
             if new:
-                _sync(self._pins)
+                sync_path(self._pins)
         except OSError as error:
             raise _storage_error(self.directory, error) from error
 
@@ -365,7 +366,7 @@ class UploadWriter:
                     self._path.rename(entry_dir / _DATA)
                 os.utime(entry_dir)
             for directory in (entry_dir, self._directory):
-                _sync(directory)
+                sync_path(directory)
         except OSError as error:
             raise _storage_error(self._directory, error) from error
 
@@ -391,14 +392,6 @@ def _locked(directory: Path) -> Generator[None]:
     try:
         fcntl.flock(fd, fcntl.LOCK_EX)
         yield
-    finally:
-        os.close(fd)
-
-
-def _sync(directory: Path) -> None:
-    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(fd)
     finally:
         os.close(fd)
 

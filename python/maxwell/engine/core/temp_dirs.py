@@ -18,6 +18,8 @@ from typing import Final, Self
 
 import msgspec
 
+from maxwell.util.file_locks import is_locked
+
 SHARED_MEMORY: Final = Path("/dev/shm")  # noqa: S108 - uses a private subdirectory
 MARK_VARIABLE: Final = "MAXWELL_NODE_MARK"
 """Environment variable that marks a daemon's descendants, which must exit with it."""
@@ -129,16 +131,6 @@ def _create_marker(directory: Path) -> int:
     return descriptor
 
 
-def _is_locked(marker: Path) -> bool:
-    """Returns whether a live run, in any pid namespace, holds the marker's lock."""
-    with marker.open("rb") as file:
-        try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return True
-    return False
-
-
 def _remove_stale(parent: Path) -> None:
     """Removes the temporary directories and guest API sockets of runs that were killed."""
     for directory in parent.glob(f"{_PREFIX}[0-9]*-*"):
@@ -153,7 +145,7 @@ def _remove_stale(parent: Path) -> None:
             is_stale = (
                 directory.lstat().st_uid == os.getuid()
                 and marker.is_file()
-                and not _is_locked(marker)
+                and not is_locked(marker)
             )
         except OSError:
             continue

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from maxwell.errors import VmError
+from maxwell.util.archive.directory_walk import remove_tree
 from maxwell.vm.images.kernel import Kernel, ensure_kernel, superseded_kernels
 from maxwell.vm.images.staging import (
     locked,
     no_progress,
-    remove_tree,
     staging_directory,
     subdirectory,
     translate_os_errors,

@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import msgspec
 
 from maxwell.errors import VmError
+from maxwell.util.archive.directory_walk import remove_tree
 from maxwell.vm.images.erofs import pack_image
 from maxwell.vm.images.import_source import Source, parse_source
 from maxwell.vm.images.names import DEFAULT_NAME, require_name
 from maxwell.vm.images.staging import (
     disk_full_error,
     no_progress,
-    remove_tree,
     staging_directory,
     translate_os_errors,
 )

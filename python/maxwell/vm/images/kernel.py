@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.errors import VmError
+from maxwell.util.durability import sync_path
 from maxwell.vm.images.staging import (
     locked,
     staging_directory,
     subdirectory,
-    sync_file,
     translate_os_errors,
 )
 from maxwell.vm.storage import cached_digest, file_digest, vm_directory
@@ -118,7 +118,7 @@ def _extract(staging: Path, modules: Sequence[str], progress: Progress) -> Kerne
     (output / "modules").mkdir(parents=True)
     for name, data in contents.items():
         (output / name).write_bytes(data)
-        sync_file(output / name)
+        sync_path(output / name)
     files = {name: file_digest(output / name) for name in contents}
     name = hashlib.sha256(msgspec.json.encode(files)).hexdigest()[:32]
     return Kernel(name=name, files=files, source_stamp=_source_stamp())

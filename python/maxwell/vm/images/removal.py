@@ -5,15 +5,16 @@ from __future__ import annotations
 import msgspec
 
 from maxwell.errors import VmError
+from maxwell.util.archive.directory_walk import remove_tree
+from maxwell.util.file_locks import is_locked
 from maxwell.vm.images.names import parse_name
 from maxwell.vm.images.staging import (
     locked,
     remove_abandoned_directories,
-    remove_tree,
     translate_os_errors,
 )
 from maxwell.vm.images.store import Image, find_image, list_images, name_link, not_found_error
-from maxwell.vm.images.usage import is_held, pin_directory, pinned_checkpoints
+from maxwell.vm.images.usage import pin_directory, pinned_checkpoints
 from maxwell.vm.storage import vm_directory
 
 
@@ -65,7 +66,7 @@ def _users(image: Image) -> dict[str, str]:
         f"the suspended VM in {path}": "cannot resume without it"
         for path in pinned_checkpoints(image.path)
     }
-    if is_held(image.path):
+    if is_locked(image.path):
         users["a running VM"] = "continues, but can no longer be suspended or moved"
     return users
 

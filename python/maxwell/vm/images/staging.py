@@ -5,12 +5,12 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
-import shutil
 import stat
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
 from maxwell.errors import VmError
+from maxwell.util.archive.directory_walk import remove_tree
 from maxwell.vm.storage import DIRECTORY_VARIABLE, vm_directory
 
 if TYPE_CHECKING:
@@ -75,15 +75,6 @@ def remove_abandoned_directories() -> None:
                     os.close(descriptor)
 
 
-def remove_tree(path: Path) -> None:
-    """Deletes a directory tree if it exists, including read-only directories."""
-    shutil.rmtree(path, ignore_errors=True)
-    if path.exists():
-        with suppress(OSError):
-            grant_owner_access(path)
-        shutil.rmtree(path, ignore_errors=True)
-
-
 def grant_owner_access(root: Path) -> None:
     """Lets the owner read each file and modify each directory. Does not follow links."""
     pending = [str(root)]
@@ -95,12 +86,6 @@ def grant_owner_access(root: Path) -> None:
             os.chmod(path, stat.S_IMODE(mode) | needed)
         if stat.S_ISDIR(mode):
             pending += (os.path.join(path, name) for name in os.listdir(path))
-
-
-def sync_file(path: Path) -> None:
-    """Writes a file to disk, so that a power failure after a rename cannot truncate it."""
-    with path.open("rb") as file:
-        os.fsync(file.fileno())
 
 
 def disk_full_error(action: str) -> VmError:

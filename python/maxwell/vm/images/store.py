@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.errors import VmError
+from maxwell.util.durability import sync_path
 from maxwell.vm.images.image_file import read_metadata
 from maxwell.vm.images.names import DEFAULT_NAME, parse_digest_prefix, parse_name, require_name
 from maxwell.vm.images.staging import (
@@ -22,7 +23,6 @@ from maxwell.vm.images.staging import (
     no_progress,
     staging_directory,
     subdirectory,
-    sync_file,
     translate_os_errors,
 )
 from maxwell.vm.storage import cached_digest, file_digest, vm_directory
@@ -133,7 +133,7 @@ def add_image(path: Path, *, digest: str | None = None, names: Sequence[str] = (
             )
         staged = Path(shutil.move(path, staging / "image"))
         staged.chmod(0o444)
-        sync_file(staged)
+        sync_path(staged)
         hex_digest = actual.removeprefix("sha256:")
         target = subdirectory("images") / f"{hex_digest}.erofs"
         subdirectory("names")

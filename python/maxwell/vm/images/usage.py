@@ -16,15 +16,6 @@ def hold_image(image: str | Path) -> int:
     return descriptor
 
 
-def is_held(image: Path) -> bool:
-    with image.open("rb") as file:
-        try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return True
-    return False
-
-
 def pin_image(image: str | Path, checkpoint: str | Path) -> None:
     """Marks an image file as needed for as long as a checkpoint directory exists.
 

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.errors import VmError
+from maxwell.util.durability import sync_path
 from maxwell.util.user_file_io import size_text
 from maxwell.vm.storage import file_digest
 
@@ -114,10 +115,10 @@ class CheckpointStore:
 
     def add(self, checkpoint_id: str, directory: Path) -> None:
         """Moves a complete checkpoint into the store. If this raises, it was not added."""
-        _sync(directory)
+        sync_path(directory)
         directory.rename(self.path(checkpoint_id))
         with suppress(OSError):
-            _sync(self._root)
+            sync_path(self._root)
 
     def link(self, checkpoint_id: str, directory: Path, files: Sequence[CheckpointFile]) -> None:
         """Adds a checkpoint that belongs to the engine, using hard links."""
@@ -130,7 +131,7 @@ class CheckpointStore:
         """Durably moves a checkpoint out of the store, so that it cannot be resumed twice."""
         target.parent.mkdir(mode=0o700, exist_ok=True)
         self.path(checkpoint_id).rename(target)
-        _sync(self._root)
+        sync_path(self._root)
 
     def remove(self, name: str) -> None:
         """Deletes an entry. A crash cannot leave part of it under a valid ID."""
@@ -139,11 +140,3 @@ class CheckpointStore:
             with suppress(OSError):
                 path = path.rename(self.path(name + PARTIAL_SUFFIX))
         shutil.rmtree(path, ignore_errors=True)
-
-
-def _sync(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
