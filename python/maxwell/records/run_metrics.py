@@ -21,7 +21,7 @@ REPORT_SCHEMA: Final = "maxwell.report/1"
 
 
 class VmRecord(msgspec.Struct, frozen=True, kw_only=True):
-    """What a VM ran, and on which monitor."""
+    """A VM's image, command and monitor."""
 
     image: str
     """The image as submitted. Its digest is the process's `module_digest`."""

@@ -55,7 +55,7 @@ def read_fingerprint(name: str, parent_fd: int) -> Fingerprint | None:
 
 
 class Baseline(msgspec.Struct):
-    """What the guest knows about one share. Keys are relative paths."""
+    """The versions of a share's entries that the guest has received or sent, by relative path."""
 
     copied: dict[bytes, Fingerprint] = {}
     """The entries that were copied in."""

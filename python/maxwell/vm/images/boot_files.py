@@ -37,7 +37,7 @@ UNUSED_S_MAX: Final = 24 * 3600
 
 
 class BootFiles(msgspec.Struct, frozen=True, kw_only=True):
-    """What a monitor needs to boot a guest, apart from the root image."""
+    """The kernel and initramfs with which a monitor boots a guest."""
 
     kernel: Path
     initramfs: Path

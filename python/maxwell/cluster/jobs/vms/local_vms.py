@@ -56,7 +56,7 @@ class VmExit(NamedTuple):
 
 
 class _RunningVm:
-    """What this node has observed about a VM's process."""
+    """The status of a VM's process, as last observed by this node."""
 
     def __init__(self) -> None:
         self.status: Process | None = None
