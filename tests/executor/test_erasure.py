@@ -1,6 +1,7 @@
 """Commands are measured, and optionally taxed, on the memory that they release."""
 
 import resource
+import subprocess
 import sys
 
 import pytest
@@ -11,7 +12,7 @@ from maxwell.executor import erasure
 from maxwell.executor.cgroup_memory import MemoryController
 from maxwell.executor.erasure import HUGE_PAGE_BYTES, ErasureMeter, HugePageEstimate
 from maxwell.executor.handle import Erasure
-from maxwell.executor.memory_usage import PAGE_BYTES
+from maxwell.executor.memory_usage import PAGE_BYTES, sample_processes
 
 MIB = 1 << 20
 PRELUDE = """
@@ -119,3 +120,13 @@ def test_huge_page_faults_are_attributed_by_share(own_pages, expected, monkeypat
     estimate = HugePageEstimate()
     estimate.update(500, 0)
     assert estimate.update(500, own_pages * HUGE_PAGE_BYTES) == expected
+
+
+def test_pages_shared_with_an_unsampled_child_are_held():
+    """A child that forks or exits during a sample halves its parent's PSS without being read."""
+    code = "memory = block(64)\nif os.fork(): print(flush=True)\nos.read(0, 1)\nos._exit(0)"
+    argv = [sys.executable, "-IS", "-c", PRELUDE + code]
+    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
+        parent.stdout.readline()
+        _, sample = sample_processes([parent.pid])
+    assert sample.held_bytes >= 64 * MIB

@@ -59,7 +59,7 @@ def sample_processes(pids: Iterable[int]) -> tuple[int, MemorySample]:
     The kernel walks the page tables, which takes a few milliseconds per GiB. Falls back to RSS if
     access is denied, as for another user's process.
     """
-    total_bytes, sample = 0, MemorySample()
+    total_bytes, largest_bytes, sample = 0, 0, MemorySample()
     for pid in pids:
         try:
             text = read_kernel_file(f"/proc/{pid}/smaps_rollup")
@@ -71,6 +71,9 @@ def sample_processes(pids: Iterable[int]) -> tuple[int, MemorySample]:
         total_bytes += pss_kib * 1_024
         sample.held_bytes += (pss_kib - counter(text, b"Pss_File:")) * 1_024
         sample.huge_bytes += counter(text, b"AnonHugePages:") * 1_024
+        largest_bytes = max(largest_bytes, counter(text, b"Anonymous:") * 1_024)
+    # A child that is forking or exiting is not read, but still lowers its parent's PSS.
+    sample.held_bytes = max(sample.held_bytes, largest_bytes)
     return total_bytes, sample
 
 
