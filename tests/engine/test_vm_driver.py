@@ -89,6 +89,17 @@ def test_broke_vm_waits_on_disk_and_resumes_when_funded(node, tmp_path):
     assert numbers(node, entry) == list(range(1, len(numbers(node, entry)) + 1))
 
 
+@pytest.mark.extended
+def test_pause_reserve_covers_the_file_sync_before_the_snapshot(node, tmp_path):
+    entry = start(node, COUNT, tmp_path, funds_uj=40 * J, on_broke="pause")
+    node.run_until(lambda: len(numbers(node, entry)) > 5)
+    reserve_credits = entry.pause_reserve_credits
+    node.driver.stop(entry, "requested")
+    node.wait(entry)
+    # A tenth of the funds is for rent. Suspending this VM has taken 0.93 s of a 5 W core.
+    assert reserve_credits >= 4 * J + 5 * J * 93 // 100
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("outcome", ["killed", "deadline", "bankrupt"])
 def test_suspended_vm_can_end_and_leaves_no_checkpoint(node, tmp_path, outcome):

@@ -15,6 +15,8 @@ from maxwell.units import PPM
 SHUTDOWN_CPU_NS: Final = 500_000_000
 """CPU time to deliver a warning, run a short signal handler and copy a few MiB of files back."""
 SHUTDOWN_RENT_S: Final = 5
+SYNC_CPU_NS: Final = 600_000_000
+"""CPU time to sync files before a snapshot, while the guest runs. Measured: 0.05 to 0.5 s."""
 SNAPSHOT_CPU_NS: Final = 100_000_000
 """CPU time to write or restore a snapshot, apart from the guest's memory."""
 SNAPSHOT_NS_PER_BYTE: Final = 4
@@ -36,6 +38,11 @@ def shutdown_credits(memory_bytes: int, power_mw: int, cores: int, price_ppm: in
 def snapshot_credits(memory_bytes: int, power_mw: int, price_ppm: int = PPM) -> int:
     """Returns the cost of writing a VM to disk. Restoring it costs no more."""
     return _credits(SNAPSHOT_CPU_NS + SNAPSHOT_NS_PER_BYTE * memory_bytes, power_mw, price_ppm)
+
+
+def sync_credits(power_mw: int, price_ppm: int = PPM) -> int:
+    """Returns the cost of copying a VM's changed files back before its snapshot."""
+    return _credits(SYNC_CPU_NS, power_mw, price_ppm)
 
 
 def _credits(cpu_ns: int, power_mw: int, price_ppm: int) -> int:

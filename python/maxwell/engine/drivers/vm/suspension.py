@@ -12,7 +12,7 @@ import shutil
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from maxwell.engine.core.process_state import PAUSED_STATE
-from maxwell.engine.drivers.vm.costs import snapshot_credits
+from maxwell.engine.drivers.vm.costs import snapshot_credits, sync_credits
 from maxwell.engine.drivers.vm.launch_setup import has_manifest
 from maxwell.engine.subsystems.pause_reserve import rent_reserve
 from maxwell.errors import VmError
@@ -104,6 +104,7 @@ class Suspension:
         self._paused_at: tuple[int, int] | None = None
         """The time and the VM's CPU time when it was first seen paused."""
         self._snapshot_credits = 0
+        self._sync_credits = 0
         self._has_raised_bid = False
         if self._vm.checkpoint is not None:
             monitor.phase = "suspended" if self._is_dormant else "resuming"
@@ -128,6 +129,7 @@ class Suspension:
         """Returns the pause reserve with which the VM is registered with its worker."""
         memory_bytes = self._vm.checkpoint_bytes + MONITOR_BYTES
         self._snapshot_credits = snapshot_credits(memory_bytes, power_mw)
+        self._sync_credits = sync_credits(power_mw)
         self._entry.pause_reserve_credits = self._pause_reserve()
         return {"pause_reserve": self._entry.pause_reserve_credits}
 
@@ -168,6 +170,7 @@ class Suspension:
             self._snapshot_credits = snapshot_credits(
                 slot.memory_bytes, market.power_mw, slot.price_ppm
             )
+            self._sync_credits = sync_credits(market.power_mw, slot.price_ppm)
         self._check_funds(slot, now_ns)
         if monitor.phase != "suspended" and self.hold is not None:
             if not monitor.is_running:
@@ -265,10 +268,11 @@ class Suspension:
 
     def _snapshot_fund(self) -> int:
         spare = self._entry.initial_credits - self._rent_reserve()
-        return min(self._snapshot_credits, spare // 2)
+        return min(self._sync_credits + self._snapshot_credits, spare // 2)
 
     def _resume_threshold(self) -> int:
         reserve, margin = self._rent_reserve(), RESUME_FACTOR * self._snapshot_credits
+        margin = max(margin, self._snapshot_fund() + self._snapshot_credits)
         if self._is_refilled():  # Top-ups stop at the initial funds.
             margin = min(margin, (self._entry.initial_credits - reserve) * 9 // 10)
         return reserve + margin
