@@ -86,9 +86,10 @@ def test_sleeping_command_pauses_and_then_goes_bankrupt(mode):
 
 @pytest.mark.extended
 @only("node")
-@pytest.mark.parametrize("action", ["exit", "ignore"])
+@pytest.mark.parametrize("action", ["log_and_exit", "ignore"])
 @also_in_vm()
 def test_paused_command_can_be_killed(mode, action):
+    """Both actions log after SIGTERM, so the journal includes a VM's snapshot and restore."""
     run = mode.start(
         pausable(on_sigterm(action), spin(60), funds=mode.joules(3), pause_reserve=mode.joules(1))
     )

@@ -81,7 +81,9 @@ class RemoteJournal:
 
 class Workload:
     def __init__(self, journal):
-        self.journal = (RemoteJournal if journal.startswith("tcp://") else FileJournal)(journal)
+        journal_type = RemoteJournal if journal.startswith("tcp://") else FileJournal
+        self.open_journal = lambda: journal_type(journal)
+        self.journal = self.open_journal()
         self.previous_id = ""
         self.log("start", cwd=os.getcwd())
         self.attempt = self.journal.attempt
@@ -152,7 +154,16 @@ class Workload:
             pass
 
     def on_sigterm(self, action):
-        handlers = {"exit": lambda *_: os._exit(0), "ignore": signal.SIG_IGN}
+        def log_and_exit(*_):
+            self.journal = self.open_journal()  # The signal may have interrupted an append.
+            self.journal.attempt = self.attempt
+            self.exit(0)
+
+        handlers = {
+            "exit": lambda *_: os._exit(0),
+            "log_and_exit": log_and_exit,
+            "ignore": signal.SIG_IGN,
+        }
         signal.signal(signal.SIGTERM, handlers[action])
 
     def load_dotenv(self):
