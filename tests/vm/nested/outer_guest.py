@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import base64
 import json
+import shlex
 import socket
 import subprocess
 import sys
@@ -33,6 +34,11 @@ _KERNEL_ARGUMENTS: Final = (
     "console=ttyS0 quiet panic=-1 reboot=t pci=off no_timer_check tsc=reliable "
     "tsc_early_khz=1000000 mitigations=off"
 )
+STALL_TIMEOUT_S: Final = 900
+"""The longest wall time without output. The slowest step takes about a minute on an idle core.
+
+Timeouts inside the guest cannot replace this one: while it is busy, they take hours of wall time.
+"""
 
 
 class Completed(NamedTuple):
@@ -43,30 +49,45 @@ class Completed(NamedTuple):
 class OuterGuest:
     """Runs commands in a guest over its serial port."""
 
-    def __init__(self, channel: socket.socket, console: Path) -> None:
+    def __init__(
+        self, channel: socket.socket, console: Path, stall_timeout_s: float = STALL_TIMEOUT_S
+    ) -> None:
+        channel.settimeout(stall_timeout_s)
         self._channel = channel
+        self._is_busy = False
         self._console = console
 
     def run(
         self, *argv: str, environ: Mapping[str, str] | None = None, stdin: bytes = b""
     ) -> Completed:
         """Runs a command in the checkout, and echoes its output as it arrives."""
+        assert not self._is_busy, "an earlier command in the outer guest did not finish"
         request = {
             "argv": argv,
             "cwd": str(REPOSITORY),
             "environ": {**_ENVIRONMENT, **(environ or {})},
             "stdin": base64.b64encode(stdin).decode(),
         }
-        self._channel.sendall(json.dumps(request).encode() + b"\n")
+        self._is_busy = True
         output = ""
-        with self._channel.makefile("rb") as replies:
-            for reply in map(json.loads, replies):
-                if "status" in reply:
-                    return Completed(reply["status"], output)
-                output += reply["output"]
-                sys.stdout.write(reply["output"])
-                sys.stdout.flush()
-        raise AssertionError(f"the outer guest stopped:\n{self._console.read_text()[-4000:]}")
+        try:
+            self._channel.sendall(json.dumps(request).encode() + b"\n")
+            with self._channel.makefile("rb") as replies:
+                for reply in map(json.loads, replies):
+                    if "status" in reply:
+                        self._is_busy = False
+                        return Completed(reply["status"], output)
+                    output += reply["output"]
+                    sys.stdout.write(reply["output"])
+                    sys.stdout.flush()
+            problem = "stopped"
+        except TimeoutError:
+            problem = f"stalled: no output for {self._channel.gettimeout():g} s"
+        raise AssertionError(
+            f"the outer guest {problem}\ncommand: {shlex.join(argv)}\n"
+            f"last output:\n{output[-1000:]}\n"
+            f"console:\n{self._console.read_text(errors='replace')[-4000:]}"
+        )
 
     def assert_tests_pass(self, *arguments: str, environ: Mapping[str, str] | None = None) -> None:
         """Runs pytest, and asserts that it selects tests and that none fails or is skipped."""
