@@ -127,6 +127,8 @@ def boot(directory: Path, extra_paths: Sequence[Path] = ()) -> Generator[OuterGu
             guest = OuterGuest(channel, console)
             # Cached bytecode and file digests assume that files are not from the future.
             assert guest.run("date", "-s", f"@{int(time.time())}").status == 0
+            workaround = Path(__file__).with_name("interrupt_workaround.py")
+            assert guest.run(sys.executable, "-IS", str(workaround)).status == 0
             yield guest
         finally:
             qemu.kill()

@@ -31,8 +31,9 @@ def test_commands_are_supervised_with_only_cgroup_v2(outer_guest):
         ["tests/vm/test_firecracker.py"],
         ["tests/engine/test_driver_contract.py", "-k", "[vm"],
         [KVM_CHECKS],
+        ["tests/vm/nested/interrupt_checks.py"],
     ],
-    ids=["monitor", "driver-contract", "command-line"],
+    ids=["monitor", "driver-contract", "command-line", "frequent-timers"],
 )
 def test_firecracker(selection, firecracker, vm_environment, request):
     if firecracker is None:
