@@ -462,3 +462,77 @@ def proof_commit_input(
         ProofFailure: `invalid_model` if the header is malformed; `invalid_data` if the input or
             seed is invalid or the model does not hide its weights.
     """
+
+def transformer_layout(architecture_json: str) -> list[tuple[str, list[int], str]]:
+    """Validates an architecture and lists its weight file's tensors: name, shape and NumPy type."""
+
+def transformer_witness_cells(architecture_json: str, positions: int, reply_tokens: int) -> int:
+    """Estimates a proof's committed cells. Raises `ProofFailure` if it would exceed the limit."""
+
+@final
+class TransformerEngine:
+    """Runs a transformer in integer arithmetic. Methods release the GIL and are thread-safe."""
+
+    def __new__(cls, architecture_json: str, weights_path: str) -> TransformerEngine: ...
+    def embed(self, tokens: list[int]) -> list[int]:
+        """Returns an encoder's pooled output: the first row, or the sum of all rows."""
+    def session(self) -> TransformerSession:
+        """Starts decoding with an empty key/value cache."""
+
+@final
+class TransformerSession:
+    """A decoder's key/value cache. Use it from one thread at a time."""
+
+    def next_token(self, tokens: list[int]) -> int:
+        """Appends tokens and returns the greedy next token."""
+    def logits(self, tokens: list[int], rows: int = 1) -> bytes:
+        """Appends tokens and returns the little-endian int64 logits of the last `rows` of them."""
+
+@final
+class TransformerProver:
+    """A transformer with its weight commitment.
+
+    Without `commitment`, the constructor commits to the weights. With the value saved from an
+    earlier instance, it only checks that the weights, seed and profile are unchanged.
+    """
+
+    def __new__(
+        cls,
+        engine: TransformerEngine,
+        *,
+        seed: bytes | None = None,
+        openings: int = 0,
+        opened: int = 0,
+        security: int = 100,
+        commitment: bytes | None = None,
+    ) -> TransformerProver: ...
+    @property
+    def digest(self) -> bytes: ...
+    @property
+    def header(self) -> bytes: ...
+    @property
+    def commitment(self) -> bytes: ...
+    def link(self, newer: TransformerProver) -> bytes:
+        """Proves that `newer` commits to the same weights; see `proof_verify_link`."""
+    def prove_reply(
+        self, prompt: list[int], reply: list[int], *, max_tokens: int, context: bytes
+    ) -> bytes:
+        """Proves a greedy reply, which ends with an end token or has `max_tokens` tokens."""
+    def prove_embedding(self, tokens: list[int], *, context: bytes) -> tuple[bytes, list[int]]:
+        """Returns the proof and the pooled output."""
+
+def transformer_header(header: bytes) -> tuple[str, int, int]:
+    """Decodes a header into its architecture JSON, security bits and openings (0 unless hiding)."""
+
+def transformer_verify_reply(
+    header: bytes,
+    proof: bytes,
+    *,
+    prompt: list[int],
+    reply: list[int],
+    max_tokens: int,
+    context: bytes,
+) -> None: ...
+def transformer_verify_embedding(
+    header: bytes, proof: bytes, *, tokens: list[int], output: list[int], context: bytes
+) -> None: ...
