@@ -1,4 +1,4 @@
-"""Parses `[[model]]` tables, which declare ONNX models that Wasm workloads can call."""
+"""Parses `[[model]]` tables, which declare ONNX networks and transformers."""
 
 from __future__ import annotations
 
@@ -13,23 +13,34 @@ if TYPE_CHECKING:
     from maxwell.config.table_reader import Table
 
 _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
+_ONNX_KEYS: Final = ("onnx", "calibration", "batch_max")
 
 
 def read_model(table: Table) -> ModelConfig:
     """Parses one `[[model]]` table.
 
     Raises:
-        ConfigError: MX1003 to MX1006.
+        ConfigError: MX1003 to MX1006, or MX1009 for keys that do not apply to a transformer.
     """
     name = table.name()
     onnx, digest = table.text("onnx", default=""), table.text("digest", default="").lower()
-    if not (onnx or digest):
+    source = table.text("source", default="")
+    if not (onnx or source or digest):
         table.report_error(
             None,
-            f"model {name!r} requires onnx or digest",
+            f"model {name!r} requires onnx, source or digest",
             code="MX1003",
-            hint='set onnx to a file such as "digits.onnx", or digest to a registered model',
+            hint='set onnx to a file such as "digits.onnx", source to a transformer such as '
+            '"hf:openai-community/gpt2", or digest to a registered model',
         )
+    for key in _ONNX_KEYS:
+        if source and table.has(key):
+            table.report_error(
+                key,
+                f"{key}: cannot be combined with source",
+                code="MX1009",
+                hint=f"remove {key}, which applies only to ONNX models",
+            )
     if digest and not _DIGEST.fullmatch(digest):
         table.report_error(
             "digest",
@@ -53,6 +64,7 @@ def read_model(table: Table) -> ModelConfig:
     return ModelConfig(
         name=name,
         onnx=onnx,
+        source=source,
         digest=digest,
         calibration=table.text("calibration", default=""),
         batch_max=table.integer(

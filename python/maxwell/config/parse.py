@@ -75,7 +75,7 @@ _REQUEST_KEYS = (
     "local",
     "secret_headers",
 )
-_MODEL_KEYS = ("name", "onnx", "digest", "calibration", "batch_max", "hiding", "security")
+_MODEL_KEYS = ("name", "onnx", "source", "digest", "calibration", "batch_max", "hiding", "security")
 
 
 def load_fleet(

@@ -172,13 +172,13 @@ class RequestConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ModelConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """An ONNX model that the host runs on behalf of Wasm workloads."""
+    """A `[[model]]` table: an ONNX network or a transformer."""
 
     name: str
     onnx: str = ""
     """Path of the ONNX file, relative to the fleet file."""
     digest: str = ""
-    """Expected model digest. Without `onnx`, selects a model from the local store."""
+    """Expected model digest. Without `onnx` or `source`, selects a model from the local store."""
     calibration: str = ""
     """A `.npy` file of sample inputs, used to derive quantization scales missing from the model."""
     batch_max: int = 64
@@ -187,6 +187,10 @@ class ModelConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Whether proofs hide the model's weights."""
     security: int = 100
     """Security level of the model's proofs, in bits."""
+    source: str = ""
+    """A transformer checkpoint: `hf:OWNER/NAME[@REVISION]`, or a directory relative to the fleet
+    file.
+    """
 
 
 class DirConfig(msgspec.Struct, frozen=True, kw_only=True):

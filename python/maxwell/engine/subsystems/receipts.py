@@ -350,6 +350,9 @@ def fleet_hash(fleet: FleetConfig) -> bytes:
     for key, legacy_value in LEGACY_NODE_VALUES.items():
         if plain["node"][key] == legacy_value:
             del plain["node"][key]
+    for model in plain["models"]:
+        if not model["source"]:
+            del model["source"]
     for process in plain["processes"]:
         for directory in process["dirs"]:
             del directory["host"]
