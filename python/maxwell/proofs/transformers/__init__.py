@@ -1,0 +1,1 @@
+"""Imports, runs and proves transformer models (`maxwell-model/2`)."""
