@@ -439,6 +439,32 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "models in the run. The estimate depends on tensor shapes, batch size and openings, and "
         "includes a safety margin."
     ),
+    "MX1745": (
+        "The operation or option does not apply to this kind of model, or is not supported. ONNX "
+        "models take an array, language models generate replies and encoders compute embeddings. "
+        "Proofs of sampled replies, hidden prompts and per-layer sampling are not supported. See "
+        "`maxwell docs guides/language-model-proofs`."
+    ),
+    "MX1746": (
+        "The prompt or a generation setting is invalid. The prompt is empty, is not UTF-8, is "
+        "larger than 1 MiB, or does not fit the model's context together with the reply. A chat "
+        "message must not contain the text of a special token, which could forge another turn. "
+        "Maxwell never truncates a prompt."
+    ),
+    "MX1747": (
+        "The model's chat template failed, rejected the messages or exceeded its limits of 3 s of "
+        "CPU time, 512 MiB of memory and 1 MiB of output. Pass `--raw` to skip the template."
+    ),
+    "MX1748": (
+        "The transformer proof would exceed the prover's size limit or the available memory, so it "
+        "was not started. The estimate assumes a reply of the maximum length. Shorten the prompt, "
+        "lower `--max-tokens`, or set RAYON_NUM_THREADS to use fewer threads."
+    ),
+    "MX1749": (
+        "A value overflowed its range while the transformer processed this input. The integer "
+        "model never clamps values, so this input has no result and no proof. Other inputs are "
+        "not affected."
+    ),
     "MX1800": (
         "A thermal coordination operation failed; see the message for details. Local protection "
         "(power capping and pausing work) does not depend on coordination between nodes."

@@ -5,7 +5,8 @@
     print(proof.result.argmax(axis=1))
 
 A model is a float or quantised ONNX file that uses only supported operators. It is converted to
-exact integer arithmetic, and the proof covers that integer model. Exports are imported lazily.
+exact integer arithmetic, and the proof covers that integer model. `TransformerModel` does the
+same for language models and text encoders. Exports are imported lazily.
 """
 
 from __future__ import annotations
@@ -24,6 +25,9 @@ if TYPE_CHECKING:
     from maxwell.proofs.prover import Model, prove
     from maxwell.proofs.quantisation_calibration import Options
     from maxwell.proofs.signed_claims import Claim, MeterStatement, Order, Payments, SignedClaim
+    from maxwell.proofs.transformers.model import TransformerModel
+    from maxwell.proofs.transformers.proof import TransformerProof
+    from maxwell.proofs.transformers.text_codec import TextCodec
     from maxwell.proofs.verification_tiers import Tier
 
 _LAZY_EXPORTS: Final = {
@@ -37,6 +41,9 @@ _LAZY_EXPORTS: Final = {
     "maxwell.proofs.freivalds_check": ("SecretVectors",),
     "maxwell.proofs.model_store": ("ModelStore",),
     "maxwell.proofs.verification_tiers": ("Tier",),
+    "maxwell.proofs.transformers.model": ("TransformerModel",),
+    "maxwell.proofs.transformers.proof": ("TransformerProof",),
+    "maxwell.proofs.transformers.text_codec": ("TextCodec",),
 }
 __getattr__, __dir__ = lazy_names(__name__, _LAZY_EXPORTS)
 
@@ -54,7 +61,10 @@ __all__ = [
     "ProofModel",
     "SecretVectors",
     "SignedClaim",
+    "TextCodec",
     "Tier",
+    "TransformerModel",
+    "TransformerProof",
     "load_onnx",
     "prove",
 ]

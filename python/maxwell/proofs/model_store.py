@@ -3,15 +3,19 @@
 `model.json` and `weights.bin` hold the proof model, `header.bin` the public header and `about.json`
 the names and scales. If a model hides its weights, only the owner can access its directory, and its
 secrets are in `hiding`. Writes are atomic. Loading checks the model against its header, so
-corruption raises an error instead of yielding a different model.
+corruption raises an error instead of yielding a different model. `transformers.storage` describes
+the files of a transformer.
 """
 
 from __future__ import annotations
 
+import fcntl
 import os
 import re
 import tempfile
+import time
 import unicodedata
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -24,9 +28,10 @@ from maxwell.proofs.model import ProofModel
 from maxwell.proofs.openings import FileOpenings
 from maxwell.proofs.profiles import profile_of
 from maxwell.proofs.quantise import Grid
+from maxwell.util.archive.directory_walk import remove_tree
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Generator, Mapping
 
     from maxwell.proofs.weight_commitment_state import HidingCommitment
 
@@ -36,6 +41,11 @@ PREFIX_MIN: Final = 8
 
 _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
 FORMAT: Final = "maxwell-stored-model/1"
+TRANSFORMER_FORMAT: Final = "maxwell-stored-model/2"
+
+_STAGING_PREFIX: Final = ".new-"
+_STAGING_GRACE_S: Final = 60
+"""Age below which an unlocked staging directory is kept: its writer may be about to lock it."""
 
 
 class ModelMetadata(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -51,6 +61,28 @@ class ModelMetadata(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     calibration: str
     hiding: bool
     macs: int
+
+
+class TransformerMetadata(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Metadata of a stored transformer."""
+
+    format: str
+    name: str
+    aliases: tuple[str, ...]
+    """Other names under which the same model was registered."""
+    family: str
+    parameters: int
+    source_sha256: str
+    """SHA-256 of the imported architecture and weights."""
+    directories: tuple[str, ...]
+    """Fingerprints of the checkpoint directories that the model was imported from."""
+    hiding: bool
+    openings: int
+    security: int
+
+
+class _FormatTag(msgspec.Struct):
+    format: str
 
 
 class ModelStore:
@@ -114,10 +146,7 @@ class ModelStore:
             "about.json": msgspec.json.format(msgspec.json.encode(about), indent=2),
         }
         try:
-            self.folder.mkdir(parents=True, exist_ok=True)
-            with tempfile.TemporaryDirectory(dir=self.folder, prefix=".new-") as temp_dir:
-                staging = Path(temp_dir) / "model"
-                staging.mkdir(mode=0o700 if hiding else 0o777)
+            with self.staging(private=hiding) as staging:
                 for name, data in files.items():
                     (staging / name).write_bytes(data)
                 if hidden is not None:
@@ -126,12 +155,28 @@ class ModelStore:
         except OSError as error:
             if target.is_dir():  # Another process saved it first.
                 return target
-            raise ProofError(
-                f"failed to write {target}: {error.strerror or error}",
-                code="MX1715",
-                hint=f"set {DATA_VARIABLE} to a writable directory",
-            ) from error
+            raise write_error(target, error) from error
         return target
+
+    @contextmanager
+    def staging(self, *, private: bool) -> Generator[Path]:
+        """Yields an empty directory to fill and then rename to a model's digest.
+
+        The directory is deleted unless it was renamed. If the process is killed, a later call
+        deletes it.
+        """
+        self.folder.mkdir(parents=True, exist_ok=True)
+        for other in self.folder.glob(f"{_STAGING_PREFIX}*"):
+            with suppress(OSError), locked_directory(other):
+                if time.time() - other.stat().st_mtime > _STAGING_GRACE_S:
+                    remove_tree(other)
+        with (
+            tempfile.TemporaryDirectory(dir=self.folder, prefix=_STAGING_PREFIX) as temp_dir,
+            locked_directory(Path(temp_dir), wait=True),
+        ):
+            staging = Path(temp_dir) / "model"
+            staging.mkdir(mode=0o700 if private else 0o777)
+            yield staging
 
     def digests(self) -> list[str]:
         """Returns the digests of all models, sorted."""
@@ -146,23 +191,21 @@ class ModelStore:
             ProofError: MX1707 unless exactly one model matches.
         """
         known = self.digests()
-        word = _normalize_name(word.strip())
+        word = normalize_name(word.strip())
         lowered = word.lower()
         if lowered in known:
             return lowered
         matches = [d for d in known if len(lowered) >= PREFIX_MIN and d.startswith(lowered)]
         if not matches:
-            names = {d: self.about(d).name for d in known}
+            names = {digest: model_names(self.metadata(digest)) for digest in known}
             # A full digest pins a model, so never match it against untrusted model names.
             if not _DIGEST.fullmatch(lowered):
-                matches = [
-                    digest for digest, name in names.items() if _normalize_name(name) == word
-                ]
+                matches = [digest for digest in known if word in names[digest]]
             if not matches:
                 raise ProofError(
                     f"model {word!r} not found in {self.folder}",
                     code="MX1707",
-                    hint=choices_hint(word, names.values())
+                    hint=choices_hint(word, [name for group in names.values() for name in group])
                     if names
                     else "add a model with `maxwell model register m.onnx`",
                 )
@@ -185,7 +228,7 @@ class ModelStore:
             hiding: Match only models that hide their weights.
             security: Minimum security level in bits.
         """
-        metadata = {digest: self.about(digest) for digest in self.digests()}
+        metadata = {digest: self.metadata(digest) for digest in self.digests()}
         found = [
             ((self.folder / digest).stat().st_mtime_ns, digest)
             for digest, about in metadata.items()
@@ -201,23 +244,64 @@ class ModelStore:
         Raises:
             ProofError: MX1715 if the header is corrupt.
         """
+        about = self.metadata(digest)
+        if isinstance(about, TransformerMetadata):
+            return about.security
         try:
             return profile_of(self.header(digest)).security
         except ProofError as error:
-            raise self._corruption_error(digest, error.message) from error
+            raise self.corruption_error(digest, error.message) from error
 
-    def about(self, digest: str) -> ModelMetadata:
-        """Returns a model's metadata.
+    def check_settings(self, digest: str, *, hiding: bool, security: int | None) -> None:
+        """Raises MX1700 unless a model hides its weights, if asked, and has enough security."""
+        about = self.metadata(digest)
+        source = "SOURCE" if isinstance(about, TransformerMetadata) else "m.onnx"
+        if hiding and not about.hiding:
+            raise ProofError(
+                f"model {digest[:16]}… was registered without hiding its weights",
+                hint=f"register it again with `maxwell model register --zk {source}`",
+            )
+        if security is not None and (bits := self.security(digest)) < security:
+            raise ProofError(
+                f"model {digest[:16]}… was registered with only {bits} bits of security",
+                hint=f"register it again with `maxwell model register --security {security} "
+                f"{source}`",
+            )
+
+    def metadata(self, digest: str) -> ModelMetadata | TransformerMetadata:
+        """Returns the metadata of a model of either kind.
 
         Raises:
             ProofError: MX1707 if the model is not found; MX1715 if the file is corrupt.
         """
+        data = self._read(digest, "about.json")
         try:
-            about = msgspec.json.decode(self._read(digest, "about.json"), type=ModelMetadata)
-        except msgspec.MsgspecError as error:
-            raise self._corruption_error(digest, str(error)) from error
-        if about.format != FORMAT:
-            raise self._corruption_error(digest, f"unsupported format {about.format!r}")
+            tag = msgspec.json.decode(data, type=_FormatTag).format
+            if tag == TRANSFORMER_FORMAT:
+                return msgspec.json.decode(data, type=TransformerMetadata)
+            if tag == FORMAT:
+                return msgspec.json.decode(data, type=ModelMetadata)
+        except (msgspec.MsgspecError, UnicodeError) as error:
+            raise self.corruption_error(digest, str(error)) from error
+        raise self.corruption_error(digest, f"unsupported format {tag!r}")
+
+    def is_transformer(self, digest: str) -> bool:
+        """Returns whether a stored model is a transformer instead of an ONNX model."""
+        return isinstance(self.metadata(digest), TransformerMetadata)
+
+    def about(self, digest: str) -> ModelMetadata:
+        """Returns an ONNX model's metadata.
+
+        Raises:
+            ProofError: Any error from `metadata`, or MX1745 if the model is a transformer.
+        """
+        about = self.metadata(digest)
+        if isinstance(about, TransformerMetadata):
+            raise ProofError(
+                f"model {digest[:16]}… is a transformer, expected an ONNX model",
+                code="MX1745",
+                hint="use `maxwell prove MODEL --prompt TEXT` or `TransformerModel.stored`",
+            )
         return about
 
     def header(self, digest: str) -> bytes:
@@ -245,9 +329,9 @@ class ModelStore:
             text = self._read(digest, "model.json").decode()
             model = ProofModel.from_json(text, self._read(digest, "weights.bin"))
         except (UnicodeDecodeError, ProofError) as error:
-            raise self._corruption_error(digest, str(error)) from error
+            raise self.corruption_error(digest, str(error)) from error
         if not self.header(digest).endswith(model.architecture()):
-            raise self._corruption_error(digest, "the model does not match its header")
+            raise self.corruption_error(digest, "the model does not match its header")
         return Network(
             about.name,
             model,
@@ -266,9 +350,10 @@ class ModelStore:
         except FileNotFoundError as error:
             raise ProofError(f"model file not found: {path}", code="MX1707") from error
         except OSError as error:
-            raise self._corruption_error(digest, error.strerror or str(error)) from error
+            raise self.corruption_error(digest, error.strerror or str(error)) from error
 
-    def _corruption_error(self, digest: str, reason: str) -> ProofError:
+    def corruption_error(self, digest: str, reason: str) -> ProofError:
+        """Builds the error for a damaged model."""
         return ProofError(
             f"model {digest[:16]}… in {self.folder} is corrupt: {reason}",
             code="MX1715",
@@ -276,6 +361,32 @@ class ModelStore:
         )
 
 
-def _normalize_name(name: str) -> str:
+def write_error(path: Path, error: OSError) -> ProofError:
+    """Builds the error for a store that cannot be written."""
+    return ProofError(
+        f"failed to write {path}: {error.strerror or error}",
+        code="MX1715",
+        hint=f"set {DATA_VARIABLE} to a writable directory",
+    )
+
+
+@contextmanager
+def locked_directory(directory: Path, *, wait: bool = False) -> Generator[None]:
+    """Holds an exclusive lock on a directory; raises `BlockingIOError` unless it may `wait`."""
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def model_names(about: ModelMetadata | TransformerMetadata) -> list[str]:
+    """Returns every name under which a model was registered, normalised."""
+    aliases = about.aliases if isinstance(about, TransformerMetadata) else ()
+    return [normalize_name(name) for name in (about.name, *aliases)]
+
+
+def normalize_name(name: str) -> str:
     """Normalises a name to NFC, since some file systems store decomposed Unicode."""
     return unicodedata.normalize("NFC", name)

@@ -1,4 +1,4 @@
-"""Wraps the native prover. No other module calls the proof API of `maxwell._native`.
+"""Wraps the native prover. `transformers.native_backend` wraps its transformer API.
 
 Values cross the boundary as bytes and integers: the model as JSON, weights as int16, and inputs and
 outputs as little-endian int16 with the batch axis first. Native failures, which have a kind and a
@@ -7,14 +7,13 @@ message, are translated into Maxwell error codes.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
-
-import numpy as np
+from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn, Protocol, Self, TypeVar
 
 import maxwell._native as native
 from maxwell.errors import InternalError, ProofError
 
 if TYPE_CHECKING:
+    import numpy as np
     from numpy.typing import NDArray
 
     from maxwell._native import ProofModel as Registered
@@ -26,6 +25,7 @@ CODES: Final = {
     "invalid_data": "MX1705",
     "rejected": "MX1706",
     "budget_spent": "MX1716",
+    "overflow": "MX1749",
 }
 """Error code for each kind of native failure."""
 
@@ -34,7 +34,24 @@ HINTS: Final = {
     "MX1706": "do not trust the output; request a new proof",
     "MX1716": "register the model again with --zk; its commitment has no openings left for a "
     "refresh",
+    "MX1749": "try a different prompt; this model cannot compute this input in its integer ranges",
 }
+
+
+class Prover(Protocol):
+    """A native model of either format, with its weight commitment."""
+
+    @property
+    def header(self) -> bytes:
+        """The public header of the commitment."""
+        ...
+
+    def link(self, newer: Self) -> bytes:
+        """Proves that `newer` commits to the same weights."""
+        ...
+
+
+ProverT = TypeVar("ProverT", bound=Prover)
 
 
 class HiddenProof(NamedTuple):
@@ -48,7 +65,7 @@ class HiddenProof(NamedTuple):
     """Secret seed used to create the input commitment."""
 
 
-def _raise(error: Exception) -> NoReturn:
+def raise_failure(error: Exception) -> NoReturn:
     """Re-raises a native failure as a Maxwell error."""
     kind, message = (*error.args, "", "")[:2]
     code = CODES.get(str(kind))
@@ -87,7 +104,7 @@ def register(
             security=security,
         )
     except native.ProofFailure as error:
-        _raise(error)
+        raise_failure(error)
 
 
 def run(
@@ -101,11 +118,11 @@ def run(
     try:
         y = model.run(to_bytes(x), batch=len(x))
     except native.ProofFailure as error:
-        _raise(error)
-    return np.frombuffer(y, "<i2").reshape(len(x), *output_shape)
+        raise_failure(error)
+    return _from_bytes(y).reshape(len(x), *output_shape)
 
 
-def link(old: Registered, new: Registered) -> bytes:
+def link(old: ProverT, new: ProverT) -> bytes:
     """Proves that two commitments hold the same weights, spending one allowed use of each.
 
     Raises:
@@ -114,7 +131,7 @@ def link(old: Registered, new: Registered) -> bytes:
     try:
         return old.link(new)
     except native.ProofFailure as error:
-        _raise(error)
+        raise_failure(error)
 
 
 def verify_link(old: bytes, new: bytes, proof: bytes) -> None:
@@ -151,8 +168,8 @@ def prove(
     try:
         proof, y = model.prove(to_bytes(x), context=context, batch=len(x))
     except native.ProofFailure as error:
-        _raise(error)
-    return np.frombuffer(y, "<i2").reshape(len(x), *output_shape), proof
+        raise_failure(error)
+    return _from_bytes(y).reshape(len(x), *output_shape), proof
 
 
 def verify(header: bytes, *, x: bytes, y: bytes, batch: int, context: bytes, proof: bytes) -> None:
@@ -166,7 +183,7 @@ def verify(header: bytes, *, x: bytes, y: bytes, batch: int, context: bytes, pro
     except native.ProofFailure as error:
         if error.args[:1] in {("invalid_model",), ("invalid_data",)}:
             raise ProofError(str(error.args[-1]), code="MX1706") from error
-        _raise(error)
+        raise_failure(error)
 
 
 def prove_hidden_input(model: Registered, x: NDArray[np.int16], context: bytes) -> HiddenProof:
@@ -178,7 +195,7 @@ def prove_hidden_input(model: Registered, x: NDArray[np.int16], context: bytes) 
     try:
         result = native.proof_prove_hidden_input(model, to_bytes(x), context=context, batch=len(x))
     except native.ProofFailure as error:
-        _raise(error)
+        raise_failure(error)
     return HiddenProof(*result)
 
 
@@ -198,7 +215,7 @@ def verify_hidden_input(
     except native.ProofFailure as error:
         if error.args[:1] in {("invalid_model",), ("invalid_data",)}:
             raise ProofError(str(error.args[-1]), code="MX1706") from error
-        _raise(error)
+        raise_failure(error)
 
 
 def commit_input(header: bytes, x: bytes, *, batch: int, seed: bytes) -> bytes:
@@ -212,7 +229,7 @@ def commit_input(header: bytes, x: bytes, *, batch: int, seed: bytes) -> bytes:
     except native.ProofFailure as error:
         if error.args[:1] in {("invalid_model",), ("invalid_data",)}:
             raise ProofError(str(error.args[-1]), code="MX1706") from error
-        _raise(error)
+        raise_failure(error)
 
 
 def digest(header: bytes) -> bytes:
@@ -232,10 +249,20 @@ def secret_vector(matrix: NDArray[np.int16], bias: tuple[int, ...], seed: bytes)
 
     The seed is 32 bytes long.
     """
+    import numpy as np
+
     sums = np.asarray(bias, "<i8").tobytes()
     return native.SecretVector(to_bytes(matrix), sums, seed)
 
 
 def to_bytes(ints: NDArray[np.int16]) -> bytes:
     """Encodes a tensor as contiguous little-endian int16."""
+    import numpy as np
+
     return np.ascontiguousarray(ints, "<i2").tobytes()
+
+
+def _from_bytes(data: bytes) -> NDArray[np.int16]:
+    import numpy as np
+
+    return np.frombuffer(data, "<i2")

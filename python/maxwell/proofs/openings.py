@@ -25,6 +25,9 @@ if TYPE_CHECKING:
 TOTAL_DEFAULT: Final = 16
 """Default uses of a weight commitment: 14 proofs, one refresh and one retry of the refresh."""
 
+TOTAL_TRANSFORMER_DEFAULT: Final = 64
+"""The default for transformers, whose commitments take seconds to replace."""
+
 TOTAL_MIN: Final = 3
 """Minimum uses of a weight commitment: a link to its predecessor, a proof and a refresh."""
 
@@ -69,6 +72,11 @@ def refresh_reserve(total: int) -> int:
 def proofs_left(openings: Openings) -> int:
     """Returns how many more proofs a weight commitment allows before it must be replaced."""
     return max(0, openings.total - openings.used() - refresh_reserve(openings.total))
+
+
+def check_proof_allowed(openings: Openings) -> None:
+    """Raises MX1716 if a weight commitment allows no more proofs. Spends nothing."""
+    _check(openings.used(), openings.total, refresh_reserve(openings.total))
 
 
 def opened_before(openings: Openings) -> int:

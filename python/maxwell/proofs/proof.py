@@ -22,8 +22,7 @@ from maxwell.proofs.model_store import ModelStore
 from maxwell.proofs.profiles import hides, profile_of
 from maxwell.proofs.signed_claims import commit_tensor
 from maxwell.proofs.verification_tiers import Tier
-from maxwell.proofs.weight_commitment_state import check_lineage, decode_lineage, first_header
-from maxwell.util.user_file_io import write_file
+from maxwell.proofs.weight_commitment_state import check_identity, decode_lineage, first_header
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray
@@ -143,15 +142,13 @@ class Proof:
         Raises:
             ProofError: MX1706 if the proof is invalid or is for a different model or context.
         """
-        expected = model.lower() if isinstance(model, str) else model.digest
-        if expected != self.digest:
-            raise ProofError(
-                f"the proof is for model {self.digest[:16]}…, expected {expected[:16]}…",
-                code="MX1706",
-            )
-        if context != self.context:
-            raise ProofError("the proof is bound to a different context", code="MX1706")
-        check_lineage(decode_lineage(self.lineage), self.header)
+        check_identity(
+            decode_lineage(self.lineage),
+            self.header,
+            expected=model.lower() if isinstance(model, str) else model.digest,
+            context=self.context,
+            expected_context=context,
+        )
         if self.hides_input:
             native_backend.verify_hidden_input(
                 self.header,
@@ -269,15 +266,7 @@ class Proof:
 
     def save(self, path: str | Path) -> None:
         """Writes the proof to a file, in canonical CBOR."""
-        data = proof_file.encode(self.__dict__)
-        try:
-            write_file(Path(path), data)
-        except OSError as error:
-            raise ProofError(
-                f"failed to write {path}: {error.strerror or error}",
-                code="MX1700",
-                hint="choose another path with -o",
-            ) from error
+        proof_file.write(Path(path), proof_file.encode(self.__dict__))
 
     @classmethod
     def load(cls, path: str | Path, store: ModelStore | None = None) -> Proof:
@@ -290,11 +279,17 @@ class Proof:
         Raises:
             ProofError: MX1706 if the file is malformed.
         """
-        values = proof_file.read(Path(path))
+        return cls.from_fields(proof_file.read(Path(path)), Path(path), store)
+
+    @classmethod
+    def from_fields(
+        cls, values: dict[str, object], path: Path, store: ModelStore | None = None
+    ) -> Proof:
+        """Builds a proof from the fields that `proof_file` parsed from `path`."""
         proof = cls(**(cast("dict[str, Any]", {"input": b""} | values)))
         if proof.hides_input and not proof.hiding:
             why = "a hidden input requires a model with hidden weights"
-            raise proof_file.malformed(Path(path), why)
+            raise proof_file.malformed(path, why)
         model_store = ModelStore() if store is None else store
         if proof.digest in model_store.digests():
             return replace(proof, network=model_store.load(proof.digest))

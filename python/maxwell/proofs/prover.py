@@ -3,31 +3,27 @@
 from __future__ import annotations
 
 import threading
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from maxwell.errors import ProofError
 from maxwell.proofs import native_backend, semantics
+from maxwell.proofs.commitment_refresh import refresh_commitment
 from maxwell.proofs.html_table import html_table
 from maxwell.proofs.importer import Network, load_onnx
 from maxwell.proofs.input_commitment_secret import InputOpening
 from maxwell.proofs.model import BATCH_MAX
 from maxwell.proofs.model_store import ModelStore
-from maxwell.proofs.openings import TOTAL_DEFAULT, opened_before, proofs_left, refresh_reserve
+from maxwell.proofs.openings import TOTAL_DEFAULT, opened_before, proofs_left
 from maxwell.proofs.profiles import SECURITY_DEFAULT, check_security
 from maxwell.proofs.proof import Proof
-from maxwell.proofs.weight_commitment_state import (
-    HidingCommitment,
-    can_extend_lineage,
-    encode_lineage,
-    first_header,
-)
+from maxwell.proofs.weight_commitment_state import HidingCommitment, encode_lineage, first_header
 
 if TYPE_CHECKING:
     import numpy as np
     from numpy.typing import NDArray
 
+    from maxwell._native import ProofModel as Registered
     from maxwell.proofs.quantisation_calibration import Options
     from maxwell.proofs.weight_commitment_state import Lineage
 
@@ -65,16 +61,17 @@ class Model:
         self._store: ModelStore | None = None
         # Keeps the opening counter and the commitment consistent.
         self._lock = threading.RLock()
-        self._registered = (
-            native_backend.register(network.proof_model, security=security)
-            if hidden is None
-            else native_backend.register(
-                network.proof_model,
-                seed=hidden.seed,
-                openings=hidden.openings.total,
-                security=security,
-                opened=opened_before(hidden.openings),
-            )
+        self._registered = self._commit(hidden)
+
+    def _commit(self, hidden: HidingCommitment | None) -> Registered:
+        if hidden is None:
+            return native_backend.register(self.network.proof_model, security=self.security)
+        return native_backend.register(
+            self.network.proof_model,
+            seed=hidden.seed,
+            openings=hidden.openings.total,
+            security=self.security,
+            opened=opened_before(hidden.openings),
         )
 
     @classmethod
@@ -201,42 +198,13 @@ class Model:
                 the model first.
         """
         with self._lock:
-            self._refresh(keep_last=keep_last)
-
-    def _refresh(self, *, keep_last: bool) -> None:
-        old = self._hidden
-        if old is None:
-            raise ProofError("only a model with hidden weights can be refreshed")
-        if not can_extend_lineage(old.lineage, self.header):
-            raise ProofError(
-                f"refresh limit reached: the model has {len(old.lineage) + 1:,} commitments and "
-                f"{len(encode_lineage(old.lineage)):,} bytes of history, and verifiers accept no "
-                "more",
-                code="MX1716",
-                hint="register the model again with --zk, and raise --openings to refresh less "
-                "often",
+            self._hidden, self._registered = refresh_commitment(
+                self._hidden,
+                self._registered,
+                commit=self._commit,
+                directory=None if self._store is None else self._store.folder / self.digest,
+                keep_last=keep_last,
             )
-        total = old.openings.total
-        new = HidingCommitment.new(total)
-        registered = native_backend.register(
-            self.network.proof_model, seed=new.seed, openings=total, security=self.security
-        )
-        old.openings.spend(reserve=refresh_reserve(total) - 1 if keep_last else 0)
-        new.openings.spend(reserve=0)
-        link = native_backend.link(self._registered, registered)
-        new = replace(new, lineage=(*old.lineage, (self.header, link)))
-        if self._store is not None:
-            directory = self._store.folder / self.digest
-            try:
-                new = new.save(directory, registered.header)
-            except OSError as error:
-                raise ProofError(
-                    f"failed to write the refreshed commitment to {directory}: "
-                    f"{error.strerror or error}",
-                    code="MX1715",
-                    hint="ignore this error if another process has already refreshed the model",
-                ) from error
-        self._hidden, self._registered = new, registered
 
     def run_ints(self, x: NDArray[np.int16]) -> NDArray[np.int16]:
         """Runs the model natively on quantised input (batch axis first), without a proof.
@@ -278,9 +246,7 @@ class Model:
         semantics.check_input(model, ints)
         with self._lock:
             if self._hidden is not None:
-                # Record the opening before revealing anything, even though proving may still fail.
-                openings = self._hidden.openings
-                openings.spend(reserve=refresh_reserve(openings.total))
+                self._hidden.spend_for_proof()
                 lineage = self._hidden.lineage
             registered = self._registered
         if hide_input:

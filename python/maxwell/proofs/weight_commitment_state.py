@@ -25,11 +25,14 @@ from maxwell.proofs.openings import (
     TOTAL_MIN,
     FileOpenings,
     MemoryOpenings,
+    refresh_reserve,
 )
 from maxwell.proofs.optional_imports import import_optional
 from maxwell.util.durability import sync_path
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from maxwell.proofs.openings import Openings
 
 SEED_BYTES: Final = 32
@@ -76,8 +79,27 @@ class HidingCommitment:
             )
         return cls(secrets.token_bytes(SEED_BYTES), MemoryOpenings(total), lineage)
 
-    def save(self, model_dir: Path, header: bytes) -> HidingCommitment:
+    def spend_for_proof(self) -> None:
+        """Records a proof's opening. Call this before proving, even though proving may fail.
+
+        Raises:
+            ProofError: MX1716 if only the openings reserved for a refresh remain.
+        """
+        self.openings.spend(reserve=refresh_reserve(self.openings.total))
+
+    def directory(self, model_dir: Path) -> Path:
+        """Returns the directory that holds this commitment's files."""
+        return model_dir / COMMITMENTS_DIR / str(len(self.lineage))
+
+    def save(
+        self, model_dir: Path, header: bytes, extra_files: Mapping[str, bytes] | None = None
+    ) -> HidingCommitment:
         """Atomically saves the commitment in the model's directory, with owner-only permissions.
+
+        Args:
+            model_dir: The model's directory in the store.
+            header: The commitment's public header.
+            extra_files: Other files to save with the commitment, by name.
 
         Returns:
             A copy whose opening counter is backed by a file.
@@ -87,13 +109,15 @@ class HidingCommitment:
         """
         directory = model_dir / COMMITMENTS_DIR
         directory.mkdir(mode=0o700, exist_ok=True)
-        target = directory / str(len(self.lineage))
+        target = self.directory(model_dir)
         with tempfile.TemporaryDirectory(dir=directory, prefix=".new-") as temp_dir:
             staging = Path(temp_dir) / "commitment"
             staging.mkdir(mode=0o700)
             _write_private(staging / "seed", self.seed)
             _write_private(staging / "header.bin", header)
             _write_private(staging / "total", str(self.openings.total).encode())
+            for name, data in (extra_files or {}).items():
+                _write_private(staging / name, data)
             if self.lineage:
                 _write_private(staging / "link.bin", self.lineage[-1][1])
             FileOpenings.create(
@@ -213,3 +237,21 @@ def check_lineage(lineage: Lineage, header: bytes) -> None:
 def first_header(lineage: Lineage, header: bytes) -> bytes:
     """Returns the original header, whose digest identifies the model."""
     return lineage[0][0] if lineage else header
+
+
+def check_identity(
+    lineage: Lineage, header: bytes, *, expected: str, context: bytes, expected_context: bytes
+) -> None:
+    """Checks that a proof is for the expected model digest and context.
+
+    Raises:
+        ProofError: MX1706 if either differs, or if a link proof is invalid.
+    """
+    digest = native_backend.digest(first_header(lineage, header)).hex()
+    if expected != digest:
+        raise ProofError(
+            f"the proof is for model {digest[:16]}…, expected {expected[:16]}…", code="MX1706"
+        )
+    if context != expected_context:
+        raise ProofError("the proof is bound to a different context", code="MX1706")
+    check_lineage(lineage, header)

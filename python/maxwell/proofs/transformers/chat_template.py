@@ -1,0 +1,95 @@
+"""Turns chat messages into prompt text.
+
+A chat template is a Jinja program from an untrusted checkpoint. Jinja's sandbox denies it access to
+Python objects but bounds neither time nor memory, so it runs in a child process with limits.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from importlib.util import find_spec
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from maxwell.errors import ProofError
+from maxwell.proofs.optional_imports import import_optional
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+CPU_S: Final = 3
+"""CPU time for one rendering. Published templates take less than 0.2 s, including start-up."""
+MEMORY_BYTES: Final = 512 << 20
+TIMEOUT_S: Final = 120
+"""Wall-clock limit, for a child process that is stopped or starved."""
+
+_WORKER: Final = Path(__file__).with_name("chat_template_worker.py")
+
+
+def render_template(
+    template: str,
+    messages: Sequence[Mapping[str, str]],
+    special_tokens: Mapping[str, str],
+    *,
+    characters_max: int,
+) -> str:
+    """Renders a conversation, followed by the start of the assistant's turn.
+
+    Raises:
+        ProofError: MX1747 if the template fails, rejects the messages or exceeds a limit.
+    """
+    if find_spec("jinja2") is None:
+        import_optional("jinja2")
+    variables = {"messages": messages, "add_generation_prompt": True, "tools": None}
+    request = {
+        "path": [str(entry) for entry in sys.path],
+        "template": template,
+        "variables": {**special_tokens, **variables},
+        "characters_max": characters_max,
+        "cpu_s": CPU_S,
+        "memory_bytes": MEMORY_BYTES,
+    }
+    try:
+        result = subprocess.run(  # noqa: S603 - a fixed command
+            [sys.executable, "-I", "-S", str(_WORKER)],
+            input=json.dumps(request).encode(),
+            capture_output=True,
+            env={name: os.environ[name] for name in ("LD_LIBRARY_PATH",) if name in os.environ},
+            timeout=TIMEOUT_S,
+            check=False,
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise _template_error(str(error)) from error
+    if result.returncode < 0:
+        raise _template_error(f"it exceeded {CPU_S} s of CPU time or was killed")
+    try:
+        response: dict[str, str] = json.loads(result.stdout)
+    except ValueError as error:
+        raise _template_error(f"the renderer exited with code {result.returncode}") from error
+    if "error" in response:
+        raise _template_error(response["error"])
+    return response["text"]
+
+
+def render_plain(messages: Sequence[Mapping[str, str]]) -> str:
+    r"""Renders a conversation for a model without a template. A single user message is unchanged.
+
+    >>> system = {"role": "system", "content": "Be brief."}
+    >>> render_plain([system, {"role": "user", "content": "Hi"}])
+    'System: Be brief.\nUser: Hi\nAssistant:'
+    """
+    if len(messages) == 1 and messages[0]["role"] == "user":
+        return messages[0]["content"]
+    lines = [f"{message['role'].capitalize()}: {message['content']}\n" for message in messages]
+    return "".join(lines) + "Assistant:"
+
+
+def _template_error(reason: str) -> ProofError:
+    return ProofError(
+        f"the model's chat template failed: {reason}",
+        code="MX1747",
+        hint="change the messages, or format the prompt yourself and pass --raw",
+    )

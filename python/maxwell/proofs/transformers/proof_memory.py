@@ -1,0 +1,52 @@
+"""Estimates whether a transformer proof fits in the cell limit and in memory."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import maxwell._native as native
+from maxwell.errors import ProofError
+from maxwell.proofs.transformers.native_backend import native_errors
+
+CELL_BYTES: Final = 3
+"""Memory per committed witness cell, for the whole proof."""
+THREAD_BYTES: Final = 150 << 20
+"""Working memory for each thread that proves a full segment."""
+SEGMENT_CELL_BYTES: Final = 128
+"""Working memory per cell, which bounds the threads' total when a proof is small."""
+
+
+def proving_bytes(architecture_json: str, positions: int, reply_tokens: int) -> int:
+    """Estimates a proof's memory, excluding the weights.
+
+    Raises:
+        ProofError: MX1748 if the proof would exceed the cell limit.
+    """
+    try:
+        with native_errors():
+            cells = native.transformer_witness_cells(architecture_json, positions, reply_tokens)
+    except ProofError as error:
+        raise ProofError(
+            f"cannot prove {positions:,} tokens with this model: {error.message}",
+            code="MX1748",
+            hint="shorten the prompt or lower --max-tokens",
+        ) from error
+    return CELL_BYTES * cells + min(THREAD_BYTES * _thread_count(), SEGMENT_CELL_BYTES * cells)
+
+
+def available_bytes() -> int:
+    """Returns the memory that the machine can provide without swapping."""
+    with suppress(OSError, IndexError, ValueError):
+        fields = Path("/proc/meminfo").read_text("ascii").partition("MemAvailable:")[2].split()
+        return int(fields[0]) << 10
+    return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+
+
+def _thread_count() -> int:
+    with suppress(ValueError):
+        if (count := int(os.environ.get("RAYON_NUM_THREADS", ""))) > 0:
+            return count
+    return len(os.sched_getaffinity(0))

@@ -1,0 +1,243 @@
+"""Adds transformers to the model store, and finds the ones that are already registered.
+
+A model is imported and committed to in a staging directory, which is then renamed. A failed or
+interrupted registration therefore leaves the store unchanged.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+import maxwell._native as native
+from maxwell.errors import ProofError
+from maxwell.proofs.model_store import (
+    TRANSFORMER_FORMAT,
+    TransformerMetadata,
+    locked_directory,
+    model_names,
+    normalize_name,
+    write_error,
+)
+from maxwell.proofs.openings import proofs_left
+from maxwell.proofs.profiles import check_security
+from maxwell.proofs.transformers.manifest import (
+    ARCHITECTURE_FILE,
+    WEIGHTS_FILE,
+    Architecture,
+    Manifest,
+)
+from maxwell.proofs.transformers.native_backend import (
+    commit,
+    native_errors,
+    weight_sizes,
+)
+from maxwell.proofs.transformers.storage import StoredTransformer, cache_files, source_sha256
+from maxwell.proofs.weight_commitment_state import HidingCommitment, can_extend_lineage
+from maxwell.util.durability import sync_path
+from maxwell.util.user_file_io import put_file
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from maxwell.proofs.model_store import ModelStore
+
+HUB_PREFIX: Final = "hf:"
+_CHECKPOINT_SUFFIXES: Final = (".json", ".safetensors", ".jinja", ".txt", ".model")
+SOURCES_MAX: Final = 32
+"""Number of recent aliases and directory fingerprints that a model retains."""
+
+
+def register(
+    store: ModelStore,
+    source: str,
+    *,
+    openings: int | None,
+    security: int,
+    progress: Callable[[str], None] | None,
+) -> str:
+    """Imports and commits to a checkpoint, and returns its digest.
+
+    If the store has the same model with the same settings, this repairs its files and reuses its
+    commitment. `openings` is None unless the model hides its weights.
+    """
+    from maxwell.proofs.transformers.importer import import_checkpoint
+
+    check_security(security)
+    hidden = None if openings is None else HidingCommitment.new(openings)
+    # Taken first, so that a checkpoint that changes during the import does not match later.
+    fingerprint = _fingerprint(source)
+    name = source if source.startswith(HUB_PREFIX) else Path(source).resolve().name
+    name = normalize_name(name.encode(errors="replace").decode())
+    try:
+        with store.staging(private=hidden is not None) as staging:
+            import_checkpoint(source, staging, progress)
+            architecture = (staging / ARCHITECTURE_FILE).read_text()
+            about = TransformerMetadata(
+                format=TRANSFORMER_FORMAT,
+                name=name,
+                aliases=(),
+                family=Manifest.parse(Architecture.parse(architecture).manifest).family,
+                parameters=weight_sizes(architecture)[0],
+                source_sha256=source_sha256(staging),
+                directories=(),
+                hiding=hidden is not None,
+                openings=openings or 0,
+                security=security,
+            )
+            with native_errors():
+                engine = native.TransformerEngine(architecture, str(staging / WEIGHTS_FILE))
+            digest = _find_reusable(store, about, engine)
+            if progress is not None:
+                new = f"committing to {about.parameters:,} weights"
+                progress(new if digest is None else "already registered; reusing the commitment")
+            if digest is None:
+                digest = _write_commitment(staging, about, commit(engine, hidden, security), hidden)
+            _publish(staging, store.folder / digest)
+        _record_source(store, digest, name, fingerprint)
+    except OSError as error:
+        raise write_error(store.folder, error) from error
+    return digest
+
+
+def is_source(reference: str) -> bool:
+    """Returns whether a model reference is `hf:OWNER/NAME` or a checkpoint directory."""
+    return reference.startswith(HUB_PREFIX) or os.path.isfile(Path(reference) / "config.json")
+
+
+def find_source(store: ModelStore, source: str, *, hiding: bool, security: int) -> str | None:
+    """Returns the digest of a model registered from a hub name or an unchanged directory.
+
+    Among several, it prefers a model that does not hide its weights, and then the newest.
+
+    Args:
+        store: The store to search.
+        source: `hf:OWNER/NAME` or a directory.
+        hiding: Match only models that hide their weights.
+        security: Minimum security level in bits.
+    """
+    fingerprint = _fingerprint(source)
+    found = [
+        (not about.hiding, (store.folder / digest / "about.json").stat().st_mtime_ns, digest)
+        for digest, about in _transformers(store).items()
+        if (
+            normalize_name(source) in model_names(about)
+            if source.startswith(HUB_PREFIX)
+            else fingerprint in about.directories
+        )
+        and (about.hiding or not hiding)
+        and about.security >= security
+    ]
+    return max(found)[2] if found else None
+
+
+def _transformers(store: ModelStore) -> dict[str, TransformerMetadata]:
+    """Returns the metadata of all stored transformers, skipping damaged ones."""
+    found: dict[str, TransformerMetadata] = {}
+    for digest in store.digests():
+        with suppress(ProofError):
+            if isinstance(about := store.metadata(digest), TransformerMetadata):
+                found[digest] = about
+    return found
+
+
+def _find_reusable(
+    store: ModelStore, wanted: TransformerMetadata, engine: native.TransformerEngine
+) -> str | None:
+    """Finds a stored model that has the same weights and settings, and can still make proofs."""
+    settings = (wanted.source_sha256, wanted.openings, wanted.security)
+    for digest, about in _transformers(store).items():
+        if (about.source_sha256, about.openings, about.security) != settings:
+            continue
+        with suppress(ProofError):
+            stored = StoredTransformer(store, digest)
+            hidden, header = stored.current_commitment()
+            if hidden is None or _has_future_proofs(hidden, header):
+                stored.load_prover(engine, hidden, header)
+                return digest
+    return None
+
+
+def _has_future_proofs(hidden: HidingCommitment, header: bytes) -> bool:
+    has_opening = hidden.openings.used() < hidden.openings.total
+    can_refresh = has_opening and can_extend_lineage(hidden.lineage, header)
+    return can_refresh or proofs_left(hidden.openings) > 0
+
+
+def _write_commitment(
+    staging: Path,
+    about: TransformerMetadata,
+    prover: native.TransformerProver,
+    hidden: HidingCommitment | None,
+) -> str:
+    files = {"header.bin": prover.header, "about.json": _encode(about)}
+    if hidden is None:
+        files |= cache_files(prover)
+    else:
+        hidden.save(staging, prover.header, cache_files(prover))
+    for name, data in files.items():
+        (staging / name).write_bytes(data)
+    return prover.digest.hex()
+
+
+def _publish(staging: Path, target: Path) -> None:
+    """Moves a model into place. In an existing one, it replaces files, which may be damaged."""
+    files = [path for path in staging.iterdir() if path.is_file()]
+    for path in (*files, staging):
+        sync_path(path)
+    try:
+        staging.rename(target)
+    except OSError:
+        if not target.is_dir():
+            raise
+        for path in files:
+            path.replace(target / path.name)
+        sync_path(target)
+    sync_path(target.parent)
+
+
+def _record_source(store: ModelStore, digest: str, name: str, fingerprint: str | None) -> None:
+    """Records a name and a directory, so that `find_source` finds the model without importing."""
+    with locked_directory(store.folder / digest, wait=True):
+        about = store.metadata(digest)
+        assert isinstance(about, TransformerMetadata), "BUG: registered a model of another kind"
+        updated = msgspec.structs.replace(
+            about,
+            aliases=_remember(about.aliases, None if name == about.name else name),
+            directories=_remember(about.directories, fingerprint),
+        )
+        path = store.folder / digest / "about.json"
+        put_file(path, _encode(updated))
+        sync_path(path)
+
+
+def _remember(recent: tuple[str, ...], entry: str | None) -> tuple[str, ...]:
+    if entry is None:
+        return recent
+    return (*(other for other in recent if other != entry), entry)[-SOURCES_MAX:]
+
+
+def _fingerprint(source: str) -> str | None:
+    """Hashes the names, sizes and change times of a checkpoint's files; None for a hub name."""
+    if source.startswith(HUB_PREFIX):
+        return None
+    try:
+        directory = Path(source).resolve()
+        entries: list[tuple[str, int, int, int, int]] = []
+        for path in sorted((*directory.glob("*"), *directory.glob("*/config.json"))):
+            if path.suffix in _CHECKPOINT_SUFFIXES and path.is_file():
+                info = path.stat()
+                times = (info.st_mtime_ns, info.st_ctime_ns)
+                entries.append((str(path), info.st_ino, info.st_size, *times))
+    except (OSError, ValueError):
+        return None
+    return hashlib.sha256(ascii(entries).encode()).hexdigest()
+
+
+def _encode(about: TransformerMetadata) -> bytes:
+    return msgspec.json.format(msgspec.json.encode(about), indent=2)
