@@ -439,6 +439,29 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "models in the run. The estimate depends on tensor shapes, batch size and openings, and "
         "includes a safety margin."
     ),
+    "MX1740": (
+        "The transformer checkpoint cannot be imported. The message lists every unsupported "
+        "setting, tensor and file format. Maxwell imports unquantised BERT, GPT-2 and Llama "
+        "checkpoints with safetensors weights; see `maxwell docs transformer-import`."
+    ),
+    "MX1741": (
+        "A file of the transformer checkpoint is missing, unreadable, truncated or malformed, is a "
+        "Git LFS pointer, or contains NaN or infinity. Download or export the checkpoint again."
+    ),
+    "MX1742": (
+        "A checkpoint could not be downloaded from the Hugging Face Hub. The name or revision does "
+        "not exist, the repository is private or gated, or the Hub is unreachable. Set HF_TOKEN "
+        "for private and gated models. Files that were downloaded completely stay in the cache."
+    ),
+    "MX1743": (
+        "A checkpoint could not be stored, because the disk is full or the directory is not "
+        "writable. Downloads go to the Hugging Face cache (HF_HUB_CACHE), and imported models to "
+        "the model store. An imported model takes about two bytes per weight."
+    ),
+    "MX1744": (
+        "A tensor of the checkpoint is too large in magnitude for Maxwell's integer format. Models "
+        "that work in float16 are normally far below this limit."
+    ),
     "MX1745": (
         "The operation or option does not apply to this kind of model, or is not supported. ONNX "
         "models take an array, language models generate replies and encoders compute embeddings. "
