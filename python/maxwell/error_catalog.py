@@ -355,6 +355,8 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "The model uses an operator, attribute or element type that the prover does not support. "
         "Examples are groups, dilations, transA and the product of two activations. The message "
         "identifies the ONNX node. Maxwell never skips or approximates unsupported operations. "
+        "ResNet is not supported. Import a transformer from its original checkpoint with "
+        "`maxwell model register hf:NAME`, not from ONNX. "
         "See `maxwell docs guides/proofs` for supported models."
     ),
     "MX1703": (
@@ -365,8 +367,9 @@ EXPLANATIONS: Final[dict[str, str]] = {
     "MX1704": (
         "The model could overflow the prover's exact arithmetic. An accumulator times its "
         "multiplier could reach 2^62, or a value could fall outside its lookup table. The check "
-        "covers every input in the valid range, not only the inputs that you use. Try smaller "
-        "weights, int8 instead of int16, or a larger output scale."
+        "covers every input in the valid range, not only the inputs that you use. A larger "
+        "output scale or a layer with fewer inputs lowers the bound. The hint says how to change "
+        "the scale for your model."
     ),
     "MX1705": (
         "The input cannot be read or does not match the model. It has the wrong shape, too large "

@@ -17,6 +17,7 @@ import numpy as np
 from maxwell.errors import ProofError
 from maxwell.proofs import semantics
 from maxwell.proofs.lower import lower
+from maxwell.proofs.onnx_architectures import is_large_resnet, resnet_error
 from maxwell.proofs.onnx_file import OnnxGraph, parse_onnx, read_bytes
 from maxwell.proofs.onnx_operators import build
 from maxwell.proofs.quantisation_calibration import (
@@ -54,6 +55,9 @@ class Network:
         inexact_steps: For each operation, the number of rounding thresholds that differ from ONNX's
             integer operator. 0 means bit-exact for every input and None means not compared. Empty
             for a model loaded from the store.
+        imprecise_operations: Source nodes with a near-zero channel whose output is wrong by more
+            than one unit. `Options.rescale_dead_channels` corrects them. Empty for a model loaded
+            from the store.
     """
 
     name: str
@@ -65,6 +69,7 @@ class Network:
     source_sha256: str
     calibration: str
     inexact_steps: tuple[int | None, ...] = ()
+    imprecise_operations: tuple[str, ...] = ()
 
     def to_ints(self, x: NDArray[np.generic]) -> NDArray[np.int16]:
         """Quantises an input to the integers used by the proof model.
@@ -163,7 +168,23 @@ def from_graph(
     multiplier_bits: int | None = None,
 ) -> Network:
     """Like `load_onnx`, but takes an already parsed graph."""
-    chosen = Options() if options is None else options
+    try:
+        return _import_graph(
+            graph, source_sha256, calibration, options or Options(), multiplier_bits
+        )
+    except ProofError as error:
+        if error.code in ("MX1702", "MX1704") and is_large_resnet(graph):
+            raise resnet_error(graph.name, error.message) from error
+        raise
+
+
+def _import_graph(
+    graph: OnnxGraph,
+    source_sha256: str,
+    calibration: NDArray[np.floating] | None,
+    chosen: Options,
+    multiplier_bits: int | None,
+) -> Network:
     flow = build(graph)
     origin = FROM_FILE
     bits = multiplier_bits
@@ -186,4 +207,5 @@ def from_graph(
         source_sha256,
         origin,
         lowered.inexact_steps,
+        lowered.imprecise_operations,
     )

@@ -109,6 +109,8 @@ class Step:
     fns: list[ElementwiseFn] = field(default_factory=list[ElementwiseFn])
     fine_step: float | None = None
     """Quantisation scale applied before a leading smooth activation; set by calibration."""
+    calibrated_peak: float | None = None
+    """Largest output magnitude on the calibration inputs; None if the file supplies the scale."""
 
     @property
     def grid(self) -> Grid | None:

@@ -32,6 +32,7 @@ from maxwell.proofs.onnx_attributes import (
     strides_and_pads,
     window_count,
 )
+from maxwell.proofs.onnx_file import is_standard_operator
 from maxwell.proofs.quantise import ElementwiseFn, FakeQuantise
 
 if TYPE_CHECKING:
@@ -42,7 +43,16 @@ if TYPE_CHECKING:
     from maxwell.proofs.model import Shape
     from maxwell.proofs.onnx_file import Node, OnnxGraph
 
-RESHAPE_HINT: Final = "use Reshape only before a Gemm or on the model's input"
+_STATIC_QUANTISATION: Final = (
+    "import the floating-point model, or quantise it statically in QDQ format"
+)
+_OPERATOR_HINTS: Final = {
+    "BatchNormalization": "fold batch normalisation into the preceding Conv or Gemm when exporting",
+    "ConvInteger": _STATIC_QUANTISATION,
+    "DynamicQuantizeLinear": _STATIC_QUANTISATION,
+    "MatMulInteger": _STATIC_QUANTISATION,
+}
+"""Advice for unsupported operators that a different export avoids."""
 
 
 class Builder:
@@ -79,11 +89,7 @@ class Builder:
         for node in self.graph.nodes:
             handler = self._handlers.get(node.op)
             if handler is None:
-                raise node_error(
-                    node.label,
-                    "unsupported operator",
-                    choices_hint(node.op, self._handlers),
-                )
+                raise node_error(node.label, "unsupported operator", self._operator_hint(node.op))
             handler(self, node)
         flow = self.flow
         ref = self.refs.get(self.graph.output.name)
@@ -106,6 +112,20 @@ class Builder:
         flow.output_shape = ref.shape
         return flow
 
+    def _operator_hint(self, op: str) -> str:
+        if op in _OPERATOR_HINTS:
+            return _OPERATOR_HINTS[op]
+        # A standard operator such as Elu is not a misspelling of a supported one.
+        if is_standard_operator(op):
+            return "the supported operators are " + ", ".join(sorted(self._handlers))
+        return choices_hint(op, self._handlers)
+
+    def dequantise_hint(self, ref: TensorRef) -> str:
+        """Returns advice for a node that needs real values but reads the integers `ref`."""
+        if ref.tensor == 0 and self.graph.input.dtype.name in ("int32", "int64"):
+            return "export the model with a float32 input"
+        return "insert a DequantizeLinear before this node"
+
     # --- names -------------------------------------------------------------------------------
 
     def ref(self, node: Node, index: int, *, stored: bool | None = False) -> TensorRef:
@@ -119,7 +139,7 @@ class Builder:
             raise node_error(node.label, f"input {index} ({name!r}) must not be a constant")
         if stored is not None and ref.stored != stored:
             kind = "floating point" if ref.stored else "quantised"
-            hint = "insert a DequantizeLinear before this node" if ref.stored else None
+            hint = self.dequantise_hint(ref) if ref.stored else None
             raise node_error(node.label, f"input {index} ({name!r}) must be {kind}", hint)
         return replace(ref, sole=ref.sole and self.uses[name] == 1)
 
@@ -220,7 +240,9 @@ class Builder:
         base_shape, rows = self.flow.shape_of(ref.tensor), len(ref.shape) - 1
         if base_shape[:rows] != ref.shape[:-1] or rows >= len(base_shape):
             raise node_error(
-                node.label, f"unsupported input: {base_shape} reshaped to {ref.shape}", RESHAPE_HINT
+                node.label,
+                f"unsupported input: {base_shape} reshaped to {ref.shape}",
+                reshape_hint(ref),
             )
         shape = (*base_shape[:rows], n)
         return self.flow.add(Step(DensePart(rows), node.label, (ref.tensor,), shape, weights, bias))
@@ -278,12 +300,19 @@ class Builder:
         raise node_error(
             node.label,
             f"unsupported input: {self.flow.shape_of(ref.tensor)} reshaped to {ref.shape}",
-            RESHAPE_HINT,
+            reshape_hint(ref),
         )
 
 
 Handler: TypeAlias = Callable[[Builder, "Node"], None]
 """A function that converts ONNX nodes of one operator type."""
+
+
+def reshape_hint(ref: TensorRef) -> str:
+    """Returns advice for a node that cannot read the reshaped tensor `ref`."""
+    if ref.tensor == 0:
+        return f"export the model with input shape [N, {', '.join(map(str, ref.shape))}]"
+    return "use Reshape only to flatten a tensor to [N, K] before a Gemm or MatMul"
 
 
 def widen(values: NDArray[np.generic]) -> NDArray[np.generic]:

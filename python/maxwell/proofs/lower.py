@@ -7,14 +7,16 @@ same range share one table.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from fractions import Fraction
+from itertools import compress
 from math import prod
 from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
 from maxwell.errors import ProofError
+from maxwell.proofs.dead_channels import RESOLUTION_BITS, Channels
 from maxwell.proofs.ir import (
     AddPart,
     ConvPart,
@@ -26,11 +28,11 @@ from maxwell.proofs.ir import (
     Weights,
     node_error,
 )
+from maxwell.proofs.lookup_tables import TableBuilder
 from maxwell.proofs.model import (
     BIAS_MAX,
     SCALE_MAX,
     SHIFTS,
-    TABLE_LEN_MAX,
     VALUE_MAX,
     VALUE_MIN,
     Add,
@@ -41,16 +43,15 @@ from maxwell.proofs.model import (
     Op,
     ProofModel,
     Requant,
-    Table,
 )
 from maxwell.proofs.quantise import (
     GRID_MAX,
     GRID_MIN,
     MULTIPLIER_BITS,
+    Clamp,
     FakeQuantise,
     leading_scale,
     multipliers,
-    table_values,
 )
 from maxwell.proofs.range_analysis import accumulator_bounds, requant_bound
 from maxwell.proofs.requantisation_multipliers import fit
@@ -62,7 +63,7 @@ if TYPE_CHECKING:
 
     from maxwell.proofs.model import Pair
     from maxwell.proofs.quantisation_calibration import Options
-    from maxwell.proofs.quantise import ElementwiseFn
+    from maxwell.proofs.quantise import ElementwiseFn, Floats
 
 UNSET: Final = Requant((1,), 8, 0)
 
@@ -84,77 +85,18 @@ class Lowered:
     """Per-operation count of rounding thresholds that differ from ONNX's integer operator. 0 means
     bit-exact. None means not compared (calibrated scales, or an addition of unrelated scales).
     """
+    imprecise_operations: tuple[str, ...]
+    """Source ONNX nodes with a dead channel whose output is wrong by more than one unit."""
 
 
-@dataclass(slots=True)
-class _TableBuilder:
-    """Builds lookup tables. Operations that clamp to the same range share one growing table."""
+@dataclass(frozen=True, slots=True, eq=False)
+class _LoweredStep:
+    """An integer operation with its weights and its entries for `Lowered`."""
 
-    q: list[Pair] = field(default_factory=list["Pair"])
-    values: list[NDArray[np.int16] | None] = field(default_factory=list["NDArray[np.int16] | None"])
-    clamps: dict[Pair, int] = field(default_factory=dict["Pair", int])
-    spans: list[Pair] = field(default_factory=list["Pair"])
-
-    def get_or_add(self, fns: Sequence[ElementwiseFn], step: float, reach: Pair, where: str) -> int:
-        """Returns the index of a lookup table for the function chain `fns`, adding it if needed.
-
-        The table maps each integer q in the inclusive range `reach` to the result for `q · step`.
-        """
-        last = fns[-1]
-        assert isinstance(last, FakeQuantise)
-        lo, hi = last.grid.range
-        reach = min(reach[0], 0), max(reach[1], 0)
-        if reach[1] - reach[0] >= TABLE_LEN_MAX:
-            raise node_error(
-                where,
-                f"rescaled values can reach {reach[0]:,} to {reach[1]:,}, but a lookup table holds "
-                f"at most {TABLE_LEN_MAX:,} values",
-                "use int8 activations, or a larger output scale",
-                code="MX1704",
-            )
-        q = np.arange(reach[0], reach[1] + 1, dtype=np.int64)
-        values = table_values(fns, step, q)
-        # Evaluate extreme inputs to find the values at which the chain saturates.
-        ends = table_values(fns, step, np.asarray([-(1 << 20), 1 << 20], np.int64))
-        low, high = max(lo, int(ends[0])), min(hi, int(ends[1]))
-        if low <= high and np.array_equal(values, np.clip(q, low, high)):
-            return self._clamp((low, high), reach, where)
-        for index, (have, known) in enumerate(zip(self.q, self.values, strict=True)):
-            if have == reach and known is not None and np.array_equal(known, values):
-                return index
-        self.q.append(reach)
-        self.values.append(values)
-        self.spans.append((int(values.min()), int(values.max())))
-        return len(self.q) - 1
-
-    def _clamp(self, span: Pair, reach: Pair, where: str) -> int:
-        """Returns the shared table that clamps to `span`, extending it to cover `reach`."""
-        number = self.clamps.setdefault(span, len(self.q))
-        if number == len(self.q):
-            self.q.append(span)
-            self.values.append(None)
-            self.spans.append(span)
-        # Covering the whole span keeps the range of its values the same as the table grows.
-        have = self.q[number]
-        self.q[number] = min(have[0], reach[0]), max(have[1], reach[1])
-        if self.q[number][1] - self.q[number][0] >= TABLE_LEN_MAX:
-            raise node_error(
-                where,
-                f"rescaled values can reach {reach[0]:,} to {reach[1]:,}, which makes the shared "
-                "lookup table too large",
-                code="MX1704",
-            )
-        return number
-
-    def build(self) -> tuple[Table, ...]:
-        """Returns the final tables for the proof model."""
-        tables: list[Table] = []
-        for index, (lo, hi) in enumerate(self.q):
-            values = self.values[index]
-            if values is None:
-                values = np.clip(np.arange(lo, hi + 1), *self.spans[index]).astype(np.int16)
-            tables.append(Table(lo, tuple(values.tolist())))
-        return tuple(tables)
+    op: Op
+    weights: NDArray[np.int16] | None = None
+    mismatches: int | None = None
+    imprecise: bool = False
 
 
 def lower(
@@ -163,82 +105,183 @@ def lower(
     """Converts a calibrated network to an integer model that can be proved.
 
     If `multiplier_bits` is None, multipliers are chosen to match the rounding of ONNX's quantised
-    operators wherever possible (`rounding.fit`).
+    operators wherever possible (`requantisation_multipliers.fit`).
+
+    Rescaling dead channels changes a model's digest. Unless `options` requests it, it is therefore
+    used only for models that cannot be converted otherwise.
 
     Raises:
         ProofError: MX1702 if weight scales are not along the output axis; MX1704 if no multiplier
             fits or a table would be too long. The message names the node.
     """
+    try:
+        return _lower_steps(flow, options, multiplier_bits)
+    except ProofError as error:
+        if error.code != "MX1704" or options.rescale_dead_channels:
+            raise
+    return _lower_steps(flow, replace(options, rescale_dead_channels=True), multiplier_bits)
+
+
+def _lower_steps(flow: Flow, options: Options, bits: int | None) -> Lowered:
     assert flow.input_grid is not None
-    tables = _TableBuilder()
+    tables = TableBuilder(narrow_ranges=options.rescale_dead_channels)
     ranges = [flow.input_grid.range]
-    ops: list[Op] = []
-    weights: list[NDArray[np.int16] | None] = []
-    inexact: list[int | None] = []
+    results: list[_LoweredStep] = []
     for step in flow.steps:
         try:
-            op, block, mismatches = _lower_step(
-                flow, step, ranges, tables, options, multiplier_bits
-            )
+            result = _lower_step(flow, step, ranges, tables, options, bits)
         except ProofError as error:
-            if step.where in error.message:
-                raise
-            raise ProofError(
-                f"{step.where}: {error.message}", code=error.code, hint=error.hint
-            ) from error
-        ops.append(op)
-        weights.append(block)
-        inexact.append(mismatches)
-        ranges.append(tables.spans[op.requant.table])
+            prefix = "" if step.where in error.message else f"{step.where}: "
+            hint = error.hint or (_range_hint(step, options) if error.code == "MX1704" else None)
+            raise ProofError(prefix + error.message, code=error.code, hint=hint) from error
+        results.append(result)
+        ranges.append(tables.spans[result.op.requant.table])
     model = ProofModel(
-        flow.input_shape, flow.input_grid.range, tables.build(), tuple(ops), tuple(weights)
+        flow.input_shape,
+        flow.input_grid.range,
+        tables.build(),
+        tuple(result.op for result in results),
+        tuple(result.weights for result in results),
     )
-    return Lowered(model, tuple(step.where for step in flow.steps), tuple(inexact))
+    names = tuple(step.where for step in flow.steps)
+    return Lowered(
+        model,
+        names,
+        tuple(result.mismatches for result in results),
+        tuple(name for name, result in zip(names, results, strict=True) if result.imprecise),
+    )
+
+
+def _range_hint(step: Step, options: Options) -> str:
+    """Returns advice for a step whose worst-case result is too large for its output scale."""
+    if isinstance(step.part, IdentityPart):
+        return "quantise this node's input to int8 instead of int16"
+    grids = [fn.grid for fn in step.fns if isinstance(fn, FakeQuantise)]
+    if step.calibrated_peak is None or len(grids) > 1:
+        if grids[0].hi - grids[0].lo > 0xFF:
+            advice = "quantise this node's output to int8 instead of int16"
+        else:
+            advice = "quantise this node's output with a larger scale"
+    elif options.activation_bits > 8:
+        advice = "reduce `activation_bits`"
+    elif options.method == "percentile" and options.percentile < 100:
+        advice = "raise or omit --percentile"
+    else:
+        advice = "pass --calibration inputs that produce larger outputs at this node"
+    return advice if step.weights is None else f"{advice}, or give the layer fewer inputs"
 
 
 def _lower_step(
     flow: Flow,
     step: Step,
     ranges: Sequence[Pair],
-    tables: _TableBuilder,
+    tables: TableBuilder,
     options: Options,
     bits: int | None,
-) -> tuple[Op, NDArray[np.int16] | None, int | None]:
-    """Converts an IR step to an integer operation.
-
-    Returns the operation, its weights and the number of rounding thresholds that differ from ONNX
-    (None if not compared).
-    """
+) -> _LoweredStep:
+    """Converts an IR step to an integer operation."""
+    if options.rescale_dead_channels and step.calibrated_peak == 0:
+        # The calibrated range is zero. Its placeholder scale of 1 would inflate later bounds.
+        step = replace(step, fns=[Clamp(0.0, 0.0), step.fns[-1]])
     grid = flow.grid_of(step.reads[0])
+    exact: tuple[Op, float] | None
     if isinstance(step.part, IdentityPart):
-        op: Op = Lookup(step.reads[0], Requant((256,), 8, 0))
-        reach = _q_range(op, ranges, None)
-        return _with_table(op, tables.get_or_add(step.fns, grid.scale, reach, step.where)), None, 0
-    exact = _exact_pool(step, grid.scale, ranges) or _exact_sum(flow, step, ranges)
+        exact = Lookup(step.reads[0], Requant((256,), 8, 0)), grid.scale
+    else:
+        exact = _exact_pool(step, grid.scale, ranges) or _exact_sum(flow, step, ranges)
     if exact is not None:
-        op, unit = exact
-        reach = _q_range(op, ranges, None)
-        return _with_table(op, tables.get_or_add(step.fns, unit, reach, step.where)), None, 0
-    unit = leading_scale(step.fns) or step.fine_step
-    assert unit is not None, "BUG: step has no scale after calibration"
-    free = leading_scale(step.fns) is None
-    if isinstance(step.part, AddPart):
-        return (
-            _lower_add(flow, step, ranges, tables, unit, bits or FINE_BITS, free=free),
-            None,
-            None,
+        result, unit = _LoweredStep(exact[0]), exact[1]
+    else:
+        unit = leading_scale(step.fns) or step.fine_step
+        assert unit is not None, "BUG: step has no scale after calibration"
+        if isinstance(step.part, AddPart):
+            result, unit = _lower_add(flow, step, ranges, unit, options, bits or FINE_BITS)
+        elif isinstance(step.part, PoolPart):
+            result, unit = _lower_pool(step, grid.scale, ranges, unit, bits)
+        else:
+            result, unit = _lower_linear(step, grid.scale, ranges, unit, options, bits)
+    reach = _q_range(result.op, ranges, result.weights)
+    table = tables.get_or_add(step.fns, unit, reach, step.where)
+    return replace(result, op=_with_table(result.op, table))
+
+
+def _lower_pool(
+    step: Step, scale: float, ranges: Sequence[Pair], unit: float, bits: int | None
+) -> tuple[_LoweredStep, float]:
+    """Converts average pooling with a multiplier. Also returns the scale of its table's input."""
+    part = step.part
+    assert isinstance(part, PoolPart)
+    op = AvgPool(step.reads[0], part.kernel, part.strides, part.pads, UNSET)
+    sums = [float(np.float32(scale)) / prod(part.kernel)]
+    bounds = accumulator_bounds(op, ranges, None)
+    unit = _widened(step, unit, sums[0] * bounds[0])
+    chosen, shift, mismatches = _requantisation(step.fns, _ratios(sums, unit), bounds, bits)
+    return _LoweredStep(replace(op, requant=_requant(chosen, shift)), None, mismatches), unit
+
+
+def _lower_linear(
+    step: Step,
+    scale: float,
+    ranges: Sequence[Pair],
+    unit: float,
+    options: Options,
+    bits: int | None,
+) -> tuple[_LoweredStep, float]:
+    """Converts a dense layer or convolution. Also returns the scale of its table's input."""
+    assert step.weights is not None
+    axis = 1 if isinstance(step.part, DensePart) else 0
+    ints, scales = _weights(step.weights, axis, options, step.where)
+    count = ints.shape[axis]
+    scales = np.broadcast_to(scales, count)
+    op = _linear_op(step, ints)
+    # Convert each factor to float32 to get the same ratio as onnxruntime.
+    with np.errstate(all="ignore"):
+        sums = [float(np.float32(scale) * np.float32(s)) for s in scales]
+    bias = np.zeros(count) if step.bias is None else step.bias.real()
+    swings = np.asarray(accumulator_bounds(op, ranges, ints), np.float64) * scale * scales
+
+    def channels_at(unit: float) -> Channels:
+        return Channels(step.fns, unit, scale * scales / unit, bias / unit, swings / unit)
+
+    if not options.rescale_dead_channels:
+        op = replace(op, bias=_bias(step, sums, scale * scales, np.full(len(sums), True)))
+        bounds = accumulator_bounds(op, ranges, ints)
+        unit = _widened(step, unit, max(s * b for s, b in zip(sums, bounds, strict=True)))
+        chosen, shift, mismatches = _requantisation(step.fns, _ratios(sums, unit), bounds, bits)
+        op = replace(op, requant=_requant(chosen, shift))
+        imprecise = channels_at(unit).is_imprecise(op.bias, op.requant)
+        return _LoweredStep(op, ints, mismatches, imprecise), unit
+
+    unit = _widened(step, unit, float((swings + np.abs(bias)).max()))
+    channels = channels_at(unit)
+    live = ~channels.dead()
+    biases = np.asarray(_bias(step, (scale * scales).tolist(), scale * scales, live), np.int64)
+    factors, shift, mismatches = np.ones(count, np.int64), RESOLUTION_BITS, 0
+    if live.any():
+        bounds = accumulator_bounds(replace(op, bias=tuple(biases.tolist())), ranges, ints)
+        underflows = np.asarray(sums) < np.finfo(np.float32).smallest_normal
+        ratios = np.where(underflows, channels.ratios, _ratios(sums, unit))
+        factors[live], shift, mismatches = _requantisation(
+            step.fns, ratios[live].tolist(), list(compress(bounds, live)), bits
         )
-    op, block, ratios = _linear_op(step, grid.scale, options)
-    bounds = accumulator_bounds(op, ranges, block)
-    unit = _widened(unit, [r * b for r, b in zip(ratios, bounds, strict=True)], free=free)
+        if mismatches is None:
+            # Keep a multiplier's rounding error out of the bias.
+            biases[live] = np.rint(channels.biases[live] * 2.0**shift / factors[live])
+    ints, biases[~live], factors[~live] = channels.rescale(ints, axis, shift)
+    if bits is not None or not (live | channels.constant()).all():
+        mismatches = None
+    op = replace(op, bias=tuple(biases.tolist()), requant=_requant(factors.tolist(), shift))
+    return _LoweredStep(op, ints, mismatches), unit
+
+
+def _ratios(sums: Sequence[float], unit: float) -> list[float]:
+    """Divides accumulator scales by the output scale in float32, as onnxruntime does."""
     with np.errstate(all="ignore"):  # `multipliers` rejects non-finite ratios.
-        scaled = [float(np.float32(ratio) / np.float32(unit)) for ratio in ratios]
-    chosen, shift, mismatches = _requantisation(step.fns, scaled, bounds, bits)
-    if len(set(chosen)) == 1:
-        chosen = chosen[:1]
-    op = replace(op, requant=Requant(chosen, shift, 0))
-    table = tables.get_or_add(step.fns, unit, _q_range(op, ranges, block), step.where)
-    return _with_table(op, table), block, mismatches
+        return [float(np.float32(scale) / np.float32(unit)) for scale in sums]
+
+
+def _requant(chosen: Sequence[int], shift: int) -> Requant:
+    return Requant(tuple(chosen[:1] if len(set(chosen)) == 1 else chosen), shift, 0)
 
 
 def _requantisation(
@@ -290,37 +333,23 @@ def _exact_sum(flow: Flow, step: Step, ranges: Sequence[Pair]) -> tuple[Add, flo
     return None if high - low >= POOL_TABLE_MAX else (op, float(b) / ratio.denominator)
 
 
-def _widened(unit: float, reach_real: Sequence[float], *, free: bool) -> float:
+def _widened(step: Step, unit: float, reach_real: float) -> float:
     """Returns the quantisation scale `unit`, raised if needed so that `reach_real` fits int16.
 
-    One lookup table can then cover all values. The scale is changed only if `free` is true.
+    One lookup table can then cover all values. Only the input of a smooth activation can be
+    widened, because no tensor has that scale.
     """
-    least = max(reach_real) / (VALUE_MAX - 1)
-    return max(unit, least) if free else unit
+    return unit if leading_scale(step.fns) else max(unit, reach_real / (VALUE_MAX - 1))
 
 
-def _linear_op(
-    step: Step, scale: float, options: Options
-) -> tuple[Dense | Conv2d | AvgPool, NDArray[np.int16] | None, list[float]]:
-    """Returns the integer operation (before rescaling), its weights and the scales of its sums."""
+def _linear_op(step: Step, weights: NDArray[np.int16]) -> Dense | Conv2d:
+    """Returns the integer operation with a zero bias and no rescaling."""
     part, source = step.part, step.reads[0]
-    if isinstance(part, PoolPart):
-        ratio = float(np.float32(scale)) / prod(part.kernel)
-        return AvgPool(source, part.kernel, part.strides, part.pads, UNSET), None, [ratio]
-    assert isinstance(part, DensePart | ConvPart)
-    assert step.weights is not None
-    axis = 1 if isinstance(part, DensePart) else 0
-    ints, scales = _weights(step.weights, axis, options, step.where)
-    channels = ints.shape[axis]
-    # Convert each factor to float32 to get the same ratio as onnxruntime.
-    with np.errstate(all="ignore"):
-        sums = [float(np.float32(scale) * np.float32(s)) for s in scales]
-    ratios = sums * channels if len(sums) == 1 else sums
-    bias = _bias(step, ratios, scale, scales)
     if isinstance(part, DensePart):
-        return Dense(source, part.row_axes, channels, bias, UNSET), ints, ratios
-    kernel = int(ints.shape[2]), int(ints.shape[3])
-    return Conv2d(source, channels, kernel, part.strides, part.pads, bias, UNSET), ints, ratios
+        return Dense(source, part.row_axes, weights.shape[1], (0,) * weights.shape[1], UNSET)
+    assert isinstance(part, ConvPart)
+    count, _, height, width = weights.shape
+    return Conv2d(source, count, (height, width), part.strides, part.pads, (0,) * count, UNSET)
 
 
 def _weights(
@@ -333,7 +362,10 @@ def _weights(
         values = weights.values.astype(np.int64)
         if values.size and (int(values.min()) < VALUE_MIN or int(values.max()) > VALUE_MAX):
             raise node_error(
-                where, "a weight exceeds int16 after subtracting its zero point", code="MX1704"
+                where,
+                "a weight exceeds int16 after subtracting its zero point",
+                "quantise the weights to int8, or to int16 with zero point 0",
+                code="MX1704",
             )
         return values.astype(np.int16), weights.scale
     top = 2 ** (options.weight_bits - 1) - 1
@@ -343,7 +375,10 @@ def _weights(
     peaks = np.where(peaks > 0, peaks, np.float64(top)).reshape(-1)
     if float(peaks.max()) / top > GRID_MAX:
         raise node_error(
-            where, f"weights of ±{float(peaks.max()):.3g} are too large to quantise", code="MX1704"
+            where,
+            f"weights of ±{float(peaks.max()):.3g} are too large to quantise",
+            "check the model's weights",
+            code="MX1704",
         )
     scales = np.maximum(peaks / top, GRID_MIN).astype(np.float32).astype(np.float64)
     shape = [1] * real.ndim
@@ -353,56 +388,66 @@ def _weights(
 
 
 def _bias(
-    step: Step, sums: Sequence[float], scale: float, scales: NDArray[np.float64]
+    step: Step, sums: Sequence[float], stored_scales: Floats, live: NDArray[np.bool_]
 ) -> tuple[int, ...]:
-    """Returns the bias at the scale of the operation's sums; exact if stored at that scale."""
+    """Returns the bias of the `live` channels at the scales `sums`, and 0 for the others.
+
+    The result is exact if the file stores the bias at `stored_scales`.
+    """
     bias = step.bias
     if bias is None:
         return (0,) * len(sums)
-    if bias.scale is not None and np.allclose(bias.scale, scale * scales, rtol=1e-5, atol=0):
+    if (
+        bias.scale is not None
+        and np.isclose(bias.scale, stored_scales, rtol=1e-5, atol=0)[live].all()
+    ):
         ints = bias.values.astype(np.int64)
     else:
         real = bias.real()
         with np.errstate(all="ignore"):
             ints = np.where(real == 0, 0.0, np.rint(real / np.asarray(sums)))
+    ints = np.where(live, ints, 0)
     if not float(np.abs(ints).max()) <= BIAS_MAX:
         raise node_error(step.where, "a quantised bias exceeds 2^53", code="MX1704")
     return tuple(int(value) for value in ints)
 
 
 def _lower_add(
-    flow: Flow,
-    step: Step,
-    ranges: Sequence[Pair],
-    tables: _TableBuilder,
-    unit: float,
-    bits: int,
-    *,
-    free: bool,
-) -> Add:
-    """Converts an addition of two tensors to integer form, with one multiplier per tensor."""
+    flow: Flow, step: Step, ranges: Sequence[Pair], unit: float, options: Options, bits: int
+) -> tuple[_LoweredStep, float]:
+    """Converts an addition of two tensors. Also returns the scale of its table's input."""
     a, b = step.reads
     scales = flow.grid_of(a).scale, flow.grid_of(b).scale
     reach = [s * max(map(abs, ranges[t])) for s, t in zip(scales, step.reads, strict=True)]
-    unit = _widened(unit, [sum(reach)], free=free)
+    unit = _widened(step, unit, sum(reach))
+    # An operand that stays below one unit, such as a dead residual branch, needs no precision.
+    dead = [options.rescale_dead_channels and value < unit for value in reach]
     best: Add | None = None
     for shift in SHIFTS:
-        m_a, m_b = (round(s / unit * 2.0**shift) for s in scales)
-        if max(m_a, m_b) > SCALE_MAX:
+        factors = [
+            max(1, round(scale / unit * 2.0**shift) if value else 0)
+            if is_dead
+            else round(scale / unit * 2.0**shift)
+            for scale, value, is_dead in zip(scales, reach, dead, strict=True)
+        ]
+        if max(factors) > SCALE_MAX:
             break
-        if min(m_a, m_b) >= 1:
-            best = Add(a, b, (m_a, m_b), Requant((1,), shift, 0))
-        if min(m_a, m_b) >= 1 << bits:
+        if min(factors) >= 1:
+            best = Add(a, b, (factors[0], factors[1]), Requant((1,), shift, 0))
+        # At a shift of 24, a dead int16 operand adds an error of at most 2^-9 units.
+        if all(
+            shift >= 24 if is_dead else factor >= 1 << bits
+            for factor, is_dead in zip(factors, dead, strict=True)
+        ):
             break
     if best is None:
         raise node_error(
             step.where,
-            f"cannot add tensors with scales {scales[0]:.3g} and {scales[1]:.3g}",
-            "quantise both tensors with similar scales",
+            f"cannot add tensors with scales {scales[0]:.3g} and {scales[1]:.3g} at an output "
+            f"scale of {unit:.3g}",
             code="MX1704",
         )
-    table = tables.get_or_add(step.fns, unit, _q_range(best, ranges, None), step.where)
-    return replace(best, requant=replace(best.requant, table=table))
+    return _LoweredStep(best), unit
 
 
 def _q_range(op: Op, ranges: Sequence[Pair], weights: NDArray[np.int16] | None) -> Pair:

@@ -8,12 +8,14 @@ rest of the package uses numpy arrays and the dataclasses defined here.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from itertools import islice
 from math import prod
 from typing import TYPE_CHECKING, Final, cast
 
 import numpy as np
 
 from maxwell.errors import ProofError
+from maxwell.proofs.onnx_architectures import reject_known_architectures
 from maxwell.proofs.optional_imports import import_optional
 
 if TYPE_CHECKING:
@@ -27,6 +29,9 @@ FILE_BYTES_MAX: Final = 256 * 1024 * 1024
 """File size limit, enough for 64 M float32 weights. Protobuf's own limit is 2 GiB."""
 
 NODES_MAX: Final = 4_096
+NODES_SCANNED_MAX: Final = 4 * NODES_MAX
+"""Nodes searched for a known architecture. Exported transformers often exceed `NODES_MAX`."""
+
 DIMS_MAX: Final = 8
 ELEMENTS_MAX: Final = 1 << 26
 """Maximum elements per tensor: 64 Mi, or 512 MiB in the importer's widest dtype."""
@@ -117,7 +122,8 @@ def read_bytes(path: Path) -> bytes:
             raise ProofError(
                 f"{path} is too large: {size:,} bytes (maximum {FILE_BYTES_MAX:,})",
                 code="MX1701",
-                hint="split the model, or quantise its weights to int8 in the file",
+                hint="use a model with fewer weights; import a transformer from its original "
+                "checkpoint with `maxwell model register hf:NAME`",
             )
         return path.read_bytes()
     except OSError as error:
@@ -146,8 +152,24 @@ def parse_onnx(data: bytes, *, name: str = "model") -> OnnxGraph:
             code="MX1701",
             hint="check that the file is an ONNX model",
         )
+    _check_architecture(model.graph, name)
     _reject_unsupported(model, name)
     return _graph(model.graph, _opset(model, name), name)
+
+
+def is_standard_operator(op: object) -> bool:
+    """Returns whether ONNX defines an operator. Protobuf passes invalid UTF-8 names as bytes."""
+    return isinstance(op, str) and bool(import_optional("onnx").defs.has(op))
+
+
+def _check_architecture(graph: GraphProto, name: str) -> None:
+    """Rejects transformers and ResNets before any weights are decoded."""
+    nodes = [
+        _bare_node(proto, at) for at, proto in enumerate(islice(graph.node, NODES_SCANNED_MAX))
+    ]
+    constants = {tensor.name for tensor in graph.initializer}
+    inputs = [entry.name for entry in graph.input if entry.name not in constants]
+    reject_known_architectures(nodes, inputs, name)
 
 
 def _opset(model: ModelProto, name: str) -> int:
@@ -158,7 +180,7 @@ def _opset(model: ModelProto, name: str) -> int:
             f"{name}: invalid operator set ({versions or 'missing'}): expected one version from "
             f"{OPSET_MIN} to {OPSET_MAX}",
             code="MX1703",
-            hint="export with opset 13 or later",
+            hint=f"export with an opset from 13 to {OPSET_MAX}",
         )
     return versions[0]
 
@@ -226,22 +248,28 @@ def _check_order(
         raise ProofError(f"{name}: no node produces the output {sink!r}", code="MX1703")
 
 
-def _node(proto: NodeProto, index: int) -> Node:
+def _bare_node(proto: NodeProto, index: int) -> Node:
+    """Returns an unvalidated node without its attributes."""
     outputs = tuple(proto.output)
     name = proto.name or (outputs[0] if outputs else f"#{index}")
-    node = Node(proto.op_type, name, tuple(proto.input), outputs)
+    return Node(proto.op_type, name, tuple(proto.input), outputs)
+
+
+def _node(proto: NodeProto, index: int) -> Node:
+    node = _bare_node(proto, index)
     if proto.domain not in ("", "ai.onnx"):
         raise ProofError(
             f"{node.label}: unsupported operator domain {proto.domain!r}",
             code="MX1702",
-            hint="use only standard ONNX operators",
+            hint="use only standard ONNX operators: export without onnxruntime's graph "
+            "optimisations, and quantise in QDQ format",
         )
-    if not outputs or not outputs[0]:
+    if not node.outputs or not node.outputs[0]:
         raise ProofError(f"{node.label}: missing output", code="MX1703")
     attributes = {entry.name: _attribute(entry, node) for entry in proto.attribute}
     if len(attributes) != len(proto.attribute):
         raise ProofError(f"{node.label}: duplicate attribute", code="MX1703")
-    return Node(node.op, name, node.inputs, outputs, attributes)
+    return Node(node.op, node.name, node.inputs, node.outputs, attributes)
 
 
 def _attribute(proto: AttributeProto, node: Node) -> object:
@@ -262,7 +290,9 @@ def _attribute(proto: AttributeProto, node: Node) -> object:
     raise ProofError(
         f"{node.label}: attribute {proto.name!r} has an unsupported type",
         code="MX1702",
-        hint="remove control flow (If, Loop, Scan) from the model",
+        hint="remove control flow (If, Loop, Scan) from the model"
+        if kind in (proto.GRAPH, proto.GRAPHS)
+        else "remove this node from the model",
     )
 
 

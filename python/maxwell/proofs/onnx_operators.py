@@ -22,7 +22,7 @@ from maxwell.proofs.ir import (
     Weights,
     node_error,
 )
-from maxwell.proofs.ir_builder import Builder, per_channel_bias
+from maxwell.proofs.ir_builder import Builder, per_channel_bias, reshape_hint
 from maxwell.proofs.onnx_attributes import (
     float_attribute,
     int_attribute,
@@ -110,11 +110,18 @@ def _add(b: Builder, node: Node) -> None:
         return
     refs = b.ref(node, 0), b.ref(node, 1)
     shapes = [b.flow.shape_of(ref.tensor) for ref in refs]
-    if refs[0].shape != refs[1].shape or shapes[0] != shapes[1]:
+    if refs[0].shape != refs[1].shape:
         raise node_error(
             node.label,
             f"cannot add shape {refs[1].shape} to {refs[0].shape}",
             "add tensors of the same shape; broadcasting is not supported",
+        )
+    if shapes[0] != shapes[1]:
+        reshaped = refs[0] if shapes[0] != refs[0].shape else refs[1]
+        raise node_error(
+            node.label,
+            f"cannot add tensors that were reshaped from {shapes[0]} and {shapes[1]}",
+            reshape_hint(reshaped),
         )
     reads = refs[0].tensor, refs[1].tensor
     output = b.flow.add(Step(AddPart(), node.label, reads, shapes[0]))
@@ -129,7 +136,9 @@ def _add_constant(b: Builder, node: Node, ref: TensorRef, constant: Weights) -> 
             node.label,
             "a constant can only be added directly to a Gemm, MatMul or Conv result that has no "
             "other use",
-            "fold the constant into the bias of the preceding Gemm or Conv",
+            "add the constant to the input outside the model"
+            if step is None
+            else "fold the constant into the bias of the Gemm or Conv before or after this node",
         )
     axis = 0 if isinstance(step.part, ConvPart) else -1
     bias = per_channel_bias(node, constant, ref.shape, step.shape, axis)
@@ -170,7 +179,7 @@ def _clamp(b: Builder, node: Node, lo: float, hi: float) -> None:
         raise node_error(
             node.label,
             "the scale of the quantised input is unknown",
-            "insert a DequantizeLinear before this node",
+            b.dequantise_hint(ref),
         )
     real = Clamp((lo - grid.zero) * grid.scale, (hi - grid.zero) * grid.scale)
     b.append_elementwise(node, ref, real, FakeQuantise(grid))

@@ -137,8 +137,9 @@ def _quantised_constant(b: Builder, node: Node, index: int, axis: int) -> Weight
     values, scale, zero = b.raw(node, index), b.raw(node, index + 1), b.raw(node, index + 2)
     if values is None or scale is None or values.dtype.kind not in "iu":
         raise node_error(node.label, f"input {index} must be quantised", code="MX1703")
-    if not _positive(scale):
-        raise node_error(node.label, "scales must be positive", code="MX1703")
+    # The scale of a dead channel, or of its bias, can underflow to zero.
+    if not _positive(scale[scale != 0]):
+        raise node_error(node.label, "scales must be finite and not negative", code="MX1703")
     _broadcast_along(node, values, scale, axis)
     zeros = _broadcast_along(node, values, np.zeros(1, np.int64) if zero is None else zero, axis)
     axis += values.ndim if axis < 0 else 0

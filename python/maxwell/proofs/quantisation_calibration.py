@@ -54,6 +54,11 @@ class Options:
     weight_bits: int = 8
     per_channel: bool = True
     """Whether weights have one scale per output channel instead of one per tensor."""
+    rescale_dead_channels: bool = False
+    """Whether to rescale near-zero channels even if the model imports without doing so.
+
+    This corrects the operations in `Network.imprecise_operations`, and changes the model's digest.
+    """
 
     def __post_init__(self) -> None:
         """Raises `ProofError` (MX1703) if an option is invalid."""
@@ -114,6 +119,7 @@ def calibrate(flow: Flow, samples: NDArray[np.floating], options: Options) -> No
             step.fine_step = min(max(magnitude / FINE_STEPS, GRID_MIN), GRID_MAX)
         after = apply_all(step.fns, before)
         if step.grid is None:
+            step.calibrated_peak = float(np.abs(after).max())
             try:
                 step.fns.append(FakeQuantise(_grid(after, options)))
             except ProofError as error:

@@ -31,6 +31,9 @@ GRID_MIN: Final = 2.0**-60
 GRID_MAX: Final = 2.0**60
 """Scale limits that keep a product of two scales within float32. Smaller values count as zero."""
 
+SATURATED: Final = 1 << 20
+"""A requantised value that is beyond the range of every tensor."""
+
 
 @dataclass(frozen=True, slots=True)
 class Grid:
@@ -79,7 +82,8 @@ class Grid:
         Returns:
             Integers within `range`, with the zero point subtracted.
         """
-        steps = np.rint(real.astype(np.float32) / np.float32(self.scale)).astype(np.float64)
+        with np.errstate(over="ignore"):  # Overflowed values are clipped below.
+            steps = np.rint(real.astype(np.float32) / np.float32(self.scale)).astype(np.float64)
         return np.clip(steps, *self.range).astype(np.int16)
 
     def to_real(self, ints: NDArray[np.integer]) -> NDArray[np.float32]:
@@ -107,7 +111,8 @@ def grid_of(dtype: np.dtype[np.generic], scale: NDArray[np.generic], zero: int, 
     value = float(scale.reshape(())[()])
     if not value > 0:
         raise ProofError(f"{where}: scale {value} is not positive", code="MX1703")
-    if not GRID_MIN <= value <= GRID_MAX:
+    # The output of a dead layer can have any tiny scale.
+    if not float(np.finfo(np.float32).smallest_subnormal) <= value <= GRID_MAX:
         raise ProofError(f"{where}: scale {value:.3g} is out of range", code="MX1704")
     limits = np.iinfo(dtype.name)
     grid = Grid(value, zero, int(limits.min), int(limits.max))
@@ -234,11 +239,7 @@ def multipliers(
     """
     assert len(ratios) == len(bounds)
     if not all(b == 0 or (r > 0 and math.isfinite(r)) for r, b in zip(ratios, bounds, strict=True)):
-        raise ProofError(
-            "the input, weight and output scales differ too much",
-            code="MX1704",
-            hint="check the model's scales and weights",
-        )
+        raise ProofError("the input, weight and output scales differ too much", code="MX1704")
     live = [(r, b) for r, b in zip(ratios, bounds, strict=True) if b > 0] or [(ratios[0], 0)]
     fits: list[int] = []
     for shift in SHIFTS:
@@ -256,7 +257,6 @@ def multipliers(
             f"scale ratios from {low:.3g} to {high:.3g} cannot be represented by a multiplier and "
             "shift",
             code="MX1704",
-            hint="reduce the difference between the input, weight and output scales",
         )
     shift = fits[-1]
     return tuple(

@@ -207,7 +207,7 @@ def _check_bound(bound: Bound, table: Table, where: str) -> None:
             f"{where}: possible overflow: the accumulator can reach {bound.accumulator_max:,}, or "
             f"{bound.product_max:,} after scaling, which must be below 2^62",
             code="MX1704",
-            hint="use smaller weights, shorter sums, or int8 instead of int16",
+            hint="use smaller weights and biases, or give the layer fewer inputs",
         )
     if bound.q_lo < table.q_lo or bound.q_hi > table.q_hi:
         raise ProofError(
