@@ -17,6 +17,9 @@ pub enum ProofError {
     /// A hiding commitment has exhausted its opening budget and must be refreshed.
     #[error("opening limit reached: {0}")]
     BudgetSpent(String),
+    /// An activation does not fit its integer type, so this input has no result and no proof.
+    #[error("integer overflow: {0}")]
+    Overflow(String),
 }
 
 impl ProofError {

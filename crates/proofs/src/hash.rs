@@ -13,7 +13,7 @@ use crate::merkle::Digest;
 const CHUNK_START: u8 = 1;
 const CHUNK_END: u8 = 1 << 1;
 const PARENT: u8 = 1 << 2;
-const ROOT: u8 = 1 << 3;
+pub(crate) const ROOT: u8 = 1 << 3;
 const KEYED_HASH: u8 = 1 << 4;
 
 /// Computes keyed hashes of `count` concatenated messages of equal length.
@@ -23,7 +23,7 @@ pub(crate) fn keyed(key: &[u8; 32], messages: &[u8], count: usize) -> Vec<Digest
     if width == 0 {
         return vec![*blake3::keyed_hash(key, &[]).as_bytes(); count];
     }
-    let lanes = BatchHasher { platform: Platform::detect(), key, start: words(key) };
+    let lanes = BatchHasher::new(key);
     if width <= CHUNK_LEN {
         return lanes.chunks(messages.chunks_exact(width), width, 0, ROOT);
     }
@@ -37,15 +37,19 @@ pub(crate) fn keyed(key: &[u8; 32], messages: &[u8], count: usize) -> Vec<Digest
 }
 
 /// A keyed hasher that processes one message per SIMD lane.
-struct BatchHasher<'a> {
+pub(crate) struct BatchHasher<'a> {
     platform: Platform,
     key: &'a [u8; 32],
     start: [u32; 8],
 }
 
-impl BatchHasher<'_> {
+impl<'a> BatchHasher<'a> {
+    pub(crate) fn new(key: &'a [u8; 32]) -> Self {
+        Self { platform: Platform::detect(), key, start: words(key) }
+    }
+
     /// The chaining values of chunk number `index` of each message, of `width` bytes, 1 to 1024.
-    fn chunks<'m>(
+    pub(crate) fn chunks<'m>(
         &self,
         parts: impl Iterator<Item = &'m [u8]> + Clone,
         width: usize,
@@ -87,7 +91,7 @@ impl BatchHasher<'_> {
 
     /// Merges chunk chaining values into one hash per message. Each left subtree holds the largest
     /// possible power-of-two number of chunks.
-    fn tree(&self, chunks: &[Vec<Digest>], root: u8) -> Vec<Digest> {
+    pub(crate) fn tree(&self, chunks: &[Vec<Digest>], root: u8) -> Vec<Digest> {
         if let [values] = chunks {
             return values.clone();
         }

@@ -42,7 +42,7 @@ impl Profile {
         }
     }
 
-    fn to_bytes(self) -> Vec<u8> {
+    pub(crate) fn to_bytes(self) -> Vec<u8> {
         let code = match self {
             Self::Plain100 => 1,
             Self::Hiding100 { .. } => 2,
@@ -54,7 +54,7 @@ impl Profile {
     }
 
     /// Decodes a profile and returns the remaining bytes.
-    fn from_bytes(bytes: &[u8]) -> Option<(Self, &[u8])> {
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let (code, rest) = bytes.split_first()?;
         let security = match code {
             1 | 2 => Security::Bits100,
@@ -92,6 +92,32 @@ impl Profile {
     #[must_use]
     pub fn hides(self) -> bool {
         self.openings().is_some()
+    }
+
+    /// Returns the opening budget of two headers that differ only in their roots.
+    pub(crate) fn link_openings(self, are_alike: bool) -> Result<u32> {
+        self.openings().filter(|_| are_alike).ok_or_else(|| {
+            ProofError::model("a link requires two hiding registrations of the same architecture")
+        })
+    }
+
+    /// Rejects an opening budget that a header cannot encode.
+    pub(crate) fn check(self) -> Result<()> {
+        let most = hiding::OPENINGS_MAX;
+        match self.openings() {
+            Some(openings) if !(1..=most).contains(&openings) => {
+                Err(ProofError::model(format!("expected 1 to {most} openings, found {openings}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the matrix that commits to a packed vector.
+    pub(crate) fn packed_matrix(self, block: commitment_layout::Block) -> Result<MatrixLayout> {
+        match self.openings() {
+            None => Ok(MatrixLayout::packed(self.security(), block)),
+            Some(openings) => hiding::packed_matrix(self.security(), block, openings),
+        }
     }
 }
 
@@ -258,15 +284,13 @@ pub(crate) fn check_batch(architecture: &Architecture, batch: usize) -> Result<(
 /// Checks that two hiding headers differ only in their roots, and returns their opening budget.
 pub(crate) fn check_link(old: &Header, new: &Header) -> Result<u32> {
     let same = old.profile == new.profile && old.architecture == new.architecture;
-    old.profile.openings().filter(|_| same).ok_or_else(|| {
-        ProofError::model("a link requires two hiding registrations of the same architecture")
-    })
+    old.profile.link_openings(same)
 }
 
 /// Creates the transcript for proving that two headers commit to the same weights.
-pub(crate) fn link_transcript(old: &Header, new: &Header) -> Transcript {
+pub(crate) fn link_transcript(old: &Digest, new: &Digest) -> Transcript {
     let mut transcript = Transcript::new("maxwell 2026 proof model link v1");
-    transcript.absorb("old", &old.digest());
-    transcript.absorb("new", &new.digest());
+    transcript.absorb("old", old);
+    transcript.absorb("new", new);
     transcript
 }

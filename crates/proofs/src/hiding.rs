@@ -10,11 +10,13 @@
 //!
 //! See docs/design/proofs.md for the construction and its soundness.
 
+use std::ops::RangeInclusive;
+
 use crate::commitment_layout::{self, Block, log2_ceil};
 use crate::error::{ProofError, Result};
 use crate::extension::Extension;
 use crate::model::{Architecture, OpKind};
-use crate::params::{LOG_COLUMNS, MatrixLayout, Security, queries};
+use crate::params::{LOG_COLUMNS, LOG_PACKED_COLUMNS, MatrixLayout, Security, queries};
 
 /// Returns the number of rows that mask a row combination over an extension of `degree`.
 ///
@@ -178,7 +180,7 @@ impl HidingParams {
         let blocks: Vec<Block> = columns.iter().map(|(_, block)| *block).collect();
         let claims = claims(architecture, batch, hides_input);
         let pads = PadLayout::count(architecture, batch, hides_input, claims);
-        Self::optimize(security, &blocks, &external, &pads)
+        Self::optimize(security, &blocks, &external, &pads, LOG_COLUMNS, 10)
     }
 
     /// Plans a proof that two commitments hold the same weights, or `None` if there are no weights.
@@ -193,7 +195,18 @@ impl HidingParams {
         let blocks = commitment_layout::weight_blocks(architecture).len();
         let pads =
             PadLayout { messages: blocks + openings_messages(3, 2 * blocks), pairs: Vec::new() };
-        Self::optimize(security, &[], &[matrix.clone(), matrix], &pads).map(Some)
+        Self::optimize(security, &[], &[matrix.clone(), matrix], &pads, LOG_COLUMNS, 10).map(Some)
+    }
+
+    /// Plans a proof with one claim on each packed vector. `pads` excludes the openings.
+    pub(crate) fn packed(
+        security: Security,
+        blocks: &[Block],
+        external: &[MatrixLayout],
+        mut pads: PadLayout,
+    ) -> Result<Self> {
+        pads.messages += (1 + external.len()) * (2 * LOG_PACKED_COLUMNS.end() + 3);
+        Self::optimize(security, blocks, external, &pads, LOG_PACKED_COLUMNS, 12)
     }
 
     fn optimize(
@@ -201,6 +214,8 @@ impl HidingParams {
         blocks: &[Block],
         external: &[MatrixLayout],
         pads: &PadLayout,
+        widths: RangeInclusive<usize>,
+        log_pad_columns_max: usize,
     ) -> Result<Self> {
         let (queries, longest) = match external {
             [matrix, ..] => (matrix.queries, matrix.log_length),
@@ -208,8 +223,8 @@ impl HidingParams {
         };
         let degree = security.degree();
         let mut best: Option<(usize, Self)> = None;
-        for log_columns in LOG_COLUMNS {
-            for log_pad_columns in 5..=log_columns.min(10) {
+        for log_columns in widths {
+            for log_pad_columns in 5..=log_columns.min(log_pad_columns_max) {
                 let tested = (1 << log_pad_columns) + (1 << log_columns) + queries;
                 let Some(log_length) = min_log_length(security, tested, queries, longest) else {
                     continue;
@@ -307,11 +322,13 @@ pub(crate) fn weight_matrix(
     if blocks.is_empty() {
         return None;
     }
+    // This lower bound ensures a code exists for the witness matrix, which shares the query count.
+    let least = queries(security, 1, 8);
     let mut best: Option<(usize, MatrixLayout)> = None;
     for log_columns in LOG_COLUMNS {
         for log_length in LOG_LENGTH_MIN..=LOG_LENGTH_MAX {
             let Some(count) =
-                min_queries(security, 1 << log_columns, openings as usize, log_length)
+                min_queries(security, 1 << log_columns, openings as usize, log_length, least)
             else {
                 continue;
             };
@@ -330,6 +347,28 @@ pub(crate) fn weight_matrix(
         }
     }
     best.map(|(_, matrix)| matrix)
+}
+
+/// Returns the matrix of a hiding commitment to packed weights. It has the shortest code that the
+/// blinding coefficients allow, because every proof encodes the weights again.
+pub(crate) fn packed_matrix(
+    security: Security,
+    block: Block,
+    openings: u32,
+) -> Result<MatrixLayout> {
+    let mut matrix = MatrixLayout::packed(security, block);
+    let (columns, openings) = (matrix.columns(), openings as usize);
+    // The witness shares the query count. This one lets it have rate 1/4 plus room for its pads.
+    let least = queries(security, 9, 32);
+    let code = (matrix.log_length.max(LOG_LENGTH_MIN)..=LOG_LENGTH_MAX).find_map(|log_length| {
+        Some((log_length, min_queries(security, columns, openings, log_length, least)?))
+    });
+    let none =
+        || ProofError::model(format!("a model of this size cannot have {openings} openings"));
+    (matrix.log_length, matrix.queries) = code.ok_or_else(none)?;
+    matrix.message = columns + openings * matrix.queries;
+    matrix.extra = mask_rows(security.degree());
+    Ok(matrix)
 }
 
 /// Returns the layout of a single-use input commitment. It has the same codeword length and query
@@ -374,10 +413,9 @@ fn min_queries(
     columns: usize,
     openings: usize,
     log_length: u32,
+    least: usize,
 ) -> Option<usize> {
-    let length = 1 << log_length;
-    // This lower bound ensures a code exists for the witness matrix, which shares the query count.
-    let mut count = queries(security, 1, 8);
+    let (length, mut count) = (1 << log_length, least);
     loop {
         let message = columns + openings * count;
         if message >= length || count > queries_max(security) {

@@ -12,7 +12,7 @@
 
 use crate::extension::Extension;
 use crate::field::F;
-use crate::simd;
+use crate::{mle, simd};
 
 /// The offset that makes an int16 unsigned.
 const SHIFT: u64 = 1 << 15;
@@ -64,6 +64,14 @@ pub(crate) fn combine_rows<E: Extension>(rows: &[i16], width: usize, factors: &[
             }
         }
     }
+}
+
+/// Evaluates the multilinear extension of int16 cells at `point`.
+pub(crate) fn evaluate<E: Extension>(cells: &[i16], point: &[E]) -> E {
+    let low = point.len().min(12);
+    let table = Limbs::new(&mle::eq_table(&point[..low]));
+    let rows = cells.chunks(1 << low).zip(mle::eq_table(&point[low..]));
+    rows.map(|(row, weight)| table.dot(row) * weight).sum()
 }
 
 /// Elements prepared for [`Limbs::dot`].

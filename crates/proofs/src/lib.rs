@@ -10,6 +10,7 @@
     reason = "u32 and u64 to usize on a 64-bit target; other narrowing casts are checked by hand"
 )]
 
+mod circuit;
 pub mod commitment_layout;
 mod convolution_windows;
 mod dot;
@@ -32,6 +33,7 @@ pub mod prover;
 mod random;
 mod simd;
 pub mod transcript;
+pub mod transformer;
 pub mod verifier;
 
 pub use error::{ProofError, Result};

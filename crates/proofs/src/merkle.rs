@@ -45,6 +45,31 @@ pub fn mask_leaves(bytes: &[u8], count: usize) -> Vec<Digest> {
     hash::keyed(MASK, bytes, count)
 }
 
+/// Hashes leaves one BLAKE3 chunk at a time, with the results of [`leaves`] or [`salted_leaves`].
+pub(crate) struct ChunkedLeaves {
+    hasher: hash::BatchHasher<'static>,
+    /// The flags of a chunk, which is the root if the leaf has no other.
+    flags: u8,
+}
+
+impl ChunkedLeaves {
+    pub(crate) fn new(salted: bool, leaf_bytes: usize) -> Self {
+        let flags = if leaf_bytes <= blake3::CHUNK_LEN { hash::ROOT } else { 0 };
+        Self { hasher: hash::BatchHasher::new(if salted { SALTED } else { LEAF }), flags }
+    }
+
+    /// Hashes chunk number `index` of `count` leaves.
+    pub(crate) fn chunk(&self, bytes: &[u8], count: usize, index: usize) -> Vec<Digest> {
+        let width = bytes.len() / count;
+        self.hasher.chunks(bytes.chunks_exact(width), width, index as u64, self.flags)
+    }
+
+    /// Combines the results for all chunks into the leaves' hashes.
+    pub(crate) fn finish(&self, chunks: &[Vec<Digest>]) -> Vec<Digest> {
+        self.hasher.tree(chunks, hash::ROOT)
+    }
+}
+
 /// Hashes adjacent pairs into their parent nodes.
 fn nodes(pairs: &[Digest]) -> Vec<Digest> {
     hash::keyed(NODE, pairs.as_flattened(), pairs.len() / 2)

@@ -60,6 +60,20 @@ pub fn fold<E: Extension>(values: &mut Vec<E>, x: E) {
     *values = folded;
 }
 
+/// Sums the lowest variable out of an eq table.
+pub(crate) fn sum_lowest<E: Extension>(eq: &mut Vec<E>) {
+    let half = eq.len() / 2;
+    for index in 0..half {
+        eq[index] = eq[2 * index] + eq[2 * index + 1];
+    }
+    eq.truncate(half);
+}
+
+/// Computes Σ a·b over the shorter of the two.
+pub(crate) fn inner_product<E: Extension>(a: &[E], b: &[E]) -> E {
+    a.iter().zip(b).map(|(x, y)| *x * *y).sum()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

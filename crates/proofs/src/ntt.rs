@@ -6,7 +6,7 @@
 use std::sync::{Arc, OnceLock};
 
 use crate::field::{F, TWO_ADICITY};
-use crate::simd::{self, Butterflies, LastButterflies, ZeroPaddedButterflies};
+use crate::simd::{self, Butterflies, LastButterflies, Twist, ZeroPaddedButterflies};
 
 /// The evaluation domain of size 2^log_size and its twiddle factors.
 pub struct Domain {
@@ -60,6 +60,15 @@ impl Domain {
     pub fn evaluate_at(&self, values: &mut [F], filled: usize, positions: &[usize]) {
         assert!(values.len() == self.size(), "BUG: the buffer has the domain's size");
         self.evaluate_pruned(values, filled, positions, 0, 0);
+    }
+
+    /// Returns the `size` positions from `first` on, which must be a multiple of `size`, for
+    /// polynomials with `coefficients` ≥ `size` coefficients.
+    pub(crate) fn coset(&self, first: usize, size: usize, coefficients: usize) -> Coset {
+        let shift = self.point(first);
+        let powers = std::iter::successors(Some(F::ONE), |last| Some(*last * shift));
+        let powers = powers.take(if first == 0 { 0 } else { coefficients }).collect();
+        Coset { subgroup: Self::new(size.ilog2()), powers }
     }
 
     /// Recursively transforms the block that starts at position `first`.
@@ -157,6 +166,35 @@ impl Domain {
                 }
             }
         }
+    }
+}
+
+/// A run of positions of a [`Domain`]: a subgroup, multiplied by a shift.
+pub(crate) struct Coset {
+    subgroup: Domain,
+    /// The powers of the shift; empty if it is 1.
+    powers: Vec<F>,
+}
+
+impl Coset {
+    /// Replaces the first coefficients with the polynomial's values.
+    pub(crate) fn evaluate(&self, coefficients: &mut [F]) {
+        self.subgroup.evaluate(self.reduce(coefficients), self.subgroup.size());
+    }
+
+    /// Does the same only at the sorted `positions`, counted from the start of the coset.
+    pub(crate) fn evaluate_at(&self, coefficients: &mut [F], positions: &[usize]) {
+        self.subgroup.evaluate_at(self.reduce(coefficients), self.subgroup.size(), positions);
+    }
+
+    /// Returns the polynomial that has the same values on the subgroup.
+    fn reduce<'a>(&self, coefficients: &'a mut [F]) -> &'a mut [F] {
+        simd::run(Twist { values: coefficients, factors: &self.powers });
+        let (low, high) = coefficients.split_at_mut(self.subgroup.size());
+        for part in high.chunks(low.len()) {
+            low.iter_mut().zip(part).for_each(|(sum, value)| *sum += *value);
+        }
+        low
     }
 }
 

@@ -7,6 +7,8 @@
 //! proximity gap within unique decoding (Ben-Sasson, Carmon, Ishai, Kopparty, Saraf 2020; the tensor form:
 //! Diamond, Posen 2023). Queries are drawn independently, with repetition.
 
+use std::ops::RangeInclusive;
+
 use crate::commitment_layout::Block;
 use crate::extension::{Cubic, Extension, Quadratic};
 
@@ -66,7 +68,10 @@ impl Security {
 /// log2 of the code's blowup factor n / C.
 pub const LOG_BLOWUP: usize = 2;
 /// Range of log2 row widths to search.
-pub(crate) const LOG_COLUMNS: std::ops::RangeInclusive<usize> = 6..=15;
+pub(crate) const LOG_COLUMNS: RangeInclusive<usize> = 6..=15;
+
+/// The same range for a packed vector, which can be much larger.
+pub(crate) const LOG_PACKED_COLUMNS: RangeInclusive<usize> = 6..=16;
 
 /// How many independent queries a code of rate `message / length` needs.
 #[must_use]
@@ -125,9 +130,19 @@ impl MatrixLayout {
     /// Chooses the layout that minimises the opening size.
     #[must_use]
     pub fn new(security: Security, blocks: &[Block]) -> Self {
+        Self::smallest(security, blocks, LOG_COLUMNS)
+    }
+
+    /// Does the same for a packed vector.
+    pub(crate) fn packed(security: Security, block: Block) -> Self {
+        let widest = block.log_size.min(*LOG_PACKED_COLUMNS.end());
+        Self::smallest(security, &[block], *LOG_PACKED_COLUMNS.start()..=widest)
+    }
+
+    fn smallest(security: Security, blocks: &[Block], widths: RangeInclusive<usize>) -> Self {
         let with = |log_columns| Self::with_columns(security, blocks, log_columns);
         let cost = |m: &Self| security.element_bytes() * m.columns() + 8 * m.queries * m.rows;
-        LOG_COLUMNS.map(with).min_by_key(cost).unwrap_or_else(|| with(*LOG_COLUMNS.end()))
+        widths.clone().map(with).min_by_key(cost).unwrap_or_else(|| with(*widths.end()))
     }
 
     /// Creates a non-hiding layout with `2^log_columns` values per row.

@@ -1,18 +1,21 @@
 //! The prover. Soundness does not depend on this code.
 
 mod channel;
-mod commit;
+pub(crate) mod circuit;
+pub(crate) mod commit;
 mod gkr;
 mod hiding;
 mod layers;
 mod lookup_leaves;
 mod opening;
 mod secrets;
+mod streaming;
 mod sumcheck;
 
-pub(crate) use channel::Tamper;
-use channel::{Channel, Honest};
+use channel::Channel;
+pub(crate) use channel::{Honest, Tamper};
 use commit::{Blinding, BlockData, Commitment, LigeroCommitment};
+pub(crate) use hiding::consume_opening;
 pub use hiding::{HiddenProof, commit_input};
 
 use std::sync::atomic::AtomicU32;
@@ -24,7 +27,8 @@ use crate::extension::{Cubic, Extension, Quadratic};
 use crate::field::F;
 use crate::forward::{self, PackedWeights, Trace};
 use crate::header::{self, Header, Profile, Statement};
-use crate::hiding::{HidingParams, OPENINGS_MAX, weight_matrix};
+use crate::hiding::{HidingParams, weight_matrix};
+use crate::int16_dot;
 use crate::mle;
 use crate::model::{Architecture, Weights, check_bounds};
 use crate::params::Security;
@@ -60,7 +64,7 @@ pub struct Proof {
 }
 
 /// Runs `work` entirely in the Rayon pool, avoiding a thread wake-up for each parallel loop.
-fn in_thread_pool<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+pub(crate) fn in_thread_pool<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     rayon::scope(|_| work())
 }
 
@@ -103,12 +107,7 @@ impl Prepared {
         profile: Profile,
         seed: &Seed,
     ) -> Result<Self> {
-        if let Some(openings) = profile.openings()
-            && !(1..=OPENINGS_MAX).contains(&openings)
-        {
-            let text = format!("expected 1 to {OPENINGS_MAX} openings, found {openings}");
-            return Err(ProofError::InvalidModel(text));
-        }
+        profile.check()?;
         check_bounds(&architecture, weights)?;
         let packed = forward::pack(&architecture, weights);
         Ok(in_thread_pool(|| Self::commit(architecture, packed, profile, seed)))
@@ -218,7 +217,7 @@ impl Prepared {
         let bytes = match self.header.profile.openings() {
             None => self.prove_plain(&trace, batch, transcript, tamper),
             Some(openings) => {
-                self.consume_opening(openings)?;
+                consume_opening(&self.opened, openings)?;
                 let plan =
                     HidingParams::new(security, &self.header.architecture, batch, openings, false)?;
                 hiding::prove(self, &plan, &trace, &statement, None, transcript, tamper)?
@@ -257,10 +256,19 @@ impl Prepared {
         if tamper.is_honest() && weights(self) != weights(newer) {
             return Err(ProofError::model("the registrations have different weights"));
         }
-        self.consume_opening(openings)?;
-        newer.consume_opening(openings)?;
-        let transcript = header::link_transcript(&self.header, &newer.header);
-        hiding::link(self, newer, &plan, transcript, tamper)
+        consume_opening(&self.opened, openings)?;
+        consume_opening(&newer.opened, openings)?;
+        let transcript = header::link_transcript(&self.header.digest(), &newer.header.digest());
+        let (names, blocks): (Vec<_>, Vec<_>) =
+            commitment_layout::weight_blocks(&self.header.architecture).into_iter().unzip();
+        let evaluate = |block: usize, point: &[E]| match names[block] {
+            WeightBlock::Weights(op) => int16_dot::evaluate(&self.packed[op].weights, point),
+            WeightBlock::Bias(op) => {
+                let bias = self.packed[op].bias.iter().map(|bias| E::from_i64(*bias));
+                mle::evaluate(&bias.collect::<Vec<_>>(), point)
+            }
+        };
+        hiding::link(&plan, &blocks, [&self.weights, &newer.weights], evaluate, transcript, tamper)
     }
 
     fn prove_plain<E: Extension>(
@@ -280,10 +288,7 @@ impl Prepared {
         let claims = self.reduce_to_claims(&mut channel, trace, batch, false);
         for (committed, claims) in [(&committed, claims.columns), (&self.weights, claims.weights)] {
             if !claims.is_empty() {
-                committed.open(&mut channel, &claims, &[]);
-                let matrix = &committed.matrix;
-                let positions = channel.transcript.positions(matrix.queries, matrix.log_length);
-                committed.reveal(&mut channel, &positions);
+                opening::open_and_reveal(&mut channel, committed, &claims);
             }
         }
         channel.finish()

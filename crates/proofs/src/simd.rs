@@ -29,13 +29,18 @@ thread_local! {
     pub(crate) static FORCE_SCALAR: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
-/// Runs a kernel with the best instruction set available on this CPU.
-pub(crate) fn run<W: WithSimd>(work: W) -> W::Output {
+/// Returns the best instruction set available on this CPU.
+pub(crate) fn arch() -> Arch {
     #[cfg(test)]
     if FORCE_SCALAR.get() {
-        return Arch::Scalar.dispatch(work);
+        return Arch::Scalar;
     }
-    ARCH.dispatch(work)
+    *ARCH
+}
+
+/// Runs a kernel with that instruction set.
+pub(crate) fn run<W: WithSimd>(work: W) -> W::Output {
+    arch().dispatch(work)
 }
 
 /// a + b mod p of canonical words.
@@ -76,6 +81,12 @@ fn reduce(low: u64, high: u64) -> u64 {
     // After a carry the sum is below 2^64 − 2^32, so that adding ε cannot carry again.
     let total = if total < term { total.wrapping_add(EPSILON) } else { total };
     if total >= MODULUS { total.wrapping_sub(MODULUS) } else { total }
+}
+
+/// Returns the canonical word of a small integer.
+#[inline(always)]
+fn widen(value: i16) -> u64 {
+    i64::from(value).cast_unsigned().wrapping_add(if value < 0 { MODULUS } else { 0 })
 }
 
 /// Number of SIMD lanes.
@@ -408,6 +419,40 @@ impl WithSimd for ZeroPaddedButterflies<'_> {
     fn with_simd<S: Simd>(self, _: S) {
         for ((a, b), twiddle) in self.low.iter().zip(self.high).zip(self.twiddles) {
             *b = F::from_lane(multiply(a.to_u64(), twiddle.to_u64()));
+        }
+    }
+}
+
+/// `values[i] ← values[i]·factors[i]`.
+pub(crate) struct Twist<'a> {
+    pub(crate) values: &'a mut [F],
+    pub(crate) factors: &'a [F],
+}
+
+impl WithSimd for Twist<'_> {
+    type Output = ();
+
+    #[inline(always)]
+    fn with_simd<S: Simd>(self, _: S) {
+        for (value, factor) in self.values.iter_mut().zip(self.factors) {
+            *value = F::from_lane(multiply(value.to_u64(), factor.to_u64()));
+        }
+    }
+}
+
+/// Converts small integers to field elements.
+pub(crate) struct Widen<'a> {
+    pub(crate) from: &'a [i16],
+    pub(crate) to: &'a mut [F],
+}
+
+impl WithSimd for Widen<'_> {
+    type Output = ();
+
+    #[inline(always)]
+    fn with_simd<S: Simd>(self, _: S) {
+        for (from, to) in self.from.iter().zip(self.to) {
+            *to = F::from_lane(widen(*from));
         }
     }
 }

@@ -62,6 +62,20 @@ impl Transcript {
         stream
     }
 
+    /// Derives an independent transcript that depends on everything absorbed so far.
+    pub(crate) fn fork(&mut self) -> Self {
+        let mut stream = self.squeeze();
+        let mut fork = self.clone();
+        stream.fill(&mut fork.state);
+        fork
+    }
+
+    /// Absorbs everything that a fork has absorbed.
+    pub(crate) fn join(&mut self, mut fork: Self) {
+        fork.squeeze();
+        self.absorb("fork", &fork.state);
+    }
+
     /// A uniform challenge in E that depends on everything absorbed so far.
     pub fn challenge<E: Extension>(&mut self) -> E {
         element(&mut self.squeeze())

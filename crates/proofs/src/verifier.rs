@@ -5,6 +5,8 @@
 //! same plus the tables.
 
 mod channel;
+pub(crate) mod circuit;
+mod counting;
 mod gkr;
 mod hiding;
 mod layers;
@@ -18,7 +20,7 @@ mod sumcheck;
 use channel::{Channel, Reader, Value};
 #[cfg(test)]
 pub(crate) use hiding::inference_checks;
-pub(crate) use hiding::{functional, lagrange, link_functional};
+pub(crate) use hiding::{functional, lagrange, link_checks};
 use opening::Commitment;
 #[cfg(test)]
 pub(crate) use opening::encode_at;
@@ -31,6 +33,7 @@ use crate::evaluation_claims::Claim;
 use crate::extension::{Cubic, Extension, Quadratic};
 use crate::forward;
 use crate::header::{self, Header, Statement};
+use crate::int16_dot;
 use crate::merkle::Digest;
 use crate::params::Security;
 use crate::transcript::Transcript;
@@ -127,7 +130,7 @@ pub fn verify_hidden_input(
 /// differ in more than the weight commitment.
 pub fn verify_link(old: &Header, new: &Header, proof: &[u8]) -> Result<()> {
     let openings = header::check_link(old, new)?;
-    let transcript = header::link_transcript(old, new);
+    let transcript = header::link_transcript(&old.digest(), &new.digest());
     match old.profile.security() {
         Security::Bits100 => {
             hiding::verify_link::<Quadratic>(old, new, openings, transcript, proof)
@@ -163,7 +166,7 @@ impl<E: Extension, V: Value<E>> ReducedClaims<E, V> {
                 let block = layers::output_block(&header.architecture, batch, op)?;
                 found.columns.push(Claim { block, point, value });
             } else if let Some(input) = input {
-                let claimed = V::public(public_tensors::evaluate(input, &point));
+                let claimed = V::public(int16_dot::evaluate(input, &point));
                 channel.require_zero(&(claimed - value), "input does not match the proof")?;
             } else {
                 let columns = commitment_layout::all_columns(&header.architecture, batch, true);

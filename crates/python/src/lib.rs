@@ -9,6 +9,7 @@ mod module_validation;
 mod proofs;
 mod scheduler;
 mod shared_counters;
+mod transformer;
 
 use pyo3::prelude::*;
 
@@ -37,5 +38,5 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(hidden_input::proof_prove_hidden_input, module)?)?;
     module.add_function(wrap_pyfunction!(hidden_input::proof_verify_hidden_input, module)?)?;
     module.add_function(wrap_pyfunction!(hidden_input::proof_commit_input, module)?)?;
-    Ok(())
+    transformer::register(module)
 }

@@ -1,7 +1,9 @@
 //! Python bindings for proof of inference. Tensors are little-endian int16, batch first, row-major.
 
 use maxwell_proofs::params::Security;
-use maxwell_proofs::{Header, Prepared, Profile, ProofError, Seed, Statement, model, verifier};
+use maxwell_proofs::{
+    Header, Prepared, Profile, ProofError, Seed, Statement, model, transformer, verifier,
+};
 use pyo3::create_exception;
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
@@ -24,6 +26,7 @@ fn to_py(error: &ProofError) -> PyErr {
         ProofError::InvalidData(_) => "invalid_data",
         ProofError::Rejected(_) => "rejected",
         ProofError::BudgetSpent(_) => "budget_spent",
+        ProofError::Overflow(_) => "overflow",
         _ => "bug",
     };
     ProofFailure::new_err((kind, error.to_string()))
@@ -55,6 +58,21 @@ pub(crate) fn to_bytes(values: &[i16]) -> Vec<u8> {
     values.iter().flat_map(|value| value.to_le_bytes()).collect()
 }
 
+/// Returns a profile with its seed. It is hiding if there is a seed.
+pub(crate) fn profile(
+    bits: u32,
+    seed: Option<&[u8]>,
+    openings: u32,
+) -> Result<(Profile, Seed), ProofError> {
+    let security = Security::of_bits(bits).ok_or_else(|| {
+        ProofError::InvalidModel(format!("unsupported security level: {bits} bits"))
+    })?;
+    let bytes = seed.unwrap_or(&[0; 32]).try_into();
+    let bytes =
+        bytes.map_err(|_| ProofError::InvalidModel("seed must be 32 bytes long".to_owned()))?;
+    Ok((Profile::new(security, seed.map(|_| openings)), bytes))
+}
+
 /// A registered model with its weights, ready to run and to prove.
 #[pyclass(frozen, module = "maxwell._native")]
 pub(crate) struct ProofModel {
@@ -81,16 +99,9 @@ impl ProofModel {
         security: u32,
     ) -> PyResult<Self> {
         let prepared = call_without_gil(py, || {
-            let security = Security::of_bits(security).ok_or_else(|| {
-                ProofError::InvalidModel(format!("unsupported security level: {security} bits"))
-            })?;
+            let (profile, seed) = profile(security, seed, openings)?;
             let (architecture, weights) = model::from_json(model_json, weights)?;
-            let profile = Profile::new(security, seed.map(|_| openings));
-            let seed: &Seed = seed
-                .unwrap_or(&[0; 32])
-                .try_into()
-                .map_err(|_| ProofError::InvalidModel("seed must be 32 bytes long".to_owned()))?;
-            let prepared = Prepared::registered(architecture, &weights, profile, seed)?;
+            let prepared = Prepared::registered(architecture, &weights, profile, &seed)?;
             Ok(prepared.opened_before(opened))
         })?;
         Ok(Self { prepared })
@@ -165,7 +176,12 @@ pub(crate) fn proof_verify(
 
 #[pyfunction]
 pub(crate) fn proof_digest<'py>(py: Python<'py>, header: &[u8]) -> PyResult<Bound<'py, PyBytes>> {
-    let digest = call_without_gil(py, || Header::from_bytes(header).map(|header| header.digest()))?;
+    let digest = call_without_gil(py, || {
+        if header.starts_with(transformer::MAGIC) {
+            return Ok(transformer::Header::from_bytes(header)?.digest());
+        }
+        Ok(Header::from_bytes(header)?.digest())
+    })?;
     Ok(PyBytes::new(py, &digest))
 }
 
@@ -177,6 +193,10 @@ pub(crate) fn proof_verify_link(
     proof: &[u8],
 ) -> PyResult<()> {
     call_without_gil(py, || {
+        if old.starts_with(transformer::MAGIC) {
+            let new = transformer::Header::from_bytes(new)?;
+            return transformer::Header::from_bytes(old)?.verify_link(&new, proof);
+        }
         let (old, new) = (Header::from_bytes(old)?, Header::from_bytes(new)?);
         verifier::verify_link(&old, &new, proof)
     })

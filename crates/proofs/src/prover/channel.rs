@@ -116,7 +116,37 @@ impl<'a, E: Extension> Channel<'a, E> {
         challenges
     }
 
+    /// Splits off a part of the proof. In hiding mode, it takes the next `pad_count` pads.
+    pub(crate) fn fork(&mut self, pad_count: Option<usize>) -> Fork<E> {
+        let pads =
+            self.pads.as_mut().zip(pad_count).map(|(pads, count)| pads.take(count).collect());
+        Fork { transcript: self.transcript.fork(), proof: Vec::new(), pads }
+    }
+
+    /// Appends a finished part of the proof.
+    pub(crate) fn join(&mut self, fork: Fork<E>) {
+        self.transcript.join(fork.transcript);
+        self.proof.extend(fork.proof);
+    }
+
     pub(crate) fn finish(self) -> Vec<u8> {
         self.proof
+    }
+}
+
+/// A part of a proof that another thread can write.
+pub(crate) struct Fork<E> {
+    transcript: Transcript,
+    proof: Vec<u8>,
+    pads: Option<Vec<E>>,
+}
+
+impl<E: Extension> Fork<E> {
+    pub(crate) fn run<T>(self, work: impl FnOnce(&mut Channel<'_, E>) -> T) -> (Self, T) {
+        let mut honest = Honest;
+        let mut channel = Channel::new(self.transcript, &mut honest);
+        channel.pads = self.pads.map(Vec::into_iter);
+        let result = work(&mut channel);
+        (Self { transcript: channel.transcript, proof: channel.proof, pads: None }, result)
     }
 }

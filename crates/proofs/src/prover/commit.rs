@@ -3,9 +3,14 @@
 //! Ligero (Ames, Hazay, Ishai, Venkitasubramaniam 2017) in the tensor form of Brakedown (Golovnev, Lee,
 //! Setty, Thaler, Wahby 2021): hashing only, no set-up.
 
+use std::borrow::Cow;
+use std::sync::Arc;
+
 use rayon::prelude::*;
 
 use super::channel::{Channel, Tamper};
+use super::streaming::Rows;
+use crate::circuit::packing::PackedTensors;
 use crate::dot;
 use crate::evaluation_claims::Claim;
 use crate::extension::Extension;
@@ -15,6 +20,7 @@ use crate::merkle::{self, Digest, Tree};
 use crate::ntt::Domain;
 use crate::params::MatrixLayout;
 use crate::random::{FieldRng, Salts, Seed};
+use crate::simd;
 
 /// The values of a block.
 #[derive(Debug, Clone)]
@@ -23,37 +29,24 @@ pub(crate) enum BlockData {
     Narrow(Vec<i16>),
     /// Any field elements.
     Wide(Vec<F>),
+    /// The only block of a commitment that is too large to keep its codewords.
+    Packed(Arc<PackedTensors>),
 }
 
 impl BlockData {
-    fn get(&self, index: usize) -> F {
-        match self {
-            Self::Narrow(values) => {
-                values.get(index).map_or(F::ZERO, |value| F::from_i64(i64::from(*value)))
-            }
-            Self::Wide(values) => values.get(index).copied().unwrap_or(F::ZERO),
-        }
-    }
-
-    fn len(&self) -> usize {
-        match self {
-            Self::Narrow(values) => values.len(),
-            Self::Wide(values) => values.len(),
-        }
-    }
-
-    /// Returns values `from..to`, clamped to the block's length.
+    /// Returns values `from..to`, or fewer if the rest are zero.
     fn slice(&self, from: usize, to: usize) -> BlockSlice<'_> {
         match self {
-            Self::Narrow(v) => BlockSlice::Narrow(&v[from.min(v.len())..to.min(v.len())]),
+            Self::Narrow(v) => BlockSlice::Narrow(v[from.min(v.len())..to.min(v.len())].into()),
             Self::Wide(v) => BlockSlice::Wide(&v[from.min(v.len())..to.min(v.len())]),
+            Self::Packed(tensors) => BlockSlice::Narrow(tensors.cells(from, to - from).into()),
         }
     }
 }
 
-/// A borrowed slice of a block's values.
+/// A slice of a block's values.
 enum BlockSlice<'a> {
-    Narrow(&'a [i16]),
+    Narrow(Cow<'a, [i16]>),
     Wide(&'a [F]),
 }
 
@@ -99,8 +92,8 @@ pub(crate) struct LigeroCommitment {
     blinding: Vec<F>,
     /// Unencoded mask and pad rows included in this commitment.
     pub(crate) extra: Vec<Vec<F>>,
-    /// Codewords in row-major order.
-    pub(crate) encoded: Vec<F>,
+    /// Codewords in row-major order, or `None` if they are recomputed for each opening.
+    encoded: Option<Vec<F>>,
     /// Salts of the leaves; `None` when nothing is hidden.
     salts: Option<Salts>,
     pub(crate) tree: Tree,
@@ -127,9 +120,33 @@ impl LigeroCommitment {
     /// Commits to blocks in the order of the matrix.
     pub(crate) fn new<E>(
         matrix: MatrixLayout,
-        mut blocks: Vec<BlockData>,
+        blocks: Vec<BlockData>,
         hide: Option<Blinding<'_>>,
         tamper: &mut dyn Tamper<E>,
+    ) -> Self {
+        let mask_roots = hide.as_ref().map_or(&[][..], |hide| hide.mask_roots);
+        let mut this = Self::with_tree(matrix, blocks, hide, Tree::new(vec![[0; 32]]));
+        let leaves = if matches!(this.blocks[..], [BlockData::Packed(_)]) {
+            this.stream(|rows| rows.hash_columns(this.salts.as_ref(), mask_roots))
+        } else {
+            let length = 1_usize << this.matrix.log_length;
+            let mut encoded = this.encode();
+            tamper.code_words(&mut encoded, length);
+            let (rows, salts) = (encoded.len() / length, this.salts.as_ref());
+            let strip = |strip| hash_strip(&encoded, rows, length, strip, salts, mask_roots);
+            let leaves = (0..length / STRIP).into_par_iter().flat_map_iter(strip).collect();
+            this.encoded = Some(encoded);
+            leaves
+        };
+        Self { tree: Tree::new(leaves), ..this }
+    }
+
+    /// Restores a commitment from the tree that [`LigeroCommitment::new`] built for the same data.
+    pub(crate) fn with_tree(
+        matrix: MatrixLayout,
+        mut blocks: Vec<BlockData>,
+        hide: Option<Blinding<'_>>,
+        tree: Tree,
     ) -> Self {
         for (index, data) in blocks.iter_mut().enumerate() {
             // Blocks of at least a row are held as whole rows, so that combinations see whole rows.
@@ -138,39 +155,53 @@ impl LigeroCommitment {
                 match data {
                     BlockData::Narrow(values) => values.resize(size, 0),
                     BlockData::Wide(values) => values.resize(size, F::ZERO),
+                    BlockData::Packed(_) => {}
                 }
             }
         }
-        let length = 1_usize << matrix.log_length;
         let blinding = hide.as_ref().map_or_else(Vec::new, |hide| {
             let blinding = FieldRng::new(hide.seed, &format!("{} tails", hide.label));
             blinding.take(matrix.rows * matrix.blinding_len())
         });
         let salts =
             hide.as_ref().map(|hide| Salts::new(hide.seed, &format!("{} salts", hide.label)));
-        let (extra, mask_roots) =
-            hide.map_or((Vec::new(), &[][..]), |hide| (hide.extra, hide.mask_roots));
-        let domain = Domain::new(matrix.log_length);
-        let rows = matrix.rows + extra.len();
+        let extra = hide.map_or(Vec::new(), |hide| hide.extra);
+        Self { matrix, blocks, blinding, extra, encoded: None, salts, tree }
+    }
+
+    /// Writes all coefficients of a data or extra row.
+    fn fill_message(&self, row: usize, message: &mut [F]) {
+        message.fill(F::ZERO);
+        if let Some(extra) = row.checked_sub(self.matrix.rows).map(|row| &self.extra[row]) {
+            message[..extra.len()].copy_from_slice(extra);
+        } else {
+            fill_row(&self.matrix, &self.blocks, row, message);
+            let width = self.matrix.blinding_len();
+            message[self.matrix.columns()..]
+                .copy_from_slice(&self.blinding[row * width..][..width]);
+        }
+    }
+
+    fn encode(&self) -> Vec<F> {
+        let domain = Domain::new(self.matrix.log_length);
+        let size = (self.matrix.rows + self.extra.len()) * domain.size();
         // Zero in parallel because first-touch page faults dominate the cost.
         let mut encoded: Vec<F> =
-            (0..rows * length).into_par_iter().with_min_len(1 << 14).map(|_| F::ZERO).collect();
-        encoded.par_chunks_exact_mut(length).enumerate().for_each(|(row, word)| {
-            if let Some(message) = row.checked_sub(matrix.rows).map(|row| &extra[row]) {
-                word[..message.len()].copy_from_slice(message);
-            } else {
-                fill_row(&matrix, &blocks, row, word);
-                let range = row * matrix.blinding_len()..(row + 1) * matrix.blinding_len();
-                word[matrix.columns()..matrix.message].copy_from_slice(&blinding[range]);
-            }
-            domain.evaluate(word, matrix.message);
+            (0..size).into_par_iter().with_min_len(1 << 14).map(|_| F::ZERO).collect();
+        encoded.par_chunks_exact_mut(domain.size()).enumerate().for_each(|(row, word)| {
+            self.fill_message(row, &mut word[..self.matrix.message]);
+            domain.evaluate(word, self.matrix.message);
         });
-        tamper.code_words(&mut encoded, length);
-        let strips = (0..length / STRIP)
-            .into_par_iter()
-            .map(|strip| hash_strip(&encoded, rows, length, strip, salts.as_ref(), mask_roots));
-        let tree = Tree::new(strips.flatten_iter().collect());
-        Self { matrix, blocks, blinding, extra, encoded, salts, tree }
+        encoded
+    }
+
+    fn stream<T>(&self, work: impl FnOnce(&Rows<'_>) -> T) -> T {
+        let fill = |row: usize, message: &mut [F]| self.fill_message(row, message);
+        work(&Rows {
+            matrix: &self.matrix,
+            count: self.matrix.rows + self.extra.len(),
+            fill: &fill,
+        })
     }
 
     /// The message of a row: its values before encoding.
@@ -246,12 +277,20 @@ impl LigeroCommitment {
         out
     }
 
-    /// Serialises one encoded column, prefixed by its salt when hiding.
-    pub(crate) fn column(&self, position: usize) -> Vec<u8> {
-        let length = 1 << self.matrix.log_length;
-        let words = self.encoded[position..].iter().step_by(length);
-        let salt = self.salts.iter().flat_map(|salts| salts.of(position));
-        salt.chain(words.flat_map(|value| value.to_u64().to_le_bytes())).collect()
+    /// Serialises the encoded columns at `positions`, each prefixed by its salt when hiding.
+    pub(crate) fn columns(&self, positions: &[usize]) -> Vec<Vec<u8>> {
+        let symbols: Vec<Vec<F>> = match &self.encoded {
+            Some(encoded) => {
+                let words = encoded.chunks(1 << self.matrix.log_length);
+                words.map(|word| positions.iter().map(|at| word[*at]).collect()).collect()
+            }
+            None => self.stream(|rows| rows.evaluate_at(positions)),
+        };
+        let column = |(index, position): (usize, &usize)| {
+            let salt = self.salts.iter().flat_map(|salts| salts.of(*position));
+            salt.chain(symbols.iter().flat_map(|row| row[index].to_u64().to_le_bytes())).collect()
+        };
+        positions.iter().enumerate().map(column).collect()
     }
 }
 
@@ -303,9 +342,11 @@ fn fill_row(matrix: &MatrixLayout, blocks: &[BlockData], row: usize, word: &mut 
         }
         let small = block.log_size < matrix.log_columns;
         let from = if small { 0 } else { (row - location.row) * matrix.columns() };
-        let count = if small { data.len() } else { matrix.columns() };
-        for step in 0..count {
-            word[location.offset + step] = data.get(from + step);
+        let count = if small { 1 << block.log_size } else { matrix.columns() };
+        let word = &mut word[location.offset..];
+        match data.slice(from, from + count) {
+            BlockSlice::Narrow(values) => simd::run(simd::Widen { from: &values, to: word }),
+            BlockSlice::Wide(values) => word[..values.len()].copy_from_slice(values),
         }
     }
 }

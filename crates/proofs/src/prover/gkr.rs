@@ -163,7 +163,7 @@ fn layer<E: Extension>(channel: &mut Channel<'_, E>, mut halves: Halves<E>, poin
             let x = channel.challenge();
             halves.fold(x);
             if round + 1 < point.len() {
-                halve_eq(&mut eq);
+                mle::sum_lowest(&mut eq);
             }
             next.push(x);
         }
@@ -178,13 +178,4 @@ fn layer<E: Extension>(channel: &mut Channel<'_, E>, mut halves: Halves<E>, poin
     let low = channel.challenge();
     next.insert(0, low);
     next
-}
-
-/// Sums the lowest variable out of an eq table.
-fn halve_eq<E: Extension>(eq: &mut Vec<E>) {
-    let half = eq.len() / 2;
-    for index in 0..half {
-        eq[index] = eq[2 * index] + eq[2 * index + 1];
-    }
-    eq.truncate(half);
 }

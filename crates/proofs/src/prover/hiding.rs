@@ -1,11 +1,15 @@
 //! The hiding prover. Messages are masked with one-time pads, and a single linear test proves all
 //! resulting equations on the pads. See docs/design/proofs.md.
 
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use rayon::prelude::*;
+
 use super::channel::{Channel, Honest, Tamper};
-use super::commit::{Blinding, BlockData, Commitment, LigeroCommitment};
+use super::commit::{Blinding, BlockData, Commitment, LigeroCommitment, add};
 use super::secrets::BlindedWitness;
 use super::{Prepared, in_thread_pool, lookup_leaves};
-use crate::commitment_layout::{self, Column, WeightBlock};
+use crate::commitment_layout::{self, Block, Column};
 use crate::error::{ProofError, Result};
 use crate::evaluation_claims::Claim;
 use crate::extension::{self, Cubic, Extension, Quadratic};
@@ -14,7 +18,6 @@ use crate::forward::{self, Trace};
 use crate::header::{self, Header, Statement};
 use crate::hiding::{HidingParams, PadLayout, input_matrix};
 use crate::merkle::Digest;
-use crate::mle;
 use crate::ntt::Domain;
 use crate::params::Security;
 use crate::random::{self, Seed};
@@ -70,9 +73,10 @@ pub(super) fn prove<E: Extension>(
 /// Proves that two registrations hold the same weights by opening each block of both at the same
 /// random point.
 pub(super) fn link<E: Extension>(
-    old: &Prepared,
-    new: &Prepared,
     plan: &HidingParams,
+    blocks: &[Block],
+    commitments: [&LigeroCommitment; 2],
+    evaluate: impl Fn(usize, &[E]) -> E,
     transcript: Transcript,
     tamper: &mut dyn Tamper<E>,
 ) -> Result<Vec<u8>> {
@@ -80,35 +84,28 @@ pub(super) fn link<E: Extension>(
     run_protocol(
         plan,
         Vec::new(),
-        &[&old.weights, &new.weights],
+        &commitments,
         transcript,
         tamper,
         |channel| {
-            let blocks = commitment_layout::weight_blocks(&old.header.architecture);
             let mut claims = Vec::with_capacity(blocks.len());
-            for (block, (name, shape)) in blocks.iter().enumerate() {
+            for (block, shape) in blocks.iter().enumerate() {
                 let point = channel.challenges(shape.log_size);
-                let value = match name {
-                    WeightBlock::Weights(op) => {
-                        super::layers::evaluate(&old.packed[*op].weights, &point)
-                    }
-                    WeightBlock::Bias(op) => {
-                        let bias = old.packed[*op].bias.iter().map(|bias| E::from_i64(*bias));
-                        mle::evaluate(&bias.collect::<Vec<_>>(), &point)
-                    }
-                };
-                claims.push(Claim { block, point, value });
+                claims.push(Claim { block, value: evaluate(block, &point), point });
             }
             channel.send("weights", claims.iter().map(|claim| claim.value).collect());
             CommitmentClaims { columns: Vec::new(), external: vec![claims.clone(), claims] }
         },
-        |proof| verifier::link_functional(&old.header, plan, verifier_transcript, proof),
+        |proof| {
+            let checks = verifier::link_checks(blocks, plan, verifier_transcript, proof)?;
+            Ok((checks.functional, checks.target))
+        },
     )
 }
 
 /// Runs the hiding protocol: commitment, claim reduction, openings and linear test. `functional`
 /// runs the verifier's code on the proof so far to derive the linear form to test.
-fn run_protocol<E: Extension>(
+pub(super) fn run_protocol<E: Extension>(
     plan: &HidingParams,
     values: Vec<BlockData>,
     external: &[&LigeroCommitment],
@@ -167,21 +164,23 @@ fn linear_test_polynomial<E: Extension>(
 
     let log_size = commitment_layout::log2_ceil(plan.test_length()) as u32;
     let domain = Domain::new(log_size);
-    let length = 1 << plan.columns.log_length;
-    let words = |row: usize| &secrets.columns.encoded[row * length..][..domain.size()];
-    let mut sum = vec![E::ZERO; domain.size()];
-    for (row, coefficients) in reversed.iter().enumerate() {
-        let values = extension::map_coordinates(coefficients, |word: &mut Vec<F>| {
-            word.resize(domain.size(), F::ZERO);
-            domain.evaluate(word, plan.pad_columns());
-        });
-        // The subgroup's positions are a prefix of the longer codeword.
-        for (sum, (own, value)) in
-            sum.iter_mut().zip(values.iter().zip(words(plan.first_pad_row() + row)))
-        {
-            *sum += own.scale(*value);
-        }
-    }
+    let encode = |word: &mut Vec<F>| {
+        let filled = word.len();
+        word.resize(domain.size(), F::ZERO);
+        domain.evaluate(word, filled);
+    };
+    let pad_rows = &secrets.columns.extra[plan.first_pad_row() - plan.columns.rows..];
+    let products = reversed.par_iter().zip(pad_rows).map(|(coefficients, pads)| {
+        let mut pads = pads.clone();
+        encode(&mut pads);
+        let values = extension::map_coordinates(coefficients, encode);
+        values.into_iter().zip(pads).map(|(value, pad)| value.scale(pad)).collect::<Vec<E>>()
+    });
+    let sum = products.reduce_with(|mut sum, product| {
+        add(&mut sum, &product);
+        sum
+    });
+    let sum = sum.unwrap_or_default();
     let masks = &secrets.columns.extra[plan.mask_rows()..];
     let mut coordinate = 0;
     let mut polynomial = extension::map_coordinates(&sum, |word: &mut Vec<F>| {
@@ -307,7 +306,7 @@ impl Prepared {
         let output = self.output(&trace, batch);
         let security = self.security::<E>();
         let plan = HidingParams::new(security, architecture, batch, openings, true)?;
-        self.consume_opening(openings)?;
+        consume_opening(&self.opened, openings)?;
         let seed = random::fresh_seed()?;
         let committed = committed_input(&self.header, trace.tensors[0].clone(), batch, &seed)?;
         let commitment = committed.root();
@@ -325,16 +324,12 @@ impl Prepared {
         *self.opened.get_mut() = opened;
         self
     }
+}
 
-    /// Consumes one opening of the weight commitment, or fails if the budget is exhausted.
-    pub(super) fn consume_opening(&self, openings: u32) -> Result<()> {
-        let counted = self.opened.fetch_update(
-            std::sync::atomic::Ordering::SeqCst,
-            std::sync::atomic::Ordering::SeqCst,
-            |opened| (opened < openings).then_some(opened + 1),
-        );
-        counted.map(|_| ()).map_err(|_| {
-            ProofError::BudgetSpent(format!("the weights were opened {openings} times"))
-        })
-    }
+/// Consumes one opening of a weight commitment, or fails if the budget is exhausted.
+pub(crate) fn consume_opening(opened: &AtomicU32, openings: u32) -> Result<()> {
+    let next = |opened: u32| (opened < openings).then_some(opened + 1);
+    let counted = opened.fetch_update(Ordering::SeqCst, Ordering::SeqCst, next);
+    let spent = |_| ProofError::BudgetSpent(format!("the weights were opened {openings} times"));
+    counted.map(|_| ()).map_err(spent)
 }

@@ -14,7 +14,7 @@ use crate::evaluation_claims::Claim;
 use crate::extension::Extension;
 use crate::field::F;
 use crate::forward::{Trace, channel_axis};
-use crate::int16_dot::{self, Limbs};
+use crate::int16_dot;
 use crate::mle;
 use crate::model::{OpKind, Window};
 
@@ -68,25 +68,17 @@ pub(crate) fn prove<E: Extension>(
             reduce_window(channel, context, op.input, &spread, &point[bits[0] + bits[1]..], claims);
         }
         OpKind::Add { other, .. } => {
-            let values =
-                [op.input, *other].map(|tensor| evaluate(&context.trace.tensors[tensor], &point));
+            let values = [op.input, *other]
+                .map(|tensor| int16_dot::evaluate(&context.trace.tensors[tensor], &point));
             channel.send("addends", values.to_vec());
             claims.tensors.push((op.input, point.clone(), values[0]));
             claims.tensors.push((*other, point, values[1]));
         }
         OpKind::Table => {
-            let value = evaluate(&context.trace.tensors[op.input], &point);
+            let value = int16_dot::evaluate(&context.trace.tensors[op.input], &point);
             claims.tensors.push((op.input, point, value));
         }
     }
-}
-
-/// Evaluates the multilinear extension of int16 cells at `point`.
-pub(crate) fn evaluate<E: Extension>(cells: &[i16], point: &[E]) -> E {
-    let low = point.len().min(12);
-    let table = Limbs::new(&mle::eq_table(&point[..low]));
-    let rows = cells.chunks(1 << low).zip(mle::eq_table(&point[low..]));
-    rows.map(|(row, weight)| table.dot(row) * weight).sum()
 }
 
 /// Multipliers per channel: Σ_j m_j·eq(point, j)·acc(j) becomes one claim on acc at a random channel.

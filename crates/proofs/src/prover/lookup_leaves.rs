@@ -8,6 +8,7 @@ use crate::commitment_layout::{self, Column, Segment};
 use crate::extension::Extension;
 use crate::field::F;
 use crate::forward::Trace;
+use crate::int16_dot;
 use crate::mle;
 use crate::model::Architecture;
 
@@ -35,7 +36,8 @@ pub(crate) fn column(trace: &Trace, column: Column) -> BlockData {
 /// Evaluates a witness column's multilinear extension at `point`.
 pub(crate) fn evaluate<E: Extension>(trace: &Trace, name: Column, point: &[E]) -> E {
     match column(trace, name) {
-        BlockData::Narrow(values) => super::layers::evaluate(&values, point),
+        BlockData::Packed(_) => unreachable!("BUG: a packed column"),
+        BlockData::Narrow(values) => int16_dot::evaluate(&values, point),
         BlockData::Wide(values) => {
             let eq = mle::eq_table(point);
             eq.iter().zip(&values).map(|(weight, value)| weight.scale(*value)).sum()

@@ -26,12 +26,24 @@ impl Commitment for LigeroCommitment {
     }
 
     fn reveal<E: Extension>(&self, channel: &mut Channel<'_, E>, positions: &[usize]) {
-        for position in positions {
-            channel.send_unabsorbed("column", self.column(*position));
+        for column in self.columns(positions) {
+            channel.send_unabsorbed("column", column);
         }
         let path = self.tree.open(positions);
         channel.send_unabsorbed("path", path.concat());
     }
+}
+
+/// Proves claims on a commitment that does not hide its values.
+pub(super) fn open_and_reveal<E: Extension>(
+    channel: &mut Channel<'_, E>,
+    committed: &LigeroCommitment,
+    claims: &[Claim<E, E>],
+) {
+    committed.open(channel, claims, &[]);
+    let matrix = &committed.matrix;
+    let positions = channel.transcript.positions(matrix.queries, matrix.log_length);
+    committed.reveal(channel, &positions);
 }
 
 /// Proves all claims. See `verifier/opening.rs` for the soundness argument.

@@ -37,6 +37,43 @@ pub(crate) fn products<E: Extension>(
     point
 }
 
+/// Proves the sum over i and j of eq(`outer`, j)·a(i, j)·b(i, j), where i is the low part of the
+/// index. Sends the sum, the rounds, and both tables' values at the point that it returns.
+pub(crate) fn contraction<E: Extension>(
+    channel: &mut Channel<'_, E>,
+    mut tables: [Vec<E>; 2],
+    outer: &[E],
+) -> Vec<E> {
+    let mut eq = mle::eq_table(outer);
+    let slabs = tables[0]
+        .chunks(tables[0].len() / eq.len())
+        .zip(tables[1].chunks(tables[1].len() / eq.len()));
+    let value = slabs.zip(&eq).map(|((a, b), weight)| mle::inner_product(a, b) * *weight).sum();
+    channel.send("product value", vec![value]);
+    let mut point = Vec::new();
+    while let [a, b] = &mut tables
+        && a.len() > 1
+    {
+        if a.len() == eq.len() {
+            mle::sum_lowest(&mut eq);
+        }
+        let slab = a.len() / eq.len();
+        let (mut at_0, mut leading) = (E::ZERO, E::ZERO);
+        for ((a, b), weight) in a.chunks(slab).zip(b.chunks(slab)).zip(&eq) {
+            let (zero, lead) = product_round(a, b);
+            at_0 += zero * *weight;
+            leading += lead * *weight;
+        }
+        channel.send("product round", vec![at_0, leading]);
+        let x = channel.challenge();
+        mle::fold(a, x);
+        mle::fold(b, x);
+        point.push(x);
+    }
+    channel.send("operand values", vec![tables[0][0], tables[1][0]]);
+    point
+}
+
 fn product_round<E: Extension>(a: &[E], b: &[E]) -> (E, E) {
     let step = |a: &[E], b: &[E]| {
         let [a1, b1] = [a.get(1), b.get(1)].map(|v| v.copied().unwrap_or(E::ZERO));

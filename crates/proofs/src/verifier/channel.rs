@@ -34,6 +34,8 @@ pub(crate) trait Channel<E: Extension> {
     fn receive_clear(&mut self, label: &'static str, count: usize) -> Result<Vec<E>>;
     /// Whether messages are hidden.
     fn hides(&self) -> bool;
+    /// Returns the transcript, for forking.
+    fn transcript(&mut self) -> &mut Transcript;
     /// A challenge that depends on everything received so far.
     fn challenge(&mut self) -> E;
     /// The product of two received elements (not of sums of them).
@@ -135,6 +137,10 @@ impl<E: Extension> Channel<E> for Reader<'_> {
 
     fn hides(&self) -> bool {
         false
+    }
+
+    fn transcript(&mut self) -> &mut Transcript {
+        &mut self.transcript
     }
 
     fn challenge(&mut self) -> E {

@@ -26,7 +26,7 @@ use super::masked_arithmetic::{MaskedReader, PadExpr};
 use super::opening::{self, RowCombination};
 use super::queries::{self, LinearTest};
 use super::{OpeningClaims, channel::Channel, layers, reduce_to_claims};
-use crate::commitment_layout::{self, Column};
+use crate::commitment_layout::{self, Block, Column};
 use crate::error::{ProofError, Result};
 use crate::evaluation_claims::Claim;
 use crate::extension::{Extension, batch_inverse};
@@ -59,7 +59,7 @@ type CommitmentClaims<E> = (Vec<Claim<E, PadExpr<E>>>, Vec<Vec<Claim<E, PadExpr<
 
 /// Reads the proof up to the linear test polynomial and collects the equations without checking
 /// them.
-fn collect_checks<'a, E: Extension>(
+pub(super) fn collect_checks<'a, E: Extension>(
     plan: &'a HidingParams,
     transcript: Transcript,
     proof: &'a [u8],
@@ -126,16 +126,15 @@ pub(crate) fn inference_checks<'a, E: Extension>(
 
 /// Collects the deferred checks of a link proof: one evaluation per block, claimed for both
 /// commitments.
-fn link_checks<'a, E: Extension>(
-    header: &Header,
+pub(crate) fn link_checks<'a, E: Extension>(
+    blocks: &[Block],
     plan: &'a HidingParams,
     transcript: Transcript,
     proof: &'a [u8],
 ) -> Result<DeferredChecks<'a, E>> {
     collect_checks(plan, transcript, proof, |channel| {
-        let blocks = commitment_layout::weight_blocks(&header.architecture);
         let points: Vec<Vec<E>> =
-            blocks.iter().map(|(_, shape)| channel.challenges(shape.log_size)).collect();
+            blocks.iter().map(|shape| channel.challenges(shape.log_size)).collect();
         let values = channel.receive("weights", blocks.len())?;
         let claims = points.into_iter().zip(values).enumerate();
         let claims: Vec<Claim<E, PadExpr<E>>> =
@@ -154,17 +153,6 @@ pub(crate) fn functional<E: Extension>(
     proof: &[u8],
 ) -> Result<(Vec<E>, E)> {
     let deferred = inference_checks(header, statement, hides_input, plan, transcript, proof)?;
-    Ok((deferred.functional, deferred.target))
-}
-
-/// Derives a link proof's linear test functional and target for the prover.
-pub(crate) fn link_functional<E: Extension>(
-    header: &Header,
-    plan: &HidingParams,
-    transcript: Transcript,
-    proof: &[u8],
-) -> Result<(Vec<E>, E)> {
-    let deferred = link_checks(header, plan, transcript, proof)?;
     Ok((deferred.functional, deferred.target))
 }
 
@@ -203,13 +191,15 @@ pub(super) fn verify_link<E: Extension>(
         let same = proof.is_empty() && old.weight_root == new.weight_root;
         return if same { Ok(()) } else { Err(ProofError::Rejected("empty model mismatch")) };
     };
-    let deferred = link_checks::<E>(old, &plan, transcript, proof)?;
+    let blocks = commitment_layout::weight_blocks(&old.architecture);
+    let blocks: Vec<Block> = blocks.into_iter().map(|(_, block)| block).collect();
+    let deferred = link_checks::<E>(&blocks, &plan, transcript, proof)?;
     deferred.finish(&plan, &[old.weight_root, new.weight_root])
 }
 
 impl<E: Extension> DeferredChecks<'_, E> {
     /// Checks the linear test and all columns.
-    fn finish(self, plan: &HidingParams, roots: &[Digest]) -> Result<()> {
+    pub(crate) fn finish(self, plan: &HidingParams, roots: &[Digest]) -> Result<()> {
         let Self { mut reader, root, functional, target, columns, external } = self;
         let test: Vec<E> = reader.elements("linear test", plan.test_length())?;
         if test.get(plan.pad_columns() - 1) != Some(&target) {

@@ -11,6 +11,7 @@ use super::channel::{Channel, Reader, Value};
 use crate::error::{ProofError, Result};
 use crate::extension::Extension;
 use crate::hiding::PadLayout;
+use crate::transcript::Transcript;
 
 /// A public element plus a linear form in pads, sorted by pad.
 #[derive(Debug, Clone)]
@@ -120,6 +121,10 @@ impl<E: Extension> Channel<E> for MaskedReader<'_, E> {
 
     fn receive_clear(&mut self, label: &'static str, count: usize) -> Result<Vec<E>> {
         self.reader.elements(label, count)
+    }
+
+    fn transcript(&mut self) -> &mut Transcript {
+        &mut self.reader.transcript
     }
 
     fn challenge(&mut self) -> E {

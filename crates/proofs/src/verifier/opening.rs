@@ -122,7 +122,7 @@ pub(crate) fn reduce_to_combination<E: Extension, C: Channel<E>>(
     let combination = channel.receive_clear("combination", matrix.message)?;
     let terms = values.iter().chain([&proximity]).zip(&group_coefficients);
     let expected = terms.fold(mask, |sum, (value, weight)| sum + value.times(*weight));
-    let found = inner_product(&combination, &mle::eq_table(&point));
+    let found = mle::inner_product(&combination, &mle::eq_table(&point));
     channel
         .require_zero(&(C::Value::public(found) - expected), "linear combination value mismatch")?;
     let factors = evaluation_claims::all_factors(
@@ -134,10 +134,6 @@ pub(crate) fn reduce_to_combination<E: Extension, C: Channel<E>>(
         &random,
     );
     Ok(RowCombination { factors, combination })
-}
-
-fn inner_product<E: Extension>(a: &[E], b: &[E]) -> E {
-    a.iter().zip(b).map(|(x, y)| *x * *y).sum()
 }
 
 /// Encodes `vector` and returns its codeword symbols at `positions`.

@@ -5,17 +5,9 @@ use super::sumcheck;
 use crate::commitment_layout;
 use crate::error::Result;
 use crate::extension::Extension;
-use crate::int16_dot::Limbs;
+use crate::int16_dot;
 use crate::mle;
 use crate::model::Architecture;
-
-/// Evaluates the multilinear extension of padded int16 cells at `point`.
-pub(crate) fn evaluate<E: Extension>(cells: &[i16], point: &[E]) -> E {
-    let low = point.len().min(12);
-    let table = Limbs::new(&mle::eq_table(&point[..low]));
-    let rows = cells.chunks(1 << low).zip(mle::eq_table(&point[low..]));
-    rows.map(|(row, weight)| table.dot(row) * weight).sum()
-}
 
 /// Checks that the committed output equals the public output outside the padding. Returns the
 /// remaining claim on the committed output.
@@ -29,7 +21,7 @@ pub(crate) fn bind_output<E: Extension, C: Channel<E>>(
     let log = commitment_layout::tensor_log_size(tensor, batch);
     let random = channel.challenges(log);
     // Cells in the padding are zero in `output`, so this sums over real cells alone.
-    let claim = C::Value::public(evaluate(output, &random));
+    let claim = C::Value::public(int16_dot::evaluate(output, &random));
     let (last, point) = sumcheck::products(channel, "output round", claim, log)?;
     let value = channel.receive_one("output value")?;
     // The extension of eq(random, ·), restricted to non-padding cells, factors over the axes.

@@ -1,0 +1,4 @@
+//! End-to-end tests on tiny random transformers.
+
+mod completeness;
+mod models;
