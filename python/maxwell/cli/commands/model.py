@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.ui.console import print_data, print_hint, print_warning
+from maxwell.cli.options.prompt_flags import reject_options
+from maxwell.cli.ui.console import print_data, print_hint, print_note, print_warning, printable
 from maxwell.cli.ui.stage_progress import Stages
+from maxwell.errors import ProofError
+from maxwell.proofs.openings import TOTAL_DEFAULT, TOTAL_TRANSFORMER_DEFAULT, proofs_left
 from maxwell.proofs.profiles import SECURITY_DEFAULT, SECURITY_LEVELS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.proofs.importer import Network
+    from maxwell.proofs.model_store import ModelStore
+    from maxwell.proofs.transformers.model import TransformerModel
 
 
 @click.group()
@@ -43,6 +49,13 @@ def import_options(function: Callable[..., object]) -> Callable[..., object]:
     ):  # fmt: skip
         function = option(function)
     return function
+
+
+def quantisation_options(
+    calibration: Path | None, percentile: float | None, per_tensor: bool
+) -> dict[str, object]:
+    """Returns the values of `import_options` by name, for `reject_options`."""
+    return {"--calibration": calibration, "--percentile": percentile, "--per-tensor": per_tensor}
 
 
 def security_option(
@@ -87,15 +100,16 @@ def import_model(
 
 
 @command.command()
-@click.argument("file", metavar="MODEL.onnx", type=click.Path(path_type=Path))
+@click.argument("file", metavar="hf:OWNER/NAME|DIRECTORY|MODEL.onnx", type=click.Path())
 @import_options
 @click.option(
     "--zk", is_flag=True, help="Register for zero-knowledge proofs, which hide the weights."
 )
 @click.option(
-    "--openings", type=click.IntRange(3, 256), metavar="N", default=16, show_default=True,
+    "--openings", type=click.IntRange(3, 256), metavar="N",
     help="With --zk, the number of times that proofs can open the weight commitment. Higher "
-    "values allow more proofs, but make each proof larger.",
+    "values allow more proofs, but make each proof larger.  "
+    f"[default: {TOTAL_TRANSFORMER_DEFAULT} for transformers, {TOTAL_DEFAULT} for ONNX models]",
 )  # fmt: skip
 @security_option(default=SECURITY_DEFAULT)
 @click.option("--json", is_flag=True, help="Print as JSON.")
@@ -104,29 +118,40 @@ def import_model(
 def register(
     settings: Settings,
     *,
-    file: Path,
+    file: str,
     calibration: Path | None,
     percentile: float | None,
     per_tensor: bool,
     zk: bool,
-    openings: int,
+    openings: int | None,
     security: int,
     json: bool,
 ) -> int:
     """Import a model and add it to the local store.
+
+    Imports a BERT, GPT-2 or Llama checkpoint from the Hugging Face Hub or a directory, or a dense
+    or convolutional network from an ONNX file.
 
     Commits to the weights and prints the model's digest, which verifiers use to check proofs. With
     --zk, the commitment supports a limited number of proofs and depends on a secret, which is
     stored in a file that only you can read.
     """
     from maxwell.proofs.prover import Model
+    from maxwell.proofs.transformers.registration import HUB_PREFIX
 
-    stages = Stages(settings)
-    network = import_model(stages, file, calibration, percentile, per_tensor)
-    weights = sum(0 if w is None else w.size for w in network.proof_model.weights)
-    with stages.stage("commit", f"committing to {weights:,} weights"):
-        model = Model(network, hiding=zk, openings=openings, security=security)
-    directory = model.save()
+    path = Path(file)
+    if file.startswith(HUB_PREFIX) or path.is_dir():
+        reject_options(quantisation_options(calibration, percentile, per_tensor), "a transformer")
+        model = _register_transformer(settings, file, zk=zk, openings=openings, security=security)
+        directory = model.files.directory
+    else:
+        _check_model_file(file)
+        stages = Stages(settings)
+        network = import_model(stages, path, calibration, percentile, per_tensor)
+        weights = sum(0 if w is None else w.size for w in network.proof_model.weights)
+        with stages.stage("commit", f"committing to {weights:,} weights"):
+            model = Model(network, hiding=zk, openings=openings or TOTAL_DEFAULT, security=security)
+        directory = model.save()
     if json:
         import msgspec
 
@@ -143,6 +168,40 @@ def register(
     return 0
 
 
+def _check_model_file(file: str) -> None:
+    """Explains two common mistakes, which the ONNX importer would report as unreadable files."""
+    if file.endswith(".safetensors"):
+        hint = "pass the directory that contains it, with config.json and tokenizer.json"
+        raise ProofError(f"{file} is only part of a checkpoint", code="MX1701", hint=hint)
+    if re.fullmatch(r"\w[\w.-]*/[\w.-]+(?<!\.onnx)", file) and not Path(file).exists():
+        hint = f"for a model on the Hugging Face Hub, write hf:{file}"
+        raise ProofError(f"failed to read {file}: no such file", code="MX1701", hint=hint)
+
+
+def _register_transformer(
+    settings: Settings, source: str, *, zk: bool, openings: int | None, security: int
+) -> TransformerModel:
+    from maxwell.proofs.transformers.model import TransformerModel
+    from maxwell.units import format_bytes
+
+    if openings is not None and not zk:
+        raise click.UsageError("--openings requires --zk")
+    with Stages(settings).stage("register", f"importing {source}") as progress:
+        model = TransformerModel.register(
+            source,
+            hiding=zk,
+            openings=openings or TOTAL_TRANSFORMER_DEFAULT,
+            security=security,
+            progress=progress,
+        )
+    if not settings.quiet:
+        size = format_bytes(model.files.disk_bytes())
+        print_note(f"registered {model.name}: {size} in {model.files.directory}")
+        if zk:
+            print_note(f"weights hidden; {model.proofs_left} proofs left before a refresh")
+    return model
+
+
 @command.command()
 @click.argument("model", metavar="DIGEST|NAME")
 @click.option("--json", is_flag=True, help="Print as JSON.")
@@ -157,12 +216,14 @@ def refresh(settings: Settings, *, model: str, json: bool) -> int:
     """
     from maxwell.proofs.model_store import ModelStore
     from maxwell.proofs.prover import Model
+    from maxwell.proofs.transformers.model import TransformerModel
 
     store = ModelStore()
     stages = Stages(settings)
     digest = store.find(model)
     with stages.stage("commit", "committing to the weights again"):
-        registered = Model.stored(digest, store)
+        kind = TransformerModel if store.is_transformer(digest) else Model
+        registered = kind.stored(digest, store)
         registered.refresh()
     if json:
         import msgspec
@@ -180,7 +241,7 @@ def refresh(settings: Settings, *, model: str, json: bool) -> int:
 
 
 @command.command()
-@click.argument("file", metavar="MODEL.onnx|DIGEST")
+@click.argument("file", metavar="MODEL")
 @import_options
 @click.option("--json", is_flag=True, help="Print as JSON.")
 @common_options
@@ -196,14 +257,23 @@ def inspect(
 ) -> int:
     """Show a model's structure and digest.
 
-    Lists its operations, tensor shapes, static value bounds and number of multiplications.
+    MODEL is a digest, a name, an ONNX file, hf:OWNER/NAME or a checkpoint directory. For an ONNX
+    model, lists its operations, tensor shapes, static value bounds and number of multiplications.
+    For a transformer that is not registered, checks that it is supported without downloading its
+    weights.
     """
     from maxwell.cli.ui.model_inspect_output import inspection, inspection_view
     from maxwell.proofs import native_backend
     from maxwell.proofs.model_store import ModelStore
+    from maxwell.proofs.transformers.registration import is_source
 
     store = ModelStore()
-    if file.endswith(".onnx") or Path(file).is_file():
+    is_file = file.endswith(".onnx") or Path(file).is_file()
+    if is_source(file) or (not is_file and store.is_transformer(store.find(file))):
+        reject_options(quantisation_options(calibration, percentile, per_tensor), "a transformer")
+        _inspect_transformer(store, file, json=json)
+        return 0
+    if is_file:
         stages = Stages(settings)
         network = import_model(stages, Path(file), calibration, percentile, per_tensor)
         with stages.stage("commit", "committing to the weights"):
@@ -224,16 +294,36 @@ def inspect(
     return 0
 
 
+def _inspect_transformer(store: ModelStore, reference: str, *, json: bool) -> None:
+    import msgspec
+
+    from maxwell.cli.ui import transformer_inspect_output as output
+    from maxwell.proofs.transformers.model import TransformerModel
+    from maxwell.proofs.transformers.registration import find_source, is_source
+
+    digest = reference
+    if is_source(reference):
+        digest = find_source(store, reference, hiding=False, security=0)
+    if digest is None:
+        data = output.inspect_checkpoint(reference)
+    else:
+        data = output.inspect_stored(TransformerModel.stored(digest, store))
+    if json:
+        click.echo(msgspec.json.format(msgspec.json.encode(data), indent=2).decode())
+    else:
+        print_data(output.inspection_view(data))
+
+
 @command.command("list")
 @click.option("--json", is_flag=True, help="Print as JSON.")
 @common_options
 @click.pass_obj
 def list_models(settings: Settings, *, json: bool) -> int:
     """List the models in the local store."""
-    from maxwell.proofs.model_store import ModelStore
+    from maxwell.proofs.model_store import ModelMetadata, ModelStore
 
     store = ModelStore()
-    found = {digest: store.about(digest) for digest in store.digests()}
+    found = {digest: store.metadata(digest) for digest in store.digests()}
     if json:
         import msgspec
 
@@ -245,8 +335,6 @@ def list_models(settings: Settings, *, json: bool) -> int:
         return 0
     from rich.table import Table
 
-    from maxwell.proofs.openings import proofs_left
-
     table = Table.grid(padding=(0, 2, 0, 0))
     for _ in range(5):
         table.add_column(no_wrap=True)
@@ -257,6 +345,10 @@ def list_models(settings: Settings, *, json: bool) -> int:
             left = "unknown" if openings is None else f"{proofs_left(openings)}"
             kind = f"weights hidden, {left} proofs left"
         bits = f"{store.security(digest)} bits"
-        table.add_row(digest[:16], about.name, f"{about.macs:,} multiplications", bits, kind)
+        if isinstance(about, ModelMetadata):
+            size = f"{about.macs:,} multiplications"
+        else:
+            size = f"{about.family}, {about.parameters:,} weights"
+        table.add_row(digest[:16], printable(about.name), printable(size), bits, kind)
     print_data(table)
     return 0

@@ -8,12 +8,17 @@ from typing import TYPE_CHECKING
 
 import click
 
-from maxwell.cli.commands.model import import_model, import_options, security_option
+from maxwell.cli.commands.model import (
+    import_model,
+    import_options,
+    quantisation_options,
+    security_option,
+)
 from maxwell.cli.options.output_flags import Settings, common_options
+from maxwell.cli.options.prompt_flags import PromptFlags, prompt_options, reject_options
 from maxwell.cli.ui.console import print_note
 from maxwell.cli.ui.stage_progress import Stages
 from maxwell.errors import ProofError
-from maxwell.proofs.npy_reader import load_array
 
 if TYPE_CHECKING:
     import numpy as np
@@ -24,11 +29,16 @@ if TYPE_CHECKING:
 
 
 @click.command()
-@click.argument("model", metavar="MODEL.onnx|DIGEST|NAME")
-@click.argument("x", metavar="X.npy", type=click.Path(path_type=Path))
+@click.argument("model", metavar="MODEL")
+@click.argument("x", metavar="[X.npy]", type=click.Path(path_type=Path), required=False)
+@prompt_options(
+    "Prompt for a language model, or the text for an encoder to embed.",
+    "Maximum length of the reply.  [default: 64]",
+)
 @click.option(
-    "-o", "--out", type=click.Path(path_type=Path), metavar="FILE", required=True,
-    help="Output file for the proof.",
+    "-o", "--out", type=click.Path(path_type=Path), metavar="FILE",
+    help="Output file for the proof; required with X.npy.  [default: a new reply.proof or "
+    "embedding.proof]",
 )  # fmt: skip
 @click.option(
     "--zk", is_flag=True, help="Create a zero-knowledge proof, which hides weights and activations."
@@ -36,7 +46,7 @@ if TYPE_CHECKING:
 @security_option(default=None)
 @click.option(
     "--hide-input", is_flag=True,
-    help="Replace the input in the proof with a commitment. Requires --zk.",
+    help="Replace the input in the proof with a commitment. Requires --zk and an ONNX model.",
 )  # fmt: skip
 @click.option(
     "--opening", type=click.Path(path_type=Path), metavar="FILE",
@@ -46,6 +56,10 @@ if TYPE_CHECKING:
 @click.option(
     "--context", metavar="HEX", default="", help="Bind the proof to these bytes, such as a nonce."
 )
+@click.option("--temperature", type=float, hidden=True)
+@click.option("--top-p", type=float, hidden=True)
+@click.option("--top-k", type=int, hidden=True)
+@click.option("--sample-layers", is_flag=False, flag_value="", hidden=True)
 @import_options
 @click.option("--json", is_flag=True, help="Print as JSON.")
 @common_options
@@ -54,8 +68,17 @@ def command(
     settings: Settings,
     *,
     model: str,
-    x: Path,
-    out: Path,
+    x: Path | None,
+    prompt: str | None,
+    prompt_file: Path | None,
+    system: str | None,
+    raw: bool,
+    max_tokens: int | None,
+    temperature: float | None,
+    top_p: float | None,
+    top_k: int | None,
+    sample_layers: str | None,
+    out: Path | None,
     zk: bool,
     security: int | None,
     hide_input: bool,
@@ -68,11 +91,13 @@ def command(
 ) -> int:
     """Run a model on an input and write a proof of the result.
 
-    X.npy contains one input or a batch. Floating-point values are quantised, and integers are
-    treated as already quantised.
-
-    A registered model uses the settings it was registered with. An unregistered ONNX file is
+    MODEL is the digest or name of a registered model, an ONNX file, hf:OWNER/NAME or a checkpoint
+    directory. A registered model uses the settings it was registered with. Any other model is
     registered first, at the level set by --security (100 bits by default).
+
+    A language model generates a reply to --prompt by greedy decoding, using its chat template if it
+    has one. An encoder computes the prompt's embedding. An ONNX model reads one input or a batch
+    from X.npy. Floating-point values are quantised, and integers are treated as already quantised.
 
     With --zk, the proof reveals nothing about the weights and activations beyond what the input and
     output imply. A model registered with --zk always produces zero-knowledge proofs.
@@ -82,9 +107,42 @@ def command(
 
     \b
     Examples:
+      maxwell prove hf:openai-community/gpt2 --prompt "The capital of France is"
       maxwell prove model.onnx x.npy -o result.proof
       maxwell prove model.onnx x.npy -o result.proof --zk --hide-input
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
+    flags = PromptFlags(prompt, prompt_file, system, raw, max_tokens)
+    bound_to = parse_hex(context, "--context")
+    sampling = {"--temperature": temperature or None, "--top-p": top_p, "--top-k": top_k}
+    _reject_unsupported(sampling, sample_layers=sample_layers is not None)
+    if _is_transformer(model):
+        from maxwell.cli.commands.prove_transformer import prove_transformer
+
+        if hide_input:
+            raise ProofError(
+                "hidden prompts (--hide-input) are not supported for transformers",
+                code="MX1745",
+                hint="the prompt and the reply are always public; --zk hides only the weights and "
+                "activations",
+            )
+        onnx_options = quantisation_options(calibration, percentile, per_tensor)
+        reject_options(onnx_options | {"--opening": opening}, "a transformer")
+        reject_options({"X.npy": x}, "a transformer", "pass text with --prompt or --prompt-file")
+        if not flags.has_prompt:
+            raise click.UsageError("a transformer requires --prompt or --prompt-file")
+        return prove_transformer(
+            settings, model, flags, out=out, zk=zk, security=security, context=bound_to, json=json
+        )
+    reject_options(
+        flags.options,
+        "an ONNX model",
+        "pass an X.npy file; transformers are imported from hf:OWNER/NAME or a directory, not from "
+        "ONNX",
+    )
+    if x is None or out is None:
+        raise click.UsageError(f"an ONNX model requires {'X.npy' if x is None else '--out'}")
+    from maxwell.proofs.npy_reader import load_array
+
     if opening is not None and not hide_input:
         raise click.UsageError("--opening requires --hide-input")
     if opening == out:
@@ -93,7 +151,6 @@ def command(
     if hide_input and opening is None:
         _check_default_opening_path(secret)
     stages = Stages(settings)
-    bound_to = parse_hex(context, "--context")
     data = load_array(x)
     import_args = (calibration, percentile, per_tensor)
     registered = _resolve_model(
@@ -137,6 +194,36 @@ def command(
             print_note(f"input hidden; commitment {proof.input_commitment.hex()}")
             print_note(f"keep {secret} private: it is required to confirm which input was used")
     return 0
+
+
+def _reject_unsupported(sampling: dict[str, float | None], *, sample_layers: bool) -> None:
+    """Raises MX1745 for the kinds of proof that users may expect but Maxwell does not offer."""
+    if given := [name for name, value in sampling.items() if value is not None]:
+        raise ProofError(
+            f"proofs of non-greedy decoding ({', '.join(given)}) are not supported",
+            code="MX1745",
+            hint=f"remove {' and '.join(given)} to prove the most likely token at each step",
+        )
+    if sample_layers:
+        raise ProofError(
+            "per-layer sampling (--sample-layers) is not supported",
+            code="MX1745",
+            hint="one forged layer can choose the reply, so a proof always covers every layer; "
+            "to reduce the cost, prove a random fraction of replies",
+        )
+
+
+def _is_transformer(reference: str) -> bool:
+    """Returns whether MODEL is a transformer; raises MX1707 for an unknown name or digest."""
+    from maxwell.proofs.model_store import ModelStore
+    from maxwell.proofs.transformers.registration import is_source
+
+    if is_source(reference):
+        return True
+    if reference.endswith(".onnx") or Path(reference).is_file():
+        return False
+    store = ModelStore()
+    return store.is_transformer(store.find(reference))
 
 
 def _check_default_opening_path(secret: Path) -> None:
@@ -213,18 +300,7 @@ def _resolve_model(
     digest = None
     if not (reference.endswith(".onnx") or path.is_file()):
         digest = store.find(reference)
-        if zk and not store.about(digest).hiding:
-            raise ProofError(
-                f"model {digest[:16]}… was registered without hiding its weights",
-                hint="register it again with `maxwell model register --zk m.onnx`",
-            )
-        if security is not None and store.security(digest) < security:
-            raise ProofError(
-                f"model {digest[:16]}… was registered with only {store.security(digest)} bits of "
-                "security",
-                hint=f"register it again with `maxwell model register --security {security} "
-                "m.onnx`",
-            )
+        store.check_settings(digest, hiding=zk, security=security)
     elif import_args == (None, None, False):
         source = hashlib.sha256(read_bytes(path)).hexdigest()
         digest = store.find_source(source, hiding=zk, security=security or 0)

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
 from maxwell.cli.commands.prove import parse_hex
 from maxwell.cli.options.output_flags import Settings, common_options
+from maxwell.cli.options.prompt_flags import PromptFlags, prompt_options, reject_options
 from maxwell.cli.ui.console import print_maxwell_error, print_note
 from maxwell.cli.ui.stage_progress import Stages
 from maxwell.errors import ProofError
+
+if TYPE_CHECKING:
+    from maxwell.proofs.proof import Proof
 
 EXIT_REFUSED: Final = 1
 
@@ -24,6 +28,10 @@ EXIT_REFUSED: Final = 1
 )  # fmt: skip
 @click.option(
     "--context", metavar="HEX", default="", help="Context bytes that the proof must be bound to."
+)
+@prompt_options(
+    "Also verify that the proof was created for this prompt.",
+    "Also verify that the reply had this token limit.",
 )
 @click.option(
     "--input", "x", type=click.Path(path_type=Path), metavar="X.npy",
@@ -42,6 +50,11 @@ def command(
     proof: Path,
     model: str,
     context: str,
+    prompt: str | None,
+    prompt_file: Path | None,
+    system: str | None,
+    raw: bool,
+    max_tokens: int | None,
     x: Path | None,
     opening: Path | None,
     json: bool,
@@ -49,40 +62,78 @@ def command(
     """Verify a proof and print the proven output.
 
     Verification does not need the weights and does not run the model. Exits with code 1 if the
-    proof is invalid or does not match --input. If the proof hides its input, prints the input
-    commitment.
+    proof is invalid or does not match --prompt, --max-tokens or --input. For a language model,
+    prints the prompt, the reply, the stop reason and the token limit. If the proof hides its input,
+    prints the input commitment.
 
     \b
     Examples:
       maxwell verify result.proof --model $DIGEST
       maxwell verify result.proof --model $DIGEST --input x.npy
+      maxwell verify reply.proof --model $DIGEST --prompt "The capital of France is"
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     if opening is not None and x is None:
         raise click.UsageError("--opening requires --input")
-    import numpy as np
+    from maxwell.proofs import proof_file
 
-    from maxwell.proofs.input_commitment_secret import InputOpening
-    from maxwell.proofs.model_store import ModelStore
-    from maxwell.proofs.npy_reader import load_array
-    from maxwell.proofs.proof import Proof
-
-    stages = Stages(settings)
+    flags = PromptFlags(prompt, prompt_file, system, raw, max_tokens)
     bound_to = parse_hex(context, "--context")
-    store = ModelStore()
-    is_digest = len(model) == 64 and all(c in "0123456789abcdef" for c in model.lower())
-    expected = model if is_digest else store.find(model)
+    expected = _find_digest(model)
     try:
-        loaded = Proof.load(proof, store)
-        with stages.stage("verify", "verifying"):
-            loaded.verify(expected, context=bound_to)
-            if x is not None:
-                secret = None if opening is None else InputOpening.load(opening)
-                loaded.check_input(load_array(x), secret)
+        file_format, fields = proof_file.decode(proof_file.read_bytes(proof), proof)
+        if file_format in proof_file.TRANSFORMER_FORMATS:
+            from maxwell.cli.commands.verify_transformer import verify_transformer
+            from maxwell.proofs.transformers.proof import TransformerProof
+
+            reject_options({"--input": x}, "a transformer's proof", "use --prompt")
+            parsed = TransformerProof.from_fields(file_format, fields, proof)
+            verify_transformer(
+                settings, parsed, flags, digest=expected, context=bound_to, json=json
+            )
+        else:
+            from maxwell.proofs.proof import Proof
+
+            reject_options(flags.options, "an ONNX model's proof", "use --input")
+            loaded = Proof.from_fields(fields, proof)
+            _verify_network(settings, loaded, expected, bound_to, x=x, opening=opening, json=json)
     except ProofError as error:
         if error.code != "MX1706":
             raise
         print_maxwell_error(error)
         return EXIT_REFUSED
+    return 0
+
+
+def _find_digest(model: str) -> str:
+    if len(model) == 64 and all(c in "0123456789abcdef" for c in model.lower()):
+        return model
+    from maxwell.proofs.model_store import ModelStore
+
+    return ModelStore().find(model)
+
+
+def _verify_network(
+    settings: Settings,
+    loaded: Proof,
+    digest: str,
+    context: bytes,
+    *,
+    x: Path | None,
+    opening: Path | None,
+    json: bool,
+) -> None:
+    """Verifies an ONNX model's proof and prints its output."""
+    import numpy as np
+
+    from maxwell.proofs.input_commitment_secret import InputOpening
+    from maxwell.proofs.npy_reader import load_array
+
+    stages = Stages(settings)
+    with stages.stage("verify", "verifying"):
+        loaded.verify(digest, context=context)
+        if x is not None:
+            secret = None if opening is None else InputOpening.load(opening)
+            loaded.check_input(load_array(x), secret)
     output = loaded.output_ints if loaded.network is None else loaded.result
     if json:
         import msgspec
@@ -101,7 +152,7 @@ def command(
             "took_ns": str(stages.took_ns["verify"]),
         }
         click.echo(msgspec.json.encode(shown))
-        return 0
+        return
     click.echo(np.array2string(output, precision=6, threshold=1_000, max_line_width=100))
     if not settings.quiet:
         name = loaded.digest if loaded.network is None else loaded.network.name
@@ -113,4 +164,3 @@ def command(
         print_note(
             f"verified output of {name}: {loaded.security} bits of security, {took_ms:,.1f} ms"
         )
-    return 0

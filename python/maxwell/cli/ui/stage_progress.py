@@ -6,10 +6,10 @@ from contextlib import contextmanager
 from time import perf_counter_ns
 from typing import TYPE_CHECKING
 
-from maxwell.cli.ui.console import print_note, stderr_console
+from maxwell.cli.ui.console import print_note, printable, stderr_console
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
+    from collections.abc import Callable, Generator
 
     from maxwell.cli.options.output_flags import Settings
 
@@ -22,19 +22,27 @@ class Stages:
         self.took_ns: dict[str, int] = {}
 
     @contextmanager
-    def stage(self, name: str, what: str) -> Generator[None]:
-        """Shows `what` while the block runs and records its duration under `name`."""
-        console = stderr_console()
+    def stage(self, name: str, what: str) -> Generator[Callable[[str], None]]:
+        """Shows `what` while the block runs and records its duration under `name`.
+
+        Yields:
+            A function that shows the stage's current step.
+        """
+        console = stderr_console() if self._shown else None
         start = perf_counter_ns()
-        if self._shown and console.is_terminal:
+        if console is not None and console.is_terminal:
             from rich.progress import Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
 
-            columns = SpinnerColumn(), TextColumn("{task.description}"), TimeElapsedColumn()
+            text = TextColumn("{task.description}", markup=False)
+            columns = SpinnerColumn(), text, TimeElapsedColumn()
             with Progress(*columns, console=console, transient=True) as progress:
-                progress.add_task(what, total=None)
-                yield
+                task = progress.add_task(printable(what), total=None)
+                yield lambda step: progress.update(task, description=printable(step))
         else:
-            if self._shown:
-                print_note(f"{what} …")
-            yield
+            self._print(what)
+            yield self._print
         self.took_ns[name] = perf_counter_ns() - start
+
+    def _print(self, step: str) -> None:
+        if self._shown:
+            print_note(f"{step} …")

@@ -107,7 +107,10 @@ def register(
 
 def is_source(reference: str) -> bool:
     """Returns whether a model reference is `hf:OWNER/NAME` or a checkpoint directory."""
-    return reference.startswith(HUB_PREFIX) or os.path.isfile(Path(reference) / "config.json")
+    if reference.startswith(HUB_PREFIX) or ("/" in reference and os.path.isdir(reference)):
+        return True
+    # A bare word is a model's name, unless a checkpoint has that name.
+    return os.path.isfile(Path(reference) / "config.json")
 
 
 def find_source(store: ModelStore, source: str, *, hiding: bool, security: int) -> str | None:
