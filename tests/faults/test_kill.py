@@ -302,7 +302,7 @@ def test_a_parent_killed_while_compiling_leaves_nothing(tmp_path: Path) -> None:
 def test_an_admission_process_dies_with_its_parent() -> None:
     """A hung admission process dies with its parent, even if it starts too late."""
     helper = (
-        "import os, time; from maxwell.engine.drivers.wasm.compile_main import die_with_parent; "
+        "import os, time; from maxwell.util.parent_death import die_with_parent; "
         "print(os.getpid(), die_with_parent(os.getppid()), die_with_parent(1 << 30), flush=True); "
         "time.sleep(600)"
     )

@@ -6,7 +6,7 @@ Usage: `python -m maxwell.cli.local_node_main PARENT_PID [OPTION]...`
 import sys
 
 from maxwell.cli import main as run
-from maxwell.engine.drivers.wasm.compile_main import die_with_parent
+from maxwell.util.parent_death import die_with_parent
 
 
 def main() -> int:

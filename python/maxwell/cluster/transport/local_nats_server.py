@@ -226,7 +226,7 @@ def _free_port() -> int:
 
 def main() -> int:
     """Execs the server so that it exits with its parent. Usage: `PARENT PROGRAM FILE`."""
-    from maxwell.engine.drivers.wasm.compile_main import die_with_parent
+    from maxwell.util.parent_death import die_with_parent
 
     parent, program, file = sys.argv[1:]
     if not die_with_parent(int(parent)):

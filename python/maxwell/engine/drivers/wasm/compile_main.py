@@ -8,10 +8,7 @@ output is one JSON object: `{"info": …}` or `{"error": [kind, message]}`.
 
 from __future__ import annotations
 
-import ctypes
-import os
 import resource
-import signal
 import sys
 from pathlib import Path
 from typing import Final
@@ -20,25 +17,12 @@ import msgspec
 
 from maxwell.engine.core.prepared_workload import ModuleInfo
 from maxwell.engine.drivers.wasm.module_compiler import AdmissionReply
+from maxwell.util.parent_death import die_with_parent
 
 ADDRESS_SPACE_BYTES_MAX: Final = 24 << 30
 """Address-space limit, including reserved memory. Compiling a 69 MB module takes about 4 GiB."""
 CPU_S_MAX: Final = 1_200
 """CPU time limit. Compiling the largest known module takes 92 s."""
-
-
-PR_SET_PDEATHSIG: Final = 1
-"""The `prctl(2)` option that requests a signal when the parent exits."""
-
-
-def die_with_parent(parent: int) -> bool:
-    """Requests SIGKILL when the parent exits; returns False if it already has.
-
-    This avoids minutes of orphaned compilation. If `prctl` fails, the CPU limit still applies.
-    """
-    libc = ctypes.CDLL(None, use_errno=True)
-    libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-    return os.getppid() == parent
 
 
 def main(arguments: list[str]) -> int:

@@ -1,0 +1,19 @@
+"""Ties a helper process's lifetime to its parent's."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import signal
+from typing import Final
+
+_PR_SET_PDEATHSIG: Final = 1
+
+
+def die_with_parent(parent: int) -> bool:
+    """Requests SIGKILL when the thread that started this process exits.
+
+    Returns False if the process `parent` has already exited.
+    """
+    ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+    return os.getppid() == parent
