@@ -62,6 +62,27 @@ class Provider(msgspec.Struct, frozen=True):
         return f"Provider({self.address!r})"
 
 
+class ServedTransformer(msgspec.Struct, frozen=True, kw_only=True):
+    """A registered transformer that the gateway runs itself.
+
+    Attributes:
+        name: the value of `model` in requests.
+        directory: the model's directory in a model store.
+        width: the number of dimensions of an embedding.
+        threads: the number of threads of a worker process.
+        memory_bytes: the memory limit of a worker process.
+    """
+
+    name: str
+    digest: str
+    directory: str
+    is_encoder: bool
+    context_length: int
+    width: int
+    threads: int
+    memory_bytes: int
+
+
 # Messages from the parent process.
 
 
@@ -80,6 +101,9 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
     tariff_file: str
     """Tariff file path, for error messages."""
     read_timeout_s: float
+    transformers: tuple[ServedTransformer, ...] = ()
+    core_power_mw: int = 0
+    """The power that converts the CPU time of `transformers` to energy."""
 
 
 class Granted(msgspec.Struct, tag="granted"):

@@ -65,6 +65,11 @@ def configured_providers(environ: Mapping[str, str]) -> tuple[str, ...]:
     return tuple(_routed(environ))
 
 
+def is_skipped(provider: str, environ: Mapping[str, str]) -> bool:
+    """Returns whether the user has asked the gateway to leave a provider's variables unchanged."""
+    return provider in _skipped(environ)
+
+
 def without_keys(environ: Mapping[str, str]) -> dict[str, str]:
     """Removes the keys and addresses that the gateway replaces."""
     removed = {

@@ -17,6 +17,10 @@ _KINDS: Final[dict[str, tuple[int, str, str | None, str, str]]] = {
     "key": (401, _INVALID, "invalid_api_key", "authentication_error", "UNAUTHENTICATED"),
     "unknown": (404, _INVALID, "unknown_url", "not_found_error", "NOT_FOUND"),
     "size": (413, _INVALID, "request_too_large", "request_too_large", "INVALID_ARGUMENT"),
+    "model": (404, _INVALID, "model_not_found", "not_found_error", "NOT_FOUND"),
+    "length": (400, _INVALID, "context_length_exceeded", _INVALID, "INVALID_ARGUMENT"),
+    "busy": (429, "requests", "rate_limit_exceeded", "rate_limit_error", "RESOURCE_EXHAUSTED"),
+    "failed": (500, "server_error", None, "api_error", "INTERNAL"),
     "unreachable": (502, "server_error", None, "api_error", "UNAVAILABLE"),
     "silent": (504, "server_error", "timeout", "timeout_error", "DEADLINE_EXCEEDED"),
 }
@@ -28,12 +32,14 @@ class Refusal(Exception):
     Args:
         kind: a key of `_KINDS`.
         message: what failed, and how to fix it.
+        is_recorded: whether the call had started, so that it is already on the bill.
     """
 
-    def __init__(self, kind: str, message: str) -> None:
+    def __init__(self, kind: str, message: str, *, is_recorded: bool = False) -> None:
         super().__init__(message)
         self.kind = kind
         self.message = message
+        self.is_recorded = is_recorded
 
     @property
     def status(self) -> int:
@@ -43,7 +49,7 @@ class Refusal(Exception):
     @property
     def may_retry(self) -> bool:
         """Whether a retry could succeed."""
-        return self.kind in {"unreachable", "silent"}
+        return self.kind in {"busy", "unreachable", "silent"}
 
     def body(self, protocol: str) -> bytes:
         """Encodes the error as JSON in the format of the given provider API."""

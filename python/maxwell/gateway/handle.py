@@ -33,6 +33,7 @@ from maxwell.gateway.billing_ipc import (
     Join,
     Refused,
     Reserve,
+    ServedTransformer,
     Settle,
     Setup,
     Split,
@@ -42,6 +43,7 @@ from maxwell.gateway.billing_ipc import (
 )
 from maxwell.gateway.budget_hooks import PurseOwner
 from maxwell.gateway.environment import key_variables, new_key, providers, variables
+from maxwell.gateway.providers import OPENAI
 from maxwell.gateway.tariff_file import read_tariff_file, tariff_file
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import Bill, CallRecord, CallStep
@@ -124,7 +126,11 @@ class Gateway:
         self.failure: OSError | None = None
 
     def start(
-        self, environ: Mapping[str, str], model_servers: Sequence[str] = (), core_power_mw: int = 0
+        self,
+        environ: Mapping[str, str],
+        model_servers: Sequence[str] = (),
+        core_power_mw: int = 0,
+        transformers: Sequence[ServedTransformer] = (),
     ) -> dict[str, str]:
         """Binds the listeners and returns the variables that point SDKs at them.
 
@@ -133,7 +139,8 @@ class Gateway:
         Args:
             environ: the program's environment.
             model_servers: addresses of the local servers whose CPU time calls pay for.
-            core_power_mw: the power that converts their CPU time to energy.
+            core_power_mw: the power that converts CPU time to energy.
+            transformers: registered models to serve at the OpenAI base URL.
 
         Raises:
             ConfigError: MX1050 for an invalid variable, MX1001 to MX1006 for the tariff file,
@@ -162,7 +169,9 @@ class Gateway:
         for listener in self._listeners:
             listener.listen(_BACKLOG)
         self._watch_listeners()
-        self.providers = tuple(name for name, provider in known.items() if provider.ready)
+        self.providers = tuple(
+            name for name in known if known[name].ready or (transformers and name == OPENAI)
+        )
         found = variables(self.port, self.key, environ, self.providers)
         if self._has_socket:
             found |= key_variables(self.key, environ, self.providers)
@@ -178,6 +187,8 @@ class Gateway:
             own=user_tariff,
             tariff_file=str(path),
             read_timeout_s=self._read_timeout_s,
+            transformers=tuple(transformers),
+            core_power_mw=core_power_mw,
         )
         return found
 

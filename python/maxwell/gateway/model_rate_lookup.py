@@ -153,9 +153,7 @@ class Tariff:
             is_published=prices not in (None, _LOCAL),
         )
         if core_power_mw is not None and not (terms.is_published or _is_cloud(model, address)):
-            source = f"{LOCAL_SERVER_SOURCE} at {format_power(core_power_mw)} per core"
-            joules = EnergyRates(core_power_mw * _FIRST_RESERVATION_MS, 0, source)
-            terms = terms._replace(prices=_LOCAL, joules=joules)
+            terms = terms._replace(prices=_LOCAL, joules=metered_rates(core_power_mw).joules)
         # More specific entries override less specific ones.
         for name in reversed([*names, model.lower(), listed_as.lower()]):
             if name in self._entries:
@@ -178,6 +176,12 @@ class Tariff:
             )
             terms = terms._replace(joules=joules)
         return terms._replace(output_max=entry.output_tokens_max or terms.output_max)
+
+
+def metered_rates(core_power_mw: int) -> ModelRates:
+    """Returns the rates of a model that is billed by CPU time: its first reservation, and 0 USD."""
+    source = f"{LOCAL_SERVER_SOURCE} at {format_power(core_power_mw)} per core"
+    return ModelRates(_LOCAL, EnergyRates(core_power_mw * _FIRST_RESERVATION_MS, 0, source))
 
 
 def _is_local(model: str, provider: str, address: str) -> bool:

@@ -21,6 +21,8 @@ HIDDEN_TOKENS: Final = 1_000
 """Token allowance for provider-added input: chat template, tool and format instructions."""
 UNBOUNDED_TOKENS: Final = 2_000_000
 """Placeholder token count for input of unknown size, capped by the model's context window."""
+PROOF_FIELD: Final = "maxwell_proof"
+"""The request field that asks for a proof, and the response field that holds it."""
 _ATTEMPTS_MAX: Final = 16
 
 
@@ -107,6 +109,13 @@ def parse_request(api: ApiAdapter, data: bytes, model: str | None = None) -> Mod
     name = model or body.get("model")
     if not isinstance(name, str) or not name or not name.isprintable():
         raise Refusal("request", "the request names no model")
+    if body.pop(PROOF_FIELD, None) not in (None, False):
+        raise Refusal(
+            "request",
+            f"{PROOF_FIELD}: replies from hosted APIs and other model servers cannot be proved, so "
+            f"the request for {name[:NAME_LENGTH_MAX]!r} was not sent. Only a registered model "
+            "that Maxwell serves with --model can be proved",
+        )
     request = ModelRequest(body=body, model=name, input_tokens=len(text) + HIDDEN_TOKENS)
     if b'"cache_control"' in text or b'"prompt_cache_options"' in text:
         request.input_kinds += ("cache_write_mtok", "cache_write_5m_mtok")

@@ -64,7 +64,7 @@ class Call:
         self._api = route.api
         self._path = route.path
         self._protocol = route.protocol
-        self._client: _ClientStream | None = None
+        self._client: ClientStream | None = None
         self._parsed = parsed
         self._upstream = upstream
         self._budget_client = budget_client
@@ -150,7 +150,7 @@ class Call:
         response = web.StreamResponse(status=reply.status, headers=client_headers(reply))
         events = EventSplitter(is_ndjson=reply.content_type == _NDJSON)
         watch = UsageTracker(self._api, hides=self._parsed.hides_usage)
-        client = self._client = _ClientStream(self._request, response)
+        client = self._client = ClientStream(self._request, response)
         try:
             await client.open()
             async for chunk in reply.content.iter_any():
@@ -202,7 +202,7 @@ class Call:
         self._budget_client.settle(self._reserved.number, record)
 
 
-class _ClientStream:
+class ClientStream:
     """Streams a response to a client that may disconnect or stall."""
 
     def __init__(self, request: web.BaseRequest, response: web.StreamResponse) -> None:
@@ -217,13 +217,16 @@ class _ClientStream:
         return 0.0 if self._disconnected_at is None else now - self._disconnected_at
 
     async def open(self) -> None:
+        """Sends the response headers."""
         await self._run_or_abort(self._response.prepare(self._request))
 
     async def write(self, data: bytes) -> None:
+        """Sends data, unless the client has disconnected."""
         if data and self._disconnected_at is None:
             await self._run_or_abort(self._response.write(data))
 
     async def close(self) -> None:
+        """Ends the response normally."""
         if self._disconnected_at is None:
             await self._run_or_abort(self._response.write_eof())
 

@@ -20,7 +20,7 @@ from maxwell.gateway.model_rate_lookup import Tariff
 from maxwell.gateway.model_request import parse_request
 from maxwell.gateway.model_servers.metered_call import ModelServerCall
 from maxwell.gateway.paid_call_lifecycle import Call
-from maxwell.gateway.providers import PROVIDERS
+from maxwell.gateway.providers import OPENAI, PROVIDERS
 from maxwell.gateway.published_rates import NAME_LENGTH_MAX, load
 from maxwell.gateway.routes import SERVED, Route, find_route
 from maxwell.gateway.sub_budgets import PATH, Account, SubBudgets
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     import socket
 
     from maxwell.gateway.billing_ipc import Setup
+    from maxwell.gateway.model_servers.transformers.service import TransformerService
 
 _REASON_LENGTH_MAX: Final = 500
 _CONNECT_TIMEOUT_S: Final = 30.0
@@ -56,6 +57,13 @@ class Server:
             for name, provider in setup.providers.items()
             if provider.ready
         }
+        self._transformers: TransformerService | None = None
+        if setup.transformers:
+            from maxwell.gateway.model_servers.transformers import service
+
+            self._transformers = service.TransformerService(
+                setup, budget_client, session, self._tariff, self._upstreams.get(OPENAI)
+            )
         self._tasks: set[asyncio.Task[object]] = set()
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
@@ -76,6 +84,8 @@ class Server:
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        if self._transformers is not None:
+            self._transformers.close()
 
     async def _dispatch(self, request: web.BaseRequest, route: Route) -> web.StreamResponse:
         key = _gateway_key(request) or route.key
@@ -93,6 +103,10 @@ class Server:
         if request.path == PATH and request.method == "DELETE":
             self._sub_budgets.join(key)
             return web.Response(status=204)
+        if self._transformers is not None:
+            response = await self._transformers.describe(request, route)
+            if response is not None:
+                return response
         if route.is_free:
             return await forward_free(request, route._replace(key=key), self._upstream(route))
         data = b""
@@ -101,7 +115,7 @@ class Server:
             return await self._call(request, route, data, account)
         except Refusal as refusal:
             # Budget denials and provider failures are already recorded.
-            if refusal.kind != "purse" and not refusal.may_retry:
+            if not (refusal.is_recorded or refusal.kind == "purse" or refusal.may_retry):
                 self._record_rejection(route, data, refusal)
             raise
 
@@ -111,6 +125,10 @@ class Server:
         if route.api is None:
             endpoint = f"{request.method} {route.path[:200]}"
             raise Refusal("unknown", f"{endpoint} is not served by Maxwell's gateway: {SERVED}")
+        if self._transformers is not None:
+            response = await self._transformers.call(request, route, data, account.purse)
+            if response is not None:
+                return response
         upstream = self._upstream(route)
         parsed = parse_request(route.api, data, route.model)
         if upstream.has_deployments and any(account.requires):
@@ -190,10 +208,15 @@ async def _serve(control: socket.socket, listeners: list[socket.socket]) -> None
         await runner.setup()
         for listener in listeners:
             await web.SockSite(runner, listener).start()
-        loading = asyncio.get_running_loop().run_in_executor(None, load)
-        await budget_client.run()
-        await loading
-        await server.close()
+        loop = asyncio.get_running_loop()
+        # Registered transformers need no price data.
+        has_upstream = any(provider.ready for provider in setup.providers.values())
+        loading = [loop.run_in_executor(None, load)] if has_upstream else []
+        try:
+            await budget_client.run()
+        finally:
+            await server.close()
+        await asyncio.gather(*loading)
         with suppress(OSError):
             await budget_client.close()
         await runner.cleanup()

@@ -13,6 +13,7 @@ import msgspec
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import (
     ESTIMATE_SOURCE,
+    REGISTERED_PROVIDER,
     Bill,
     CallRecord,
     ModelBill,
@@ -85,7 +86,7 @@ def _omissions(models: Sequence[ModelBill]) -> list[str]:
         if tokens:
             noun = "token" if tokens == 1 else "tokens"
             omitted.append(f"the energy of {tokens:,} input {noun}, {cause}")
-    if any(is_local_server(model.energy_source) for model in models):
+    if any(is_local_server(m.energy_source) and m.provider != REGISTERED_PROVIDER for m in models):
         omitted.append("any GPU energy of the model server")
     return [f"not counted: {'; '.join(omitted)}"] if omitted else []
 

@@ -17,6 +17,8 @@ MODELS_MAX: Final = 200
 OTHERS: Final = "(others)"
 LOCAL_SERVER_SOURCE: Final = "server CPU time"
 """Prefix of the `energy_source` of calls to a metered model server."""
+REGISTERED_PROVIDER: Final = "maxwell"
+"""The `provider` of calls to registered transformers, which the gateway runs itself."""
 ESTIMATE_SOURCE: Final = "ecologits"
 """Prefix of the `energy_source` of published estimates, which ignore input tokens."""
 

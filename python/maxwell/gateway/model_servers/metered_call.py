@@ -1,14 +1,14 @@
 """Bills a call to a local model server for its share of the server's CPU time.
 
 The cost is unknown in advance, so the reservation starts small and is extended while the call runs.
-If an extension is denied, the gateway closes the connection, which makes the server stop.
+If an extension is denied, the gateway cancels the call, which makes the server stop.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from msgspec.structs import replace
 
@@ -22,6 +22,8 @@ from maxwell.records.model_bill import is_local_server
 from maxwell.util.loopback_address import parse_loopback_address
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
     from aiohttp import web
 
     from maxwell.records.model_bill import CallRecord
@@ -36,14 +38,22 @@ _EXTENSION_TIMEOUT_S: Final = 30.0
 """Stops a call that would otherwise run unfunded while the budget's owner is suspended."""
 
 
-class ModelServerCall(Call):
-    """A call to a server that the user named with `--model-server`.
+class CpuMeter(Protocol):
+    """Measures the CPU time of one call, in nanoseconds."""
 
-    A call with a tariff or a published price is billed as usual. It still takes its share of the
-    CPU time, so that concurrent metered calls do not pay for its work.
-    """
+    def poll(self) -> int:
+        """Returns the time so far, or raises `OSError`."""
+        ...
 
-    _share: CpuShare | None = None
+    def close(self) -> int:
+        """Ends the call and returns its total time."""
+        ...
+
+
+class MeteredCall(Call):
+    """A call that pays for the CPU time that `_meter` measures. Subclasses set the meter."""
+
+    _meter: CpuMeter | None = None
     _watcher: asyncio.Task[None] | None = None
     _interruption: Refusal | None = None
 
@@ -51,49 +61,48 @@ class ModelServerCall(Call):
     def _is_metered(self) -> bool:
         return is_local_server(self._record.energy_source)
 
-    async def _forward(self) -> web.StreamResponse:
-        try:
-            self._share = CpuShare(find_server(parse_loopback_address(self._upstream.address)))
-        except (ConfigError, OSError) as error:
-            if self._is_metered:
-                self._settle_unbilled()
-                raise self._metering_failure(error) from error
-        if self._share is None or not self._is_metered:
-            return await super()._forward()
+    async def _run_metered(
+        self, work: Callable[[], Awaitable[web.StreamResponse]]
+    ) -> web.StreamResponse:
+        """Runs `work`, and cancels it if the client disconnects or cannot pay."""
+        assert self._meter is not None
         try:
             async with asyncio.timeout(None) as scope:
-                self._watcher = asyncio.create_task(self._watch(self._share, scope))
-                return await super()._forward()
+                self._watcher = asyncio.create_task(self._watch(self._meter, scope))
+                return await work()
         except TimeoutError:
             if self._interruption is None:
                 raise
+            if not self._is_settled:
+                # Settling stops the work, so it must not wait for a stalled client.
+                self._settle_unknown(failed=True)
             if self._client is None:
                 raise self._interruption from None
             return await self._client.fail(self._interruption.stream_event(self._protocol))
         finally:
             self._stop_watching()
 
-    async def _watch(self, share: CpuShare, scope: asyncio.Timeout) -> None:
+    async def _watch(self, meter: CpuMeter, scope: asyncio.Timeout) -> None:
         try:
-            await self._fund(share)
+            await self._fund(meter)
         except Refusal as refusal:
             self._interruption = refusal
         except OSError as error:
             self._interruption = self._metering_failure(error)
         scope.reschedule(0)
 
-    async def _fund(self, share: CpuShare) -> None:
+    async def _fund(self, meter: CpuMeter) -> None:
         """Keeps the reservation ahead of the call's cost until cancelled.
 
         Raises:
             Refusal: the call must stop.
-            OSError: the call's share could not be read.
+            OSError: the meter could not be read.
         """
         reserved_uj = self._reserved.bound.amount(0).energy_uj
         used_uj, polled_at = 0, time.monotonic()
         while not is_disconnected(self._request):
             await asyncio.sleep(POLL_INTERVAL_S)
-            previous_uj, used_uj = used_uj, self._energy_uj(share.poll())
+            previous_uj, used_uj = used_uj, self._energy_uj(meter.poll())
             previous_at, polled_at = polled_at, time.monotonic()
             uj_per_s = (used_uj - previous_uj) / (polled_at - previous_at)
             needed_uj = used_uj + int(uj_per_s * _MARGIN_S) - reserved_uj
@@ -116,7 +125,7 @@ class ModelServerCall(Call):
 
     def _settle(self, record: CallRecord) -> None:
         self._stop_watching()
-        cpu_ns = 0 if self._share is None else self._share.close()
+        cpu_ns = 0 if self._meter is None else self._meter.close()
         if self._is_metered:
             is_cut_off = self._interruption is not None and self._interruption.kind == "purse"
             is_interrupted = self._interruption is not None or record.failed
@@ -145,3 +154,22 @@ class ModelServerCall(Call):
             return Refusal("unreachable", error.message)
         text = f"cannot meter model server {self._upstream.address}: {error.strerror}"
         return Refusal("unreachable", text)
+
+
+class ModelServerCall(MeteredCall):
+    """A call to a server that the user named with `--model-server`.
+
+    A call with a tariff or a published price is billed as usual. It still takes its share of the
+    CPU time, so that concurrent metered calls do not pay for its work.
+    """
+
+    async def _forward(self) -> web.StreamResponse:
+        try:
+            self._meter = CpuShare(find_server(parse_loopback_address(self._upstream.address)))
+        except (ConfigError, OSError) as error:
+            if self._is_metered:
+                self._settle_unbilled()
+                raise self._metering_failure(error) from error
+        if self._meter is None or not self._is_metered:
+            return await super()._forward()
+        return await self._run_metered(super()._forward)

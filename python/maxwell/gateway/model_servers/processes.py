@@ -101,6 +101,12 @@ def find_server(address: LoopbackAddress) -> ServerProcesses:
     return server
 
 
+def process_tree(pid: int) -> ServerProcesses:
+    """Returns a server that consists of an unreaped child process and its descendants."""
+    stat = _read_stat(pid)
+    return ServerProcesses((ProcessRoot(pid, stat.start_ticks if stat else 0, True),))
+
+
 def _find_listeners(address: LoopbackAddress) -> frozenset[_Listener]:
     bound: dict[str, set[_Listener]] = {}
     for ip, listener in _listeners_on(address.endpoint.port):

@@ -1,0 +1,150 @@
+"""Dispatches the OpenAI requests that name a registered transformer."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from aiohttp import web
+
+from maxwell.gateway.billing_ipc import Provider
+from maxwell.gateway.error_responses import Refusal
+from maxwell.gateway.free_calls import forward_free
+from maxwell.gateway.json_values import as_object, as_objects, as_text, decode
+from maxwell.gateway.model_rate_lookup import ModelRates, metered_rates
+from maxwell.gateway.model_servers.transformers import request_validation
+from maxwell.gateway.model_servers.transformers.call import TransformerCall, json_response
+from maxwell.gateway.model_servers.transformers.responses import model_object
+from maxwell.gateway.model_servers.transformers.worker_pool import WorkerPool
+from maxwell.gateway.paid_call_lifecycle import is_disconnected
+from maxwell.gateway.providers import OPENAI
+from maxwell.gateway.routes import CHAT, EMBEDDINGS
+from maxwell.gateway.upstream import Upstream
+from maxwell.records.model_bill import REGISTERED_PROVIDER
+
+if TYPE_CHECKING:
+    import aiohttp
+
+    from maxwell.gateway.billing_ipc import ServedTransformer, Setup
+    from maxwell.gateway.budget_client import BudgetClient
+    from maxwell.gateway.json_values import Json
+    from maxwell.gateway.model_rate_lookup import Tariff
+    from maxwell.gateway.routes import Route
+
+_MODELS_PATH: Final = re.compile(r"(?:/v1)?/models(?:/(?P<name>.+))?")
+_LIST_TIMEOUT_S: Final = 5.0
+
+
+class _RegisteredModels(Upstream):
+    """Supplies the rates of registered models, which tariffs and published prices do not affect."""
+
+    def listed(self, model: str) -> ModelRates:
+        del model
+        assert self.core_power_mw is not None
+        return metered_rates(self.core_power_mw)
+
+    def chat_keys(self, model: str) -> list[tuple[str, ...]]:
+        del model
+        return [()]
+
+
+class TransformerService:
+    """Serves a command's registered transformers at the gateway's OpenAI base URL.
+
+    Args:
+        openai: the provider that receives requests for other models, if one is configured.
+    """
+
+    def __init__(
+        self,
+        setup: Setup,
+        budget_client: BudgetClient,
+        session: aiohttp.ClientSession,
+        tariff: Tariff,
+        openai: Upstream | None,
+    ) -> None:
+        self._models = setup.transformers
+        self._by_id = {m.digest: m for m in self._models} | {m.name: m for m in self._models}
+        self._budget_client = budget_client
+        self._openai = openai
+        provider = Provider("", {}, ready=True, core_power_mw=setup.core_power_mw)
+        self._upstream = _RegisteredModels(REGISTERED_PROVIDER, provider, session, tariff)
+        self._pool = WorkerPool()
+
+    async def describe(self, request: web.BaseRequest, route: Route) -> web.Response | None:
+        """Serves the model list or one registered model; returns None for any other request."""
+        match = _MODELS_PATH.fullmatch(route.path)
+        if route.provider != OPENAI or request.method != "GET" or match is None:
+            return None
+        if match["name"] is None:
+            entries = [*map(model_object, self._models), *await self._list_hosted(request, route)]
+            return json_response({"object": "list", "data": entries})
+        model = self._find(match["name"])
+        return None if model is None else json_response(model_object(model))
+
+    async def call(
+        self, request: web.BaseRequest, route: Route, data: bytes, purse: int
+    ) -> web.StreamResponse | None:
+        """Runs and bills a request; returns None if it is for another provider's model.
+
+        Raises:
+            Refusal: the request is invalid, or the call fails.
+        """
+        if route.provider != OPENAI:
+            return None
+        if self._openai is None:
+            _check_size(data)
+        body = as_object(decode(data))
+        name = route.model or as_text(body.get("model"))
+        if not name:
+            raise Refusal("request", "the request is not a JSON object that names a model")
+        if (model := self._find(name)) is None:
+            return None
+        _check_size(data)
+        if route.api is CHAT:
+            validated = request_validation.parse_chat(body, model)
+        elif route.api is EMBEDDINGS:
+            validated = request_validation.parse_embeddings(body, model)
+        else:
+            text = f"registered models serve /chat/completions and /embeddings, not {route.path}"
+            raise Refusal("request", text)
+        async with self._pool.slot(is_proof=validated.job.proof is not None):
+            if is_disconnected(request):
+                return web.Response()
+            return await TransformerCall(
+                request,
+                route,
+                self._upstream,
+                self._budget_client,
+                model=model,
+                validated=validated,
+                pool=self._pool,
+            ).run(purse)
+
+    def close(self) -> None:
+        """Kills the remaining workers."""
+        self._pool.close()
+
+    def _find(self, name: str) -> ServedTransformer | None:
+        """Returns None for a model that the configured provider may know."""
+        if name not in self._by_id and self._openai is None:
+            names = ", ".join(repr(model.name) for model in self._models)
+            raise Refusal("model", f"model {name[:200]!r} is not served; use one of: {names}")
+        return self._by_id.get(name)
+
+    async def _list_hosted(self, request: web.BaseRequest, route: Route) -> list[Json]:
+        """Returns the provider's models, or none if it fails."""
+        if self._openai is not None:
+            with suppress(Refusal, TimeoutError):
+                async with asyncio.timeout(_LIST_TIMEOUT_S):
+                    body = (await forward_free(request, route, self._openai)).body
+                listed = as_object(decode(body)).get("data") if isinstance(body, bytes) else None
+                return [m for m in as_objects(listed) if as_text(m.get("id")) not in self._by_id]
+        return []
+
+
+def _check_size(data: bytes) -> None:
+    if len(data) > (limit := request_validation.REQUEST_BYTES_MAX):
+        raise Refusal("size", f"requests to registered models are limited to {limit >> 20} MiB")
