@@ -491,6 +491,11 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "model never clamps values, so this input has no result and no proof. Other inputs are "
         "not affected."
     ),
+    "MX1750": (
+        "A model that `--model` or `models` names cannot be served to a command. It must be a "
+        "transformer with a unique name, and the gateway must route `openai`. A single command "
+        "cannot combine `--model` with `--power`. See `maxwell docs guides/registered-models`."
+    ),
     "MX1800": (
         "A thermal coordination operation failed; see the message for details. Local protection "
         "(power capping and pausing work) does not depend on coordination between nodes."

@@ -209,7 +209,6 @@ def test_submit_forwards_options(node: ApiFixture, maxwell: Maxwell, tmp_path: P
         ("--spend-max 1USD a.wasm", "--spend-max applies only to commands"),
         ("--allow-host example.com a.wasm", "--allow-host applies only to commands"),
         ("--request x -- true", "--request applies only to modules"),
-        ("--model x -- true", "--model applies only to modules"),
     ],
 )
 def test_conflicting_options_are_named_as_flags(

@@ -77,10 +77,18 @@ def output_of(*arguments: object, **options) -> str:
 
 
 class Daemon:
-    """A `maxwell up` process. `node` overrides `[node]` settings; None removes one."""
+    """A `maxwell up` process. `node` overrides `[node]` settings; None removes one.
+
+    `tables` is appended to its configuration file.
+    """
 
     def __init__(
-        self, state: Path, *options: str, node: dict | None = None, environ: dict | None = None
+        self,
+        state: Path,
+        *options: str,
+        node: dict | None = None,
+        environ: dict | None = None,
+        tables: str = "",
     ) -> None:
         self.environ = environ
         self.state = state
@@ -88,7 +96,8 @@ class Daemon:
         self.log = state.with_suffix(".log")
         config = state.with_suffix(".toml")
         node = {"cells": 1, "core_power": f"{CORE_POWER_MW} mW", **(node or {})}
-        config.write_text(toml_table("[node]", {k: v for k, v in node.items() if v is not None}))
+        node = {key: value for key, value in node.items() if value is not None}
+        config.write_text(toml_table("[node]", node) + tables)
         self._arguments = ("up", config, "--state", state, "--no-page", *options)
 
     def start(self) -> None:

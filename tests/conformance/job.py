@@ -24,6 +24,7 @@ OPTIONS = (
     "pause_reserve",
     "retries",
     "model_servers",
+    "models",
     "vm",
     "dirs",
     "allow_hosts",
@@ -31,6 +32,7 @@ OPTIONS = (
 )
 REPEATED_FLAGS = {
     "model_servers": "--model-server",
+    "models": "--model",
     "dirs": "--dir",
     "allow_hosts": "--allow-host",
     "rewards": "--reward",
@@ -64,6 +66,7 @@ class Job:
     pause_reserve: str | None = None
     retries: int | None = None
     model_servers: tuple[str, ...] = ()
+    models: tuple[str, ...] = ()
     vm: bool = False
     dirs: tuple[str, ...] = ()
     allow_hosts: tuple[str, ...] = ()

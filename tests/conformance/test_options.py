@@ -157,6 +157,7 @@ OPTIONS = {
         "--prometheus": Option("metrics", "fleet", lambda p: (p.directory / "metrics").exists()),
         "--erasure-tax": Option(None, ALL, None),
         "--wasm": Option(None, "", None),
+        "--model": Option("missing", "command", is_looked_up),
     },
     "submit": {
         **COMMON,
@@ -168,7 +169,7 @@ OPTIONS = {
         "--folder": Option("sub", "command", prints("file-in-sub")),
         "--carry": Option(None, "command", None),
         "--request": Option("missing", "module", is_looked_up),
-        "--model": Option("missing", "module", is_looked_up),
+        "--model": Option("missing", SINGLE, is_looked_up),
         "--reward": Option("missing", SINGLE, is_looked_up),
         "--deadline": Option("200ms", SINGLE, process_has("outcome", "deadline"), sleeps=True),
         "--count": Option("2", SINGLE, lambda probe: "batch" in probe.process),

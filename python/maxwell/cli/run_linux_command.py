@@ -16,7 +16,7 @@ from maxwell.cli.ui.console import print_note
 from maxwell.observe.status_text import warning_text
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Mapping
     from pathlib import Path
 
     from maxwell.cli.options.output_flags import Settings
@@ -104,7 +104,7 @@ def _run(
 
         kept = () if options["out"] is None else (os.path.abspath(str(options["out"])),)
         confinement = Confinement(env=tuple(variables), kept=kept, env_files=files_to_mask(files))
-    vm, on_progress = _announce_vm(options, settings) if vm_flag(options) else (None, None)
+    vm = _announce_vm(options, settings) if vm_flag(options) else None
     run_dir = replaced = None
     if options["out"] is not None:
         from maxwell.cli.run_fleet import claim_run_directory
@@ -131,6 +131,7 @@ def _run(
         dirs=cast("tuple[str, ...]", options["dirs"]),
         allow_hosts=cast("tuple[str, ...]", options["allow_hosts"]),
         model_servers=cast("tuple[str, ...]", options["model_servers"]),
+        models=cast("tuple[str, ...]", options["models"]),
     )
     as_json = bool(options["json"])
 
@@ -159,7 +160,7 @@ def _run(
             on_ready=begin,
             in_foreground=True,
             on_start=start,
-            on_progress=on_progress,
+            on_progress=_print_status if settings.progress and not settings.quiet else None,
         )
     except BaseException:
         if run_dir is not None:
@@ -172,18 +173,15 @@ def _run(
     return result.returncode if result.returncode >= 0 else 128 - result.returncode
 
 
-def _announce_vm(
-    options: Mapping[str, object], settings: Settings
-) -> tuple[VmOptions, Callable[[str], None] | None]:
-    """Prints the VM's image and monitor. Returns its options and a progress callback."""
+def _announce_vm(options: Mapping[str, object], settings: Settings) -> VmOptions:
+    """Prints the VM's image and monitor, and returns its options."""
     from maxwell.cli.ui.vm_progress import local_backend, vm_line
     from maxwell.config.vm_options import VmOptions
 
     vm = VmOptions(True, cast("str | None", options["image"]) or "", bool(options["emulate"]))
-    if settings.quiet:
-        return vm, None
-    _print_status(vm_line(vm.image, local_backend(settings, emulate=vm.emulate)))
-    return vm, _print_status if settings.progress else None
+    if not settings.quiet:
+        _print_status(vm_line(vm.image, local_backend(settings, emulate=vm.emulate)))
+    return vm
 
 
 def _show(

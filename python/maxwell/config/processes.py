@@ -244,7 +244,7 @@ def _check_module(table: Table) -> None:
 
 def _check_command(table: Table) -> None:
     """Rejects an empty command and keys that apply only to modules."""
-    for key in ("module", "args", "requests", "models"):
+    for key in ("module", "args", "requests"):
         if table.has(key):
             table.report_error(
                 key,

@@ -294,6 +294,7 @@ class AuctionEngine(Engine):
             self,
             has_budget=self.config.budget_uj is not None,
             mode="fleet" if self._is_run else "node",
+            find_transformer=self.inferences.find_transformer,
         )
         stack.callback(self.model_calls.close)
         self._guest_api = GuestListener(self._workdir.directory, self._create_guest_server)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING, Final, cast
 
 from maxwell.engine.core.clock import RunClock
@@ -22,10 +23,12 @@ from maxwell.executor.process_tree import parent_pid
 if TYPE_CHECKING:
     import select
     from contextlib import ExitStack
+    from pathlib import Path
 
     from maxwell.config import FleetConfig
     from maxwell.energy import NodeReading
     from maxwell.engine.core.event_log_writer import Journal
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.engine.drivers.process.direct_driver import DirectCommand
     from maxwell.engine.subsystems.guest_api.server import GuestServer
@@ -61,10 +64,16 @@ class DirectEngine(Engine):
         self.scheduler = self.direct
         self.processes = ProcessTable(LocalSlots(self.direct.slot))
         calls = None
-        if needs_gateway(spec, command.environ):
+        if spec.models or needs_gateway(spec, command.environ):
             from maxwell.engine.drivers.process.gateway_manager import CommandCalls
 
-            calls = CommandCalls(self, has_budget=node.budget_uj is not None, mode="command")
+            calls = CommandCalls(
+                self,
+                has_budget=node.budget_uj is not None,
+                mode="command",
+                find_transformer=self._find_transformer,
+                standalone_cores=command.cores or len(os.sched_getaffinity(0)),
+            )
             stack.callback(calls.close)
         guest_api = GuestListener(None, self._create_guest_server)
         stack.callback(guest_api.close)
@@ -99,6 +108,12 @@ class DirectEngine(Engine):
         self.driver.start(self.entry, (), fields.update)
         self.main_pid: Final = cast("int", fields["main"])
         self.entry.supervisor_pid = parent_pid(self.main_pid)
+
+    def _find_transformer(self, entry: ProcessEntry, name: str) -> Path:
+        from maxwell.proofs.model_store import ModelStore
+
+        del entry
+        return ModelStore().folder / next(m.digest for m in self._fleet.models if m.name == name)
 
     def _create_guest_server(self, epoll: select.epoll) -> GuestServer:
         from maxwell.engine.subsystems.guest_api.routes import Router

@@ -98,6 +98,14 @@ INTERRUPTED_S: Final = 1.0
     help="Write Prometheus metrics to this file every second. Fleets only.",
 )
 @click.option(
+    "--model",
+    "models",
+    multiple=True,
+    metavar="[NAME=]MODEL",
+    help="Serve a transformer to a command through the OpenAI API, and charge for its CPU time. "
+    "MODEL is hf:OWNER/NAME, a checkpoint directory, or a registered model's name or digest.",
+)
+@click.option(
     "--wasm",
     is_flag=True,
     help="Run SCRIPT.py on CPython for WebAssembly, in the Wasm sandbox.",
@@ -131,6 +139,7 @@ def command(
     name: str | None,
     allow_hosts: tuple[str, ...],
     model_servers: tuple[str, ...],
+    models: tuple[str, ...],
     cores: int | str | None,
     vm: bool,
     image: str | None,
@@ -177,6 +186,7 @@ def command(
         ("--spend-max", "spend_max", spend_max),
         ("--allow-host", "allow_hosts", allow_hosts or None),
         ("--model-server", "model_servers", model_servers or None),
+        ("--model", "models", models or None),
         ("--cores", "cores", cores),
         (vm_option, vm_option.removeprefix("--"), vm_option or None),
     ):

@@ -96,7 +96,8 @@ UPLOAD_NOTICE_BYTES: Final = 16 << 20
     "models",
     multiple=True,
     metavar="NAME",
-    help="Allow a module to call this model from the node's configuration.",
+    help="Allow the job to call this model from the node's configuration. A command calls a "
+    "transformer through the OpenAI API.",
 )
 @click.option(
     "--reward",
@@ -362,7 +363,7 @@ def _check_option_combinations(terms: Terms, *, is_command: bool) -> None:
         "start": restart == "always" and parallel is not None and parallel < (count or 0),
     }
     if is_command:
-        unsupported = {"--request": terms.get("requests"), "--model": terms.get("models")}
+        unsupported = {"--request": terms.get("requests")}
     else:
         unsupported = {
             "--cores": terms.get("cores"),

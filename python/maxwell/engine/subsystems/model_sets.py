@@ -13,6 +13,7 @@ from maxwell.engine.core.worker_protocol import InferenceRequested
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from pathlib import Path
 
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.worker_protocol import CellEvent, Message
@@ -41,6 +42,11 @@ class ModelSets(Subsystem):
     def of(self, entry: ProcessEntry) -> InferenceSubsystem | None:
         """Returns the model set of a process, or None if no models are available to it."""
         return self.by_job.get(entry.config.batch or entry.name, self._configured)
+
+    def find_transformer(self, entry: ProcessEntry, name: str) -> Path | None:
+        """Returns the store directory of one of a process's models, unless it is an ONNX model."""
+        models = self.of(entry)
+        return None if models is None else models.transformer_directory(name)
 
     def add(self, models: InferenceSubsystem) -> None:
         """Registers a submitted set. The caller watches its `poll_fd`."""

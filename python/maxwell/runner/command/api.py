@@ -64,6 +64,7 @@ def run(
     dirs: Sequence[str] | Mapping[str, str] = (),
     allow_hosts: Sequence[str] = (),
     model_servers: Sequence[str] = (),
+    models: Sequence[str] = (),
     name: str | None = None,
     out: str | os.PathLike[str] | None = None,
     stdin: Stream = None,
@@ -111,6 +112,8 @@ def run(
         allow_hosts: hosts that the sandbox may connect to, each as `"NAME[:PORT]"`.
         model_servers: model servers on this machine, each as `"HOST:PORT"`. The command pays for
             their CPU time during its calls.
+        models: transformers to serve through the OpenAI API, each as `"[NAME=]MODEL"`. MODEL is
+            `hf:OWNER/NAME`, a checkpoint directory, or a registered model's name or digest.
         name: the process name in the report.
         out: the directory for the run's report, events and receipts.
         stdin: as in `subprocess.run`.
@@ -182,6 +185,7 @@ def run(
                 dirs=dirs,
                 allow_hosts=allow_hosts,
                 model_servers=model_servers,
+                models=[models] if isinstance(models, str) else models,
                 environ=None if env is None else dict(env),
                 cwd=None if cwd is None else os.fspath(cwd),
                 out=None if run_dir is None else run_dir.path,

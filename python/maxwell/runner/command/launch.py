@@ -45,6 +45,7 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
         dirs: additional directories in the sandbox, as in a fleet file.
         allow_hosts: hosts that the sandbox may connect to.
         model_servers: addresses of local model servers to meter.
+        models: transformers to serve, each as `[NAME=]MODEL`.
         environ: the environment; inherited by default.
         cwd: the working directory; inherited by default.
         out: an existing output directory, or None to write no files.
@@ -61,6 +62,7 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     dirs: Sequence[str] | Mapping[str, str] = ()
     allow_hosts: Sequence[str] = ()
     model_servers: Sequence[str] = ()
+    models: Sequence[str] = ()
     environ: dict[str, str] | None = None
     cwd: str | None = None
     out: Path | None = None
@@ -97,7 +99,7 @@ def run_command(
         in_foreground: whether to forward signals, job control and inheritable descriptors.
         cancelled: kills the command when set.
         on_start: called before anything is written to the output directory.
-        on_progress: called with each step of building a VM's image or template.
+        on_progress: called with each step of importing a model, or building a VM's image.
 
     Raises:
         ConfigError: a value is invalid; nothing has run.
@@ -123,6 +125,7 @@ def run_command(
         from maxwell.engine.drivers.process.direct_driver import DirectCommand
         from maxwell.engine.drivers.process.single_command_fleet import (
             command_fleet,
+            with_models,
         )
         from maxwell.engine.standalone_engine import DirectEngine
         from maxwell.observe.report import Report
@@ -142,6 +145,8 @@ def run_command(
             cwd=command.cwd,
             vm=command.vm,
         )
+        if command.models:
+            fleet = with_models(fleet, command.models, on_progress)
         journal = Journal(command.out, None, None, on_start=on_start)
         if on_progress is not None:
             journal.on_progress = on_progress

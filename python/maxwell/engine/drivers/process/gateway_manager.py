@@ -6,19 +6,22 @@ import select
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
 
+from maxwell.config.schema import ALL_CORES
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import Withdrawn
 from maxwell.errors import InternalError
 from maxwell.gateway.environment import GATEWAY_VARIABLE
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Callable, Iterator, Mapping
+    from pathlib import Path
 
     from maxwell.engine.core.model_call_interface import CallAccount
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext, UsageStore
     from maxwell.engine.core.worker_protocol import CellEvent
     from maxwell.engine.drivers.process.model_call_refusals import Mode
+    from maxwell.gateway.billing_ipc import ServedTransformer
 
 CALLERS_MAX: Final = 1_000
 """Number of commands whose original environment is remembered."""
@@ -31,12 +34,25 @@ class CommandCalls(Subsystem):
         engine: the engine.
         has_budget: whether the energy budget is fixed, in which case call energy is charged.
         mode: whether the engine runs a standalone command, a fleet or a node.
+        find_transformer: returns the store directory of a command's model, given its name, or None
+            if the model is not a transformer.
+        standalone_cores: the number of cores of a standalone command.
     """
 
     event_types = (Withdrawn,)
 
-    def __init__(self, engine: EngineContext, *, has_budget: bool, mode: Mode) -> None:
+    def __init__(
+        self,
+        engine: EngineContext,
+        *,
+        has_budget: bool,
+        mode: Mode,
+        find_transformer: Callable[[ProcessEntry, str], Path | None],
+        standalone_cores: int | None = None,
+    ) -> None:
         self._engine = engine
+        self._find_transformer = find_transformer
+        self._standalone_cores = standalone_cores
         self.ledger = engine.economy.ledger
         self.journal = engine.journal
         self.has_budget = has_budget
@@ -54,6 +70,11 @@ class CommandCalls(Subsystem):
         """Readable when a gateway has sent a message."""
         return self._epoll.fileno()
 
+    def transformers_of(self, entry: ProcessEntry) -> dict[str, Path]:
+        """Returns the store directories of the transformers that a command names."""
+        found = {name: self._find_transformer(entry, name) for name in entry.config.models}
+        return {name: path for name, path in found.items() if path is not None}
+
     def start(self, entry: ProcessEntry, environ: Mapping[str, str]) -> dict[str, str]:
         """Opens a gateway and returns the command's environment.
 
@@ -62,7 +83,14 @@ class CommandCalls(Subsystem):
         """
         from maxwell.engine.drivers.process.model_call_billing import open_calls
 
-        changed = open_calls(self, entry, environ)
+        transformers: list[ServedTransformer] = []
+        if directories := self.transformers_of(entry):
+            from maxwell.engine.drivers.process.served_transformers import describe_transformers
+
+            cores = self._standalone_cores or entry.config.cores
+            threads = self._engine.config.cells if cores == ALL_CORES else cores
+            transformers = describe_transformers(directories, environ, threads=threads)
+        changed = open_calls(self, entry, environ, transformers)
         if entry.calls is not None:
             descriptor = entry.calls.gateway.fileno()
             self._open[descriptor] = entry, entry.calls

@@ -68,7 +68,7 @@ def open_services(
         MaxwellError: an allowed host is invalid, or a limit cannot be enforced.
     """
     network = _network_policy(entry.config, environ)
-    if calls is not None and needs_gateway(entry.config, environ):
+    if calls is not None and (needs_gateway(entry.config, environ) or calls.transformers_of(entry)):
         environ = calls.start(entry, environ)
     if "PWD" in environ and not _is_path_of(environ["PWD"], cwd or "."):
         environ = {**environ, "PWD": os.path.realpath(cwd or "/proc/self/cwd")}

@@ -20,7 +20,7 @@ from maxwell.records.model_bill import Bill, total
 from maxwell.records.overruns import overrun_text
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Mapping, Sequence
 
     from maxwell.engine.core.event_log_writer import Journal
     from maxwell.engine.core.model_call_interface import CallAccount
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.subsystem_interface import UsageStore
     from maxwell.engine.drivers.process.model_call_refusals import Mode, RefusedCall
     from maxwell.executor.confine.bubblewrap_sandbox import GatewayAddress
+    from maxwell.gateway.billing_ipc import ServedTransformer
     from maxwell.market.ledger import Ledger
     from maxwell.records.model_bill import CallStep, ModelBill
     from maxwell.records.run_metrics import ProcessRecord
@@ -73,21 +74,26 @@ class ModelCalls(PurseOwner):
     Args:
         context: provides the ledger, the event log and the command's balance.
         entry: the command, which has already been funded.
+        runs_models: whether the gateway runs registered transformers. They use this machine's
+            cores, so the command's calls are charged even under a power cap.
 
     Attributes:
         refusal: the last call refused for lack of funds, until another call is allowed.
     """
 
-    def __init__(self, context: CallContext, entry: ProcessEntry) -> None:
+    def __init__(
+        self, context: CallContext, entry: ProcessEntry, *, runs_models: bool = False
+    ) -> None:
         config, ledger = entry.config, context.ledger
         self._context = context
         self._entry = entry
         self._is_granted = config.account in ledger.grants
+        has_budget = context.has_budget and not config.has_unpaid_calls
         self.energy: Final = CallEnergy(
             ledger,
             entry,
             context,
-            is_paid=self._is_granted or (context.has_budget and not config.has_unpaid_calls),
+            is_paid=self._is_granted or has_budget or runs_models,
             uses_account=context.mode != "command",
         )
         self.dollars: Final = CallDollars(ledger, entry)
@@ -103,7 +109,9 @@ class ModelCalls(PurseOwner):
         self.refusal: RefusedCall | None = None
         self._in_flight: dict[int, CallStep] = {}
         self._stop_at_ns: int | None = None
-        self._is_expected = config.spend_max_microusd is not None or bool(config.model_servers)
+        self._is_expected = (
+            config.spend_max_microusd is not None or bool(config.model_servers) or runs_models
+        )
         self._is_closed = False
 
     @property
@@ -268,20 +276,25 @@ class ModelCalls(PurseOwner):
 
 
 def open_calls(
-    context: CallContext, entry: ProcessEntry, environ: Mapping[str, str]
+    context: CallContext,
+    entry: ProcessEntry,
+    environ: Mapping[str, str],
+    transformers: Sequence[ServedTransformer] = (),
 ) -> dict[str, str]:
     """Opens a command's gateway as `entry.calls`, and returns the command's environment.
 
-    If the gateway cannot be opened, a command without a limit or a model server runs with a
-    warning instead.
+    If the gateway cannot be opened, a command without a limit, a model server or a transformer runs
+    with a warning instead.
 
     Raises:
         ConfigError: the command has a limit that could not be enforced. MX1050 for a missing or
             invalid key, MX1001 to MX1006 for the tariff file, MX1062 for a model server.
     """
-    config, calls = entry.config, ModelCalls(context, entry)
+    config, calls = entry.config, ModelCalls(context, entry, runs_models=bool(transformers))
     try:
-        variables = calls.gateway.start(environ, config.model_servers, context.core_power_mw)
+        variables = calls.gateway.start(
+            environ, config.model_servers, context.core_power_mw, transformers
+        )
         if not calls.gateway.providers:
             raise ConfigError(
                 "no provider's key is set in the environment of the job, so --spend-max would "
@@ -292,7 +305,7 @@ def open_calls(
             )
     except ConfigError as error:
         calls.gateway.close()
-        if config.has_lifetime_limit or config.model_servers:
+        if config.has_lifetime_limit or config.model_servers or transformers:
             raise
         entry.warnings.append(f"its model calls are not counted: {error.message}")
         # A grant must not allow uncounted calls, and a sandbox must not see real keys.

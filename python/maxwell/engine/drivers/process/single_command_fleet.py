@@ -28,12 +28,12 @@ from maxwell.config.table_reader import Source
 from maxwell.energy import EnergyModel, HostPaths
 from maxwell.energy.sources.rapl import RaplSource
 from maxwell.engine.core.prepared_workload import NO_MODULE, Admitted
-from maxwell.errors import EnergyError
+from maxwell.errors import ConfigError, EnergyError
 from maxwell.measurement_cache import load_measurement, store_measurement
 from maxwell.units import parse_bytes, parse_cost_microusd
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from maxwell.config.schema import DirConfig
     from maxwell.config.vm_options import VmOptions
@@ -130,6 +130,27 @@ def command_fleet(
         ),
         base_dir=Path.cwd(),
     )
+
+
+def with_models(
+    fleet: FleetConfig, options: Sequence[str], progress: Callable[[str], None] | None
+) -> FleetConfig:
+    """Adds the transformers of `[NAME=]MODEL` options to the result of `command_fleet`.
+
+    Raises:
+        MaxwellError: the command has a power cap, or a model cannot be resolved.
+    """
+    if fleet.node.power_mw is not None:
+        raise ConfigError(
+            "--model cannot be combined with --power, which cannot throttle a model's CPU time",
+            code="MX1750",
+            hint="use --budget, or a fleet file in which an account pays for the calls",
+        )
+    from maxwell.engine.drivers.process.served_transformers import resolve_models
+
+    models = resolve_models(options, progress)
+    process = msgspec.structs.replace(fleet.processes[0], models=tuple(m.name for m in models))
+    return msgspec.structs.replace(fleet, models=models, processes=(process,))
 
 
 def command_model(node: NodeConfig) -> EnergyModel:

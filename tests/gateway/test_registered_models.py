@@ -1,0 +1,480 @@
+"""Registered transformers, served to the real OpenAI client by real worker processes."""
+
+import base64
+import json
+import os
+import random
+import signal
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import numpy as np
+import openai
+import pytest
+from msgspec.structs import replace
+
+import maxwell
+from maxwell.engine.drivers.process.served_transformers import describe_transformers, resolve_models
+from maxwell.errors import ConfigError, ProofError
+from maxwell.gateway.billing_ipc import ServedTransformer
+from maxwell.gateway.budget import Purse
+from maxwell.gateway.error_responses import Refusal
+from maxwell.gateway.model_servers.transformers import worker_pool
+from maxwell.gateway.model_servers.transformers.request_validation import (
+    parse_chat,
+    parse_embeddings,
+)
+from maxwell.gateway.model_servers.transformers.stop_sequences import StopFilter
+from maxwell.proofs import ModelStore, TransformerModel, TransformerProof
+from maxwell.records.energy_cost_pair import NOTHING
+from maxwell.records.model_bill import total
+from support.model_server import tree_cpu_ns
+from support.program import await_true
+from support.tiny_transformers import write_checkpoint
+
+from .conftest import KILOJOULE, GatewayHarness, ThreadGateway
+
+CORE_POWER_MW = 2_000
+MESSAGES = [{"role": "user", "content": "Hello"}]
+LONG_MESSAGES = [{"role": "user", "content": "a" * 900}]
+"""Proving a reply to this takes seconds."""
+DECODER = ServedTransformer(
+    name="chat",
+    digest="0" * 64,
+    directory="/nonexistent",
+    is_encoder=False,
+    context_length=256,
+    width=24,
+    threads=1,
+    memory_bytes=1 << 30,
+)
+ENCODER = replace(DECODER, name="embed", is_encoder=True)
+
+
+@pytest.fixture(scope="module")
+def models(tmp_path_factory):
+    root = tmp_path_factory.mktemp("models")
+    checkpoints = {
+        "chat": write_checkpoint(root / "chat", "llama", max_position_embeddings=1_024),
+        "embed": write_checkpoint(root / "embed", "bert"),
+    }
+    store = ModelStore(root / "models")
+    return {
+        name: TransformerModel.register(path, store=store) for name, path in checkpoints.items()
+    }
+
+
+class ServingGateway(ThreadGateway):
+    transformers = ()
+
+    def start(self, environ):
+        return super().start(environ, (), CORE_POWER_MW, self.transformers)
+
+
+def describe(models):
+    return describe_transformers({n: m.files.directory for n, m in models.items()}, {}, threads=1)
+
+
+@contextmanager
+def serving(transformers, purse=None, environ=None):
+    purse = purse or Purse(KILOJOULE)
+    gateway = ServingGateway(purse)
+    gateway.transformers = transformers
+    run = GatewayHarness(gateway, {"MAXWELL_TARIFF": "/nonexistent", **(environ or {})})
+    run.client = run.openai(max_retries=0)
+    try:
+        yield run
+    finally:
+        run.close()
+    assert purse.reserved == NOTHING
+    assert (purse.spent + purse.overrun).energy_uj == total(run.close()).energy_uj
+
+
+@pytest.fixture(scope="module")
+def client(models):
+    with serving(describe(models)) as run:
+        yield run.client
+
+
+@pytest.fixture
+def workers(monkeypatch):
+    """The worker processes that gateways start during the test."""
+    started, spawn = [], worker_pool._spawn
+
+    def recording_spawn(*arguments):
+        started.append(spawn(*arguments))
+        return started[-1]
+
+    monkeypatch.setattr(worker_pool, "_spawn", recording_spawn)
+    return started
+
+
+def ask(client, messages=MESSAGES, **fields):
+    return client.chat.completions.create(
+        **{"model": "chat", "messages": messages, "max_tokens": 12, **fields}
+    )
+
+
+def text_of(client, **fields):
+    return ask(client, **fields).choices[0].message.content
+
+
+def start_proof(client):
+    """Returns a stream whose worker has generated the reply and is proving it."""
+    stream = ask(
+        client, LONG_MESSAGES, max_tokens=1, stream=True, extra_body={"maxwell_proof": True}
+    )
+    next(stream)
+    return stream
+
+
+def verified(encoded, model, context=b""):
+    proof = TransformerProof.from_bytes(base64.b64decode(encoded))
+    proof.verify(model.digest, context=context)
+    return proof
+
+
+def test_greedy_reply_matches_the_model(client, models):
+    model = models["chat"]
+    prompt = model.codec.encode_chat(MESSAGES)
+    tokens = list(model.generate(prompt, max_tokens=12))
+    reply = ask(client, temperature=0, model=model.digest)
+    assert reply.choices[0].message.content == model.codec.decode(tokens)
+    assert reply.choices[0].finish_reason == "length"
+    assert (reply.usage.prompt_tokens, reply.usage.completion_tokens) == (len(prompt), 12)
+    assert reply.model_extra == {"maxwell_digest": model.digest}
+
+
+def test_stream_matches_the_complete_reply(client):
+    whole = ask(client, seed=1)
+    *chunks, last = ask(client, seed=1, stream=True, stream_options={"include_usage": True})
+    text = "".join(chunk.choices[0].delta.content or "" for chunk in chunks)
+    assert text == whole.choices[0].message.content
+    assert chunks[-1].choices[0].finish_reason == whole.choices[0].finish_reason
+    assert last.usage == whole.usage
+
+
+def test_sampling_depends_on_the_seed(client):
+    first = text_of(client, temperature=2, seed=1)
+    assert first == text_of(client, temperature=2, seed=1)
+    assert first != text_of(client, temperature=2, seed=-1)
+    assert text_of(client, temperature=2, top_p=1e-9) == text_of(client, temperature=0)
+
+
+def test_reply_ends_before_a_stop_sequence(client):
+    text = text_of(client, temperature=2, seed=3)
+    reply = ask(client, temperature=2, seed=3, stop=text[3:5])
+    assert reply.choices[0].message.content == text.partition(text[3:5])[0]
+    assert reply.choices[0].finish_reason == "stop"
+
+
+def test_context_window_limits_the_reply_and_the_prompt(client):
+    reply = ask(client, [{"role": "user", "content": "a" * 1_003}], max_tokens=99, temperature=0)
+    assert (reply.usage.total_tokens, reply.choices[0].finish_reason) == (1_024, "length")
+    with pytest.raises(openai.BadRequestError, match="context_length_exceeded"):
+        ask(client, [{"role": "user", "content": "a" * 1_024}], stream=True)
+    with pytest.raises(openai.BadRequestError, match=r"input\[1\] has 302 tokens"):
+        client.embeddings.create(model="embed", input=["a", "a" * 300])
+
+
+@pytest.mark.parametrize("encoding", ["float", openai.omit], ids=["float", "base64"])
+def test_embeddings_match_the_model(client, models, encoding):
+    texts = ["one", "and two"]
+    reply = client.embeddings.create(model="embed", input=texts, encoding_format=encoding)
+    expected = [models["embed"].embed(text).tolist() for text in texts]
+    assert [item.embedding for item in reply.data] == expected
+    assert reply.usage.total_tokens == 14
+
+
+@pytest.mark.parametrize("stream", [False, True])
+def test_reply_is_proved(client, models, stream):
+    reply = ask(client, stream=stream, extra_body={"maxwell_proof": {"context": "01ab"}})
+    encoded = (list(reply)[-1] if stream else reply).maxwell_proof
+    proof = verified(encoded, models["chat"], b"\x01\xab")
+    assert proof.reply == text_of(client, temperature=0)
+    assert list(proof.prompt_tokens) == models["chat"].codec.encode_chat(MESSAGES)
+    with pytest.raises(ProofError):
+        verified(encoded, models["chat"])
+
+
+def test_each_embedding_is_proved(client, models):
+    options = {"maxwell_proof": True}
+    reply = client.embeddings.create(model="embed", input=["a", "b"], extra_body=options)
+    for item in reply.data:
+        proof = verified(item.maxwell_proof, models["embed"])
+        assert np.array_equal(proof.embedding, item.embedding)
+
+
+def test_models_are_listed(client):
+    assert [model.id for model in client.models.list()] == ["chat", "embed"]
+    assert client.models.retrieve("embed").owned_by == "maxwell"
+    with pytest.raises(openai.NotFoundError, match="use one of"):
+        ask(client, model="gpt-4o")
+    with pytest.raises(openai.BadRequestError, match="not /responses"):
+        client.responses.create(model="chat", input="Hello")
+
+
+def test_hosted_models_are_forwarded_but_never_proved(provider):
+    purse = Purse(None)
+    with serving([DECODER], purse, provider.environ) as run:
+        with pytest.raises(openai.BadRequestError, match=r"hosted APIs .* cannot be proved"):
+            ask(run.client, model="gpt-4o", extra_body={"maxwell_proof": True})
+        assert (purse.spent, provider.seen) == (NOTHING, [])
+        ask(run.client, model="gpt-4o", extra_body={"maxwell_proof": False})
+        assert next(iter(run.client.models.list())).id == "chat"
+    assert purse.spent.cost_microusd > 0
+
+
+def user(content, **fields):
+    return {"messages": [{"role": "user", "content": content, **fields}]}
+
+
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [
+        ({"tools": [{"type": "function"}], "n": 2}, "registered models: tools, n=2"),
+        ({"logprobs": True}, "logprobs"),
+        ({"response_format": {"type": "json_object"}}, "response_format"),
+        ({"frequency_penalty": 0.5}, "frequency_penalty"),
+        ({"top_k": 5}, "top_k"),
+        (user([{"type": "image_url"}]), "image_url"),
+        (user("a", name="b"), r"messages\[0\].name"),
+        (user("a", role="tool"), "role='tool'"),
+        (user("a" * 9_000), "9,000 characters"),
+        ({"max_tokens": 0}, "max_tokens"),
+        ({"maxwell_proof": True, "temperature": 0.7}, "temperature=0.7: only greedy"),
+        ({"maxwell_proof": True, "top_p": 0.9}, "top_p=0.9: only greedy"),
+        ({"maxwell_proof": True, "stop": "."}, "combined with stop"),
+        ({"maxwell_proof": {"context": "xyz"}}, "hexadecimal"),
+        ({"maxwell_proof": {"nonce": "00"}}, "nonce"),
+        ({"input": [[1, 2]]}, "token IDs"),
+        ({"input": "a", "dimensions": 8}, "has 24 dimensions"),
+        ({"input": ["a"] * 2_049}, "2048"),
+        ({"input": ["a"] * 9, "maxwell_proof": True}, "too many inputs"),
+    ],
+)
+def test_unsupported_requests_are_rejected_by_name(fields, message):
+    parse, model = (parse_embeddings, ENCODER) if "input" in fields else (parse_chat, DECODER)
+    with pytest.raises(Refusal, match=message):
+        parse(fields if "input" in fields else {"messages": MESSAGES, **fields}, model)
+
+
+def test_default_values_of_unsupported_fields_are_accepted():
+    message = {"role": "assistant", "content": "a", "refusal": None, "annotations": []}
+    body = {"messages": [message], "n": 1, "tools": [], "presence_penalty": 0.0, "user": "u"}
+    assert parse_chat(body | {"stop": None}, DECODER).job.temperature == 1
+
+
+def test_fuzzed_requests_are_accepted_or_refused():
+    generator = random.Random(0)
+    keys = [
+        "role",
+        "content",
+        "type",
+        "text",
+        "context",
+        "input",
+        "messages",
+        "stop",
+        "seed",
+        "top_p",
+        "temperature",
+        "n",
+    ]
+    keys += ["maxwell_proof", "max_tokens", "stream", "stream_options", "dimensions"]
+    leaves = [None, True, 0, 1, -1, 0.5, 10**30, "", "user", "text", "00"]
+
+    def value(depth):
+        kind = generator.randrange(4) if depth else 0
+        if kind < 2:
+            return generator.choice(leaves)
+        items = [value(depth - 1) for _ in range(generator.randrange(3))]
+        return items if kind == 2 else {generator.choice(keys): item for item in items}
+
+    for _ in range(3_000):
+        extra = {generator.choice(keys): value(3) for _ in range(generator.randrange(3))}
+        with suppress(Refusal):
+            parse_chat(user(generator.choice(["a", value(3)])) | extra, DECODER)
+        with suppress(Refusal):
+            parse_embeddings({"input": "a"} | extra, ENCODER)
+
+
+def test_stop_filter_is_independent_of_token_boundaries():
+    generator = random.Random(0)
+    for _ in range(500):
+        pieces = ["".join(generator.choices("ab", k=generator.randrange(4))) for _ in range(6)]
+        stops, sent = StopFilter(["abba"]), ""
+        for index, piece in enumerate(pieces):
+            sent += "" if stops.is_stopped else stops.feed(piece, is_last=index == 5)
+        assert sent == "".join(pieces).partition("abba")[0]
+
+
+def test_refused_calls_start_no_worker(workers):
+    with serving([DECODER], Purse(1_000)) as run:
+        for messages, status in ((MESSAGES, 402), (user("a" * (4 << 20))["messages"], 413)):
+            with pytest.raises(openai.APIStatusError) as raised:
+                ask(run.client, messages)
+            assert raised.value.status_code == status
+    assert (workers, total(run.close()).energy_uj) == ([], 0)
+
+
+def test_bill_matches_the_kernel_cpu_time_of_the_worker(models, workers):
+    with serving(describe(models)) as run:
+        replies = [ask(run.client), ask(run.client, extra_body={"maxwell_proof": True})]
+        (worker,) = workers
+        used_uj = tree_cpu_ns(worker.pid) * CORE_POWER_MW // 1_000_000
+    (bill,) = run.close()
+    assert bill.energy_uj == pytest.approx(used_uj, abs=40 * CORE_POWER_MW)
+    assert (bill.provider, bill.calls, bill.failed, bill.cost_microusd) == ("maxwell", 2, 0, 0)
+    assert bill.output_tokens == sum(reply.usage.completion_tokens for reply in replies)
+    assert worker.returncode == -signal.SIGKILL
+
+
+@pytest.mark.extended
+def test_call_is_cut_off_when_funds_run_out(models, workers):
+    with serving(describe(models), Purse(300 * CORE_POWER_MW)) as run:
+        with pytest.raises(openai.APIStatusError, match="402"):
+            ask(run.client, LONG_MESSAGES, extra_body={"maxwell_proof": True})
+        await_true("the worker has exited", lambda: workers[0].returncode == -signal.SIGKILL)
+    (bill,) = run.close()
+    assert bill.truncated == 1
+    assert bill.energy_uj > 0
+
+
+@pytest.mark.extended
+def test_stalled_proof_blocks_no_other_call_and_ends_on_disconnect(models, workers):
+    with serving(describe(models)) as run:
+        stream = start_proof(run.client)
+        workers[0].send_signal(signal.SIGSTOP)
+        used_uj = tree_cpu_ns(workers[0].pid) * CORE_POWER_MW // 1_000_000
+        assert run.client.embeddings.create(model="embed", input="a").data
+        stream.close()
+        await_true("the worker has exited", lambda: workers[0].returncode == -signal.SIGKILL)
+    bill = next(bill for bill in run.close() if bill.model == "chat")
+    assert bill.failed == 1
+    assert bill.energy_uj == pytest.approx(used_uj, abs=60 * CORE_POWER_MW)
+
+
+@pytest.mark.extended
+def test_crashed_worker_is_billed_and_replaced(models, workers):
+    with serving(describe(models)) as run:
+        stream = start_proof(run.client)
+        os.kill(workers[0].pid, signal.SIGKILL)
+        with pytest.raises(openai.APIError, match="worker process of 'chat' exited"):
+            list(stream)
+        ask(run.client)
+    (bill,) = run.close()
+    assert (bill.calls, bill.failed, bill.refused, len(workers)) == (2, 1, 0, 2)
+
+
+@pytest.mark.extended
+def test_concurrent_calls_share_a_bounded_pool(models, workers, monkeypatch):
+    with serving(describe(models)) as run, ThreadPoolExecutor(8) as pool:
+        texts = set(pool.map(lambda _: text_of(run.client, seed=1), range(8)))
+        assert len(texts) == 1
+        assert len(workers) <= worker_pool.WORKERS_MAX
+        monkeypatch.setattr(worker_pool, "CALLS_MAX", 0)
+        with pytest.raises(openai.RateLimitError):
+            ask(run.client)
+
+
+@pytest.mark.extended
+def test_exhausted_hiding_commitment_is_refreshed(tmp_path):
+    checkpoint = write_checkpoint(tmp_path / "chat", "gpt2")
+    model = TransformerModel.register(
+        checkpoint, hiding=True, openings=4, store=ModelStore(tmp_path / "models")
+    )
+    with serving(describe({"chat": model})) as run:
+        for _ in range(model.proofs_left + 1):
+            reply = ask(run.client, max_tokens=2, extra_body={"maxwell_proof": True})
+            verified(reply.maxwell_proof, model)
+
+
+def is_running(pid):
+    with suppress(OSError):
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
+    return False
+
+
+def child_running(parent, module):
+    for path in Path(f"/proc/{parent}/task").glob("*/children"):
+        for pid in path.read_text().split():
+            if module in Path(f"/proc/{pid}/cmdline").read_text():
+                return int(pid)
+    raise AssertionError(f"no child runs {module}")
+
+
+AGENT = f"""
+import json, os, sys, urllib.request
+body = dict(model="chat", messages={LONG_MESSAGES}, max_tokens=1, stream=True, maxwell_proof=True)
+headers = {{"Authorization": "Bearer " + os.environ["OPENAI_API_KEY"]}}
+url = os.environ["OPENAI_BASE_URL"] + "/chat/completions"
+stream = urllib.request.urlopen(urllib.request.Request(url, json.dumps(body).encode(), headers))
+print("proving", flush=True)
+sys.stdin.read()
+"""
+
+
+def clean_environment(models):
+    data_dir = str(models["chat"].files.store.folder.parent)
+    kept = ("PATH", "HOME", "PYTHONPATH", "MAXWELL_CACHE_DIR")
+    return {n: os.environ[n] for n in kept if n in os.environ} | {"MAXWELL_DATA_DIR": data_dir}
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("victim", ["agent", "gateway", "maxwell"])
+def test_worker_does_not_outlive_its_owners(models, victim):
+    options = ["--json", "--budget", "1kJ", "--model", "chat"]
+    with subprocess.Popen(
+        [sys.executable, "-m", "maxwell", "-q", "run", *options, "--", sys.executable, "-c", AGENT],
+        env=clean_environment(models),
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+    ) as process:
+        assert process.stderr.readline() == b"proving\n"
+        gateway = child_running(process.pid, "gateway.main")
+        worker = child_running(gateway, "worker_main")
+        os.kill(worker, signal.SIGSTOP)
+        used_ns = tree_cpu_ns(worker)
+        if victim == "agent":
+            process.stdin.close()
+        else:
+            os.kill(gateway if victim == "gateway" else process.pid, signal.SIGKILL)
+        await_true("the worker has exited", lambda: not is_running(worker))
+        if victim == "agent":
+            report = json.loads(process.stdout.read())
+            (bill,) = report["processes"][0]["models"]
+            billed_ns = int(bill["energy_uj"]) * 10**6 // int(report["model"]["core_power_mw"])
+            assert billed_ns == pytest.approx(used_ns, abs=60_000_000)
+
+
+@pytest.mark.extended
+def test_python_api_serves_a_model(models, monkeypatch):
+    environ = clean_environment(models)
+    monkeypatch.setenv("MAXWELL_DATA_DIR", environ["MAXWELL_DATA_DIR"])
+    code = "import openai; print(openai.OpenAI().embeddings.create(model='a/b', input='x').model)"
+    done = maxwell.run(
+        [sys.executable, "-c", code],
+        budget="1 kJ",
+        models=["a/b=embed"],
+        env=environ,
+        capture_output=True,
+        text=True,
+    )
+    assert done.stdout == "a/b\n", done.stderr
+    assert done.bill.request_credits == done.bill.models[0].energy_uj > 0
+
+
+def test_invalid_model_options_are_rejected():
+    for options in (["a=b", "a=c"], [""], ["\x1b"], list("abcdefghijklmnopq")):
+        with pytest.raises(ConfigError) as raised:
+            resolve_models(options)
+        assert raised.value.code == "MX1750"
+    with pytest.raises(ConfigError, match="--model cannot be combined with --power"):
+        maxwell.run(["true"], power="5 W", models=["chat"])
+    with pytest.raises(ConfigError, match="MAXWELL_GATEWAY_SKIP includes openai"):
+        describe_transformers({}, {"MAXWELL_GATEWAY_SKIP": "openai"}, threads=1)
