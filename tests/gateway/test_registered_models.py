@@ -8,7 +8,8 @@ import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
+from http.client import HTTPConnection
 from pathlib import Path
 
 import numpy as np
@@ -40,7 +41,6 @@ from .conftest import KILOJOULE, GatewayHarness, ThreadGateway
 CORE_POWER_MW = 2_000
 MESSAGES = [{"role": "user", "content": "Hello"}]
 LONG_MESSAGES = [{"role": "user", "content": "a" * 900}]
-"""Proving a reply to this takes seconds."""
 DECODER = ServedTransformer(
     name="chat",
     digest="0" * 64,
@@ -99,16 +99,26 @@ def client(models):
         yield run.client
 
 
+class Workers(list):
+    """The worker processes that gateways have started, and the number of jobs sent to them."""
+
+    jobs = 0
+
+
 @pytest.fixture
 def workers(monkeypatch):
-    """The worker processes that gateways start during the test."""
-    started, spawn = [], worker_pool._spawn
+    started, spawn, send = Workers(), worker_pool._spawn, worker_pool.Worker.send
 
     def recording_spawn(*arguments):
         started.append(spawn(*arguments))
         return started[-1]
 
+    async def counting_send(worker, job):
+        await send(worker, job)
+        started.jobs += 1
+
     monkeypatch.setattr(worker_pool, "_spawn", recording_spawn)
+    monkeypatch.setattr(worker_pool.Worker, "send", counting_send)
     return started
 
 
@@ -122,13 +132,17 @@ def text_of(client, **fields):
     return ask(client, **fields).choices[0].message.content
 
 
-def start_proof(client):
-    """Returns a stream whose worker has generated the reply and is proving it."""
-    stream = ask(
-        client, LONG_MESSAGES, max_tokens=1, stream=True, extra_body={"maxwell_proof": True}
-    )
-    next(stream)
-    return stream
+def stall_proof(run, workers):
+    """Suspends a worker, and returns the connection of a proof request that waits for it."""
+    ask(run.client)
+    workers[0].send_signal(signal.SIGSTOP)
+    await_true("the first call is settled", lambda: not run.gateway.in_flight)
+    body = json.dumps({"model": "chat", "messages": MESSAGES, "maxwell_proof": True})
+    connection = HTTPConnection("127.0.0.1", run.gateway.port)
+    headers = {"Authorization": f"Bearer {run.gateway.key}"}
+    connection.request("POST", "/openai/v1/chat/completions", body, headers)
+    await_true("the worker has the job", lambda: workers.jobs == 2)
+    return connection
 
 
 def verified(encoded, model, context=b""):
@@ -174,8 +188,9 @@ def test_reply_ends_before_a_stop_sequence(client):
 def test_context_window_limits_the_reply_and_the_prompt(client):
     reply = ask(client, [{"role": "user", "content": "a" * 1_003}], max_tokens=99, temperature=0)
     assert (reply.usage.total_tokens, reply.choices[0].finish_reason) == (1_024, "length")
-    with pytest.raises(openai.BadRequestError, match="context_length_exceeded"):
+    with pytest.raises(openai.BadRequestError, match="1,043 tokens") as raised:
         ask(client, [{"role": "user", "content": "a" * 1_024}], stream=True)
+    assert raised.value.code == "context_length_exceeded"
     with pytest.raises(openai.BadRequestError, match=r"input\[1\] has 302 tokens"):
         client.embeddings.create(model="embed", input=["a", "a" * 300])
 
@@ -335,7 +350,7 @@ def test_bill_matches_the_kernel_cpu_time_of_the_worker(models, workers):
 
 @pytest.mark.extended
 def test_call_is_cut_off_when_funds_run_out(models, workers):
-    with serving(describe(models), Purse(300 * CORE_POWER_MW)) as run:
+    with serving(describe(models), Purse(150 * CORE_POWER_MW)) as run:
         with pytest.raises(openai.APIStatusError, match="402"):
             ask(run.client, LONG_MESSAGES, extra_body={"maxwell_proof": True})
         await_true("the worker has exited", lambda: workers[0].returncode == -signal.SIGKILL)
@@ -347,11 +362,9 @@ def test_call_is_cut_off_when_funds_run_out(models, workers):
 @pytest.mark.extended
 def test_stalled_proof_blocks_no_other_call_and_ends_on_disconnect(models, workers):
     with serving(describe(models)) as run:
-        stream = start_proof(run.client)
-        workers[0].send_signal(signal.SIGSTOP)
-        used_uj = tree_cpu_ns(workers[0].pid) * CORE_POWER_MW // 1_000_000
-        assert run.client.embeddings.create(model="embed", input="a").data
-        stream.close()
+        with closing(stall_proof(run, workers)):
+            used_uj = tree_cpu_ns(workers[0].pid) * CORE_POWER_MW // 1_000_000
+            assert run.client.embeddings.create(model="embed", input="a").data
         await_true("the worker has exited", lambda: workers[0].returncode == -signal.SIGKILL)
     bill = next(bill for bill in run.close() if bill.model == "chat")
     assert bill.failed == 1
@@ -361,13 +374,14 @@ def test_stalled_proof_blocks_no_other_call_and_ends_on_disconnect(models, worke
 @pytest.mark.extended
 def test_crashed_worker_is_billed_and_replaced(models, workers):
     with serving(describe(models)) as run:
-        stream = start_proof(run.client)
-        os.kill(workers[0].pid, signal.SIGKILL)
-        with pytest.raises(openai.APIError, match="worker process of 'chat' exited"):
-            list(stream)
+        with closing(stall_proof(run, workers)) as connection:
+            os.kill(workers[0].pid, signal.SIGKILL)
+            response = connection.getresponse()
+            assert response.status == 500
+            assert b"worker process of 'chat' exited" in response.read()
         ask(run.client)
     (bill,) = run.close()
-    assert (bill.calls, bill.failed, bill.refused, len(workers)) == (2, 1, 0, 2)
+    assert (bill.calls, bill.failed, bill.refused, len(workers)) == (3, 1, 0, 2)
 
 
 @pytest.mark.extended
