@@ -17,7 +17,6 @@ from maxwell.proofs.transformers.checkpoint_files import (
     DirectoryFiles,
     check_free_space,
     corrupt,
-    quote,
     read_object,
 )
 from maxwell.proofs.transformers.checkpoint_weights import map_weights
@@ -180,25 +179,26 @@ def _ignore(_line: str) -> None:
     """Discards progress."""
 
 
-def _open(source: str, progress: Callable[[str], None]) -> CheckpointFiles:
+def open_checkpoint(source: str, progress: Callable[[str], None] = _ignore) -> CheckpointFiles:
+    """Returns the files of a source. For a Hub model, this downloads config.json."""
     if url := _HUB_URL.match(source):
-        raise corrupt(f"{quote(source)} is a URL, not a model name", f"use hf:{url[1]}")
+        raise corrupt(f"{source!r} is a URL, not a model name", f"use hf:{url[1]}")
     if source.startswith(HUB_PREFIX):
         return HubFiles(source, progress)
     if not os.path.isdir(source):
         raise corrupt(
-            f"{quote(source)} is not a directory",
+            f"{source!r} is not a directory",
             "pass the directory that contains config.json, or hf:OWNER/NAME",
         )
     return DirectoryFiles(Path(source))
 
 
 def _check(source: str, progress: Callable[[str], None]) -> _Checkpoint:
-    files = _open(source, progress)
+    files = open_checkpoint(source, progress)
     values = read_object(files, "config.json")
     if values is None:
         raise corrupt(
-            f"{quote(source)} has no config.json",
+            f"{source!r} has no config.json",
             "pass a directory written by `save_pretrained` or `hf download`, or hf:OWNER/NAME",
         )
     problems: list[str] = []
@@ -258,7 +258,7 @@ def _notes(config: ModelConfig, values: JsonObject, generation: JsonObject) -> t
 def _unsupported(source: str, problems: list[str]) -> ProofError:
     listed = "".join(f"\n  - {problem}" for problem in problems)
     return ProofError(
-        f"cannot import {quote(source)}:{listed}",
+        f"cannot import {source!r}:{listed}",
         code="MX1740",
         hint="use an unquantised BERT, GPT-2 or Llama checkpoint with safetensors weights; "
         "see `maxwell docs transformer-import`",

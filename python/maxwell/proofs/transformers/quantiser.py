@@ -360,9 +360,10 @@ class Quantiser:
             skip_max / max(float(np.abs(skip.step).max()), _STEP_MIN),
         )
         shift = min(shift_max, floor_log2(room) + log_step)
-        if shift < 0 or float(np.abs(bias).max()) > peak:
-            raise _out_of_range(dense.weight.name, "its weights or biases are too large")
         multiplier = power_of_two(shift - log_step)
+        drops_stream = not post_norm and skip.step[0] * multiplier < 1 and skip.bound.any()
+        if shift < 0 or drops_stream or float(np.abs(bias).max()) > peak:
+            raise _out_of_range(dense.weight.name, "its weights or biases are too large")
         bound = np.empty(len(bias))
         for rows in _row_chunks(*weight.shape):
             chunk = self._write_int16(weight[rows] * (source.step * multiplier))

@@ -17,6 +17,7 @@ from maxwell.proofs.transformers.checkpoint_files import (
     read_object,
     read_text,
 )
+from maxwell.proofs.transformers.text_codec import TEMPLATE_BYTES_MAX
 
 if TYPE_CHECKING:
     from maxwell.proofs.transformers.checkpoint_config import ModelConfig
@@ -70,6 +71,8 @@ def import_tokenizer(
         raise corrupt(
             "the tokenizer files contain invalid Unicode or are nested too deeply"
         ) from error
+    if len(encoded[1] or b"") > TEMPLATE_BYTES_MAX:
+        problems.append("the chat template is larger than 1 MiB")
     vocabulary, added = _load(text)
     largest = max((*vocabulary.values(), *added), default=0)
     if largest >= config.vocabulary:
@@ -246,7 +249,9 @@ def _added_tokens(
     for key, entry in as_object(settings.get("added_tokens_decoder")).items():
         if not (key.isascii() and key.isdigit() and len(key) < 10):
             raise corrupt(f"added_tokens_decoder has the invalid token ID {quote(key)}")
-        entries[int(key)] = as_object(entry)
+        if not isinstance(as_object(entry).get("content"), str):
+            raise corrupt(f"token {key} in added_tokens_decoder has no content")
+        entries[int(key)] = entry
     flags = dict.fromkeys(("single_word", "lstrip", "rstrip", "special"), False)
     return [
         {**flags, "normalized": not entry.get("special"), **entry, "id": token_id}
