@@ -182,6 +182,11 @@ test-vm-setup: build test-system ## Installs QEMU and the image tools, and build
 	@.ci/docker-registry
 	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' $(BIN)/maxwell image build --if-missing >/dev/null
 
+# Published models go to the standard Hugging Face cache. `make test` does not need them.
+.PHONY: test-model-setup
+test-model-setup: $(VENV_STAMP) ## Downloads MiniLM (90 MB) for the transformer proof tests.
+	@PYTHONPATH=python:tests $(PY) -m support.published_models minilm
+
 test-rust: $(NATIVE_STAMP)
 	$(invalidate_other_clone)
 	cargo test --workspace --locked --quiet
@@ -197,7 +202,7 @@ test-python: $(DEV_STAMP) build guests fleet test-system
 	$(PY) -m pytest -m "alone and not slow" $(ALONE_FILES)
 
 .PHONY: test-extended
-test-extended: $(DEV_STAMP) build guests fleet test-vm-setup ## Runs the expensive end-to-end tests that CI adds to `make test`.
+test-extended: $(DEV_STAMP) build guests fleet test-vm-setup test-model-setup ## Runs the expensive end-to-end tests that CI adds to `make test`.
 	$(PY) -m pytest -m "(extended and not slow and not alone) or whole" $(PARALLEL) --durations 20
 
 .PHONY: test-install
@@ -235,6 +240,7 @@ test-slow: $(DEV_STAMP) build guests fleet test-vm-setup ## Runs the slow tests.
 	@.ci/system-packages chromium ip faketime busybox mkfs.ext4
 	@PYTHONPATH=tests $(PY) -m vm.images.prepare_mirror
 	@$(PY) tests/vm/nested/prepare.py
+	@PYTHONPATH=python:tests $(PY) -m support.published_models
 	$(PY) -m pytest -m slow --timeout 1800 -o faulthandler_timeout=1800 --ignore tests/frameworks
 	@$(MAKE) --no-print-directory test-frameworks
 	cargo test -p maxwell-proofs --release --locked --quiet --lib --test hostile -- --ignored
@@ -244,8 +250,17 @@ test-slow: $(DEV_STAMP) build guests fleet test-vm-setup ## Runs the slow tests.
 
 DOCGEN := PYTHONPATH=tools:benches $(PY) -m docgen
 
+# PyTorch is only the reference for the accuracy benchmark, so it has its own environment.
+TORCH := build/torch/bin/python
+export MAXWELL_BENCH_TORCH_PYTHON ?= $(CURDIR)/$(TORCH)
+$(CURDIR)/$(TORCH):
+	@if ! command -v micromamba >/dev/null; then \
+		printf 'error: micromamba is not on PATH\n\nhint: install it, or set MAXWELL_BENCH_TORCH_PYTHON to a Python that has torch and transformers\n' >&2; exit 1; fi
+	micromamba create --quiet --yes --prefix '$(CURDIR)/build/torch' --channel conda-forge python=3.11 pytorch-cpu=2.13.0 transformers=5.17.0
+
 BENCH ?=
 .PHONY: bench
+bench: $(if $(filter transformer_accuracy,$(BENCH)),$(MAXWELL_BENCH_TORCH_PYTHON))
 bench: $(DEV_STAMP) build guests fleet lua test-vm-setup ## Updates docs/measurements.md (15 minutes). Select benchmarks with BENCH='gateway market/decision'.
 	@.ci/system-packages parallel
 	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' $(PY) benches $(BENCH)

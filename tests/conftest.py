@@ -38,6 +38,9 @@ if os.environ.get("MAXWELL_VM_MONITOR") != "firecracker":
     os.environ["MAXWELL_VM_MONITOR"] = "emulation"
 # Make joules independent of the processor that runs the tests.
 os.environ["MAXWELL_CORE_POWER"] = "5 W"
+# Use only cached models. `make test-model-setup` downloads them.
+os.environ["HF_HUB_OFFLINE"] = "1"
+os.environ["HF_HUB_DISABLE_TELEMETRY"] = "1"
 # Prevent tests from connecting to a real daemon on this host.
 os.environ["MAXWELL_NODE"] = str(REPOSITORY / ".cache/no-node")
 
