@@ -49,6 +49,8 @@ BENCHES: Final = (
     "proofs",
     "proofs/proofs",
     "onnx_agreement",
+    "transformer_proofs",
+    "transformer_accuracy",
     "heat_scenarios",
 )
 """Python benchmarks in this directory, and Rust benchmarks as `crate/name`.
@@ -57,7 +59,13 @@ Excludes `scientist_vs_leech` and `proofs_vs_ezkl`, because `make lab` and `make
 separate tables.
 """
 
-BY_NAME_ONLY: Final = {"heat_scenarios", "metering", "microvm"}
+BY_NAME_ONLY: Final = {
+    "heat_scenarios",
+    "metering",
+    "microvm",
+    "transformer_accuracy",
+    "transformer_proofs",
+}
 """Skipped by default: `heat_scenarios` is machine-independent, and the others are slow."""
 
 START_DEADLINE_S: Final = 12 * 60

@@ -59,6 +59,7 @@ def emit(
     what: str,
     row: str | None = None,
     target: float | None = None,
+    minimum: float | None = None,
     times_peer: float | None = None,
     peer: str | None = None,
     peer_value: float | None = None,
@@ -69,6 +70,7 @@ def emit(
     Args:
         value: the measurement, or None if undefined (e.g. there is no break-even point).
         target: upper bound for `value`.
+        minimum: lower bound for `value`, instead of `target`.
         times_peer: sets the target to this multiple of `peer_value`.
         more: extra keys to include.
     """
@@ -84,6 +86,8 @@ def emit(
         "ok": target is None or (value is not None and value <= target),
         "what": what,
     }
+    if minimum is not None:
+        line |= {"minimum": minimum, "ok": value is not None and value >= minimum}
     if row is not None:
         line["row"] = row
     if times_peer is not None:

@@ -28,6 +28,8 @@ EXTENDED = {
     "scientist_vs_leech",
     "startup",
     "streams",
+    "transformer_accuracy",
+    "transformer_proofs",
     "wakeup",
 }
 """Benchmarks whose smoke runs are too slow for `make test`."""
@@ -44,7 +46,8 @@ def test_expected_benchmarks_exist() -> None:
     names += ["heat_scenarios"]
     names += ["information", "market_cost", "metering", "microvm", "multicore", "node"]
     names += ["onnx_agreement", "proofs", "proofs_vs_ezkl", "receipts", "scientist_vs_leech"]
-    names += ["secret_vectors", "startup", "streams", "wakeup"]
+    names += ["secret_vectors", "startup", "streams", "transformer_accuracy"]
+    names += ["transformer_proofs", "wakeup"]
     assert [path.stem for path in BENCHES] == names
 
 
@@ -64,7 +67,8 @@ def test_bench_runs_and_prints_result_lines(path: Path) -> None:
         if not result["bench"].endswith(".breakeven_batch"):  # a break-even point may not exist
             assert isinstance(result["value"], int | float)
         assert isinstance(result["ok"], bool)
-        assert result["target"] is not None or result["ok"], "report-only lines are always ok"
+        has_target = result["target"] is not None or "minimum" in result
+        assert has_target or result["ok"], "report-only lines are always ok"
         if result["target"] is not None and path.stem != "heat_scenarios":  # simulated time
             assert result["unit"] not in TIME_UNITS or "target_times_peer" in result, result
     names = [result["bench"] for result in results]
