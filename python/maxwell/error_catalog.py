@@ -496,6 +496,21 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "transformer with a unique name, and the gateway must route `openai`. A single command "
         "cannot combine `--model` with `--power`. See `maxwell docs guides/registered-models`."
     ),
+    "MX1755": (
+        "A reward's prompt file is invalid; the message names the line. Use one prompt per line, "
+        'or JSON Lines with "prompt" or "messages". Each prompt and its `max_tokens` must fit in '
+        "the model's context."
+    ),
+    "MX1756": (
+        "The stake of a tier T2 reward is out of range. It must exceed `pays` × "
+        "(1/`audit_probability` − 1), or an agent that never runs the model would profit on "
+        "average. Omit `stake` to use the minimum."
+    ),
+    "MX1757": (
+        "A model is of the wrong kind for its use. A `proof` reward takes `inputs` for an ONNX "
+        "model and `prompts` for a language model, and cannot pay for embeddings. Only Linux "
+        "commands can use transformers; Wasm modules cannot."
+    ),
     "MX1800": (
         "A thermal coordination operation failed; see the message for details. Local protection "
         "(power capping and pausing work) does not depend on coordination between nodes."

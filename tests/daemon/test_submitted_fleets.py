@@ -37,7 +37,9 @@ EARNERS = {
     "scientist": "scientist",
     "vms": None,
 }
-"""A process that earns a reward, by example. `node.toml` configures `maxwell up` instead."""
+"""A process that earns a reward, by example. `node.toml` configures `maxwell up` instead, and
+`replies.toml`, which downloads models, is run by `tests/inference/test_reply_example.py`.
+"""
 SPONSOR = 'sponsor = [{ name = "s", escrow = "10 J" }]\n'
 STREAM = 'resolver = "stream"\nfile = "devil.txt"\nlimit = 3000\npays = "20 uJ"'
 PROOF = """resolver = "proof"\nmodel = "digits"\ninputs = "x.npy"\nbatch = 4\npays = "20 J"
@@ -113,7 +115,7 @@ def helpers(directory: Path) -> list[int]:
 
 
 def test_every_example_is_covered() -> None:
-    assert {path.stem for path in EXAMPLES.glob("*.toml")} == {*EARNERS, "node"}
+    assert {path.stem for path in EXAMPLES.glob("*.toml")} == {*EARNERS, "node", "replies"}
 
 
 @pytest.mark.parametrize(

@@ -26,11 +26,9 @@ from maxwell.inference.claim_signer import ClaimSigner
 from maxwell.inference.cpu_estimates import ModelDimensions
 from maxwell.inference.guest_abi import pack_response, parse_delivery
 from maxwell.inference.model_loader import RunModel, load_models
+from maxwell.inference.order_queue import ATTEMPTS_MAX, SCAN_MAX, UNDELIVERED_MAX
 from maxwell.inference.orders import (
-    ATTEMPTS_MAX,
     INPUT_BYTES_MAX,
-    SCAN_MAX,
-    UNDELIVERED_MAX,
     IssuedOrder,
     NoOrder,
     OrderBook,

@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import BadReceipt, MaxwellError
-from maxwell.receipts.fields import COMPONENTS
+from maxwell.receipts.fields import COMPONENTS, REPLIES
 from maxwell.receipts.statements import CREDIT_KEYS
+from maxwell.records.reply_record import ReplyRecord
 from maxwell.records.report_json import report_from_json
 from maxwell.units import NS_PER_S
 
@@ -68,6 +69,13 @@ _PAID: Final = ("burned", "premium", "rent", "tax", "admission", "request_credit
 def field_value(receipt: Receipt, name: str) -> int:
     """Returns a receipt field by its registered name."""
     return receipt.value(*_FIELD_KEYS[name])
+
+
+def signed_replies(receipt: Receipt) -> ReplyRecord | None:
+    """Returns the reply counts in a receipt, if it has any."""
+    if REPLIES.key not in receipt.figures:
+        return None
+    return ReplyRecord(**{f.name: receipt.value(REPLIES.key, f.key) for f in REPLIES.fields})
 
 
 class ReceiptIndex:
@@ -163,6 +171,7 @@ def _check_process(process: ProcessRecord, accounts: ReceiptIndex) -> None:
         ("account", process.account, last.identity.account),
         ("module_digest", process.module_digest, digest),
         ("outcome", ending, last.ending),
+        ("replies", process.replies, signed_replies(last)),
         (
             "memory_byte_ns",
             process.memory_byte_ns // NS_PER_S,

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, cast
 from maxwell.audit.report_cross_check import DERIVED, NAMES
 from maxwell.errors import BadReceipt, MaxwellError
 from maxwell.records.events import as_integer, read_events
+from maxwell.records.reply_record import count_event
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -15,6 +16,7 @@ if TYPE_CHECKING:
     from maxwell.receipts.statements import Summary
     from maxwell.receipts.verify import VerifiedState
     from maxwell.records.events import Event
+    from maxwell.records.reply_record import ReplyRecord
     from maxwell.records.run_metrics import RunRecord
 
 INCOMPLETE: Final = "events.jsonl is incomplete"
@@ -26,6 +28,7 @@ class _Tally:
 
     def __init__(self) -> None:
         self.paid: dict[str, int] = {}
+        self.replies: dict[str, ReplyRecord] = {}
         self.died: set[str] = set()
         self.settled = False
 
@@ -63,6 +66,8 @@ def check_events(
             _fail(
                 "events.jsonl", f"reward total of {process.name!r}", earned, process.earned_credits
             )
+        replies = tally.replies.get(process.name)
+        _require("events.jsonl", f"reply count of {process.name!r}", replies, process.replies)
         if process.name not in tally.died and process.name in accounts:
             raise BadReceipt(
                 f"events.jsonl: missing exit event for {process.name!r}", code="MX1614"
@@ -81,6 +86,8 @@ def _check_event(
     accounts: ReceiptIndex,
 ) -> None:
     name = event.text("process")
+    if event.name in ("reply_paid", "stake_forfeited"):
+        tally.replies[name] = count_event(tally.replies.get(name), event)
     match event.name:
         case "run_started":
             _require(where, "seed", event.integer("seed"), verified.opening.seed)
@@ -91,7 +98,7 @@ def _check_event(
                 _require(where, f"module of {name!r}", event.text("module_digest"), digest)
                 paid = event.integer("admission_credits")
                 _require(where, f"admission of {name!r}", paid, metrics["admission_credits"])
-        case "result" | "belief" | "claim" | "inference_paid":
+        case "result" | "belief" | "claim" | "inference_paid" | "reply_paid":
             tally.paid[name] = tally.paid.get(name, 0) + event.integer("paid_credits")
         case "died":
             tally.died.add(name)

@@ -108,6 +108,9 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
         "verify": Subcommand(
             "maxwell.cli.commands.verify_proof", "Verify a proof without running the model."
         ),
+        "replies": Subcommand(
+            "maxwell.cli.commands.replies", "Print the model replies that sponsors paid for."
+        ),
     },
     "Writing workloads": {
         "image": Subcommand(

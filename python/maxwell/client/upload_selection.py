@@ -22,7 +22,10 @@ if TYPE_CHECKING:
 
 FILE_KEYS: Final = ("module", "stdin")
 """Process settings whose values name files to upload."""
-RESOURCE_FILE_KEYS: Final = {"reward": ("file", "inputs"), "model": ("onnx", "calibration")}
+RESOURCE_FILE_KEYS: Final = {
+    "reward": ("file", "inputs", "prompts"),
+    "model": ("onnx", "calibration"),
+}
 """Keys of a fleet file's other tables whose values name files to upload."""
 BLOCK_BYTES: Final = 1 << 18
 _KIND: Final = re.compile(r"[a-z]{2,16}:")
@@ -112,6 +115,8 @@ def pack(submission: Submission, *, is_away: bool, has_grant: bool = False) -> U
         processes = tables_of(tables, "process")
         add(fleet, path)
         base = path.resolve().parent
+        for model in tables_of(tables, "model"):
+            _check_source(model, fleet)
         for kind, keys in RESOURCE_FILE_KEYS.items():
             for name in (table.get(key) for table in tables_of(tables, kind) for key in keys):
                 if isinstance(name, str) and not name.startswith("cache:"):
@@ -132,6 +137,19 @@ def tables_of(tables: Mapping[str, object], kind: str) -> list[dict[str, object]
     value = tables.get(kind)
     items = cast("list[object]", value) if isinstance(value, list) else []
     return [cast("dict[str, object]", one) for one in items if isinstance(one, dict)]
+
+
+def _check_source(model: Mapping[str, object], fleet: str) -> None:
+    """Rejects a checkpoint directory that exists only on the client."""
+    source = model.get("source")
+    if isinstance(source, str) and not source.startswith(("hf:", "/")):
+        raise ConfigError(
+            f"{fleet}: model {model.get('name')!r}: source: cannot upload the checkpoint directory "
+            f"{source!r} to a remote node",
+            code="MX2023",
+            hint="use hf:OWNER/NAME, an absolute path on the node, or the digest of a model that "
+            "is registered there",
+        )
 
 
 def _check(

@@ -38,6 +38,7 @@ from maxwell.config.outbound_rules import read_request
 from maxwell.config.prediction_reward_options import is_question, parse_question
 from maxwell.config.processes import PROCESS_KEYS, read_process
 from maxwell.config.proof_reward_options import is_proof, parse_proof
+from maxwell.config.reply_reward_options import parse_replies, pays_for_replies
 from maxwell.config.result_verifier_options import check_resolver
 from maxwell.config.reward_prices import REWARD_KEYS, read_pricing, resolve_prices
 from maxwell.config.schema import (
@@ -236,6 +237,8 @@ def _read_reward(table: Table) -> RewardConfig:
     with table.collecting_at("resolver"):
         if is_question(resolver):
             parse_question(resolver, options, what="resolver")
+        elif is_proof(resolver) and pays_for_replies(options):
+            parse_replies(options, pays_credits=pay["pays_credits"], what="resolver")
         elif is_proof(resolver):
             parse_proof(options, what="resolver")
         elif table.has("resolver"):

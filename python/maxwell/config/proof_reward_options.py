@@ -21,6 +21,9 @@ BATCH_MAX: Final = 1_024
 """Maximum number of inputs in one inference request from a sponsor or a guest."""
 ROUNDS_MAX: Final = 1 << 20
 _OPTION_KEYS: Final = ("model", "inputs", "array", "tier", "batch", "rounds", "expires")
+_INPUTS_HINT: Final = (
+    'specify an input file, such as inputs = "x.npy", or prompts = "prompts.txt" for a transformer'
+)
 _EXPIRES_NS: Final = 30_000_000_000
 
 
@@ -61,68 +64,79 @@ def parse_proof(options: Mapping[str, object], *, what: str) -> ProofOptions:
             hint="remove hide_input; use `maxwell prove --hide-input` to hide an input from "
             "third parties",
         )
+    if options.get("tier") == "T2":
+        raise ConfigError(
+            f"{what}: tier T2 is supported only for the replies of a language model",
+            code="MX1012",
+            hint="set `prompts` to pay for replies, or use tier T1 or T3 for an ONNX model",
+        )
     for key in options:
         if key not in _OPTION_KEYS:
             raise ConfigError(
                 f"{what}: unknown option {key!r}",
                 code="MX1001",
-                hint=choices_hint(key, _OPTION_KEYS),
+                hint=choices_hint(key, (*_OPTION_KEYS, "prompts")),
             )
     tier = options.get("tier", "T0")
     if tier not in TIERS:
-        raise _invalid_option(what, "tier", tier, f"use one of {', '.join(TIERS)}")
-    expires = options.get("expires")
-    expires_ns = _EXPIRES_NS
-    if expires is not None:
-        if not isinstance(expires, str | int | float):
-            raise _invalid_option(
-                what, "expires", expires, 'use a duration such as expires = "10 s"'
-            )
-        expires_ns = parse_duration_ns(expires, what=f"{what}: expires")
-        if expires_ns < 1_000_000_000:
-            raise _invalid_option(
-                what,
-                "expires",
-                expires,
-                'use at least "1 s", because results are collected once per epoch',
-            )
-    rounds = _integer(options, "rounds", 1, ROUNDS_MAX, what)
+        raise invalid_option(what, "tier", tier, f"use one of {', '.join(TIERS)}")
+    expires_ns = read_expiry_ns(options, _EXPIRES_NS, what)
+    rounds = integer_option(options, "rounds", 1, ROUNDS_MAX, what)
     if rounds > 1 and tier == "T1":
         # T1 sums do not depend on the nonce, so later rounds could replay the first.
-        raise _invalid_option(
+        raise invalid_option(
             what,
             "rounds",
             rounds,
             "use rounds = 1, or tier T0 or T3; tier T1 cannot detect replayed results",
         )
     return ProofOptions(
-        model=_text(
+        model=text_option(
             options, "model", 'specify the name of a [[model]], such as model = "digits"', what
         ),
-        inputs=_text(options, "inputs", 'specify an input file, such as inputs = "x.npy"', what),
-        array=_text(options, "array", "", what) if "array" in options else "",
+        inputs=text_option(options, "inputs", _INPUTS_HINT, what),
+        array=text_option(options, "array", "", what) if "array" in options else "",
         tier=str(tier),
-        batch=_integer(options, "batch", 1, BATCH_MAX, what),
+        batch=integer_option(options, "batch", 1, BATCH_MAX, what),
         rounds=rounds,
         expires_ns=expires_ns,
     )
 
 
-def _text(options: Mapping[str, object], key: str, hint: str, what: str) -> str:
+def read_expiry_ns(options: Mapping[str, object], default_ns: int, what: str) -> int:
+    """Parses the `expires` option."""
+    expires = options.get("expires")
+    if expires is None:
+        return default_ns
+    if not isinstance(expires, str | int | float):
+        raise invalid_option(what, "expires", expires, 'use a duration such as expires = "10 s"')
+    expires_ns = parse_duration_ns(expires, what=f"{what}: expires")
+    if expires_ns < 1_000_000_000:
+        hint = 'use at least "1 s", because results are collected once per epoch'
+        raise invalid_option(what, "expires", expires, hint)
+    return expires_ns
+
+
+def text_option(options: Mapping[str, object], key: str, hint: str, what: str) -> str:
+    """Returns a required string option."""
     value = options.get(key)
     if not isinstance(value, str) or not value or "\0" in value:
         raise ConfigError(f"{what}: option {key!r} is missing", code="MX1012", hint=hint)
     return value
 
 
-def _integer(options: Mapping[str, object], key: str, default: int, maximum: int, what: str) -> int:
+def integer_option(
+    options: Mapping[str, object], key: str, default: int, maximum: int, what: str
+) -> int:
+    """Returns an integer option from 1 to `maximum`."""
     value = options.get(key, default)
     if not isinstance(value, int) or isinstance(value, bool) or not 1 <= value <= maximum:
-        raise _invalid_option(what, key, value, f"use an integer from 1 to {maximum:,}")
+        raise invalid_option(what, key, value, f"use an integer from 1 to {maximum:,}")
     return value
 
 
-def _invalid_option(what: str, key: str, value: object, hint: str | None) -> ConfigError:
+def invalid_option(what: str, key: str, value: object, hint: str | None) -> ConfigError:
+    """Builds the error for an option's invalid value."""
     return ConfigError(
         f"{what}: {key}: invalid value {str(value)[:64]!r}", code="MX1012", hint=hint
     )

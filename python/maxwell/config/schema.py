@@ -136,8 +136,9 @@ class RewardConfig(msgspec.Struct, frozen=True, kw_only=True):
     resolver: str
     """`prime`, `regex`, `python:module:function`, `stream`, `predicate` or `proof`."""
     pays_credits: int
-    """Credits paid per result, per bit (`stream`, `predicate`) or per million multiplications
-    (`proof`). With `pays_over_cost_ppm`, this is 0 until a trial run measures the cost.
+    """Credits paid per result or reply, per bit (`stream`, `predicate`) or per million
+    multiplications (`proof` with `inputs`). With `pays_over_cost_ppm`, this is 0 until a trial run
+    measures the cost.
     """
     options: dict[str, object] = {}
     """The resolver's own keys, checked by `maxwell.config.result_verifier_options`."""

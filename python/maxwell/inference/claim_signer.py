@@ -1,8 +1,9 @@
 """Signs usage records (meter statements) with the node key, and claims with process keys.
 
 A guest cannot hold its own key, because the guest's author controls the guest's memory. The node
-holds one key per process and signs only inferences that it ran or audited for that process. A guest
-can therefore store, discard or submit a claim, but cannot forge one.
+holds one key per process and signs only inferences that it ran or checked for that process, and
+replies that the process committed to. A guest can therefore store, discard or submit a claim, but
+cannot forge one.
 """
 
 from __future__ import annotations
@@ -78,6 +79,7 @@ class ClaimSigner:
         energy_uj: int,
         price_ppm: int,
         payee: bytes,
+        semantics: str = SEMANTICS,
     ) -> tuple[Claim, SignedClaim]:
         """Creates and signs a claim.
 
@@ -94,8 +96,9 @@ class ClaimSigner:
             expires_epoch: Last epoch in which the claim can be paid.
             fuel: Multiplication count, converted to fuel.
             energy_uj: Metered energy.
-            price_ppm: Price per multiplication, in millionths of a credit.
+            price_ppm: Price per multiplication, in millionths of a credit, or credits per reply.
             payee: ID of the account to pay.
+            semantics: The model's format.
         """
         key = self._key(pid)
         half_uj = -(-energy_uj * self._interval_ppm // 1_000_000)
@@ -118,7 +121,7 @@ class ClaimSigner:
             meter_signature=signature,
             buyer_nonce=buyer_nonce,
             model_digest=model_digest,
-            semantics=SEMANTICS,
+            semantics=semantics,
             batch=batch,
             input_commitment=commitments[0],
             output_commitment=commitments[1],

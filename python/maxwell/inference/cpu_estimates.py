@@ -38,8 +38,15 @@ _AUDIT_NS_PER_ELEMENT: Final = 200
 _SECRET_FIXED_NS: Final = 2_000_000
 _SECRET_NS_PER_WEIGHT: Final = 20
 """Time per weight to regenerate the secret vectors, paid by the job that failed its audit."""
+_VERIFY_REPLY_FIXED_NS: Final = 100_000_000
+_VERIFY_REPLY_NS_PER_BYTE: Final = 20
 REJECTION_NS: Final = 100_000
 """CPU time for the node to parse, reject and log a submitted result without using the prover."""
+
+
+def verify_reply_ns(proof_bytes: int) -> int:
+    """Estimates the CPU time to verify the proof of a transformer's reply."""
+    return _VERIFY_REPLY_FIXED_NS + _VERIFY_REPLY_NS_PER_BYTE * proof_bytes
 
 
 class ModelDimensions(msgspec.Struct, frozen=True, kw_only=True):

@@ -38,6 +38,7 @@ A proof within a delivery is limited to `PROOF_BYTES_MAX`; the largest documente
 TIER_NUMBERS: Final = {
     Tier.HOST: 0,
     Tier.SECRET_VECTOR: 1,
+    Tier.AUDITED: 2,
     Tier.SUCCINCT: 3,
     Tier.ZERO_KNOWLEDGE: 4,
 }
@@ -66,18 +67,20 @@ class OrderMessage(msgspec.Struct, frozen=True):
 
 def pack_order(issued: IssuedOrder, *, left_ns: int) -> bytes:
     """Encodes an inference order in the binary layout that a Wasm workload reads."""
+    # Only commands take orders for replies, and they receive the tokens as JSON.
+    data = issued.input if issued.reply is None else b""
     return (
         _ORDER.pack(
             issued.number,
             TIER_NUMBERS[issued.tier],
             issued.batch,
-            len(issued.input),
+            len(data),
             issued.price_credits,
             left_ns,
             issued.order.model_digest,
             issued.order.buyer_nonce,
         )
-        + issued.input
+        + data
     )
 
 

@@ -2,8 +2,8 @@
 
 The sponsor determines an order's model, input, buyer nonce and tier. A process holds one order at a
 time. The node adds its own nonce when it issues the order, before the inference runs. The price is
-derived from the model's shapes, never from the claim. Each combination of model, input and buyer
-nonce is paid once, whichever process delivers it; see `maxwell.proofs.signed_claims.Payments`.
+fixed per reply or derived from the model's shapes, never from the claim. Each combination of model,
+input and buyer nonce is paid once, whichever process delivers it; see `Payments`.
 
 An order is requeued when it expires, or when the assigned process returns it or exits. A process
 gets at most three attempts at an order, so repeated failures cannot starve other processes. An
@@ -16,40 +16,37 @@ The same calls and entropy always produce the same orders and payments.
 from __future__ import annotations
 
 import hashlib
-from collections import Counter, deque
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 import numpy as np
 
-from maxwell.config.proof_reward_options import is_proof, parse_proof
+from maxwell.config.proof_reward_options import ProofOptions, is_proof, parse_proof
+from maxwell.config.reply_reward_options import ReplyOptions, parse_replies, pays_for_replies
+from maxwell.config.schema import RewardConfig
 from maxwell.errors import ConfigError, InternalError, ProofError
 from maxwell.inference.model_loader import RunModel
-from maxwell.market.result_verifier_interface import ResolverState
+from maxwell.inference.order_queue import OrderQueue
+from maxwell.inference.reply_requests import ReplyRequest, load_requests
+from maxwell.inference.transformer_loader import RunTransformer
 from maxwell.proofs.native_backend import to_bytes
 from maxwell.proofs.npy_reader import load_array, load_npz_array
-from maxwell.proofs.signed_claims import Claim, Order, Payments, commit_tensor
+from maxwell.proofs.signed_claims import Claim, Order, Payments, commit_tensor, commit_tokens
 from maxwell.proofs.verification_tiers import Tier
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Mapping
     from pathlib import Path
 
     from numpy.typing import NDArray
 
-    from maxwell.config.proof_reward_options import ProofOptions
-    from maxwell.config.schema import RewardConfig
     from maxwell.market.ledger import Ledger
+    from maxwell.market.result_verifier_interface import ResolverState
     from maxwell.proofs.signed_claims import SignedClaim
 
 MACS_PER_PAYMENT: Final = 1_000_000
 """Number of multiplications that a reward's `pays` amount buys."""
-ATTEMPTS_MAX: Final = 3
-"""Maximum number of times that one process is assigned the same inference request."""
-SCAN_MAX: Final = 32
-"""Maximum requeued inference requests scanned per call; the next call continues the scan."""
-UNDELIVERED_MAX: Final = SCAN_MAX * ATTEMPTS_MAX
-"""Consecutive unfinished inference requests after which a process is excluded from a reward."""
 INPUT_BYTES_MAX: Final = 64 << 20
 """Size limit for all inputs of one reward."""
 
@@ -68,22 +65,30 @@ class NoOrder(Exception):
         self.is_unpaid = is_unpaid
 
 
+class ReplyTerms(msgspec.Struct, frozen=True):
+    """The parts of an order that apply only to a language model's reply."""
+
+    model: RunTransformer
+    options: ReplyOptions
+    request: ReplyRequest
+
+
 class IssuedOrder(msgspec.Struct, kw_only=True):
     """A sponsor's inference request (order) that has been assigned to a process."""
 
     number: int
     reward: str
     sponsor: str
-    model: RunModel
+    model: RunModel | RunTransformer
     tier: Tier
     batch: int
     input: bytes
-    """Input tensor as little-endian int16."""
+    """Input tensor as little-endian int16, or the result of `ReplyRequest.encode`."""
     place: int
     """Index of the order within its reward."""
     price_credits: int
-    """Price derived from the model's shapes."""
     order: Order
+    reply: ReplyTerms | None = None
     nullifier: bytes = b""
     """Hash that prevents paying for this inference twice; empty until the order is paid."""
     is_checked: bool = False
@@ -98,114 +103,20 @@ class Payment(msgspec.Struct, frozen=True, kw_only=True):
     """The order's price."""
 
 
-class _RewardQueue(ResolverState):
-    """Queues one reward's unassigned inference requests (orders) and counts failed attempts."""
+class _Reward(msgspec.Struct, frozen=True, kw_only=True):
+    config: RewardConfig
+    options: ProofOptions | ReplyOptions
+    model: RunModel | RunTransformer
+    batch: int
+    price_credits: int
+    queue: OrderQueue
+    replies: Sequence[ReplyTerms] = ()
+    """The terms of each order in one round; empty for an ONNX model."""
 
-    def __init__(self, config: RewardConfig, options: ProofOptions, model: RunModel) -> None:
-        super().__init__()
-        self.config = config
-        self.options = options
-        self.model = model
-        self.tier = Tier(options.tier)
-        self.batches: Sequence[bytes] = ()
-        self.commitments: dict[int, tuple[bytes, bytes]] = {}
-        """Buyer nonce and input commitment, keyed by order index."""
-        self.requeued: deque[int] = deque()
-        self.attempts: dict[int, dict[int, int]] = {}
-        """Attempts at each undelivered order, keyed by order index and then PID."""
-        self.exhausted: Counter[int] = Counter()
-        """Number of undelivered orders for which each process has no attempts left."""
-        self.undelivered: Counter[int] = Counter()
-        """Number of orders each process has returned since it was last paid."""
-        self.next = 0
-        self.paid = 0
-        self._attempted: dict[int, set[int]] = {}
-        """Indices of the undelivered orders each process has attempted."""
-        self._keys: list[str] = []
-        """Content-based batch keys, stable across restarts even if the input file changes."""
-        self._previously_paid: set[int] = set()
-        """Indices of orders paid before the node restarted."""
-
-    def recall(self, known: Mapping[str, str]) -> None:
-        """Restores from persisted state which inference requests have already been paid."""
-        counts: Counter[bytes] = Counter()
-        for data in self.batches:
-            digest = hashlib.sha256(bytes.fromhex(self.model.digest) + data).digest()
-            counts[digest] += 1
-            self._keys.append(f"{digest.hex()}:{counts[digest]}")
-        if known:
-            self._previously_paid = {
-                index for index in range(self.count) if self._key(index) in known
-            }
-            self.paid = len(self._previously_paid)
-
-    def _key(self, index: int) -> str:
-        round_index, batch = divmod(index, len(self.batches))
-        return f"{self._keys[batch]}:{round_index}"
-
-    def forget(self, process: int | str) -> None:
-        """Discards the state of an exited process."""
-        pid = int(process)
-        for index in self._attempted.pop(pid, ()):
-            self.attempts.get(index, {}).pop(pid, None)
-        self.exhausted.pop(pid, None)
-        self.undelivered.pop(pid, None)
-
-    @property
-    def count(self) -> int:
-        return len(self.batches) * self.options.rounds
-
-    def take(self, pid: int) -> int | None:
-        """Assigns an inference request; returns its index, or None if a bounded scan finds none."""
-        if self.undelivered[pid] >= UNDELIVERED_MAX:
-            return None
-        index = self._take_requeued(pid)
-        if index is None:
-            while self.next in self._previously_paid:
-                self._previously_paid.remove(self.next)
-                self.next += 1
-            if self.next >= self.count:
-                return None
-            index, self.next = self.next, self.next + 1
-        tries = self.attempts.setdefault(index, {})
-        tries[pid] = tries.get(pid, 0) + 1
-        self._attempted.setdefault(pid, set()).add(index)
-        self.exhausted[pid] += tries[pid] == ATTEMPTS_MAX
-        return index
-
-    def _take_requeued(self, pid: int) -> int | None:
-        for _ in range(min(SCAN_MAX, len(self.requeued))):
-            index = self.requeued.popleft()
-            if self.attempts[index].get(pid, 0) < ATTEMPTS_MAX:
-                return index
-            self.requeued.append(index)
-        return None
-
-    def is_exhausted(self, pid: int) -> bool:
-        """Returns whether this reward has no more inference requests to give to an idle process."""
-        left = self.count - self.paid - self.exhausted[pid]
-        return left == 0 or self.undelivered[pid] >= UNDELIVERED_MAX
-
-    def requeue(self, pid: int, place: int) -> None:
-        """Requeues an inference request that the process did not complete."""
-        self.requeued.append(place)
-        self.undelivered[pid] += 1
-
-    def mark_paid(self, pid: int, place: int) -> None:
-        """Records that process `pid` was paid for the inference request at index `place`."""
-        self.paid += 1
-        self.undelivered.pop(pid, None)
-        self.commitments.pop(place, None)
-        for other, tries in self.attempts.pop(place).items():
-            self.exhausted[other] -= tries == ATTEMPTS_MAX
-            self._attempted[other].discard(place)
-        if self._keys:
-            self._record_change(self._key(place), "")
-
-    @property
-    def price_credits(self) -> int:
-        macs = self.model.shapes.macs * self.options.batch
-        return -(-self.config.pays_credits * macs // MACS_PER_PAYMENT)
+    def commit_input(self, data: bytes, nonce: bytes) -> bytes:
+        if self.replies:
+            return commit_tokens(b"in", data, nonce)
+        return commit_tensor(b"in", np.frombuffer(data, "<i2").reshape(self.batch, -1), nonce)
 
 
 class OrderBook:
@@ -220,16 +131,20 @@ class OrderBook:
         entropy: Returns 32 bytes for a purpose label. They are unpredictable, except in
             deterministic mode.
 
+    Attributes:
+        on_requeue: Called with the PID and the reason when a process loses an unpaid order.
+
     Raises:
         ProofError: MX1705 if inputs are unreadable or do not match their model.
-        ConfigError: MX1731 if a model and tier are incompatible.
+        ConfigError: MX1731 if a model and tier are incompatible; MX1755 if a prompt is invalid;
+            MX1757 if a model is of the wrong kind for its reward.
     """
 
     def __init__(
         self,
         rewards: Iterable[RewardConfig],
         ledger: Ledger,
-        models: Mapping[str, RunModel],
+        models: Mapping[str, RunModel | RunTransformer],
         *,
         base_dir: Path,
         cluster_id: bytes,
@@ -241,33 +156,39 @@ class OrderBook:
         self._node_key = node_key
         self._entropy = entropy
         self._payments = Payments()
-        self._rewards: dict[str, _RewardQueue] = {}
+        self._rewards: dict[str, _Reward] = {}
         self._assigned: dict[int, IssuedOrder] = {}
         self._issued = 0
+        self.on_requeue: Callable[[int, str], None] = lambda pid, reason: None
         for config in rewards:
             if is_proof(config.resolver):
                 self._rewards[config.name] = _load_reward(config, models, base_dir)
 
-    def model_of(self, reward: str) -> RunModel | None:
+    def model_of(self, reward: str) -> RunModel | RunTransformer | None:
         """Returns the model of a reward that pays for inferences."""
         found = self._rewards.get(reward)
         return None if found is None else found.model
 
     def tier_of(self, reward: str) -> Tier:
         """Returns the verification tier that a reward requires."""
-        return self._rewards[reward].tier
+        return Tier(self._rewards[reward].options.tier)
 
-    def options_of(self, reward: str) -> ProofOptions:
+    def batch_of(self, reward: str) -> int:
+        """Returns the number of inputs in each of a reward's orders."""
+        return self._rewards[reward].batch
+
+    def options_of(self, reward: str) -> ProofOptions | ReplyOptions:
         return self._rewards[reward].options
 
     def memories(self) -> Iterator[tuple[str, ResolverState]]:
         """Yields each reward's name and its record of paid inference requests."""
-        yield from self._rewards.items()
+        for name, reward in self._rewards.items():
+            yield name, reward.queue
 
     def forget(self, pid: int) -> None:
         """Discards the state of an exited process."""
         for reward in self._rewards.values():
-            reward.forget(pid)
+            reward.queue.forget(pid)
 
     def assigned_order(self, pid: int) -> IssuedOrder | None:
         """Returns the inference request assigned to a process, whether paid or unpaid."""
@@ -289,9 +210,9 @@ class OrderBook:
         Raises:
             NoOrder: No order is available, or the escrow cannot cover another one.
         """
-        self.release(pid)
-        queue = self._rewards[reward]
-        sponsor, price_credits = queue.config.sponsor, queue.price_credits
+        self.release(pid, "the process took another order")
+        found, tier = self._rewards[reward], self.tier_of(reward)
+        queue, sponsor, price_credits = found.queue, found.config.sponsor, found.price_credits
         if self._ledger.sponsor_balance(sponsor) < max(1, price_credits):
             raise NoOrder(is_final=True, is_unpaid=True)
         if self._ledger.free_balance(sponsor) < price_credits:
@@ -305,31 +226,31 @@ class OrderBook:
         data = queue.batches[index % len(queue.batches)]
         if index not in queue.commitments:
             nonce = self._entropy(f"buyer {reward} {index}")
-            ints = np.frombuffer(data, "<i2").reshape(queue.options.batch, -1)
-            queue.commitments[index] = nonce, commit_tensor(b"in", ints, nonce)
+            queue.commitments[index] = nonce, found.commit_input(data, nonce)
         buyer_nonce, input_commitment = queue.commitments[index]
         issued = IssuedOrder(
             number=self._issued,
             reward=reward,
             sponsor=sponsor,
-            model=queue.model,
-            tier=queue.tier,
-            batch=queue.options.batch,
+            model=found.model,
+            tier=tier,
+            batch=found.batch,
             input=data,
             place=index,
             price_credits=price_credits,
+            reply=found.replies[index % len(found.replies)] if found.replies else None,
             order=Order(
                 cluster_id=self._cluster_id,
                 node_key=self._node_key,
                 process_id=process_id,
                 nonce=self._entropy(f"order {self._issued}"),
                 buyer_nonce=buyer_nonce,
-                model_digest=bytes.fromhex(queue.model.digest),
+                model_digest=bytes.fromhex(found.model.digest),
                 input_commitment=input_commitment,
-                batch=queue.options.batch,
-                tier=queue.tier,
+                batch=found.batch,
+                tier=tier,
                 # Credits per million multiplications equal ppm of a credit per multiplication.
-                price_ppm=queue.config.pays_credits,
+                price_ppm=found.config.pays_credits,
                 payee=payee,
                 expires_epoch=epoch + epochs,
             ),
@@ -359,7 +280,7 @@ class OrderBook:
         claim = self._payments.accept(signed, issued.order, epoch=epoch, verify=verify)
         # The order stays assigned until the process takes another, to detect duplicate claims.
         issued.nullifier = claim.nullifier
-        self._rewards[issued.reward].mark_paid(pid, issued.place)
+        self._rewards[issued.reward].queue.mark_paid(pid, issued.place)
         paid = self._ledger.reward(pid, issued.sponsor, issued.price_credits, promised=True)
         if paid != issued.price_credits:
             raise InternalError(
@@ -368,7 +289,7 @@ class OrderBook:
             )
         return Payment(claim=claim, credits=paid)
 
-    def release(self, pid: int) -> None:
+    def release(self, pid: int, reason: str = "the process exited") -> None:
         """Unassigns the process's inference request, and requeues the request if unpaid."""
         issued = self._assigned.pop(pid, None)
         if issued is None:
@@ -378,7 +299,8 @@ class OrderBook:
             self._payments.forget(issued.nullifier)
         else:
             self._ledger.release(issued.sponsor, issued.price_credits)
-            self._rewards[issued.reward].requeue(pid, issued.place)
+            self._rewards[issued.reward].queue.requeue(pid, issued.place)
+            self.on_requeue(pid, reason)
 
     def expire(self, epoch: int) -> None:
         """Requeues inference requests that were not completed by their deadline."""
@@ -388,7 +310,7 @@ class OrderBook:
             if not (issued.nullifier or issued.is_checked) and epoch > issued.order.expires_epoch
         ]
         for pid in late:
-            self.release(pid)
+            self.release(pid, "the order expired")
 
 
 def payee_id(account: str) -> bytes:
@@ -397,19 +319,50 @@ def payee_id(account: str) -> bytes:
 
 
 def _load_reward(
-    config: RewardConfig, models: Mapping[str, RunModel], base_dir: Path
-) -> _RewardQueue:
+    config: RewardConfig, models: Mapping[str, RunModel | RunTransformer], base_dir: Path
+) -> _Reward:
     label = f"reward {config.name!r}"
-    options = parse_proof(config.options, what=label)
-    model = models[options.model]
-    reward = _RewardQueue(config, options, model)
-    if (reward.tier is Tier.ZERO_KNOWLEDGE) != model.hiding and reward.tier.has_proof:
+    model = models[str(config.options["model"])]
+    if isinstance(model, RunTransformer) != pays_for_replies(config.options):
+        kind, key = "an ONNX model", "inputs"
+        if isinstance(model, RunTransformer):
+            kind, key = "a transformer", "prompts"
         raise ConfigError(
-            f"{label}: tier {options.tier} is incompatible with model {model.name!r}, which "
+            f"{label}: model {model.name!r} is {kind}, which requires `{key}`",
+            code="MX1757",
+            hint="use `inputs` for an ONNX model, and `prompts` for a language model",
+        )
+    if isinstance(model, RunModel):
+        return _load_tensor_reward(config, model, base_dir, label)
+    options = parse_replies(config.options, pays_credits=config.pays_credits, what=label)
+    _check_hiding(Tier(options.tier), model, label)
+    requests = load_requests(options, model, base_dir, label)
+    return _Reward(
+        config=config,
+        options=options,
+        model=model,
+        batch=1,
+        price_credits=config.pays_credits,
+        queue=OrderQueue(model.digest, [request.encode() for request in requests], options.rounds),
+        replies=[ReplyTerms(model, options, request) for request in requests],
+    )
+
+
+def _check_hiding(tier: Tier, model: RunModel | RunTransformer, label: str) -> None:
+    if (tier is Tier.ZERO_KNOWLEDGE) != model.hiding and tier.has_proof:
+        raise ConfigError(
+            f"{label}: tier {tier.value} is incompatible with model {model.name!r}, which "
             f"{'hides' if model.hiding else 'does not hide'} its weights",
             code="MX1731",
             hint="set `hiding = true` in [[model]] for tier T4, or `hiding = false` for tier T3",
         )
+
+
+def _load_tensor_reward(
+    config: RewardConfig, model: RunModel, base_dir: Path, label: str
+) -> _Reward:
+    options = parse_proof(config.options, what=label)
+    _check_hiding(Tier(options.tier), model, label)
     if options.batch > model.batch_max:
         raise ConfigError(
             f"{label}: batch size {options.batch} exceeds the maximum of {model.batch_max} for "
@@ -426,8 +379,15 @@ def _load_reward(
             hint="lower `batch`, or provide more inputs",
         )
     parts = np.split(ints[: batch_count * options.batch], batch_count)
-    reward.batches = [to_bytes(part) for part in parts]
-    return reward
+    macs = model.shapes.macs * options.batch
+    return _Reward(
+        config=config,
+        options=options,
+        model=model,
+        batch=options.batch,
+        price_credits=-(-config.pays_credits * macs // MACS_PER_PAYMENT),
+        queue=OrderQueue(model.digest, [to_bytes(part) for part in parts], options.rounds),
+    )
 
 
 def read_inputs(path: Path, array: str, label: str) -> NDArray[np.generic]:

@@ -25,6 +25,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from maxwell.errors import MaxwellError, ProofError
 from maxwell.inference.claim_signer import ClaimSigner
 from maxwell.inference.prover_protocol import Job, JobResult, receive, send
+from maxwell.inference.reply_verifier import verify_reply
 from maxwell.proofs import native_backend, semantics
 from maxwell.proofs.freivalds_check import SecretVectors, sums_of
 from maxwell.proofs.model_store import ModelStore
@@ -146,7 +147,7 @@ class Worker:
         """Executes a job, returning any error in the result instead of raising it."""
         begin_ns = time.process_time_ns()
         try:
-            result = self._execute(job, self._models[job.digest])
+            result = self._execute(job)
         except MaxwellError as error:
             result = JobResult(cpu_ns=0, code=error.code, why=error.message[:300])
         except MemoryError as error:
@@ -158,7 +159,11 @@ class Worker:
             )
         return msgspec.structs.replace(result, cpu_ns=time.process_time_ns() - begin_ns)
 
-    def _execute(self, job: Job, loaded: _LoadedModel) -> JobResult:
+    def _execute(self, job: Job) -> JobResult:
+        if job.kind == "verify_reply":
+            verify_reply(job)
+            return JobResult(cpu_ns=0)
+        loaded = self._models[job.digest]
         x = loaded.tensor(job.input, job.batch)
         if job.kind == "check":
             _check(job, loaded)

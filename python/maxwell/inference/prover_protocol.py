@@ -14,15 +14,15 @@ if TYPE_CHECKING:
 
 FRAME_BYTES_MAX: Final = 64 << 20
 
-JobKind = Literal["run", "prove", "audit", "check"]
+JobKind = Literal["run", "prove", "audit", "check", "verify_reply"]
 
 
 class Job(msgspec.Struct, frozen=True, kw_only=True):
     """A request to the prover process."""
 
     kind: JobKind
-    """Operation: `run` a model, `prove` an inference, `audit` tier T1 accumulators, or `check` a
-    claim and any proof its tier requires.
+    """Operation: `run` a model, `prove` an inference, `audit` tier T1 accumulators, `check` a
+    claim and any proof its tier requires, or `verify_reply`, whose input and output are tokens.
     """
     digest: str
     """Model digest in hexadecimal."""

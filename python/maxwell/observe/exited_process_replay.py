@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, cast
 
+import msgspec
+
 from maxwell.errors import ConfigError
 from maxwell.observe.event_log_replay import ProcessHistory
 from maxwell.records.events import read_events
+from maxwell.records.reply_record import ReplyRecord
 from maxwell.records.run_directory import EVENTS_FILE, RECEIPTS_FILE
 from maxwell.records.run_metrics import EXIT_EVENT_FIELDS, OPTIONAL_FIELDS, ProcessRecord
 from maxwell.records.segments import list_segments, segment_name
@@ -108,6 +111,9 @@ def _record(spawn_event: Event | None, exit_event: Event, totals: dict[str, int]
         "reason": exit_event.text("reason"),
         "exit_code": code if isinstance(code, int) else None,
         "module_digest": "",
+        "replies": msgspec.convert(
+            exit_event.fields.get("replies"), ReplyRecord | None, strict=False
+        ),
         "unsupported_calls": (),
         "died_ns": 0 if spawn_event is None else exit_event.t_ns - spawn_event.t_ns,
     }

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, cast
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.observe.model_call_format import ModelCallReplay
 from maxwell.records.events import as_integer, read_events
+from maxwell.records.reply_record import ReplyRecord, count_event
 from maxwell.records.run_metrics import EXIT_EVENT_FIELDS, ProcessRecord
 
 if TYPE_CHECKING:
@@ -40,6 +41,7 @@ class _ProcessReplay:
         self.last_price_ppm = 0
         self.exit_code: int | None = None
         self.has_exited = False
+        self.replies: ReplyRecord | None = None
         self.calls = ModelCallReplay()
 
     def apply_event(self, event: Event) -> None:
@@ -67,7 +69,12 @@ class _ProcessReplay:
                 if event.text("call") == "infer" and event.integer("errno") == 0:
                     self.counters["inferences"] += event.integer("batch")
                     self.counters["macs"] += event.integer("macs")
-            case "inference_paid":
+            case "stake_forfeited":
+                self.counters["stake_lost_credits"] += event.integer("lost_credits")
+                self.replies = count_event(self.replies, event)
+            case "inference_paid" | "reply_paid":
+                if event.name == "reply_paid":
+                    self.replies = count_event(self.replies, event)
                 self.counters["results"] += 1
                 self.counters["claims_paid"] += 1
                 self.counters["earned_credits"] += event.integer("paid_credits")
@@ -168,6 +175,7 @@ def unfinished_process(events: Path, name: str) -> ProcessRecord:
         larger_purse="",
         energy_basis=None,
         vm=None,
+        replies=replay.replies,
         **replay.counters,
         admission_credits=replay.admission_credits,
         cpu_ns=0,

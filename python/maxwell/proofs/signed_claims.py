@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
 VERSION: Final = 1
 SEMANTICS: Final = "maxwell-model/1"
+TRANSFORMER_SEMANTICS: Final = "maxwell-model/2"
 CLAIM_BYTES_MAX: Final = 2_048
 """Maximum encoded size accepted by the parser. A typical claim is about 800 bytes."""
 
@@ -41,6 +42,7 @@ _CLAIM_DOMAIN: Final = b"maxwell claim v1\0"
 _METER_DOMAIN: Final = b"maxwell meter statement v1\0"
 _PROCESS_DOMAIN: Final = b"maxwell process id v1\0"
 _TENSOR_DOMAIN: Final = b"maxwell claim tensor v1\0"
+_TOKENS_DOMAIN: Final = b"maxwell claim tokens v1\0"
 _NULLIFIER_DOMAIN: Final = b"maxwell nullifier v1\0"
 
 Record = TypeVar("Record")
@@ -73,6 +75,16 @@ def commit_tensor(name: bytes, ints: NDArray[np.int16], buyer_nonce: bytes) -> b
     shape = f"{len(ints)},{ints.size // max(1, len(ints))}".encode()
     head = _hash(_TENSOR_DOMAIN, name, b"\0", shape, b"\0")
     return _hash(_TENSOR_DOMAIN, head, buyer_nonce, ints.astype("<i2").tobytes())
+
+
+def commit_tokens(name: bytes, data: bytes, buyer_nonce: bytes) -> bytes:
+    """Like `commit_tensor`, for little-endian 32-bit tokens.
+
+    The input (`b"in"`) is the token limit followed by the prompt. The output is the reply.
+    """
+    assert name in (b"in", b"out")
+    assert len(buyer_nonce) == 32
+    return _hash(_TOKENS_DOMAIN, name, b"\0", buyer_nonce, data)
 
 
 def nullifier(model_digest: bytes, input_commitment: bytes, buyer_nonce: bytes) -> bytes:
@@ -186,7 +198,7 @@ class SignedClaim:
                 meter statement belongs to a different process.
         """
         claim = _decode(Claim, self.claim)
-        if claim.version != VERSION or claim.semantics != SEMANTICS:
+        if claim.version != VERSION or claim.semantics not in (SEMANTICS, TRANSFORMER_SEMANTICS):
             raise ProofError(
                 f"unsupported claim version {claim.version} or model format {claim.semantics!r}",
                 code="MX1711",

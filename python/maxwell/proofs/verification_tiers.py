@@ -1,4 +1,4 @@
-"""The four verification tiers for inferences. Use the cheapest that fits the trust model."""
+"""The verification tiers for inferences. Use the cheapest that fits the trust model."""
 
 from __future__ import annotations
 
@@ -24,6 +24,12 @@ class Tier(Enum):
     information about the secret, which must then be replaced.
     """
 
+    AUDITED = "T2"
+    """The process commits to a language model's reply and locks a stake. The node then draws at
+    random whether the reply must be proved. A reply that is not drawn is paid without any check, so
+    it is labelled "audited" with the probability, and never "proved".
+    """
+
     SUCCINCT = "T3"
     """A proof that anyone can verify without running the model. Proving costs tens to thousands of
     times as much as inference, with the lowest overhead on large layers. Treat the weights, input
@@ -39,8 +45,5 @@ class Tier(Enum):
 
     @property
     def has_proof(self) -> bool:
-        """Whether claims at this tier require a proof."""
+        """Whether all claims at this tier require a proof."""
         return self in {Tier.SUCCINCT, Tier.ZERO_KNOWLEDGE}
-
-
-# T2 (commitments with spot checks backed by a stake) awaits escrowed stakes in the ledger.

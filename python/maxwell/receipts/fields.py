@@ -4,7 +4,7 @@ A receipt maps component keys to maps from field key to value. To add a field or
 it here with the next free key and document it in docs/reference/receipts.md. Readers ignore unknown
 keys, so additions need no version change. Never reuse a key.
 
-Components 16 to 23 are in use.
+Components 16 to 24 are in use.
 """
 
 from __future__ import annotations
@@ -142,10 +142,23 @@ INFERENCE: Final = Component(
 )
 """Inference and proof work done by the host. Its energy is included in `energy_uj`."""
 
+REPLIES: Final = Component(
+    24,
+    "replies",
+    (
+        Field(1, "proved", "replies"),
+        Field(2, "audited", "replies"),
+        Field(3, "audit_probability_ppm", "ppm", "now"),
+        Field(4, "failed_audits", "replies"),
+    ),
+)
+"""The fields of a `ReplyRecord`. A receipt has this component only if the process has one."""
+
 COMPONENTS: Final = (METERS, CREDITS, ENERGY, PRICES, ERASURE, INFORMATION, OUTBOUND, INFERENCE)
-BY_KEY: Final = {component.key: component for component in COMPONENTS}
+"""The components that every receipt has."""
+BY_KEY: Final = {component.key: component for component in (*COMPONENTS, REPLIES)}
 _KEYS: Final = {
-    component.key: {field.name: field.key for field in component.fields} for component in COMPONENTS
+    key: {field.name: field.key for field in component.fields} for key, component in BY_KEY.items()
 }
 
 PAID_IN: Final = ("leased", "rewards", "received")

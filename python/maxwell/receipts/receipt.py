@@ -14,12 +14,12 @@ from maxwell.errors import BadReceipt
 from maxwell.receipts.cbor import Encodable, Value, decode, encode
 from maxwell.receipts.fields import (
     BY_KEY,
-    COMPONENTS,
     CREDITS,
     ENERGY,
     FIRST_COMPONENT,
     PAID_IN,
     PAID_OUT,
+    REPLIES,
 )
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ RECEIPT_BYTES_MAX: Final = 64 << 10
 
 _COUNTERS: Final = tuple(
     (component.key, field.key, field.name)
-    for component in COMPONENTS
+    for component in BY_KEY.values()
     for field in component.fields
     if field.kind == "grows"
 )
@@ -162,6 +162,8 @@ def _decode_components(fields: dict[int, Value], what: str) -> ReceiptValues:
     found: ReceiptValues = {}
     for key, component in BY_KEY.items():
         values = fields.get(key)
+        if component is REPLIES and key not in fields:
+            continue
         if not isinstance(values, dict):
             raise BadReceipt(f"{what}: missing component {component.name!r}", code="MX1602")
         for field in component.fields:

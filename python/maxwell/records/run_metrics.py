@@ -14,6 +14,7 @@ from maxwell.energy import NO_ENERGY, EnergyBasis, EnergyModel, EnergySplit
 from maxwell.records.job_usage import JobUsage
 from maxwell.records.ledger_types import Credits
 from maxwell.records.model_bill import ModelBill
+from maxwell.records.reply_record import ReplyRecord
 from maxwell.records.states import Outcome
 
 REPORT_SCHEMA: Final = "maxwell.report/1"
@@ -80,7 +81,7 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     information_credits: int = 0
     """The portion of `earned_credits` that was paid for information."""
     stake_lost_credits: int = 0
-    """Collateral lost to sponsors for poor predictions; not included in `paid_credits`."""
+    """Stakes lost to sponsors for poor predictions or failed audits; not in `paid_credits`."""
     slices: int
     fuel: int
     cpu_ns: int
@@ -129,6 +130,8 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     """How `energy_uj` was determined; None if the node's provenance and uncertainty apply."""
     vm: VmRecord | None = None
     """Set if the process is a command that ran in a VM."""
+    replies: ReplyRecord | None = None
+    """Set if the process was paid for a language model's reply, or failed an audit."""
 
     @property
     def used_uj(self) -> int:
@@ -152,6 +155,7 @@ OPTIONAL_FIELDS: Final = (
     "warnings",
     "energy_basis",
     "vm",
+    "replies",
 )
 """Fields of `ProcessRecord` that `report.json` omits when they are empty."""
 
@@ -195,6 +199,8 @@ EXIT_EVENT_FIELDS: Final = (
 def exit_event_fields(process: ProcessRecord) -> dict[str, object]:
     """Returns the fields of a process's `died` event."""
     fields: dict[str, object] = {name: getattr(process, name) for name in EXIT_EVENT_FIELDS}
+    if process.replies is not None:
+        fields["replies"] = msgspec.structs.asdict(process.replies)
     return {"process": process.name, **fields}
 
 

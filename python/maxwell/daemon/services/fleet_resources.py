@@ -163,8 +163,9 @@ class FleetResources:
     def check_calls(
         self, process: ProcessConfig, admitted: Admitted, loaded: LoadedResources
     ) -> None:
-        """Raises `ConfigError` (MX1731) if a process's orders exceed the per-call limits."""
+        """Raises `ConfigError` if a process cannot use its models, or exceeds the call limits."""
         assert loaded.models is not None, "BUG: the submission has no models"
+        loaded.models.terms.check_workload(process)
         loaded.models.spawn_fields(ProcessEntry(0, process, admitted))
 
     def add_rewards(self, rows: Sequence[RewardRow], loaded: LoadedResources) -> None:

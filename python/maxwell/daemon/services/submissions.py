@@ -390,6 +390,8 @@ class SubmissionManager:
             for submitted, process in zip(work.processes, processes, strict=True):
                 if uses_own_models(submitted, work):
                     self._resources.check_calls(process, compiled.admitted[process.name], loaded)
+                else:
+                    self._engine.inferences.check_workload(process)
             escrows_uj = sum(sponsor.escrow_uj for sponsor in work.sponsors)
             self._payers.accounts.open_or_top_up(work.accounts, escrows_uj=escrows_uj)
             self._payers.sponsors.open(work, processes, loaded)

@@ -23,7 +23,7 @@ from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
 from maxwell.engine.subsystems.receipts import credits_section, erasure_section, usage_section
 from maxwell.errors import InternalError, NodeError
 from maxwell.market.ledger import Ledger
-from maxwell.receipts.fields import COMPONENTS, CREDITS, ENERGY, ERASURE, METERS, PRICES
+from maxwell.receipts.fields import COMPONENTS, CREDITS, ENERGY, ERASURE, METERS, PRICES, REPLIES
 from maxwell.records.job_usage import JobUsage
 from maxwell.records.ledger_types import LedgerCounters
 from maxwell.records.states import CRASH_REASON, RESUMABLE_POLICIES
@@ -203,7 +203,7 @@ def _exit_record(
     entry.restarts, entry.registered_s = row.restarts, row.taken_in_s
     entry.attempts, entry.continuation = row.attempts, row.continuation
     entry.results, entry.earned_credits = lease.results, lease.lease.rewards
-    entry.returned_credits = returned
+    entry.returned_credits, entry.stake_lost_credits = returned, lease.lease.stakes_lost
     entry.prior, entry.models = row.prior, row.models
     entry.request_credits = lease.lease.requests_paid
     entry.inference_uj = lease.lease.host_burned
@@ -262,6 +262,8 @@ def lost_receipt_values(
         }
         for component in COMPONENTS
     }
+    if last is not None and REPLIES.key in last.figures:
+        values[REPLIES.key] = last.figures[REPLIES.key]
     energy = values[ENERGY.key]
     uncollected = max(int(energy[2]), 0 if slot is None else slot.uncollected_uj)
     energy |= {1: statement.burned + uncollected, 2: uncollected}

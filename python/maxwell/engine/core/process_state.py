@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.prepared_workload import Admitted
     from maxwell.engine.core.vm_status import Continuation, VmStatus
     from maxwell.records.model_bill import ModelBill
+    from maxwell.records.reply_record import ReplyRecord
 
 PAUSED_STATE: Final = 7
 STATES: Final[dict[int, ProcessState]] = {
@@ -118,6 +119,7 @@ class ProcessEntry:
         self.inference_premium = 0
         self.claims_paid = 0
         self.claims_refused = 0
+        self.replies: ReplyRecord | None = None
         self.information_credits = 0
         self.bits_q32 = 0
         self.beliefs = 0
@@ -387,6 +389,7 @@ class ProcessEntry:
             warnings=tuple(self.warnings),
             energy_basis=self.energy_basis,
             vm=self._vm_record(),
+            replies=self.replies,
         )
         return record if self.calls is None else self.calls.annotate(record)
 

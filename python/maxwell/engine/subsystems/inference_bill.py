@@ -8,9 +8,10 @@ import msgspec
 
 from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.core.worker_protocol import InferenceRequested
-from maxwell.inference.cpu_estimates import REJECTION_NS
+from maxwell.inference.cpu_estimates import REJECTION_NS, verify_reply_ns
 from maxwell.inference.model_loader import RunModel
 from maxwell.inference.orders import IssuedOrder
+from maxwell.inference.transformer_loader import RunTransformer
 from maxwell.proofs.signed_claims import Claim, SignedClaim
 from maxwell.proofs.verification_tiers import Tier
 
@@ -27,7 +28,7 @@ class InferenceCall(msgspec.Struct, kw_only=True):
     event: InferenceRequested
     slice_id: int
     nonce: bytes
-    model: RunModel
+    model: RunModel | RunTransformer
     tier: Tier
     batch: int
     issued: IssuedOrder | None = None
@@ -42,6 +43,20 @@ class InferenceCall(msgspec.Struct, kw_only=True):
     output: bytes = b""
     signed: SignedClaim | None = None
     claim: Claim | None = None
+
+    @property
+    def macs(self) -> int:
+        """The call's multiplications; 0 for a transformer, which the node does not run."""
+        return self.model.shapes.macs * self.batch if isinstance(self.model, RunModel) else 0
+
+    @property
+    def estimated_ns(self) -> int:
+        """The estimated CPU time of all the call's stages."""
+        if isinstance(self.model, RunTransformer):
+            return verify_reply_ns(len(self.event.data))
+        if self.event.call == "infer":
+            return self.model.shapes.infer_ns(self.tier, self.batch)
+        return self.model.shapes.check_ns(self.tier, self.batch)
 
 
 class _UnknownDeliveries(msgspec.Struct, kw_only=True):
@@ -85,6 +100,8 @@ class InferenceBill:
         `code` is the rejection's error code, if any. A failed audit costs more, because the
         verifier must replace its secret vector.
         """
+        if isinstance(call.model, RunTransformer):
+            return call.estimated_ns
         shapes, batch = call.model.shapes, call.batch
         is_refused = code == "MX1706"
         return {
@@ -193,7 +210,7 @@ class InferenceBill:
             tier=call.tier.value,
             order=call.event.number,
             batch=call.batch,
-            macs=call.model.shapes.macs * call.batch,
+            macs=call.macs,
             cpu_ns=call.cpu_ns,
             run_uj=call.run_uj,
             proof_uj=call.proof_uj,

@@ -13,6 +13,7 @@ from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import InferenceRequested
 from maxwell.engine.subsystems.inference_bill import InferenceBill, InferenceCall
 from maxwell.engine.subsystems.inference_prepayment import CALL_NS_MAX, InferenceTerms, batch_max
+from maxwell.engine.subsystems.reply_orders import ReplyOrders
 from maxwell.errors import ConfigError, InternalError, ProofError
 from maxwell.inference.claim_signer import NO_BUYER, ClaimSigner
 from maxwell.inference.cpu_estimates import FUEL_PER_MAC
@@ -25,10 +26,11 @@ from maxwell.inference.guest_abi import (
     parse_delivery,
 )
 from maxwell.inference.memory_estimates import memory_bytes_max
-from maxwell.inference.model_loader import load_models
+from maxwell.inference.model_loader import RunModel, load_models
 from maxwell.inference.orders import NoOrder, OrderBook, payee_id
 from maxwell.inference.prover_client import Prover
 from maxwell.inference.prover_protocol import Job, JobResult
+from maxwell.inference.transformer_loader import load_transformers
 from maxwell.proofs.signed_claims import SignedClaim
 from maxwell.proofs.verification_tiers import Tier
 from maxwell.receipts.key import node_key
@@ -65,6 +67,8 @@ _ERRNOS: Final = {
     "MX1714": _EALREADY,
 }
 """Maps error codes to the guest's errno. All other errors become EIO."""
+_INVALID_PROOF_CODES: Final = ("MX1706", "MX1712")
+"""Errors that forfeit a stake. After a failure of the prover, the command may deliver again."""
 
 
 class InferenceResponse(msgspec.Struct, frozen=True, kw_only=True):
@@ -123,7 +127,10 @@ class InferenceSubsystem(Subsystem):
         self._entropy = entropy
         self._infer_count = 0
         memory_bytes = memory_bytes_max()
-        self._models = load_models(fleet.models, fleet.base_dir, model_dir, bytes_max=memory_bytes)
+        self._transformers = load_transformers(fleet.models, fleet.base_dir)
+        networks = [config for config in fleet.models if config.name not in self._transformers]
+        self._models = load_models(networks, fleet.base_dir, model_dir, bytes_max=memory_bytes)
+        all_models = {**self._models, **self._transformers}
         if self._virtual and any(run_model.hiding for run_model in self._models.values()):
             raise ConfigError(
                 "a model with hidden weights cannot be used in a deterministic run",
@@ -147,7 +154,7 @@ class InferenceSubsystem(Subsystem):
         self._orders = OrderBook(
             fleet.rewards,
             self._ledger,
-            self._models,
+            all_models,
             base_dir=fleet.base_dir,
             cluster_id=self._claim_signer.cluster_id,
             node_key=self._claim_signer.node_key,
@@ -157,7 +164,12 @@ class InferenceSubsystem(Subsystem):
         self._responses: list[InferenceResponse] = []
         self._callbacks: dict[int, Callable[[InferenceResponse], None]] = {}
         """The receivers of the responses to commands' pending calls, by pid."""
-        self.terms = InferenceTerms(self._models, self._orders, model)
+        self.terms = InferenceTerms(all_models, self._orders, model)
+        for process in fleet.processes:
+            self.terms.check_workload(process)
+        self.replies = ReplyOrders(
+            engine, self._orders, self._claim_signer, entropy=entropy, epoch_ns=epoch_ns
+        )
         self.prover = Prover(model_dir, list(self._by_digest), environ, memory_bytes=memory_bytes)
 
     @property
@@ -169,6 +181,16 @@ class InferenceSubsystem(Subsystem):
     def poll_fd(self) -> int | None:
         """The descriptor that becomes readable when the prover has a result."""
         return self.prover.fileno()
+
+    def transformer_directory(self, name: str) -> Path | None:
+        """Returns a transformer's directory in the model store; None for any other name."""
+        model = self._transformers.get(name)
+        return None if model is None else model.stored.files.directory
+
+    def is_reply_order(self, entry: ProcessEntry) -> bool:
+        """Returns whether a process holds an order for a language model's reply."""
+        issued = self._orders.assigned_order(entry.pid)
+        return issued is not None and issued.reply is not None
 
     def memories(self) -> Iterator[tuple[str, ResolverState]]:
         """Yields the name and payment history of each `proof` reward."""
@@ -191,6 +213,10 @@ class InferenceSubsystem(Subsystem):
                 output_cells=model.shapes.output_cells,
                 hiding=model.hiding,
             )
+        for name, transformer in self._transformers.items():
+            sizes = {"macs": 0, "input_cells": 0, "output_cells": 0}
+            digest, hiding = transformer.digest, transformer.hiding
+            self._journal.event("model", 0, model=name, digest=digest, **sizes, hiding=hiding)
 
     def spawn_fields(self, entry: ProcessEntry) -> Message:
         """Returns the allowed models, the call limits and the energy to reserve per call."""
@@ -302,6 +328,14 @@ class InferenceSubsystem(Subsystem):
             issued=issued,
             stage="check",
         )
+        if not isinstance(issued.model, RunModel):
+            try:
+                job = self.replies.verification_job(entry, issued, event.data)
+            except ProofError as error:
+                self._reject_malformed(call, error.code, error.message)
+            else:
+                self._submit_job(call, job)
+            return
         job = Job(
             kind="check",
             digest=issued.model.digest,
@@ -338,9 +372,9 @@ class InferenceSubsystem(Subsystem):
         account = call.entry.config.account
         queued_bytes = sum(len(other.event.data) for other in self._pending.values())
         account_calls = [o for o in self._pending.values() if o.entry.config.account == account]
-        busy_ns = sum(self._estimated_ns(other) for other in account_calls)
+        busy_ns = sum(other.estimated_ns for other in account_calls)
         full = len(self._pending) >= PENDING_MAX or (
-            len(account_calls) > 0 and busy_ns + self._estimated_ns(call) > ACCOUNT_PENDING_NS_MAX
+            len(account_calls) > 0 and busy_ns + call.estimated_ns > ACCOUNT_PENDING_NS_MAX
         )
         if full or queued_bytes + len(call.event.data) > PENDING_BYTES_MAX:
             self._reject(call.entry, call.event, _EAGAIN)
@@ -352,13 +386,6 @@ class InferenceSubsystem(Subsystem):
             # Delivered on time, so the order must not expire during verification.
             call.issued.is_checked = True
         self.prover.submit(key, job, lane=account)
-
-    @staticmethod
-    def _estimated_ns(call: InferenceCall) -> int:
-        shapes, tier, batch = call.model.shapes, call.tier, call.batch
-        if call.event.call == "infer":
-            return shapes.infer_ns(tier, batch)
-        return shapes.check_ns(tier, batch)
 
     # Prover results.
 
@@ -403,11 +430,17 @@ class InferenceSubsystem(Subsystem):
         if result.code:
             del self._pending[key]
             self._fail(call, result.code, result.why)
+            if call.event.call == "deliver" and result.code in _INVALID_PROOF_CODES:
+                self.replies.reject_proof(call.entry)
         elif call.stage == "run":
             self._on_run_complete(key, call, result)
         elif call.stage == "prove":
             del self._pending[key]
             self._complete_inference(call, result.proof)
+        elif not isinstance(call.model, RunModel):
+            del self._pending[key]
+            paid, stake = self.replies.pay(call.entry, epoch=call.epoch, is_proved=True)
+            self._settle_call(call, data=pack_paid(paid, b""), paid=paid + stake)
         else:
             del self._pending[key]
             if call.stage == "audit":
@@ -450,7 +483,7 @@ class InferenceSubsystem(Subsystem):
             slice_id=call.slice_id,
             epoch=self._engine.epoch,
             expires_epoch=issued.order.expires_epoch if issued else self._engine.epoch,
-            fuel=FUEL_PER_MAC * call.model.shapes.macs * call.batch,
+            fuel=FUEL_PER_MAC * call.macs,
             energy_uj=energy_uj,
             price_ppm=issued.order.price_ppm if issued else 0,
             payee=payee_id(call.entry.config.account),
@@ -460,7 +493,7 @@ class InferenceSubsystem(Subsystem):
         assert call.signed is not None
         entry = call.entry
         entry.inferences += call.batch
-        entry.macs += call.model.shapes.macs * call.batch
+        entry.macs += call.macs
         data = pack_response(output=call.output, claim=call.signed.encode(), proof=proof)
         self._settle_call(call, data=data)
 
@@ -490,7 +523,7 @@ class InferenceSubsystem(Subsystem):
             model=issued.model.name,
             tier=issued.tier.value,
             batch=issued.batch,
-            macs=issued.model.shapes.macs * issued.batch,
+            macs=call.macs,
             paid_credits=payment.credits,
             claim=claim.digest().hex(),
             nullifier=claim.nullifier.hex(),

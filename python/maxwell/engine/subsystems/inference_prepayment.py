@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ConfigError
-from maxwell.inference.cpu_estimates import RESERVE_FACTOR
+from maxwell.inference.cpu_estimates import RESERVE_FACTOR, verify_reply_ns
 from maxwell.inference.guest_abi import (
     CALL_BYTES_MAX,
     ORDER_HEAD_BYTES,
@@ -13,15 +13,17 @@ from maxwell.inference.guest_abi import (
     delivery_bytes_max,
 )
 from maxwell.inference.memory_estimates import job_bytes
+from maxwell.inference.model_loader import RunModel
+from maxwell.inference.transformer_loader import RunTransformer
 from maxwell.proofs.verification_tiers import Tier
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from maxwell.config import ProcessConfig
     from maxwell.energy import EnergyModel
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.worker_protocol import Message
-    from maxwell.inference.model_loader import RunModel
     from maxwell.inference.orders import OrderBook
 
 TIMEOUT_NS: Final = 60_000_000_000
@@ -33,26 +35,53 @@ class InferenceTerms:
     """Computes each process's inference limits and prepayments."""
 
     def __init__(
-        self, models: Mapping[str, RunModel], orders: OrderBook, energy: EnergyModel
+        self,
+        models: Mapping[str, RunModel | RunTransformer],
+        orders: OrderBook,
+        energy: EnergyModel,
     ) -> None:
         self._models = models
         self._orders = orders
         self._energy = energy
 
+    def check_workload(self, process: ProcessConfig) -> None:
+        """Raises `ConfigError` (MX1757) if a Wasm module would use a transformer."""
+        if process.command:
+            return
+        rewarded = map(self._orders.model_of, process.rewards)
+        for model in (*map(self._models.get, process.models), *rewarded):
+            if isinstance(model, RunTransformer):
+                raise ConfigError(
+                    f"process {process.name!r}: model {model.name!r} is a transformer, which Wasm "
+                    "modules cannot use through maxwell_infer or maxwell_order",
+                    code="MX1757",
+                    hint="use a Linux command; see `maxwell docs paid-replies`",
+                )
+
+    def reply_rewards(self, entry: ProcessEntry) -> list[int]:
+        """Returns the indexes of a process's rewards that pay for replies."""
+        models = enumerate(map(self._orders.model_of, entry.config.rewards))
+        return [number for number, model in models if isinstance(model, RunTransformer)]
+
+    def verify_reply_uj(self, proof_bytes: int) -> int:
+        """Returns the prepayment for verifying the proof of a reply."""
+        return self._reserve_uj(verify_reply_ns(proof_bytes))
+
     def for_process(self, entry: ProcessEntry) -> Message | None:
-        """Returns a process's allowed models, limits and prepayments; None if it has no models.
+        """Returns a process's ONNX models, limits and prepayments; None if it has no such models.
 
         Raises:
             ConfigError: MX1731 if an order exceeds the per-call limits.
         """
-        models = [self._models[name] for name in entry.config.models]
+        listed = (self._models[name] for name in entry.config.models)
+        models = [model for model in listed if isinstance(model, RunModel)]
         orders: list[Message] = []
         deliver_uj = deliver_bytes = 0
         for number, reward in enumerate(entry.config.rewards):
             model = self._orders.model_of(reward)
-            if model is None:
+            if not isinstance(model, RunModel):
                 continue
-            batch, tier = self._orders.options_of(reward).batch, self._orders.tier_of(reward)
+            batch, tier = self._orders.batch_of(reward), self._orders.tier_of(reward)
             length = ORDER_HEAD_BYTES + 2 * model.shapes.input_cells * batch
             orders.append({"reward": number, "bytes": length})
             models.append(model)

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
+    from maxwell.config import ProcessConfig
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.worker_protocol import CellEvent, Message
     from maxwell.engine.subsystems.inference_jobs import InferenceSubsystem
@@ -47,6 +48,11 @@ class ModelSets(Subsystem):
         """Returns the store directory of one of a process's models, unless it is an ONNX model."""
         models = self.of(entry)
         return None if models is None else models.transformer_directory(name)
+
+    def check_workload(self, process: ProcessConfig) -> None:
+        """Raises `ConfigError` if a process cannot use the configured models that it names."""
+        if self._configured is not None:
+            self._configured.terms.check_workload(process)
 
     def add(self, models: InferenceSubsystem) -> None:
         """Registers a submitted set. The caller watches its `poll_fd`."""

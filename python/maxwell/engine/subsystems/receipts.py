@@ -28,6 +28,7 @@ from maxwell.receipts.fields import (
     METERS,
     OUTBOUND,
     PRICES,
+    REPLIES,
 )
 from maxwell.receipts.key import run_signer
 from maxwell.receipts.receipt import Identity
@@ -267,7 +268,7 @@ def receipt_values(
     else:
         provenance, error, whole = basis.provenance, basis.interval_ppm, PPM
     interval = -(-(slot.energy_uj + entry.host_uj) * error // whole) if whole else 0
-    return {
+    values: dict[int, dict[int, int | str]] = {
         METERS.key: usage_section(slot, entry.results),
         CREDITS.key: credits_section(slot, statement),
         ENERGY.key: {
@@ -295,6 +296,9 @@ def receipt_values(
             6: entry.claims_refused,
         },
     }
+    if entry.replies is not None:
+        values[REPLIES.key] = {f.key: getattr(entry.replies, f.name) for f in REPLIES.fields}
+    return values
 
 
 def usage_section(slot: Slot, results: int) -> dict[int, int | str]:

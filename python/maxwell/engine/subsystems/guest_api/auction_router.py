@@ -9,7 +9,7 @@ from maxwell.engine.subsystems.guest_api.bids import GuestBids
 from maxwell.engine.subsystems.guest_api.inference import GuestInference
 from maxwell.engine.subsystems.guest_api.messages import ApiError
 from maxwell.engine.subsystems.guest_api.results import GuestResults
-from maxwell.engine.subsystems.guest_api.routes import Router
+from maxwell.engine.subsystems.guest_api.routes import REPLY_PROOF_BODY_BYTES_MAX, Router
 from maxwell.engine.subsystems.guest_api.streams import GuestStreams
 from maxwell.engine.subsystems.guest_api.withdrawals import Withdrawals
 
@@ -86,6 +86,8 @@ class AuctionRouter(Router):
                 return (yield from self._inference.order(entry, number))
             case messages.Infer():
                 return (yield from self._inference.infer(entry, request))
+            case messages.Commit():
+                return (yield from self._inference.commit(entry, request))
             case messages.Deliver():
                 return (yield from self._inference.deliver(entry, request))
             case _:
@@ -110,8 +112,13 @@ class AuctionRouter(Router):
         raise ApiError("no_reward", f"the command has no {kind} reward{named}")
 
     def require_models(self, entry: ProcessEntry) -> None:
-        if not self._inference.models(entry):
-            raise ApiError("no_model", "the command has no `models` and no proof reward")
+        if not (self._inference.models(entry) or self._inference.proof_rewards(entry)):
+            raise ApiError("no_model", "the command has no ONNX model and no proof reward")
+
+    def inference_bytes_max(self, entry: ProcessEntry) -> int:
+        if self._inference.has_reply_order(entry):
+            return REPLY_PROOF_BODY_BYTES_MAX
+        return super().inference_bytes_max(entry)
 
     def poll(self) -> None:
         self.results.poll()

@@ -17,9 +17,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
     from maxwell.engine.core.process_state import ProcessEntry
-    from maxwell.engine.subsystems.guest_api.messages import Deliver, Infer, Json, Operation
+    from maxwell.engine.subsystems.guest_api.messages import Commit, Deliver, Infer, Json, Operation
     from maxwell.engine.subsystems.guest_api.withdrawals import Withdrawals
-    from maxwell.engine.subsystems.inference_jobs import InferenceResponse
+    from maxwell.engine.subsystems.inference_jobs import InferenceResponse, InferenceSubsystem
     from maxwell.engine.subsystems.model_sets import ModelSets
 
 _ERRORS: Final = {
@@ -65,7 +65,7 @@ class _Terms(msgspec.Struct, frozen=True):
 
 
 class GuestInference:
-    """Implements `order`, `infer` and `deliver` for commands that have models."""
+    """Implements `order`, `infer`, `commit` and `deliver` for commands that have models."""
 
     def __init__(
         self, inferences: ModelSets, withdrawals: Withdrawals, price_ppm: Callable[[], int]
@@ -90,14 +90,29 @@ class GuestInference:
 
     def proof_rewards(self, entry: ProcessEntry) -> list[int]:
         """Returns the indexes of a command's rewards that issue orders."""
-        return [order.reward for order in self._terms_of(entry).orders]
+        models = self._inferences.of(entry)
+        replies = [] if models is None else models.terms.reply_rewards(entry)
+        return [order.reward for order in self._terms_of(entry).orders] + replies
+
+    def has_reply_order(self, entry: ProcessEntry) -> bool:
+        """Returns whether a command holds an order for a language model's reply."""
+        return self._model_set(entry).is_reply_order(entry)
 
     def order(self, entry: ProcessEntry, number: int) -> Operation:
         """Takes an order from the reward at index `number`."""
         from maxwell.inference.guest_abi import parse_order
 
+        replies = self._model_set(entry).replies
+        replies.check_no_stake(entry)
         data = yield from self._call(entry, "order", 0, number=number)
-        return msgspec.structs.asdict(parse_order(data))
+        return msgspec.structs.asdict(parse_order(data)) | replies.order_fields(entry)
+
+    def commit(self, entry: ProcessEntry, request: Commit) -> Operation:
+        """Commits to a reply, and responds with whether it must be proved."""
+        replies = self._model_set(entry).replies
+        stake = replies.stake_due(entry, request.order, request.reply_tokens)
+        yield from self._withdrawals.withdraw(entry, stake, "a stake")
+        return replies.commit(entry, request.order, request.reply_tokens, stake)
 
     def infer(self, entry: ProcessEntry, request: Infer) -> Operation:
         """Runs a model and responds with its output, claim and proof."""
@@ -105,6 +120,9 @@ class GuestInference:
 
         models = self._terms_of(entry).models
         model = next((m for m in models if request.model in (m.name, m.digest)), None)
+        if model is None and (not models or self.has_reply_order(entry)):
+            why = "/v1/infer does not run transformers; compute the reply and call /v1/commit"
+            raise ApiError("no_model", why)
         if model is None:
             names = ", ".join(m.name for m in models)
             raise ApiError("no_model", f"unknown model {request.model!r:.80}; use one of {names}")
@@ -134,23 +152,34 @@ class GuestInference:
     def deliver(self, entry: ProcessEntry, request: Deliver) -> Operation:
         """Submits an order's result for verification and payment."""
         from maxwell.inference.guest_abi import pack_response, parse_paid
+        from maxwell.inference.reply_requests import REPLY_PROOF_BYTES_MAX
 
         terms, data = self._terms_of(entry), request.accumulators
-        if not terms.orders:
+        if not self.proof_rewards(entry):
             raise ApiError("no_reward", "the command has no proof reward")
-        if data is None:
+        bytes_max, energy_uj = terms.deliver_bytes_max, terms.deliver_uj
+        if self.has_reply_order(entry) or not terms.orders:
+            if not request.proof:
+                raise ApiError("invalid_request", "`proof` is required for a reply")
+            data, bytes_max = request.proof, REPLY_PROOF_BYTES_MAX
+            energy_uj = self._model_set(entry).terms.verify_reply_uj(len(data))
+        elif data is None:
             data = pack_response(output=request.output, claim=request.claim, proof=request.proof)
-        if len(data) > terms.deliver_bytes_max:
-            why = f"delivery of {len(data):,} bytes exceeds {terms.deliver_bytes_max:,}"
-            raise ApiError("too_large", why)
+        if len(data) > bytes_max:
+            raise ApiError("too_large", f"delivery of {len(data):,} bytes exceeds {bytes_max:,}")
         response = yield from self._call(
-            entry, "deliver", terms.deliver_uj, number=request.order, data=data
+            entry, "deliver", energy_uj, number=request.order, data=data
         )
         credits, output = parse_paid(response)
         return {"paid_credits": credits, "output": output}
 
     def forget(self, entry: ProcessEntry) -> None:
         self._terms.pop(entry.pid, None)
+
+    def _model_set(self, entry: ProcessEntry) -> InferenceSubsystem:
+        models = self._inferences.of(entry)
+        assert models is not None, "BUG: inference call from a command without models"
+        return models
 
     def _terms_of(self, entry: ProcessEntry) -> _Terms:
         if entry.pid not in self._terms:
@@ -186,9 +215,7 @@ class GuestInference:
             data=data,
         )
         responses: list[InferenceResponse] = []
-        models = self._inferences.of(entry)
-        assert models is not None, "BUG: inference call from a command without models"
-        models.submit(entry, event, responses.append)
+        self._model_set(entry).submit(entry, event, responses.append)
         while not responses:
             yield
         if responses[0].errno:

@@ -21,6 +21,7 @@ _STATUSES: Final = {
     "method_not_allowed": 405,
     "no_auction": 409,
     "paused_by_owner": 409,
+    "proof_pending": 409,
     "reward_closed": 410,
     "expired": 410,
     "length_required": 411,
@@ -95,8 +96,15 @@ class Infer(Request, frozen=True, kw_only=True):
     order: OrderNumber | None = None
 
 
+class Commit(Request, frozen=True, kw_only=True):
+    """Commits to the tokens of a language model's reply."""
+
+    order: OrderNumber
+    reply_tokens: Annotated[list[Annotated[int, Meta(ge=0, lt=1 << 31)]], Meta(max_length=8_192)]
+
+
 class Deliver(Request, frozen=True, kw_only=True):
-    """Submits an order's result: the response to `Infer`, or accumulators at tier 1."""
+    """Submits the response to `Infer`, accumulators at tier 1, or a committed reply's proof."""
 
     order: OrderNumber
     output: bytes = b""

@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 INFERENCE_BODY_BYTES_MAX: Final = 22 << 20
 """The 16 MiB limit of an inference call, encoded as base64."""
+REPLY_PROOF_BODY_BYTES_MAX: Final = 65 << 20
+"""The 48 MiB limit of a reply's proof, encoded as base64."""
 BASE_PRICE_PPM: Final = 1_000_000
 
 
@@ -48,6 +50,7 @@ ROUTES: Final = {
     "/v1/observe": Route("POST", messages.Observe),
     "/v1/order": Route("POST", messages.TakeOrder, is_inference=True),
     "/v1/infer": Route("POST", messages.Infer, is_inference=True),
+    "/v1/commit": Route("POST", messages.Commit, is_inference=True),
     "/v1/deliver": Route("POST", messages.Deliver, is_inference=True),
 }
 
@@ -103,6 +106,11 @@ class Router:
         """Raises `ApiError` unless the command may make inference calls."""
         del entry
         raise _standalone_error("no_model", "models or inference orders")
+
+    def inference_bytes_max(self, entry: ProcessEntry) -> int:
+        """Returns the limit on the body of a command's next inference call."""
+        del entry
+        return INFERENCE_BODY_BYTES_MAX
 
     def poll(self) -> None:
         """Advances work that belongs to no connection."""

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, Literal, cast
 from maxwell.engine.subsystems.guest_api.connection import HttpConnection
 from maxwell.engine.subsystems.guest_api.messages import ApiError
 from maxwell.engine.subsystems.guest_api.peer_identity import PeerIdentity
-from maxwell.engine.subsystems.guest_api.routes import INFERENCE_BODY_BYTES_MAX, find_route
+from maxwell.engine.subsystems.guest_api.routes import find_route
 
 if TYPE_CHECKING:
     import _socket
@@ -126,7 +126,7 @@ class GuestServer:
         route, limit = find_route(head.method, head.path), BODY_BYTES_MAX
         if route.is_inference:
             self._router.require_models(owner)
-            limit = INFERENCE_BODY_BYTES_MAX
+            limit = self._router.inference_bytes_max(owner)
             routes = (e.route for e in self._exchanges.values() if e.owner is owner)
             if any(other is not None and other.is_inference for other in routes):
                 raise ApiError("busy", "the command already has an inference call in progress")

@@ -1,0 +1,55 @@
+"""`maxwell replies`: prints the language model replies that sponsors paid for."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from textwrap import indent
+
+import click
+import msgspec
+
+from maxwell.cli.commands.explain_exit import chosen_run
+from maxwell.cli.options.output_flags import Settings, common_options
+from maxwell.cli.ui.console import print_note, printable
+from maxwell.observe.paid_replies import node_event_logs, read_paid_replies
+from maxwell.records.json_integers import to_json
+from maxwell.records.segments import find_records
+from maxwell.units import format_energy
+
+
+@click.command()
+@click.argument("directory", metavar="[DIR]", type=click.Path(path_type=Path), required=False)
+@click.option("--reward", metavar="NAME", help="Print only the replies of this reward.")
+@click.option("--json", is_flag=True, help="Print one JSON object per line.")
+@common_options
+@click.pass_obj
+def command(settings: Settings, *, directory: Path | None, reward: str | None, json: bool) -> int:
+    """Print the model replies that sponsors paid for, and how each was verified.
+
+    DIR is a run directory or a node's state directory, and defaults to the latest run. Use
+    `maxwell audit` to verify its records.
+    """
+    records = None if directory is None else find_records(directory)
+    logs = [chosen_run(directory, settings).events] if records is None else node_event_logs(records)
+    count = 0
+    for reply in read_paid_replies(logs):
+        if reward not in (None, reply.reward):
+            continue
+        count += 1
+        if json:
+            click.echo(msgspec.json.encode(to_json(msgspec.structs.asdict(reply))))
+            continue
+        # Indentation keeps a reply from imitating the heading of another one.
+        text = (
+            f"{reply.reward}, line {reply.line}: {reply.label}; paid "
+            f"{format_energy(reply.paid_credits)} to {reply.process}\n"
+            f"{_quote(reply.prompt, '  > ')}\n{_quote(reply.reply, '    ')}\n"
+        )
+        click.echo(printable(text))
+    if not count and not settings.quiet:
+        print_note("no paid replies" + ("" if reward is None else f" for reward {reward!r}"))
+    return 0
+
+
+def _quote(text: str, prefix: str) -> str:
+    return indent(printable(text), prefix, lambda _: True)
