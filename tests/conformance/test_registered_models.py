@@ -52,7 +52,11 @@ def assert_proved_and_paid(result, tmp_path):
     proof.write_bytes(base64.b64decode(reply["maxwell_proof"]))
     output_of("verify", proof, "--model", reply["maxwell_digest"], "--context", "01ab")
     assert result.billed("output_tokens") == reply["usage"]["completion_tokens"]
-    assert int(result.record["request_credits"]) == result.billed("energy_uj") > 0
+    assert result.billed("energy_uj") > 0
+    explanation = " ".join(result.mode.why(result.run).split())
+    assert "model calls" in explanation.partition("cost breakdown")[2]
+    assert "not charged" not in explanation
+    assert "GPU energy of the model server" not in explanation
     result.mode.audit(result.run)
 
 
