@@ -21,5 +21,6 @@ reply = TransformerProof.from_bytes(proof).reply_tokens
 while True:
     with suppress(guest.GuestError):
         order = guest.order()
-        if guest.commit(order["order"], reply)["proof_required"]:
-            guest.deliver({"order": order["order"], "proof": proof})
+        while guest.commit(order["order"], reply)["proof_required"]:
+            with suppress(guest.GuestError):
+                guest.deliver({"order": order["order"], "proof": proof})

@@ -154,7 +154,8 @@ def check_sums(report: Report) -> None:
         assert p.paid_credits == p.energy_uj - p.uncollected_uj + parts, p.name
         assert p.died_ns >= p.born_ns
         assert p.information_credits <= p.earned_credits
-        assert p.beliefs or not (p.information_credits or p.stake_lost_credits)
+        assert p.beliefs or not p.information_credits
+        assert p.beliefs or p.replies or not p.stake_lost_credits
         assert p.beliefs or p.results or not p.bits_q32
         burned += p.energy_uj - p.uncollected_uj
     assert burned == credits.burned

@@ -14,7 +14,6 @@ from maxwell.observe import explain_linux_process
 from maxwell.observe.event_log_replay import ProcessHistory, Sample
 from maxwell.observe.number_format import bits, format_elapsed, joules, price, significant
 from maxwell.observe.status_text import reason_text
-from maxwell.records.reply_record import ReplyRecord, audited_label
 from maxwell.units import NS_PER_S, format_bytes
 
 if TYPE_CHECKING:
@@ -345,8 +344,7 @@ def _describe_exit(process: ProcessRecord) -> list[str]:
         )
     if process.inference_uj or process.proof_uj:
         facts.append(_inferences(process))
-    if process.replies is not None:
-        facts.append(_replies(process.replies, process.stake_lost_credits))
+    facts += explain_linux_process.describe_replies(process)
     if process.stdout_lost_bytes:
         facts.append(f"{format_bytes(process.stdout_lost_bytes)} of its output was dropped.")
     if process.unsupported_calls:
@@ -363,24 +361,10 @@ def _inferences(process: ProcessRecord) -> str:
         f"{_pluralize(process.inferences, 'inference')} and {joules(process.proof_uj)} for "
         "proving and verification"
     )
-    if not (process.inferences or process.inference_uj):
-        text = f"The host used {joules(process.proof_uj)} for verification"
-    elif process.inference_uj:
+    if process.inference_uj:
         text += f" ({significant(process.proof_uj / process.inference_uj)} times as much)"
     text += f". Claims: {process.claims_paid:,} paid"
     return f"{text}, {process.claims_refused:,} rejected." if process.claims_refused else f"{text}."
-
-
-def _replies(replies: ReplyRecord, lost_credits: int) -> str:
-    """Describes how a process's paid replies were verified, and the audits that it failed."""
-    counts = [f"{replies.proved:,} proved"] if replies.proved else []
-    if replies.audited:
-        counts.append(f"{replies.audited:,} {audited_label(replies.audit_probability_ppm)}")
-    text = f"Paid replies: {', '.join(counts) or 'none'}."
-    if replies.failed_audits:
-        audits = _pluralize(replies.failed_audits, "audit")
-        text += f" It failed {audits} and forfeited {joules(lost_credits)} in stakes."
-    return text
 
 
 def _rent_shortfall_text(process: ProcessRecord, lifetime: str) -> str:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.observe.model_call_format import call_lines
 from maxwell.observe.number_format import format_elapsed, joules
 from maxwell.observe.status_text import warning_text
+from maxwell.records.reply_record import audited_label
 from maxwell.units import NS_PER_S, format_bytes
 
 if TYPE_CHECKING:
@@ -75,6 +76,9 @@ def what_happened(process: ProcessRecord) -> list[str]:
         facts.append(_erasure_text(process))
     if process.uncollected_uj:
         facts.append(f"It exceeded its balance by {joules(process.uncollected_uj)}.")
+    facts += describe_replies(process)
+    if process.claims_refused:
+        facts.append(f"Rejected deliveries: {process.claims_refused:,}.")
     return facts + describe_model_calls(process)
 
 
@@ -103,6 +107,20 @@ def _erasure_text(process: ProcessRecord) -> str:
         f"{format_bytes(process.freed_bits // 8)} while running and "
         f"{format_bytes((process.erased_bits - process.freed_bits) // 8)} at exit. {tax}"
     )
+
+
+def describe_replies(process: ProcessRecord) -> list[str]:
+    """Describes how a command's paid replies were verified, and the audits that it failed."""
+    if (replies := process.replies) is None:
+        return []
+    counts = [f"{replies.proved:,} proved"] if replies.proved else []
+    if replies.audited:
+        counts.append(f"{replies.audited:,} {audited_label(replies.audit_probability_ppm)}")
+    text = f"Paid replies: {', '.join(counts) or 'none'}."
+    if replies.failed_audits:
+        lost = joules(process.stake_lost_credits)
+        text += f" Failed audits: {replies.failed_audits:,}; it forfeited {lost}."
+    return [text]
 
 
 def describe_model_calls(process: ProcessRecord) -> list[str]:
