@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import hashlib
+from pathlib import Path
 from typing import Any, cast
 
 import numpy as np
 import onnxruntime
 import pytest
 
+from cli.conftest import Maxwell, here, maxwell
 from maxwell.proofs import Model, Network
 from proofs.onnx_models import OnnxModelBuilder
+
+__all__ = ["here", "maxwell"]
 
 INPUTS = np.random.default_rng(0).standard_normal((64, 2, 4, 4)).astype(np.float32)
 
@@ -181,3 +185,17 @@ def test_imprecise_dead_channel_is_reported_and_can_be_rescaled() -> None:
     network = recipe.network(samples=INPUTS, rescale_dead_channels=True)
     assert errors(recipe, network)[1] <= 0.5
     assert network.imprecise_operations == ()
+
+
+def test_command_line_warns_about_imprecise_dead_channels(
+    maxwell: Maxwell, here: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("MAXWELL_DATA_DIR", str(here / "data"))
+    (here / "m.onnx").write_bytes(barely_importable().bytes())
+    np.save(here / "x.npy", INPUTS)
+    register = "model", "register", "m.onnx", "--calibration", "x.npy"
+    plain, rescaled = maxwell(*register), maxwell(*register, "--rescale-dead-channels")
+    assert (plain.code, rescaled.code) == (0, 0)
+    assert "--rescale-dead-channels" in plain.err
+    assert "warning" not in rescaled.err
+    assert plain.out != rescaled.out

@@ -46,16 +46,29 @@ def import_options(function: Callable[..., object]) -> Callable[..., object]:
             "--per-tensor", is_flag=True,
             help="Use one quantisation scale per weight tensor instead of one per channel.",
         ),
+        click.option(
+            "--rescale-dead-channels", is_flag=True,
+            help="Rescale near-zero channels even if the model imports without it. Can change the "
+            "digest.",
+        ),
     ):  # fmt: skip
         function = option(function)
     return function
 
 
 def quantisation_options(
-    calibration: Path | None, percentile: float | None, per_tensor: bool
+    calibration: Path | None,
+    percentile: float | None,
+    per_tensor: bool,
+    rescale_dead_channels: bool,
 ) -> dict[str, object]:
     """Returns the values of `import_options` by name, for `reject_options`."""
-    return {"--calibration": calibration, "--percentile": percentile, "--per-tensor": per_tensor}
+    return {
+        "--calibration": calibration,
+        "--percentile": percentile,
+        "--per-tensor": per_tensor,
+        "--rescale-dead-channels": rescale_dead_channels,
+    }
 
 
 def security_option(
@@ -71,7 +84,12 @@ def security_option(
 
 
 def import_model(
-    stages: Stages, file: Path, calibration: Path | None, percentile: float | None, per_tensor: bool
+    stages: Stages,
+    file: Path,
+    calibration: Path | None,
+    percentile: float | None,
+    per_tensor: bool,
+    rescale_dead_channels: bool,
 ) -> Network:
     """Imports an ONNX file and warns if it was calibrated on synthetic inputs."""
     from maxwell.proofs.importer import STANDARD, load_onnx
@@ -82,6 +100,7 @@ def import_model(
         method="minmax" if percentile is None else "percentile",
         percentile=99.99 if percentile is None else percentile,
         per_channel=not per_tensor,
+        rescale_dead_channels=rescale_dead_channels,
     )
     samples = None if calibration is None else load_array(calibration)
     with stages.stage("import", f"importing {file}"):
@@ -96,6 +115,10 @@ def import_model(
             "accuracy"
         )
         print_hint("pass real sample inputs with --calibration X.npy")
+    for operation in network.imprecise_operations:
+        print_warning(f"{file}: {operation} has near-zero channels with inaccurate outputs")
+    if network.imprecise_operations:
+        print_hint("pass --rescale-dead-channels to correct them; this changes the digest")
     return network
 
 
@@ -122,6 +145,7 @@ def register(
     calibration: Path | None,
     percentile: float | None,
     per_tensor: bool,
+    rescale_dead_channels: bool,
     zk: bool,
     openings: int | None,
     security: int,
@@ -141,13 +165,18 @@ def register(
 
     path = Path(file)
     if file.startswith(HUB_PREFIX) or path.is_dir():
-        reject_options(quantisation_options(calibration, percentile, per_tensor), "a transformer")
+        reject_options(
+            quantisation_options(calibration, percentile, per_tensor, rescale_dead_channels),
+            "a transformer",
+        )
         model = _register_transformer(settings, file, zk=zk, openings=openings, security=security)
         directory = model.files.directory
     else:
         _check_model_file(file)
         stages = Stages(settings)
-        network = import_model(stages, path, calibration, percentile, per_tensor)
+        network = import_model(
+            stages, path, calibration, percentile, per_tensor, rescale_dead_channels
+        )
         weights = sum(0 if w is None else w.size for w in network.proof_model.weights)
         with stages.stage("commit", f"committing to {weights:,} weights"):
             model = Model(network, hiding=zk, openings=openings or TOTAL_DEFAULT, security=security)
@@ -253,6 +282,7 @@ def inspect(
     calibration: Path | None,
     percentile: float | None,
     per_tensor: bool,
+    rescale_dead_channels: bool,
     json: bool,
 ) -> int:
     """Show a model's structure and digest.
@@ -270,12 +300,17 @@ def inspect(
     store = ModelStore()
     is_file = file.endswith(".onnx") or Path(file).is_file()
     if is_source(file) or (not is_file and store.is_transformer(store.find(file))):
-        reject_options(quantisation_options(calibration, percentile, per_tensor), "a transformer")
+        reject_options(
+            quantisation_options(calibration, percentile, per_tensor, rescale_dead_channels),
+            "a transformer",
+        )
         _inspect_transformer(store, file, json=json)
         return 0
     if is_file:
         stages = Stages(settings)
-        network = import_model(stages, Path(file), calibration, percentile, per_tensor)
+        network = import_model(
+            stages, Path(file), calibration, percentile, per_tensor, rescale_dead_channels
+        )
         with stages.stage("commit", "committing to the weights"):
             registered = native_backend.register(network.proof_model)
         digest, header, openings = registered.digest.hex(), registered.header, None

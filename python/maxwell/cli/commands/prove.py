@@ -87,6 +87,7 @@ def command(
     calibration: Path | None,
     percentile: float | None,
     per_tensor: bool,
+    rescale_dead_channels: bool,
     json: bool,
 ) -> int:
     """Run a model on an input and write a proof of the result.
@@ -125,7 +126,9 @@ def command(
                 hint="the prompt and the reply are always public; --zk hides only the weights and "
                 "activations",
             )
-        onnx_options = quantisation_options(calibration, percentile, per_tensor)
+        onnx_options = quantisation_options(
+            calibration, percentile, per_tensor, rescale_dead_channels
+        )
         reject_options(onnx_options | {"--opening": opening}, "a transformer")
         reject_options({"X.npy": x}, "a transformer", "pass text with --prompt or --prompt-file")
         if not flags.has_prompt:
@@ -152,7 +155,7 @@ def command(
         _check_default_opening_path(secret)
     stages = Stages(settings)
     data = load_array(x)
-    import_args = (calibration, percentile, per_tensor)
+    import_args = (calibration, percentile, per_tensor, rescale_dead_channels)
     registered = _resolve_model(
         stages, model, data, import_args, zk=zk, security=security, hide_input=hide_input
     )
@@ -273,7 +276,7 @@ def _resolve_model(
     stages: Stages,
     reference: str,
     data: NDArray[np.generic],
-    import_args: tuple[Path | None, float | None, bool],
+    import_args: tuple[Path | None, float | None, bool, bool],
     *,
     zk: bool,
     security: int | None,
@@ -285,7 +288,7 @@ def _resolve_model(
         stages: Progress display.
         reference: Model name, digest or path.
         data: Input to validate against the model.
-        import_args: Calibration file, percentile and per-tensor flag for an import.
+        import_args: Calibration file, percentile and quantisation flags for an import.
         zk: Whether weights must be hidden.
         security: Minimum security in bits, or None for any.
         hide_input: Whether the proof will hide the input.
@@ -301,7 +304,7 @@ def _resolve_model(
     if not (reference.endswith(".onnx") or path.is_file()):
         digest = store.find(reference)
         store.check_settings(digest, hiding=zk, security=security)
-    elif import_args == (None, None, False):
+    elif import_args == (None, None, False, False):
         source = hashlib.sha256(read_bytes(path)).hexdigest()
         digest = store.find_source(source, hiding=zk, security=security or 0)
     hides = zk if digest is None else store.about(digest).hiding
