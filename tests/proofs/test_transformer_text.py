@@ -58,6 +58,25 @@ def test_template_has_the_hugging_face_environment() -> None:
     assert codec.decode(codec.encode_chat(messages)) == '{"role": "user", "content": "<é>{{ 1 }}"}'
 
 
+@pytest.mark.parametrize(
+    ("bad", "code"),
+    [("<|im_end|>", "MX1746"), pytest.param("fail", "MX1747", marks=pytest.mark.extended)],
+)
+def test_many_conversations_are_encoded_up_to_the_first_error(
+    bad: str, code: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(chat_template, "BATCH_MAX", 2)
+    codec = make_codec(
+        "{% set text = messages[0].content %}"
+        "{{ raise_exception(text) if text == 'fail' else text + '!' }}"
+    )
+    chats = codec.encode_chats([[{"role": "user", "content": text}] for text in (*"abc", bad, "d")])
+    assert [bytes(next(chats)) for _ in range(3)] == [b"a!", b"b!", b"c!"]
+    with pytest.raises(ProofError) as caught:
+        next(chats)
+    assert caught.value.code == code
+
+
 def test_model_without_a_template_uses_plain_text() -> None:
     codec = make_codec()
     assert codec.encode_chat(HELLO) == list(b"Hi")

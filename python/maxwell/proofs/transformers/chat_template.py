@@ -18,36 +18,66 @@ from maxwell.errors import ProofError
 from maxwell.proofs.optional_imports import import_optional
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
 CPU_S: Final = 3
 """CPU time for one rendering. Published templates take less than 0.2 s, including start-up."""
 MEMORY_BYTES: Final = 512 << 20
 TIMEOUT_S: Final = 120
 """Wall-clock limit, for a child process that is stopped or starved."""
+BATCH_MAX: Final = 4_096
+"""Conversations per child process: about as many as a typical template renders in 0.25 s."""
 
 _WORKER: Final = Path(__file__).with_name("chat_template_worker.py")
 
 
 def render_template(
     template: str,
-    messages: Sequence[Mapping[str, str]],
+    conversations: Sequence[Sequence[Mapping[str, str]]],
     special_tokens: Mapping[str, str],
     *,
     characters_max: int,
-) -> str:
-    """Renders a conversation, followed by the start of the assistant's turn.
+) -> Iterator[str]:
+    """Renders each conversation, followed by the start of the assistant's turn.
 
     Raises:
-        ProofError: MX1747 if the template fails, rejects the messages or exceeds a limit.
+        ProofError: MX1747 when the iteration reaches a conversation for which the template fails
+            or exceeds a limit.
     """
     if find_spec("jinja2") is None:
         import_optional("jinja2")
-    variables = {"messages": messages, "add_generation_prompt": True, "tools": None}
+    variables = {**special_tokens, "add_generation_prompt": True, "tools": None}
+    done = 0
+    while done < len(conversations):
+        batch = _next_batch(conversations[done : done + BATCH_MAX], characters_max)
+        for text in _run_worker(template, batch, variables, characters_max):
+            done += 1
+            yield text
+
+
+def _next_batch(
+    conversations: Sequence[Sequence[Mapping[str, str]]], characters_max: int
+) -> Sequence[Sequence[Mapping[str, str]]]:
+    characters = 0
+    for count, messages in enumerate(conversations, 1):
+        characters += sum(len(text) + 1 for message in messages for text in message.values())
+        if characters > characters_max:
+            return conversations[:count]
+    return conversations
+
+
+def _run_worker(
+    template: str,
+    conversations: Sequence[Sequence[Mapping[str, str]]],
+    variables: Mapping[str, object],
+    characters_max: int,
+) -> Iterator[str]:
+    """Yields the text of one or more leading conversations."""
     request = {
         "path": [str(entry) for entry in sys.path],
         "template": template,
-        "variables": {**special_tokens, **variables},
+        "conversations": conversations,
+        "variables": variables,
         "characters_max": characters_max,
         "cpu_s": CPU_S,
         "memory_bytes": MEMORY_BYTES,
@@ -63,15 +93,16 @@ def render_template(
         )
     except (OSError, subprocess.TimeoutExpired) as error:
         raise _template_error(str(error)) from error
+    lines = result.stdout.split(b"\n")[:-1]  # A killed worker can leave a partial line.
+    for line in lines:
+        response: dict[str, str] = json.loads(line)
+        if "error" in response:
+            raise _template_error(response["error"])
+        yield response["text"]
     if result.returncode < 0:
         raise _template_error(f"it exceeded {CPU_S} s of CPU time or was killed")
-    try:
-        response: dict[str, str] = json.loads(result.stdout)
-    except ValueError as error:
-        raise _template_error(f"the renderer exited with code {result.returncode}") from error
-    if "error" in response:
-        raise _template_error(response["error"])
-    return response["text"]
+    if result.returncode or not lines:
+        raise _template_error(f"the renderer exited with code {result.returncode}")
 
 
 def render_plain(messages: Sequence[Mapping[str, str]]) -> str:

@@ -1,7 +1,7 @@
-"""Renders one untrusted chat template, in a child process with CPU and memory limits.
+"""Renders an untrusted chat template, in a child process with CPU and memory limits.
 
-Reads a JSON request from stdin, and writes `{"text": ...}` or `{"error": ...}` to stdout. It runs
-as a script and imports nothing from Maxwell, so that it starts quickly.
+Reads a JSON request from stdin, and writes a line with `{"text": ...}` or `{"error": ...}` for each
+conversation. It runs as a script and imports nothing from Maxwell, so that it starts quickly.
 """
 
 from __future__ import annotations
@@ -10,6 +10,14 @@ import json
 import re
 import resource
 import sys
+import time
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from jinja2 import Template
+
+BATCH_CPU_S = 0.25
+"""CPU time after which no more conversations are started, so each gets most of the limit."""
 
 
 def _raise_exception(message: object) -> None:
@@ -20,8 +28,8 @@ def _to_json(value: object, indent: int | None = None, *, sort_keys: bool = Fals
     return json.dumps(value, ensure_ascii=False, indent=indent, sort_keys=sort_keys)
 
 
-def _render(source: str, variables: dict[str, object], characters_max: int) -> str:
-    """Renders with the settings and helpers that Hugging Face gives to chat templates."""
+def _compile(source: str) -> Template:
+    """Compiles with the settings and helpers that Hugging Face gives to chat templates."""
     from jinja2.sandbox import ImmutableSandboxedEnvironment
 
     environment = ImmutableSandboxedEnvironment(
@@ -32,7 +40,10 @@ def _render(source: str, variables: dict[str, object], characters_max: int) -> s
     del environment.filters["random"], environment.globals["lipsum"]  # pyright: ignore[reportUnknownMemberType]
     # `generation` blocks only mark text for training.
     source = re.sub(r"(\{%[-+]?\s*(?:end)?)generation(\s*[-+]?%\})", r"\1with\2", source)
-    template = environment.from_string(source, {"raise_exception": _raise_exception})
+    return environment.from_string(source, {"raise_exception": _raise_exception})
+
+
+def _render(template: Template, variables: dict[str, object], characters_max: int) -> str:
     parts: list[str] = []
     length = 0
     for part in template.generate(variables):
@@ -50,20 +61,34 @@ def _lower_limit(kind: int, value: int) -> None:
 
 
 def main() -> None:
-    """Handles one request."""
+    """Renders at least the first conversation. The caller sends the remaining ones again."""
     request = json.loads(sys.stdin.buffer.read())
     sys.path[:] = request["path"]
     _lower_limit(resource.RLIMIT_CORE, 0)
     _lower_limit(resource.RLIMIT_CPU, request["cpu_s"])
     _lower_limit(resource.RLIMIT_AS, request["memory_bytes"])
     try:
-        text = _render(request["template"], request["variables"], request["characters_max"])
-        response = {"text": text}
+        template = _compile(request["template"])
+        started, characters = time.process_time(), 0
+        for messages in request["conversations"]:
+            variables = request["variables"] | {"messages": messages}
+            text = _render(template, variables, request["characters_max"])
+            _respond("text", text)
+            characters += len(text)
+            if (
+                characters > request["characters_max"]
+                or time.process_time() > started + BATCH_CPU_S
+            ):
+                break
     except MemoryError:
-        response = {"error": "it exceeded its memory limit"}
+        _respond("error", "it exceeded its memory limit")
     except Exception as error:
-        response = {"error": str(error)[:300] or type(error).__name__}
-    sys.stdout.write(json.dumps(response))
+        _respond("error", str(error)[:300] or type(error).__name__)
+
+
+def _respond(kind: str, text: str) -> None:
+    sys.stdout.write(json.dumps({kind: text}) + "\n")
+    sys.stdout.flush()
 
 
 if __name__ == "__main__":

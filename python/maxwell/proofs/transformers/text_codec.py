@@ -11,7 +11,7 @@ from maxwell.errors import ProofError
 from maxwell.proofs.optional_imports import import_optional
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
     from tokenizers import CompiledTokenizer
 
@@ -101,6 +101,10 @@ class TextCodec:
                 f"the model's tokenizer is invalid: {str(error)[:200]}", code="MX1703"
             ) from error
 
+    @cached_property
+    def _special_tokens(self) -> list[str]:
+        return [token.content for token in self._tokenizer.added_tokens.values() if token.special]
+
     def encode(self, text: str) -> list[int]:
         """Tokenizes text as Hugging Face does, adding tokens such as `[CLS]` and never truncating.
 
@@ -122,20 +126,35 @@ class TextCodec:
             ProofError: MX1746 if a message is malformed or contains the text of a special token,
                 with which it could forge another turn; MX1747 if the template fails.
         """
+        return next(self.encode_chats([messages]))
+
+    def encode_chats(
+        self, conversations: Sequence[Sequence[Mapping[str, str]]]
+    ) -> Iterator[list[int]]:
+        """Like `encode_chat`, but faster for many conversations.
+
+        A conversation's error is raised when the iteration reaches it.
+        """
         from maxwell.proofs.transformers.chat_template import render_plain, render_template
 
-        checked = self._check_messages(messages)
+        valid: list[list[dict[str, str]]] = []
+        invalid: ProofError | None = None
+        try:
+            for messages in conversations:
+                valid.append(self._check_messages(messages))  # noqa: PERF401 - keeps earlier items
+        except ProofError as error:
+            invalid = error
         if self._chat_template is None:
-            return self.encode(render_plain(checked))
-        text = render_template(
-            self._chat_template.decode(errors="replace"),
-            checked,
-            self._manifest.special_tokens,
-            characters_max=TEXT_BYTES_MAX,
-        )
-        check_text(text, "the output of the chat template")
-        # A template writes its own special tokens.
-        return self._encode(text, add_special_tokens=False)
+            yield from (self.encode(render_plain(messages)) for messages in valid)
+        else:
+            template = self._chat_template.decode(errors="replace")
+            special = self._manifest.special_tokens
+            for text in render_template(template, valid, special, characters_max=TEXT_BYTES_MAX):
+                check_text(text, "the output of the chat template")
+                # A template writes its own special tokens.
+                yield self._encode(text, add_special_tokens=False)
+        if invalid is not None:
+            raise invalid
 
     def decode(self, tokens: Sequence[int], *, skip_special: bool = True) -> str:
         """Returns the text of tokens. Incomplete UTF-8 sequences become U+FFFD."""
@@ -183,10 +202,10 @@ class TextCodec:
         # A template may concatenate messages, so also look for tokens that span two of them.
         text = "".join(message["content"] for message in checked)
         check_text(text)
-        for token in self._tokenizer.added_tokens.values():
-            if token.special and token.content in text:
+        for token in self._special_tokens:
+            if token in text:
                 raise ProofError(
-                    f"the prompt contains the special token {token.content!r}",
+                    f"the prompt contains the special token {token!r}",
                     code="MX1746",
                     hint="remove it, or format the whole prompt yourself and pass --raw",
                 )
