@@ -10,7 +10,7 @@ import click
 
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.prompt_flags import reject_options
-from maxwell.cli.ui.console import print_data, print_hint, print_note, print_warning, printable
+from maxwell.cli.ui.console import print_data, print_hint, print_warning, printable
 from maxwell.cli.ui.stage_progress import Stages
 from maxwell.errors import ProofError
 from maxwell.proofs.openings import TOTAL_DEFAULT, TOTAL_TRANSFORMER_DEFAULT, proofs_left
@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.proofs.importer import Network
-    from maxwell.proofs.model_store import ModelStore
-    from maxwell.proofs.transformers.model import TransformerModel
 
 
 @click.group()
@@ -165,11 +163,13 @@ def register(
 
     path = Path(file)
     if file.startswith(HUB_PREFIX) or path.is_dir():
+        from maxwell.cli.commands.model_transformer import register_transformer
+
         reject_options(
             quantisation_options(calibration, percentile, per_tensor, rescale_dead_channels),
             "a transformer",
         )
-        model = _register_transformer(settings, file, zk=zk, openings=openings, security=security)
+        model = register_transformer(settings, file, zk=zk, openings=openings, security=security)
         directory = model.files.directory
     else:
         _check_model_file(file)
@@ -205,30 +205,6 @@ def _check_model_file(file: str) -> None:
     if re.fullmatch(r"\w[\w.-]*/[\w.-]+(?<!\.onnx)", file) and not Path(file).exists():
         hint = f"for a model on the Hugging Face Hub, write hf:{file}"
         raise ProofError(f"failed to read {file}: no such file", code="MX1701", hint=hint)
-
-
-def _register_transformer(
-    settings: Settings, source: str, *, zk: bool, openings: int | None, security: int
-) -> TransformerModel:
-    from maxwell.proofs.transformers.model import TransformerModel
-    from maxwell.units import format_bytes
-
-    if openings is not None and not zk:
-        raise click.UsageError("--openings requires --zk")
-    with Stages(settings).stage("register", f"importing {source}") as progress:
-        model = TransformerModel.register(
-            source,
-            hiding=zk,
-            openings=openings or TOTAL_TRANSFORMER_DEFAULT,
-            security=security,
-            progress=progress,
-        )
-    if not settings.quiet:
-        size = format_bytes(model.files.disk_bytes())
-        print_note(f"registered {model.name}: {size} in {model.files.directory}")
-        if zk:
-            print_note(f"weights hidden; {model.proofs_left} proofs left before a refresh")
-    return model
 
 
 @command.command()
@@ -300,11 +276,13 @@ def inspect(
     store = ModelStore()
     is_file = file.endswith(".onnx") or Path(file).is_file()
     if is_source(file) or (not is_file and store.is_transformer(store.find(file))):
+        from maxwell.cli.commands.model_transformer import inspect_transformer
+
         reject_options(
             quantisation_options(calibration, percentile, per_tensor, rescale_dead_channels),
             "a transformer",
         )
-        _inspect_transformer(store, file, json=json)
+        inspect_transformer(store, file, json=json)
         return 0
     if is_file:
         stages = Stages(settings)
@@ -327,26 +305,6 @@ def inspect(
     else:
         print_data(inspection_view(data))
     return 0
-
-
-def _inspect_transformer(store: ModelStore, reference: str, *, json: bool) -> None:
-    import msgspec
-
-    from maxwell.cli.ui import transformer_inspect_output as output
-    from maxwell.proofs.transformers.model import TransformerModel
-    from maxwell.proofs.transformers.registration import find_source, is_source
-
-    digest = reference
-    if is_source(reference):
-        digest = find_source(store, reference, hiding=False, security=0)
-    if digest is None:
-        data = output.inspect_checkpoint(reference)
-    else:
-        data = output.inspect_stored(TransformerModel.stored(digest, store))
-    if json:
-        click.echo(msgspec.json.format(msgspec.json.encode(data), indent=2).decode())
-    else:
-        print_data(output.inspection_view(data))
 
 
 @command.command("list")

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from maxwell.cgroup_limits import group_limits
+from maxwell.cli.commands.model_transformer import import_progress
 from maxwell.cli.options.prompt_flags import reject_options
 from maxwell.cli.ui import transformer_proof_output as output
 from maxwell.cli.ui.console import print_note, printable
@@ -42,7 +43,8 @@ def prove_transformer(
     assert text is not None, "BUG: the caller checks for a prompt"
     _check_writable(out or Path("reply.proof"))
     stages = Stages(settings)
-    with stages.stage("open", f"opening {reference}") as progress:
+    with stages.stage("open", f"opening {reference}") as show_step:
+        progress = import_progress(settings, show_step)
         model = TransformerModel.resolve(reference, hiding=zk, security=security, progress=progress)
     if model.is_encoder:
         reject_options(flags.decoder_options, "an encoder, which computes an embedding")

@@ -54,7 +54,9 @@ def embedding_text(proof: TransformerProof) -> str:
     """Formats an embedding, abbreviated if it is very long."""
     import numpy as np
 
-    return np.array2string(proof.embedding, precision=6, threshold=1_000, max_line_width=98)
+    return np.array2string(
+        proof.embedding, precision=6, suppress_small=True, threshold=1_000, max_line_width=98
+    )
 
 
 def statement_text(proof: TransformerProof, *, has_text: bool) -> str:

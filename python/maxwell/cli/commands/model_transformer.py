@@ -1,0 +1,72 @@
+"""`maxwell model register` and `maxwell model inspect` for transformers."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import click
+import msgspec
+
+from maxwell.cli.ui import transformer_inspect_output as output
+from maxwell.cli.ui.console import print_data, print_note
+from maxwell.cli.ui.stage_progress import Stages
+from maxwell.proofs.openings import TOTAL_TRANSFORMER_DEFAULT
+from maxwell.proofs.transformers.model import TransformerModel
+from maxwell.proofs.transformers.registration import find_source, is_source
+from maxwell.units import format_bytes
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from maxwell.cli.options.output_flags import Settings
+    from maxwell.proofs.model_store import ModelStore
+
+
+def import_progress(settings: Settings, show_step: Callable[[str], None]) -> Callable[[str], None]:
+    """Shows the importer's steps as progress, and its notes as lines that stay on the screen."""
+
+    def report(message: str) -> None:
+        text = message[:1].lower() + message[1:]
+        if not text.startswith("note: "):
+            show_step(text)
+        elif not settings.quiet:
+            print_note(text)
+
+    return report
+
+
+def register_transformer(
+    settings: Settings, source: str, *, zk: bool, openings: int | None, security: int
+) -> TransformerModel:
+    """Registers a checkpoint, and reports its progress and disk use on stderr."""
+    if openings is not None and not zk:
+        raise click.UsageError("--openings requires --zk")
+    with Stages(settings).stage("register", f"importing {source}") as progress:
+        model = TransformerModel.register(
+            source,
+            hiding=zk,
+            openings=openings or TOTAL_TRANSFORMER_DEFAULT,
+            security=security,
+            progress=import_progress(settings, progress),
+        )
+    if not settings.quiet:
+        size = format_bytes(model.files.disk_bytes())
+        print_note(f"registered {model.name}: {size} in {model.files.directory}")
+        if zk:
+            print_note(f"weights hidden; {model.proofs_left} proofs left before a refresh")
+    return model
+
+
+def inspect_transformer(store: ModelStore, reference: str, *, json: bool) -> None:
+    """Describes a registered model, or else a checkpoint."""
+    digest = reference
+    if is_source(reference):
+        digest = find_source(store, reference, hiding=False, security=0)
+    if digest is None:
+        data = output.inspect_checkpoint(reference)
+    else:
+        data = output.inspect_stored(TransformerModel.stored(digest, store))
+    if json:
+        click.echo(msgspec.json.format(msgspec.json.encode(data), indent=2).decode())
+    else:
+        print_data(output.inspection_view(data))
