@@ -103,6 +103,16 @@ def test_agent_in_a_vm_is_paid(directory):
     run_honest_agent("fleet", directory, vm=True, command=["python3", "honest.py", "9"])
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("vm_environment")
+def test_large_proof_from_a_vm_reaches_the_verifier(directory):
+    code = f"{GUESS}g.deliver(dict(order=guess('answer')['order'], proof=bytes(20 << 20)))"
+    process = agent("a", vm=True, command=["python3", "-c", code])
+    (directory / "f.toml").write_text(tables(reply_reward()) + toml_table("[[process]]", process))
+    cli("run", "f.toml", "--out", directory.with_name("run"), cwd=directory)
+    assert '"code":"MX1706"' in (directory.with_name("run") / "events.jsonl").read_text()
+
+
 def test_standalone_command_cannot_commit_to_a_reply(tmp_path):
     code = "import maxwell_guest as g\ntry: g.commit(1, [1])\nexcept g.GuestError as e: exit(e)"
     done = cli("run", "--out", tmp_path / "run", "--", sys.executable, "-c", code)

@@ -166,6 +166,14 @@ def test_unsupported_use_is_rejected_by_name(directory, case):
 
 
 @pytest.mark.extended
+def test_order_whose_proof_could_not_be_delivered_is_rejected(directory):
+    write_checkpoint(directory / "long", "llama", max_position_embeddings=8_192)
+    model, reward = {"name": "tiny", "source": "long"}, reply_reward(max_tokens=5_500)
+    with pytest.raises(MaxwellError, match=r"prompts.txt:1: .* too large to deliver"):
+        run_replies(directory, [agent("a", "-c", "")], [reward], [model])
+
+
+@pytest.mark.extended
 def test_registered_model_with_hidden_weights_is_paid_at_tier_4(directory, tmp_path):
     source = write_checkpoint(tmp_path / "secret", "gpt2")
     model = {"name": "tiny", "digest": TransformerModel.register(source, hiding=True).digest}

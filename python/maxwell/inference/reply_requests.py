@@ -7,8 +7,10 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+import maxwell._native as native
 from maxwell.errors import ConfigError, ProofError
 from maxwell.inference.prompt_file import Prompt, line_error, read_prompts
+from maxwell.proofs.transformers.native_backend import native_errors
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -16,9 +18,15 @@ if TYPE_CHECKING:
 
     from maxwell.config.reply_reward_options import ReplyOptions
     from maxwell.inference.transformer_loader import RunTransformer
+    from maxwell.proofs.transformers.model import TransformerModel
 
 REPLY_PROOF_BYTES_MAX: Final = 48 << 20
 """Size limit for the proof of a reply, which must fit in one 64 MiB frame to the prover."""
+WITNESS_CELLS_MAX: Final = 600_000_000
+"""Limit on an order's size, so that an honest agent's proof fits in `REPLY_PROOF_BYTES_MAX`.
+
+A proof of this many cells is projected to take 26 MB at 100 bits of security.
+"""
 
 
 class ReplyRequest(msgspec.Struct, frozen=True, kw_only=True):
@@ -55,22 +63,37 @@ def load_requests(
             hint="use a language model, or prove an embedding with `maxwell prove`",
         )
     path, codec = base_dir / options.prompts, stored.codec
+    prompts = read_prompts(path)
+    chats = codec.encode_chats(
+        [
+            prompt.messages or [{"role": "user", "content": prompt.text}]
+            for prompt in prompts
+            if prompt.messages or options.chat
+        ]
+    )
     requests: list[ReplyRequest] = []
-    for prompt in read_prompts(path):
+    for prompt in prompts:
         max_tokens = prompt.max_tokens or options.max_tokens
         try:
-            if prompt.messages or options.chat:
-                user_message = {"role": "user", "content": prompt.text}
-                tokens = codec.encode_chat(prompt.messages or [user_message])
-            else:
-                tokens = codec.encode(prompt.text)
+            tokens = next(chats) if prompt.messages or options.chat else codec.encode(prompt.text)
         except ProofError as error:
             raise line_error(path, prompt.line, error.message, error.hint) from error
         try:
-            stored.check_prompt(tokens, max_tokens)
-            stored.proving_bytes(len(tokens), max_tokens)
+            _check_size(stored, tokens, max_tokens)
         except ProofError as error:
             hint = "shorten the prompt or lower max_tokens"
             raise line_error(path, prompt.line, error.message, hint) from error
         requests.append(ReplyRequest(prompt=prompt, tokens=tuple(tokens), max_tokens=max_tokens))
     return requests
+
+
+def _check_size(model: TransformerModel, tokens: Sequence[int], max_tokens: int) -> None:
+    model.check_prompt(tokens, max_tokens)
+    positions, architecture = len(tokens) + max_tokens, model.files.header.architecture_json
+    with native_errors():
+        cells = native.transformer_witness_cells(architecture, positions, max_tokens)
+    if cells > WITNESS_CELLS_MAX:
+        raise ProofError(
+            f"the proof of {positions:,} tokens would be too large to deliver: it has {cells:,} "
+            f"cells, and the limit is {WITNESS_CELLS_MAX:,}"
+        )

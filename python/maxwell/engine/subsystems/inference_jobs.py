@@ -127,7 +127,9 @@ class InferenceSubsystem(Subsystem):
         self._entropy = entropy
         self._infer_count = 0
         memory_bytes = memory_bytes_max()
-        self._transformers = load_transformers(fleet.models, fleet.base_dir)
+        self._transformers = load_transformers(
+            fleet.models, fleet.base_dir, engine.journal.on_progress
+        )
         networks = [config for config in fleet.models if config.name not in self._transformers]
         self._models = load_models(networks, fleet.base_dir, model_dir, bytes_max=memory_bytes)
         all_models = {**self._models, **self._transformers}
