@@ -48,10 +48,15 @@ pub trait Extension:
     const X: Self;
 
     /// An array with one `T` per coordinate.
-    type PerCoordinate<T: Copy>: Copy + IndexMut<usize, Output = T> + AsRef<[T]> + AsMut<[T]>;
+    type PerCoordinate<T: Copy + Send + Sync>: Copy
+        + Send
+        + Sync
+        + IndexMut<usize, Output = T>
+        + AsRef<[T]>
+        + AsMut<[T]>;
 
     /// Builds a per-coordinate array from a function of the coordinate index.
-    fn per_coordinate<T: Copy>(f: impl FnMut(usize) -> T) -> Self::PerCoordinate<T>;
+    fn per_coordinate<T: Copy + Send + Sync>(f: impl FnMut(usize) -> T) -> Self::PerCoordinate<T>;
 
     /// The element c_0 + c_1·X + …
     fn from_coordinates(coordinates: Self::PerCoordinate<F>) -> Self;

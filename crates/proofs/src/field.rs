@@ -10,6 +10,7 @@
     reason = "field arithmetic splits and joins words on purpose; every cast is of a bounded value"
 )]
 
+use std::hint::select_unpredictable;
 use std::iter::Sum;
 use std::ops::{Add, AddAssign, Mul, MulAssign, Neg, Sub, SubAssign};
 
@@ -58,13 +59,13 @@ impl F {
     #[inline]
     pub const fn from_i64(value: i64) -> Self {
         // A negative number −a, 1 ≤ a ≤ 2^63 < p, is p − a.
-        if value < 0 { Self(MODULUS - value.unsigned_abs()) } else { Self(value as u64) }
+        Self((value as u64).wrapping_add((value >> 63) as u64 & MODULUS))
     }
 
     /// The residue of a 128-bit number.
     #[must_use]
     #[inline]
-    pub const fn from_u128(value: u128) -> Self {
+    pub fn from_u128(value: u128) -> Self {
         reduce(value)
     }
 
@@ -73,6 +74,15 @@ impl F {
     #[inline]
     pub const fn to_u64(self) -> u64 {
         self.0
+    }
+
+    /// Computes `a·b + c·d` with one reduction.
+    #[inline]
+    pub(crate) fn sum_of_products(a: Self, b: Self, c: Self, d: Self) -> Self {
+        let product = |x: Self, y: Self| u128::from(x.0).wrapping_mul(y.0.into());
+        let (sum, carry) = product(a, b).overflowing_add(product(c, d));
+        // 2^128 ≡ −2^32 ≡ p − 2^32. The products are below p², so adding that cannot carry again.
+        reduce(sum.wrapping_add(select_unpredictable(carry, MODULUS - (1 << 32), 0).into()))
     }
 
     /// Computes `self^exponent` by square-and-multiply. Not constant-time.
@@ -105,7 +115,7 @@ impl F {
 
 /// The residue of a 128-bit number: 2^64 ≡ 2^32 − 1 and 2^96 ≡ −1 (mod p).
 #[inline]
-const fn reduce(value: u128) -> F {
+fn reduce(value: u128) -> F {
     let (low, high) = (value as u64, (value >> 64) as u64);
     let (high_high, high_low) = (high >> 32, high & EPSILON);
     let (mut sum, borrow) = low.overflowing_sub(high_high);
@@ -114,7 +124,7 @@ const fn reduce(value: u128) -> F {
     }
     let (sum, carry) = sum.overflowing_add(high_low.wrapping_mul(EPSILON));
     // After a carry the wrapped sum is below 2^64 − 2^32, so adding ε cannot carry again.
-    let sum = sum.wrapping_add(if carry { EPSILON } else { 0 });
+    let sum = sum.wrapping_add(select_unpredictable(carry, EPSILON, 0));
     F(if sum >= MODULUS { sum.wrapping_sub(MODULUS) } else { sum })
 }
 
@@ -124,7 +134,7 @@ impl Add for F {
     fn add(self, other: Self) -> Self {
         let (sum, carry) = self.0.overflowing_add(other.0);
         let (less, borrow) = sum.overflowing_sub(MODULUS);
-        Self(if carry || !borrow { less } else { sum })
+        Self(select_unpredictable(carry | !borrow, less, sum))
     }
 }
 
@@ -133,7 +143,7 @@ impl Sub for F {
     #[inline]
     fn sub(self, other: Self) -> Self {
         let (difference, borrow) = self.0.overflowing_sub(other.0);
-        Self(difference.wrapping_sub(if borrow { EPSILON } else { 0 }))
+        Self(difference.wrapping_sub(select_unpredictable(borrow, EPSILON, 0)))
     }
 }
 

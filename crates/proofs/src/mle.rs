@@ -71,7 +71,10 @@ pub(crate) fn sum_lowest<E: Extension>(eq: &mut Vec<E>) {
 
 /// Computes Σ a·b over the shorter of the two.
 pub(crate) fn inner_product<E: Extension>(a: &[E], b: &[E]) -> E {
-    a.iter().zip(b).map(|(x, y)| *x * *y).sum()
+    if a.len() < 2 * simd::WIDTH {
+        return a.iter().zip(b).map(|(x, y)| *x * *y).sum();
+    }
+    simd::run(simd::InnerProduct(a, b))
 }
 
 #[cfg(test)]

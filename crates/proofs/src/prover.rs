@@ -307,7 +307,7 @@ impl Prepared {
         let folding = channel.challenge();
         let alpha = channel.challenge();
         let (level, depth) = lookup_leaves::level(architecture, trace, batch, folding, alpha);
-        let point = gkr::prove(channel, level, depth);
+        let point = gkr::Tree::default().prove(channel, &level, depth);
         let mut column_claims: Vec<Claim<E, E>> = Vec::with_capacity(columns.len());
         for (block, (column, shape)) in columns.iter().enumerate() {
             let point = point[..shape.log_size].to_vec();

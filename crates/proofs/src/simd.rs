@@ -123,23 +123,24 @@ fn zip_lanes(a: Words, b: Words, of: impl Fn(u64, u64) -> u64) -> Words {
 
 /// Eight extension elements in coordinate-major layout.
 #[derive(Clone, Copy)]
-struct PackedExtension<E: Extension>(E::PerCoordinate<Words>);
+#[repr(align(64))]
+pub(crate) struct PackedExtension<E: Extension>(E::PerCoordinate<Words>);
 
 impl<E: Extension> PackedExtension<E> {
     #[inline(always)]
-    fn zero() -> Self {
+    pub(crate) fn zero() -> Self {
         Self(E::per_coordinate(|_| [0; WIDTH]))
     }
 
     #[inline(always)]
-    fn splat(element: E) -> Self {
+    pub(crate) fn splat(element: E) -> Self {
         let coords = element.coordinates();
         Self(E::per_coordinate(|index| [coords[index].to_u64(); WIDTH]))
     }
 
     /// Every `step`-th element, from `first`.
     #[inline(always)]
-    fn load(elements: &[E], first: usize, step: usize) -> Self {
+    pub(crate) fn load(elements: &[E], first: usize, step: usize) -> Self {
         let mut wide = Self::zero();
         for lane in 0..WIDTH {
             let coords = elements[first + step * lane].coordinates();
@@ -158,23 +159,32 @@ impl<E: Extension> PackedExtension<E> {
     }
 
     #[inline(always)]
-    fn plus(self, other: Self) -> Self {
-        Self(E::per_coordinate(|index| add_words(self.0[index], other.0[index])))
+    pub(crate) fn plus(self, other: Self) -> Self {
+        let mut sum = self;
+        for index in 0..E::DEGREE {
+            sum.0[index] = add_words(self.0[index], other.0[index]);
+        }
+        sum
     }
 
     #[inline(always)]
-    fn minus(self, other: Self) -> Self {
-        Self(E::per_coordinate(|index| subtract_words(self.0[index], other.0[index])))
+    pub(crate) fn minus(self, other: Self) -> Self {
+        let mut difference = self;
+        for index in 0..E::DEGREE {
+            difference.0[index] = subtract_words(self.0[index], other.0[index]);
+        }
+        difference
     }
 
     #[inline(always)]
-    fn times(self, other: Self) -> Self {
+    pub(crate) fn times(self, other: Self) -> Self {
         Self(E::multiply_words(&self.0, &other.0))
     }
 
-    #[inline(always)]
-    fn sum(self) -> E {
-        E::from_fn(|index| self.0[index].into_iter().map(F::from_lane).sum())
+    pub(crate) fn lanes(self) -> [E; WIDTH] {
+        let mut elements = [E::ZERO; WIDTH];
+        self.store(&mut elements);
+        elements
     }
 }
 
@@ -233,95 +243,40 @@ impl<E: Extension> WithSimd for Expand<'_, E> {
     }
 }
 
-/// Sums of neighbouring fractions: `(p0·q1 + p1·q0) / (q0·q1)`, for whole pairs.
-pub(crate) struct Fractions<'a, E> {
-    pub(crate) p: &'a [E],
-    pub(crate) q: &'a [E],
-    pub(crate) p_out: &'a mut [E],
-    pub(crate) q_out: &'a mut [E],
-}
+/// Computes Σ a·b over the shorter of the two.
+pub(crate) struct InnerProduct<'a, E>(pub(crate) &'a [E], pub(crate) &'a [E]);
 
-impl<E: Extension> WithSimd for Fractions<'_, E> {
-    type Output = ();
+impl<E: Extension> WithSimd for InnerProduct<'_, E> {
+    type Output = E;
 
     #[inline(always)]
-    fn with_simd<S: Simd>(self, _: S) {
-        let (p_out, p_rest) = self.p_out.as_chunks_mut::<WIDTH>();
-        let (q_out, q_rest) = self.q_out.as_chunks_mut::<WIDTH>();
-        let done = 2 * WIDTH * p_out.len();
-        for (group, (p_out, q_out)) in p_out.iter_mut().zip(q_out).enumerate() {
-            let range = 2 * WIDTH * group..2 * WIDTH * (group + 1);
-            let (p, q) = (&self.p[range.clone()], &self.q[range]);
-            let [p0, p1, q0, q1] = [
-                PackedExtension::load(p, 0, 2),
-                PackedExtension::load(p, 1, 2),
-                PackedExtension::load(q, 0, 2),
-                PackedExtension::load(q, 1, 2),
-            ];
-            p0.times(q1).plus(p1.times(q0)).store(p_out);
-            q0.times(q1).store(q_out);
+    fn with_simd<S: Simd>(self, _: S) -> E {
+        let mut sum = PackedExtension::zero();
+        let whole = self.0.len().min(self.1.len()) / WIDTH * WIDTH;
+        for (a, b) in self.0.chunks_exact(WIDTH).zip(self.1.chunks_exact(WIDTH)) {
+            sum = sum.plus(PackedExtension::load(a, 0, 1).times(PackedExtension::load(b, 0, 1)));
         }
-        let pairs = self.p[done..].chunks_exact(2).zip(self.q[done..].chunks_exact(2));
-        for ((p_out, q_out), (p, q)) in p_rest.iter_mut().zip(q_rest).zip(pairs) {
-            *p_out = p[0] * q[1] + p[1] * q[0];
-            *q_out = q[0] * q[1];
-        }
+        let rest = self.0[whole..].iter().zip(&self.1[whole..]).map(|(a, b)| *a * *b);
+        rest.chain(sum.lanes()).sum()
     }
 }
 
-/// qr·(pl + λ·ql) + pr·ql.
-#[inline(always)]
-fn term<E: Extension>(
-    lambda: PackedExtension<E>,
-    pl: PackedExtension<E>,
-    pr: PackedExtension<E>,
-    ql: PackedExtension<E>,
-    qr: PackedExtension<E>,
-) -> PackedExtension<E> {
-    qr.times(pl.plus(lambda.times(ql))).plus(pr.times(ql))
-}
+/// Computes a product sum-check's value at 0 and leading coefficient, over groups of eight pairs.
+pub(crate) struct ProductRound<'a, E>(pub(crate) &'a [E], pub(crate) &'a [E]);
 
-/// Computes a GKR lookup round's sums over groups of eight pairs; see `prover/gkr.rs`.
-pub(crate) struct FractionRound<'a, E> {
-    /// Even and odd numerators, then even and odd denominators. Each has two entries per weight.
-    pub(crate) halves: [&'a [E]; 4],
-    pub(crate) weights: &'a [E],
-    pub(crate) lambda: E,
-}
-
-impl<E: Extension> WithSimd for FractionRound<'_, E> {
-    type Output = [E; 3];
+impl<E: Extension> WithSimd for ProductRound<'_, E> {
+    type Output = [E; 2];
 
     #[inline(always)]
-    fn with_simd<S: Simd>(self, _: S) -> [E; 3] {
-        let lambda = PackedExtension::splat(self.lambda);
-        let mut sums = [PackedExtension::zero(); 3];
-        for (group, weights) in self.weights.chunks_exact(WIDTH).enumerate() {
-            let range = 2 * WIDTH * group..2 * WIDTH * (group + 1);
-            let [pl, pr, ql, qr] = self.halves.map(|half| &half[range.clone()]);
-            let weight = PackedExtension::load(weights, 0, 1);
-            // Avoid `map`: a call that is not inlined is not vectorised.
-            let (low_pl, up_pl) =
-                (PackedExtension::load(pl, 0, 2), PackedExtension::load(pl, 1, 2));
-            let (low_pr, up_pr) =
-                (PackedExtension::load(pr, 0, 2), PackedExtension::load(pr, 1, 2));
-            let (low_ql, up_ql) =
-                (PackedExtension::load(ql, 0, 2), PackedExtension::load(ql, 1, 2));
-            let (low_qr, up_qr) =
-                (PackedExtension::load(qr, 0, 2), PackedExtension::load(qr, 1, 2));
-            let low = term(lambda, low_pl, low_pr, low_ql, low_qr);
-            let up = term(
-                lambda,
-                up_pl.minus(low_pl),
-                up_pr.minus(low_pr),
-                up_ql.minus(low_ql),
-                up_qr.minus(low_qr),
-            );
-            sums[0] = sums[0].plus(weight.times(low));
-            sums[1] = sums[1].plus(weight.times(up));
-            sums[2] = sums[2].plus(weight);
+    fn with_simd<S: Simd>(self, _: S) -> [E; 2] {
+        let mut sums = [PackedExtension::zero(); 2];
+        for (a, b) in self.0.chunks_exact(2 * WIDTH).zip(self.1.chunks_exact(2 * WIDTH)) {
+            let (a0, a1) = (PackedExtension::load(a, 0, 2), PackedExtension::load(a, 1, 2));
+            let (b0, b1) = (PackedExtension::load(b, 0, 2), PackedExtension::load(b, 1, 2));
+            sums[0] = sums[0].plus(a0.times(b0));
+            sums[1] = sums[1].plus(a1.minus(a0).times(b1.minus(b0)));
         }
-        sums.map(PackedExtension::sum)
+        sums.map(|sum| sum.lanes().into_iter().sum())
     }
 }
 
@@ -369,37 +324,27 @@ impl WithSimd for LastButterflies<'_> {
 
     #[inline(always)]
     fn with_simd<S: Simd>(self, _: S) {
-        let twiddles = self.twiddles.map(F::to_u64);
-        for tile in self.values.as_chunks_mut::<{ WIDTH * WIDTH }>().0 {
-            let mut rows = [[0; WIDTH]; WIDTH];
-            for (place, row) in rows.iter_mut().enumerate() {
-                for (lane, value) in row.iter_mut().enumerate() {
-                    *value = tile[lane * WIDTH + place].to_u64();
-                }
-            }
-            for span in [4, 2, 1] {
-                for block in rows.chunks_exact_mut(2 * span) {
-                    let (low, high) = block.split_at_mut(span);
-                    for (index, (low, high)) in low.iter_mut().zip(high).enumerate() {
-                        for (a, b) in low.iter_mut().zip(high) {
-                            let difference = subtract(*a, *b);
-                            *a = add(*a, *b);
-                            *b = if index == 0 {
-                                difference
-                            } else {
-                                multiply(difference, twiddles[index * 4 / span])
-                            };
-                        }
-                    }
-                }
-            }
-            for (place, row) in rows.iter().enumerate() {
-                for (lane, value) in row.iter().enumerate() {
-                    tile[lane * WIDTH + place] = F::from_lane(*value);
-                }
-            }
+        let [_, w1, w2, w3] = self.twiddles.map(F::to_u64);
+        // The compiler vectorises this loop across blocks, so its body must be straight-line code.
+        for block in self.values.as_chunks_mut::<8>().0 {
+            let [a, e] = butterfly(block[0].to_u64(), block[4].to_u64());
+            let [b, f] = butterfly(block[1].to_u64(), block[5].to_u64());
+            let [c, g] = butterfly(block[2].to_u64(), block[6].to_u64());
+            let [d, h] = butterfly(block[3].to_u64(), block[7].to_u64());
+            let ([a, c], [b, d]) = (butterfly(a, c), butterfly(b, d));
+            let [e, g] = butterfly(e, multiply(g, w2));
+            let [f, h] = butterfly(multiply(f, w1), multiply(h, w3));
+            let ([a, b], [c, d]) = (butterfly(a, b), butterfly(c, multiply(d, w2)));
+            let ([e, f], [g, h]) = (butterfly(e, f), butterfly(g, multiply(h, w2)));
+            let lane = F::from_lane;
+            *block = [lane(a), lane(b), lane(c), lane(d), lane(e), lane(f), lane(g), lane(h)];
         }
     }
+}
+
+#[inline(always)]
+fn butterfly(a: u64, b: u64) -> [u64; 2] {
+    [add(a, b), subtract(a, b)]
 }
 
 /// An NTT layer whose upper half is zero: `b ← a·w`.
@@ -573,7 +518,7 @@ mod tests {
     /// Compares the extension kernels with scalar operators, covering full vectors and remainders.
     fn elements_agree<E: Extension>(words: [u64; 5]) -> proptest::test_runner::TestCaseResult {
         let of = |shift: usize| E::from_fn(|index| F::from_u64(words[(index + shift) % 5]));
-        let (x, lambda) = (of(3), of(2));
+        let x = of(3);
         let elements: Vec<E> = (0..76).map(|i| of(i % 4)).collect();
         let mut folded = vec![E::ZERO; 19];
         run(Fold { values: &elements[..38], x, out: &mut folded });
@@ -582,26 +527,10 @@ mod tests {
         }
         let (mut low, mut high) = (elements[..19].to_vec(), vec![E::ZERO; 19]);
         run(Expand { low: &mut low, high: &mut high, x });
-        let (mut p_out, mut q_out) = (vec![E::ZERO; 19], vec![E::ZERO; 19]);
-        let (p, q) = (&elements[..38], &elements[38..]);
-        run(Fractions { p, q, p_out: &mut p_out, q_out: &mut q_out });
         for i in 0..19 {
             let part = elements[i] * x;
             prop_assert_eq!((low[i], high[i]), (elements[i] - part, part));
-            let sum = p[2 * i] * q[2 * i + 1] + p[2 * i + 1] * q[2 * i];
-            prop_assert_eq!((p_out[i], q_out[i]), (sum, q[2 * i] * q[2 * i + 1]));
         }
-        let halves = [&elements[..32], &elements[1..33], &elements[2..34], &elements[44..]];
-        let weights = &elements[5..21];
-        let mut sums = [E::ZERO; 3];
-        for (i, weight) in weights.iter().enumerate() {
-            let [pl, pr, ql, qr] = halves.map(|half| half[2 * i]);
-            let [dpl, dpr, dql, dqr] = halves.map(|half| half[2 * i + 1] - half[2 * i]);
-            sums[0] += *weight * (qr * (pl + lambda * ql) + pr * ql);
-            sums[1] += *weight * (dqr * (dpl + lambda * dql) + dpr * dql);
-            sums[2] += *weight;
-        }
-        prop_assert_eq!(run(FractionRound { halves, weights, lambda }), sums);
         Ok(())
     }
 

@@ -14,11 +14,45 @@ pub(crate) struct Term<E> {
     pub(crate) coefficient: E,
 }
 
-impl<E: Extension> Term<E> {
-    /// Evaluates the term's weights on the committed vector, as a multilinear polynomial.
-    pub(crate) fn weight_at(&self, point: &[E]) -> E {
-        let (low, high) = point.split_at(self.point.len());
-        self.coefficient * mle::eq(&self.point, low) * mle::eq_index(high, self.offset >> low.len())
+/// Evaluates terms' weights on the committed vector, as multilinear polynomials, at one point.
+pub(crate) struct TermWeights<'a, E> {
+    point: &'a [E],
+    /// Tables of eq over the coordinates from each index up to `SPLIT`, and over those after it.
+    middle: Vec<Vec<E>>,
+    top: Vec<E>,
+    /// The previous term's coordinates with eq over each prefix. Terms often share a long prefix.
+    prefixes: Vec<(E, E)>,
+}
+
+impl<'a, E: Extension> TermWeights<'a, E> {
+    const SPLIT: usize = 14;
+
+    pub(crate) fn new(point: &'a [E]) -> Self {
+        let (low, high) = point.split_at(point.len().min(Self::SPLIT));
+        let middle = (0..=low.len()).map(|from| mle::eq_table(&low[from..])).collect();
+        Self { point, middle, top: mle::eq_table(high), prefixes: Vec::new() }
+    }
+
+    pub(crate) fn of(&mut self, term: &Term<E>) -> E {
+        let bits = term.point.len();
+        let pairs = self.prefixes.iter().zip(&term.point);
+        let known = pairs.take_while(|((old, _), new)| old == *new).count();
+        let mut inside = known.checked_sub(1).map_or(E::ONE, |last| self.prefixes[last].1);
+        if known < bits {
+            self.prefixes.truncate(known);
+        }
+        for (x, y) in term.point.iter().zip(self.point).skip(known) {
+            let both = *x * *y;
+            inside *= E::ONE - *x - *y + both + both;
+            self.prefixes.push((*x, inside));
+        }
+        let place = match self.middle.get(bits) {
+            Some(table) => {
+                table[(term.offset >> bits) % table.len()] * self.top[term.offset >> Self::SPLIT]
+            }
+            None => mle::eq_index(&self.point[bits..], term.offset >> bits),
+        };
+        term.coefficient * inside * place
     }
 }
 
@@ -97,7 +131,9 @@ fn term<E: Extension>(
         let Index::Axis(axis) = index else { break };
         let (low, high) = point.of(*axis).split_at(span.log_size);
         term.point.extend_from_slice(low);
-        term.coefficient *= mle::eq_index(high, span.start >> span.log_size);
+        if !high.is_empty() {
+            term.coefficient *= mle::eq_index(high, span.start >> span.log_size);
+        }
     }
     Some(term)
 }

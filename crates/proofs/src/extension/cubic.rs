@@ -32,10 +32,10 @@ impl Extension for Cubic {
     const ONE: Self = Self(F::ONE, F::ZERO, F::ZERO);
     const X: Self = Self(F::ZERO, F::ONE, F::ZERO);
 
-    type PerCoordinate<T: Copy> = [T; 3];
+    type PerCoordinate<T: Copy + Send + Sync> = [T; 3];
 
     #[inline(always)]
-    fn per_coordinate<T: Copy>(mut f: impl FnMut(usize) -> T) -> [T; 3] {
+    fn per_coordinate<T: Copy + Send + Sync>(mut f: impl FnMut(usize) -> T) -> [T; 3] {
         [f(0), f(1), f(2)]
     }
 

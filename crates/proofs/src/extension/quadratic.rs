@@ -20,10 +20,10 @@ impl Extension for Quadratic {
     const ONE: Self = Self(F::ONE, F::ZERO);
     const X: Self = Self(F::ZERO, F::ONE);
 
-    type PerCoordinate<T: Copy> = [T; 2];
+    type PerCoordinate<T: Copy + Send + Sync> = [T; 2];
 
     #[inline(always)]
-    fn per_coordinate<T: Copy>(mut f: impl FnMut(usize) -> T) -> [T; 2] {
+    fn per_coordinate<T: Copy + Send + Sync>(mut f: impl FnMut(usize) -> T) -> [T; 2] {
         [f(0), f(1)]
     }
 
@@ -81,9 +81,10 @@ impl Mul for Quadratic {
     type Output = Self;
     #[inline]
     fn mul(self, other: Self) -> Self {
-        let (low, high) = (self.0 * other.0, self.1 * other.1);
-        let cross = (self.0 + self.1) * (other.0 + other.1);
-        Self(low + NON_RESIDUE * high, cross - low - high)
+        Self(
+            F::sum_of_products(self.0, other.0, self.1, NON_RESIDUE * other.1),
+            F::sum_of_products(self.0, other.1, self.1, other.0),
+        )
     }
 }
 

@@ -3,179 +3,147 @@
 //! This is LogUp (Haböck 2022) with GKR (Papini, Haböck 2023). A tree of fractions is proved layer
 //! by layer from the root, with p = p_l·q_r + p_r·q_l and q = q_l·q_r. The eq factor is kept out of
 //! the round polynomials (Gruen 2024), so each round sends two elements. Padding leaves are the
-//! fraction 0/1 and are never stored: every vector has that implicit tail.
+//! fraction 0/1.
+//!
+//! The leaves are cut into at most 128 blocks. The levels and rounds within a block run on eight
+//! blocks at once, one per SIMD lane. The few above them use scalar code.
+
+mod lanes;
 
 use rayon::prelude::*;
 
+use self::lanes::Group;
 use super::channel::Channel;
 use crate::extension::Extension;
 use crate::mle;
-use crate::simd;
+use crate::simd::WIDTH;
 
-/// Below this many pairs threads cost more than they save.
-const PARALLEL_THRESHOLD: usize = 1 << 11;
+/// log2 of the maximum number of blocks.
+const LOG_BLOCKS: usize = 7;
+/// Below this many nodes per block, threads cost more than they save.
+const PARALLEL_THRESHOLD: usize = 1 << 7;
 
 /// Numerators and denominators of one level.
+#[derive(Default)]
 pub(crate) struct Level<E> {
     pub(crate) p: Vec<E>,
     pub(crate) q: Vec<E>,
 }
 
-impl<E: Extension> Level<E> {
-    /// The level above: sums of neighbouring fractions.
-    fn above(&self) -> Self {
-        let count = self.p.len().div_ceil(2);
-        let (mut p, mut q) = (vec![E::ZERO; count], vec![E::ZERO; count]);
-        let inputs = self
-            .p
-            .par_chunks(2 * PARALLEL_THRESHOLD)
-            .zip(self.q.par_chunks(2 * PARALLEL_THRESHOLD));
-        let outputs =
-            p.par_chunks_mut(PARALLEL_THRESHOLD).zip(q.par_chunks_mut(PARALLEL_THRESHOLD));
-        inputs.zip(outputs).for_each(|((p, q), (p_out, q_out))| {
-            let whole = p.len() / 2;
-            if let ([.., p_last], [.., q_last]) = (&p[2 * whole..], &q[2 * whole..]) {
-                (p_out[whole], q_out[whole]) = (*p_last, *q_last);
-            }
-            let (p_out, q_out) = (&mut p_out[..whole], &mut q_out[..whole]);
-            simd::run(simd::Fractions { p, q, p_out, q_out });
-        });
-        Self { p, q }
-    }
+/// The memory of a fraction tree, which consecutive lookup arguments can reuse.
+#[derive(Default)]
+pub(crate) struct Tree<E: Extension> {
+    groups: Vec<Group<E>>,
 }
 
-/// The four halves of a level: even (left) and odd (right) numerators and denominators.
-struct Halves<E> {
-    pl: Vec<E>,
-    pr: Vec<E>,
-    ql: Vec<E>,
-    qr: Vec<E>,
-}
+/// A node's children, as left and right numerators, then left and right denominators.
+type Children<T> = [T; 4];
 
-impl<E: Extension> Halves<E> {
-    fn of(level: &Level<E>) -> Self {
-        let split = |values: &[E], tail: E| -> (Vec<E>, Vec<E>) {
-            let right = |pair: &[E]| pair.get(1).copied().unwrap_or(tail);
-            values.chunks(2).map(|pair| (pair[0], right(pair))).unzip()
+impl<E: Extension> Tree<E> {
+    /// Proves that the fractions of the leaves, padded to `2^depth`, sum to zero. Returns the point
+    /// at which the leaves' numerators and denominators are claimed.
+    pub(crate) fn prove(
+        &mut self,
+        channel: &mut Channel<'_, E>,
+        leaves: &Level<E>,
+        depth: usize,
+    ) -> Vec<E> {
+        let log_block = depth.saturating_sub(LOG_BLOCKS);
+        let count = leaves.p.len().div_ceil(WIDTH << log_block);
+        self.groups.resize_with(count.max(self.groups.len()), Group::default);
+        let groups = &mut self.groups[..count];
+        let build = |(index, group): (usize, &mut Group<E>)| {
+            let first = index * (WIDTH << log_block);
+            group.build(&leaves.p[first..], &leaves.q[first..], log_block)
         };
-        let (pl, pr) = split(&level.p, E::ZERO);
-        let (ql, qr) = split(&level.q, E::ONE);
-        Self { pl, pr, ql, qr }
-    }
+        let mut roots: Vec<[E; 2]> =
+            groups.par_iter_mut().enumerate().flat_map_iter(build).collect();
+        roots.resize(1 << (depth - log_block), [E::ZERO, E::ONE]);
 
-    fn fold(&mut self, x: E) {
-        let fold = |values: &mut Vec<E>, tail: E| {
-            if values.len() % 2 == 1 {
-                values.push(tail);
-            }
-            mle::fold(values, x);
-        };
-        let Self { pl, pr, ql, qr } = self;
-        if pl.len() >= 4 * PARALLEL_THRESHOLD {
-            rayon::join(
-                || {
-                    fold(pl, E::ZERO);
-                    fold(pr, E::ZERO);
-                },
-                || {
-                    fold(ql, E::ONE);
-                    fold(qr, E::ONE);
-                },
-            );
-        } else {
-            fold(pl, E::ZERO);
-            fold(pr, E::ZERO);
-            fold(ql, E::ONE);
-            fold(qr, E::ONE);
+        let mut top: Vec<Vec<Children<E>>> = Vec::new();
+        while roots.len() > 1 {
+            let level: Vec<_> =
+                roots.chunks(2).map(|x| [x[0][0], x[1][0], x[0][1], x[1][1]]).collect();
+            roots =
+                level.iter().map(|[pl, pr, ql, qr]| [*pl * *qr + *pr * *ql, *ql * *qr]).collect();
+            top.push(level);
         }
-    }
-
-    fn shortest(&self) -> usize {
-        [&self.pl, &self.pr, &self.ql, &self.qr].map(Vec::len).into_iter().min().unwrap_or(0)
-    }
-
-    /// The sums over pairs `from..to` of eq·h(0), of eq times the leading coefficient of h, and of eq.
-    fn round(&self, eq: &[E], lambda: E, from: usize, to: usize) -> [E; 3] {
-        let at = |values: &[E], index: usize, tail: E| values.get(index).copied().unwrap_or(tail);
-        // Process full groups of eight pairs with SIMD and the remainder with scalar code.
-        let groups = (to.min(self.shortest() / 2).saturating_sub(from)) / 8;
-        let split = from + 8 * groups;
-        let mut sums = simd::run(simd::FractionRound {
-            halves: [&self.pl, &self.pr, &self.ql, &self.qr]
-                .map(|values| &values[2 * from..2 * split]),
-            weights: &eq[from..split],
-            lambda,
-        });
-        for (pair, weight) in eq.iter().copied().enumerate().take(to).skip(split) {
-            let (low, high) = (2 * pair, 2 * pair + 1);
-            let [pl, pr, ql, qr] = [self.pl[low], self.pr[low], self.ql[low], self.qr[low]];
-            let [dpl, dpr] = [at(&self.pl, high, E::ZERO) - pl, at(&self.pr, high, E::ZERO) - pr];
-            let [dql, dqr] = [at(&self.ql, high, E::ONE) - ql, at(&self.qr, high, E::ONE) - qr];
-            sums[0] += weight * (qr * (pl + lambda * ql) + pr * ql);
-            sums[1] += weight * (dqr * (dpl + lambda * dql) + dpr * dql);
-            sums[2] += weight;
+        let mut point = Vec::new();
+        for level in top.into_iter().rev() {
+            let lambda = if point.is_empty() { E::ZERO } else { channel.challenge() };
+            point = finish_layer(channel, level, lambda, &point, Vec::new());
         }
-        sums
+        for level in 0..log_block {
+            point = block_layer(channel, groups, level, &point);
+        }
+        point
     }
 }
 
-/// Proves that the fractions of the leaves, padded with 0/1 to 2^`depth`, sum to zero. Returns the point at
-/// which the leaves' numerators and denominators are claimed.
-pub(crate) fn prove<E: Extension>(
+/// Reduces a claim at `point` on a level with `2^level` nodes per block to one on its children.
+fn block_layer<E: Extension>(
     channel: &mut Channel<'_, E>,
-    leaves: Level<E>,
-    depth: usize,
+    groups: &mut [Group<E>],
+    level: usize,
+    point: &[E],
 ) -> Vec<E> {
-    let mut levels = vec![leaves];
-    for _ in 1..depth {
-        let above = levels[levels.len() - 1].above();
-        levels.push(above);
+    let lambda = channel.challenge();
+    let (low, high) = point.split_at(level);
+    let block_weights = mle::eq_table(high);
+    // The unused blocks contribute λ at 0 and nothing to the leading coefficient.
+    let padding = lambda * block_weights[WIDTH * groups.len()..].iter().copied().sum();
+    let mut eq = mle::eq_table(low);
+    let mut bound: Vec<E> = Vec::new();
+    while eq.len() > 1 {
+        mle::sum_lowest(&mut eq);
+        let round = |(group, weights): (&mut Group<E>, &[E])| {
+            let sums = group.round(level, lambda, bound.last().copied(), &eq);
+            sums.map(|lanes| mle::inner_product(&lanes, weights))
+        };
+        let all = groups.par_iter_mut().zip(block_weights.par_chunks(WIDTH));
+        let sums: Vec<[E; 2]> =
+            all.with_min_len(PARALLEL_THRESHOLD / eq.len()).map(round).collect();
+        let [at_0, leading] = [0, 1].map(|index| sums.iter().map(|sum| sum[index]).sum::<E>());
+        channel.send("look-up round", vec![at_0 + padding, leading]);
+        bound.push(channel.challenge());
     }
-    let mut point: Vec<E> = Vec::new();
-    while let Some(level) = levels.pop() {
-        let halves = Halves::of(&level);
-        point = layer(channel, halves, &point);
-    }
-    point
+    let children = |group: &Group<E>| group.finish(level, lambda, bound.last().copied());
+    let mut nodes: Vec<_> = groups.iter().flat_map(children).collect();
+    nodes.resize(block_weights.len(), [E::ZERO, E::ZERO, E::ONE, E::ONE]);
+    finish_layer(channel, nodes, lambda, high, bound)
 }
 
-/// Reduces a claim at `point` to a claim on the next layer, at a point with one more coordinate.
-fn layer<E: Extension>(channel: &mut Channel<'_, E>, mut halves: Halves<E>, point: &[E]) -> Vec<E> {
-    let mut next = Vec::with_capacity(point.len() + 1);
-    if let Some((_, above)) = point.split_first() {
-        let lambda = channel.challenge();
-        let mut eq = mle::eq_table(above);
-        for round in 0..point.len() {
-            let pairs = halves.pl.len().div_ceil(2);
-            let [mut at_0, leading, weight] = if pairs >= 2 * PARALLEL_THRESHOLD {
-                let chunks = (0..pairs.div_ceil(PARALLEL_THRESHOLD)).into_par_iter();
-                let sums = chunks.map(|chunk| {
-                    let from = chunk * PARALLEL_THRESHOLD;
-                    halves.round(&eq, lambda, from, (from + PARALLEL_THRESHOLD).min(pairs))
-                });
-                sums.reduce(|| [E::ZERO; 3], |a, b| [a[0] + b[0], a[1] + b[1], a[2] + b[2]])
-            } else {
-                halves.round(&eq, lambda, 0, pairs)
-            };
-            // In the tail h is λ everywhere, and all weights together are 1.
-            at_0 += lambda * (E::ONE - weight);
-            channel.send("look-up round", vec![at_0, leading]);
-            let x = channel.challenge();
-            halves.fold(x);
-            if round + 1 < point.len() {
-                mle::sum_lowest(&mut eq);
-            }
-            next.push(x);
-        }
+/// Runs a layer's rounds for the variables of `point`, which follow those that are `bound`. Returns
+/// the point of the claim on the next layer.
+fn finish_layer<E: Extension>(
+    channel: &mut Channel<'_, E>,
+    mut nodes: Vec<Children<E>>,
+    lambda: E,
+    point: &[E],
+    mut bound: Vec<E>,
+) -> Vec<E> {
+    let term = |[pl, pr, ql, qr]: Children<E>| qr * (pl + lambda * ql) + pr * ql;
+    let slope = |pair: &[Children<E>]| std::array::from_fn(|i| pair[1][i] - pair[0][i]);
+    let mut eq = mle::eq_table(point);
+    while nodes.len() > 1 {
+        mle::sum_lowest(&mut eq);
+        let pairs = || nodes.chunks(2).zip(&eq);
+        let at_0 = pairs().map(|(pair, weight)| *weight * term(pair[0])).sum();
+        let leading = pairs().map(|(pair, weight)| *weight * term(slope(pair))).sum();
+        channel.send("look-up round", vec![at_0, leading]);
+        let x = channel.challenge();
+        let fold = |pair: &[Children<E>]| {
+            std::array::from_fn(|i| pair[0][i] + x * (pair[1][i] - pair[0][i]))
+        };
+        nodes = nodes.chunks(2).map(fold).collect();
+        bound.push(x);
     }
-    let [pl, pr, ql, qr] = [halves.pl[0], halves.pr[0], halves.ql[0], halves.qr[0]];
-    channel.send("look-up halves", vec![pl, pr, ql, qr]);
-    if point.is_empty() {
+    channel.send("look-up halves", nodes[0].to_vec());
+    if bound.is_empty() {
         // The verifier must see that no denominator vanished.
-        let root = ql * qr;
+        let root = nodes[0][2] * nodes[0][3];
         channel.send("look-up root", vec![root, root.inverse().unwrap_or(E::ZERO)]);
     }
-    let low = channel.challenge();
-    next.insert(0, low);
-    next
+    bound.insert(0, channel.challenge());
+    bound
 }

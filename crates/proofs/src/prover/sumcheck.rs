@@ -5,7 +5,7 @@ use rayon::prelude::*;
 
 use super::channel::Channel;
 use crate::extension::Extension;
-use crate::mle;
+use crate::{mle, simd};
 
 /// Below this many pairs threads cost more than they save.
 const PARALLEL_THRESHOLD: usize = 1 << 12;
@@ -74,17 +74,20 @@ pub(crate) fn contraction<E: Extension>(
     point
 }
 
+/// Returns the value at 0 and the leading coefficient of a round.
 fn product_round<E: Extension>(a: &[E], b: &[E]) -> (E, E) {
-    let step = |a: &[E], b: &[E]| {
-        let [a1, b1] = [a.get(1), b.get(1)].map(|v| v.copied().unwrap_or(E::ZERO));
-        (a[0] * b[0], (a1 - a[0]) * (b1 - b[0]))
-    };
-    let add = |x: (E, E), y: (E, E)| (x.0 + y.0, x.1 + y.1);
-    let zero = || (E::ZERO, E::ZERO);
-    if a.len() >= 2 * PARALLEL_THRESHOLD {
-        let pairs = a.par_chunks(2).with_min_len(PARALLEL_THRESHOLD / 2).zip(b.par_chunks(2));
-        pairs.map(|(a, b)| step(a, b)).reduce(zero, add)
-    } else {
-        a.chunks(2).zip(b.chunks(2)).fold(zero(), |sum, (a, b)| add(sum, step(a, b)))
+    if a.len() > 2 * PARALLEL_THRESHOLD {
+        let parts = a.par_chunks(2 * PARALLEL_THRESHOLD).zip(b.par_chunks(2 * PARALLEL_THRESHOLD));
+        let add = |x: (E, E), y: (E, E)| (x.0 + y.0, x.1 + y.1);
+        return parts.map(|(a, b)| product_round(a, b)).reduce(Default::default, add);
     }
+    let whole = a.len().min(b.len()) / (2 * simd::WIDTH) * (2 * simd::WIDTH);
+    let [mut at_0, mut leading] =
+        if whole > 0 { simd::run(simd::ProductRound(a, b)) } else { [E::ZERO; 2] };
+    for (a, b) in a[whole..].chunks(2).zip(b[whole..].chunks(2)) {
+        let [a1, b1] = [a.get(1), b.get(1)].map(|v| v.copied().unwrap_or(E::ZERO));
+        at_0 += a[0] * b[0];
+        leading += (a1 - a[0]) * (b1 - b[0]);
+    }
+    (at_0, leading)
 }

@@ -13,7 +13,7 @@ use super::hiding::{DeferredChecks, collect_checks};
 use super::opening::Commitment;
 use super::{gkr, sumcheck};
 use crate::circuit::expression::{self, Expr, Point};
-use crate::circuit::linear_form::{LinearForm, ProductTerm, Term};
+use crate::circuit::linear_form::{LinearForm, ProductTerm, Term, TermWeights};
 use crate::circuit::packing::Packing;
 use crate::circuit::{Circuit, Task};
 use crate::commitment_layout::Block;
@@ -142,7 +142,8 @@ fn batch<E: Extension, C: Channel<E>>(
     let (last, point) =
         sumcheck::products(channel, "claim round", total, packing.block().log_size)?;
     let value = channel.receive_one("packed value")?;
-    let weight = |terms: &[Term<E>]| terms.iter().map(|term| term.weight_at(&point)).sum::<E>();
+    let mut evaluator = TermWeights::new(&point);
+    let mut weight = |terms: &[Term<E>]| terms.iter().map(|term| evaluator.of(term)).sum::<E>();
     let weights = claims.iter().zip(&powers).map(|((terms, _), power)| weight(terms) * *power);
     channel.require_zero(&(value.times(weights.sum()) - last), MISMATCH)?;
     Ok(Claim { block: 0, point, value })

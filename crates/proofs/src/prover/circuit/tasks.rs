@@ -19,18 +19,25 @@ pub(super) struct LinearClaims<E> {
     pub(super) weights: Vec<Vec<Term<E>>>,
 }
 
+/// Buffers that one thread reuses between tasks.
+#[derive(Default)]
+pub(super) struct Scratch<E: Extension> {
+    leaves: Level<E>,
+    tree: gkr::Tree<E>,
+}
+
 pub(super) fn prove<E: Extension>(
     assignment: &Assignment<'_>,
     channel: &mut Channel<'_, E>,
     task: Task<'_>,
-    _scratch: &mut (),
+    scratch: &mut Scratch<E>,
 ) -> LinearClaims<E> {
     let mut claims = LinearClaims::default();
     match task {
         Task::Lookups(batch) => {
             let (folding, alpha) = (channel.challenge(), channel.challenge());
-            let leaves = leaves(batch, &assignment.witness, alpha, folding);
-            let point = gkr::prove(channel, leaves, batch.depth());
+            fill_leaves(&mut scratch.leaves, batch, &assignment.witness, alpha, folding);
+            let point = scratch.tree.prove(channel, &scratch.leaves, batch.depth());
             let forms = batch.leaves_at(&assignment.circuit.witness, &point, alpha, folding);
             claims.witness.extend(forms.map(|(_, terms)| terms));
         }
@@ -97,10 +104,17 @@ pub(super) fn multiplicities(
 }
 
 /// Computes the leaves that [`Batch::leaves_at`] describes.
-fn leaves<E: Extension>(batch: &Batch, witness: &PackedTensors, alpha: E, folding: E) -> Level<E> {
+fn fill_leaves<E: Extension>(
+    Level { p, q }: &mut Level<E>,
+    batch: &Batch,
+    witness: &PackedTensors,
+    alpha: E,
+    folding: E,
+) {
     let table = &batch.table;
     let powers = folding.powers(1 + table.values.len());
-    let (mut p, mut q) = (Vec::with_capacity(batch.len), Vec::with_capacity(batch.len));
+    p.clear();
+    q.clear();
     for part in &batch.parts {
         let count = 1 << part.log_size;
         let columns: Vec<Vec<i16>> = if let Some((tensors, piece)) = &part.cells {
@@ -124,5 +138,4 @@ fn leaves<E: Extension>(batch: &Batch, witness: &PackedTensors, alpha: E, foldin
             }
         }
     }
-    Level { p, q }
 }
