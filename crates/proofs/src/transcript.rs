@@ -49,55 +49,50 @@ impl Transcript {
         self.absorb(label, &extension::to_bytes(elements));
     }
 
-    /// Advances the chain over everything pending and opens a stream of pseudo-random bytes.
-    fn squeeze(&mut self) -> blake3::OutputReader {
+    /// Advances the chain over everything pending and fills `buffer` with pseudo-random bytes, in one
+    /// read because each read compresses again. The first 32 become the state; returns the others.
+    fn squeeze<'a>(&mut self, buffer: &'a mut [u8]) -> &'a [u8] {
         #[cfg(test)]
         if self.programmed {
             self.pending.clear();
         }
-        let mut stream =
-            blake3::Hasher::new_keyed(&self.state).update(&self.pending).finalize_xof();
+        blake3::Hasher::new_keyed(&self.state).update(&self.pending).finalize_xof().fill(buffer);
         self.pending.clear();
-        stream.fill(&mut self.state);
-        stream
+        let (state, rest) = buffer.split_at(self.state.len());
+        self.state.copy_from_slice(state);
+        rest
     }
 
     /// Derives an independent transcript that depends on everything absorbed so far.
     pub(crate) fn fork(&mut self) -> Self {
-        let mut stream = self.squeeze();
-        let mut fork = self.clone();
-        stream.fill(&mut fork.state);
-        fork
+        let mut state = [0; 32];
+        state.copy_from_slice(self.squeeze(&mut [0; 64]));
+        Self { state, ..self.clone() }
     }
 
     /// Absorbs everything that a fork has absorbed.
     pub(crate) fn join(&mut self, mut fork: Self) {
-        fork.squeeze();
+        fork.squeeze(&mut [0; 32]);
         self.absorb("fork", &fork.state);
     }
 
     /// A uniform challenge in E that depends on everything absorbed so far.
     pub fn challenge<E: Extension>(&mut self) -> E {
-        element(&mut self.squeeze())
+        element(self.squeeze(&mut [0; 128][..32 + 16 * E::DEGREE]))
     }
 
     /// Several independent challenges.
     pub fn challenges<E: Extension>(&mut self, count: usize) -> Vec<E> {
-        let mut stream = self.squeeze();
-        (0..count).map(|_| element(&mut stream)).collect()
+        let mut buffer = vec![0; 32 + 16 * E::DEGREE * count];
+        self.squeeze(&mut buffer).chunks(16 * E::DEGREE).map(element).collect()
     }
 
     /// Draws `count` independent uniform positions below `2^log_size`, then sorts and deduplicates.
     pub fn positions(&mut self, count: usize, log_size: u32) -> Vec<usize> {
-        let mut stream = self.squeeze();
-        let mask = (1_u32 << log_size) - 1;
-        let mut positions: Vec<usize> = (0..count)
-            .map(|_| {
-                let mut bytes = [0; 4];
-                stream.fill(&mut bytes);
-                (u32::from_le_bytes(bytes) & mask) as usize
-            })
-            .collect();
+        let (mut buffer, mask) = (vec![0; 32 + 4 * count], (1_u32 << log_size) - 1);
+        let words = self.squeeze(&mut buffer).as_chunks().0.iter();
+        let mut positions: Vec<usize> =
+            words.map(|word| (u32::from_le_bytes(*word) & mask) as usize).collect();
         positions.sort_unstable();
         positions.dedup();
         positions
@@ -105,12 +100,8 @@ impl Transcript {
 }
 
 /// 128 bits modulo p per coordinate: within a factor 1 ± 2^−64 of uniform.
-fn element<E: Extension>(stream: &mut blake3::OutputReader) -> E {
-    E::from_fn(|_| {
-        let mut bytes = [0; 16];
-        stream.fill(&mut bytes);
-        F::from_u128(u128::from_le_bytes(bytes))
-    })
+fn element<E: Extension>(bytes: &[u8]) -> E {
+    E::from_fn(|index| F::from_u128(u128::from_le_bytes(bytes.as_chunks().0[index])))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! An expression is zero at every index beyond an axis's size, so there is no padding to constrain.
 
 use std::ops::{Add, Mul, Sub};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use super::Source;
 use super::public_factor::PublicFactor;
@@ -56,7 +56,7 @@ pub(crate) enum Node {
         tensor: usize,
         indices: Vec<Index>,
     },
-    /// A linear combination of expressions that have the same axes.
+    /// A linear combination. Each term is repeated along the axes that only others have.
     Sum(Vec<(F, Expr)>),
     /// The outer product with a public tensor on other axes.
     Outer(PublicFactor, Expr),
@@ -67,15 +67,20 @@ pub(crate) enum Node {
 
 /// An immutable expression, which is cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Expr(Arc<(Node, Vec<Axis>)>);
+pub(crate) struct Expr(Arc<(Node, Arc<[Axis]>)>);
 
 fn union(first: &[Axis], second: &[Axis]) -> Vec<Axis> {
     first.iter().chain(second.iter().filter(|axis| !first.contains(axis))).copied().collect()
 }
 
 impl Expr {
-    fn new(node: Node, axes: Vec<Axis>) -> Self {
-        Self(Arc::new((node, axes)))
+    fn new(node: Node, axes: impl Into<Arc<[Axis]>>) -> Self {
+        Self(Arc::new((node, axes.into())))
+    }
+
+    pub(crate) fn one() -> Self {
+        static ONE: LazyLock<Expr> = LazyLock::new(|| Expr::new(Node::One, []));
+        ONE.clone()
     }
 
     pub(crate) fn node(&self) -> &Node {
@@ -87,11 +92,11 @@ impl Expr {
     }
 
     pub(crate) fn constant(value: i64) -> Self {
-        Self::new(Node::One, Vec::new()) * value
+        Self::one() * value
     }
 
     pub(crate) fn public(factor: PublicFactor) -> Self {
-        Self::new(Node::One, Vec::new()).outer(factor)
+        Self::one().outer(factor)
     }
 
     pub(crate) fn cells(source: Source, tensor: usize, indices: &[Index]) -> Self {
@@ -99,7 +104,7 @@ impl Expr {
             Index::Axis(axis) => Some(*axis),
             Index::Fixed(_) => None,
         };
-        let axes = indices.iter().filter_map(axis).collect();
+        let axes: Vec<Axis> = indices.iter().filter_map(axis).collect();
         Self::new(Node::Cells { source, tensor, indices: indices.to_vec() }, axes)
     }
 
@@ -109,23 +114,27 @@ impl Expr {
         Self::new(Node::Outer(factor, self), axes)
     }
 
-    /// Repeats the expression along those of `axes` that it does not have.
-    fn broadcast(self, axes: &[Axis]) -> Self {
-        axes.iter().fold(self, |expression, axis| {
-            if expression.axes().contains(axis) {
-                expression
-            } else {
-                expression.outer(PublicFactor::Prefix(*axis, axis.size))
-            }
-        })
+    /// Returns a factor for each axis of this sum that repeats `term`, which lacks it.
+    pub(crate) fn repetitions(&self, term: &Self) -> impl Iterator<Item = PublicFactor> {
+        let all = if self.axes().len() == term.axes().len() { &[] } else { self.axes() };
+        let missing = all.iter().filter(|axis| !term.axes().contains(axis));
+        missing.map(|axis| PublicFactor::Prefix(*axis, axis.size))
     }
 
     /// Builds a linear combination, broadcasting each term to the axes of all.
     pub(crate) fn sum(terms: impl IntoIterator<Item = (i64, Self)>) -> Self {
-        let terms: Vec<_> = terms.into_iter().filter(|(factor, _)| *factor != 0).collect();
-        let axes = terms.iter().fold(Vec::new(), |axes, (_, term)| union(&axes, term.axes()));
-        let term = |(factor, term): (i64, Self)| (F::from_i64(factor), term.broadcast(&axes));
-        Self::new(Node::Sum(terms.into_iter().map(term).collect()), axes)
+        let terms = terms.into_iter().filter(|(factor, _)| *factor != 0);
+        let terms: Vec<_> = terms.map(|(factor, term)| (F::from_i64(factor), term)).collect();
+        if let [(F::ONE, term)] = &terms[..] {
+            return term.clone();
+        }
+        let mut axes = Arc::clone(&terms.first().map_or_else(Self::one, |(_, x)| x.clone()).0.1);
+        for (_, term) in &terms {
+            if term.axes().iter().any(|axis| !axes.contains(axis)) {
+                axes = union(&axes, term.axes()).into();
+            }
+        }
+        Self::new(Node::Sum(terms), axes)
     }
 
     /// Places each part at its position on a new axis.
@@ -136,7 +145,7 @@ impl Expr {
 
     pub(crate) fn total(self, axis: Axis) -> Self {
         assert!(self.axes().contains(&axis), "BUG: a total over a missing axis");
-        let axes = self.axes().iter().copied().filter(|other| *other != axis).collect();
+        let axes: Vec<Axis> = self.axes().iter().copied().filter(|other| *other != axis).collect();
         Self::new(Node::Total(axis, self), axes)
     }
 
@@ -179,14 +188,17 @@ impl Sub for Expr {
 impl Mul<i64> for Expr {
     type Output = Self;
     fn mul(self, factor: i64) -> Self {
-        let axes = self.axes().to_vec();
+        if factor == 1 {
+            return self;
+        }
+        let axes = Arc::clone(&self.0.1);
         Self::new(Node::Sum(vec![(F::from_i64(factor), self)]), axes)
     }
 }
 
 /// Coordinates for some axes, lowest bit first.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Point<E>(Vec<(Axis, Vec<E>)>);
+pub(crate) struct Point<E>(Vec<(Axis, Arc<[E]>)>);
 
 impl<E: Extension> Point<E> {
     pub(crate) fn get(&self, axis: Axis) -> Option<&[E]> {
@@ -212,7 +224,7 @@ impl<E: Extension> Point<E> {
         let mut point = self.without(axes);
         for axis in axes {
             let (own, rest) = coordinates.split_at(axis.bits());
-            point.0.push((*axis, own.to_vec()));
+            point.0.push((*axis, own.into()));
             coordinates = rest;
         }
         point

@@ -2,6 +2,7 @@
 
 use super::expression::{Expr, Index, Node, Point, Product};
 use super::packing::Piece;
+use super::public_factor::PublicFactor;
 use super::{Circuit, Source};
 use crate::extension::Extension;
 use crate::mle;
@@ -92,7 +93,10 @@ impl<'a, E: Extension> LinearForm<'a, E> {
             }
             Node::Sum(terms) => {
                 for (factor, term) in terms {
-                    self.add(circuit, term, point, coefficient.scale(*factor));
+                    let repeat = |all: E, axis: PublicFactor| all * axis.evaluate(point);
+                    let scaled =
+                        expression.repetitions(term).fold(coefficient.scale(*factor), repeat);
+                    self.add(circuit, term, point, scaled);
                 }
             }
             Node::Outer(factor, inner) => {

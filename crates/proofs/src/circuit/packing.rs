@@ -10,17 +10,20 @@ use std::sync::Arc;
 use crate::commitment_layout::{Block, log2_ceil};
 use crate::params::LOG_PACKED_COLUMNS;
 
+const AXES_MAX: usize = 5;
+
 /// An aligned range of `2^log_size` indices on one axis.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Span {
     pub(crate) start: usize,
     pub(crate) log_size: usize,
 }
 
 /// A box of cells with one span per axis.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Piece {
-    pub(crate) spans: Vec<Span>,
+    /// Entries beyond the tensor's axes are unused.
+    pub(crate) spans: [Span; AXES_MAX],
     pub(crate) log_size: usize,
     /// Index of its first cell in the committed vector.
     pub(crate) offset: usize,
@@ -28,21 +31,21 @@ pub(crate) struct Piece {
 
 /// Cuts a shape into pieces of at most `2^log_max` cells.
 pub(crate) fn split(shape: &[usize], log_max: usize) -> Vec<Piece> {
-    let mut pieces = vec![Piece { spans: Vec::new(), log_size: 0, offset: 0 }];
-    for size in shape {
-        let mut extended = Vec::new();
-        for piece in &pieces {
-            let mut start = 0;
-            while start < *size {
-                let log_size = ((size - start).ilog2() as usize).min(log_max - piece.log_size);
-                let spans = [&piece.spans[..], &[Span { start, log_size }]].concat();
-                extended.push(Piece { spans, log_size: piece.log_size + log_size, offset: 0 });
-                start += 1 << log_size;
-            }
-        }
-        pieces = extended;
-    }
+    let mut pieces = Vec::new();
+    split_from(shape, 0, log_max, Piece::default(), &mut pieces);
     pieces
+}
+
+fn split_from(shape: &[usize], axis: usize, log_max: usize, piece: Piece, all: &mut Vec<Piece>) {
+    let Some(size) = shape.get(axis) else { return all.push(piece) };
+    let mut start = 0;
+    while start < *size {
+        let log_size = ((size - start).ilog2() as usize).min(log_max - piece.log_size);
+        let mut extended = Piece { log_size: piece.log_size + log_size, ..piece };
+        extended.spans[axis] = Span { start, log_size };
+        split_from(shape, axis + 1, log_max, extended, all);
+        start += 1 << log_size;
+    }
 }
 
 impl Piece {

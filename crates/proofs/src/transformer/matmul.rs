@@ -55,18 +55,20 @@ pub(super) fn multiply<const BYTES: usize>(
         }
     }
     let arch = simd::arch();
-    let mut blocks = vec![[0_i64; BLOCK]; weights.count.div_ceil(BLOCK) * inputs.count];
+    // A block's rows are far apart, so that consecutive blocks read four sequential streams.
+    let spacing = weights.count.div_ceil(BLOCK);
+    let mut blocks = vec![[0_i64; BLOCK]; spacing * inputs.count];
     let tasks = blocks.par_chunks_mut(inputs.count).enumerate();
     tasks.with_min_len(WORK_MIN / (BLOCK * inputs.count * length) + 1).for_each(|(block, sums)| {
         let row =
-            |index: usize| weights.row((block * BLOCK + index).min(weights.count - 1), length);
+            |index: usize| weights.row((block + index * spacing).min(weights.count - 1), length);
         Kernel::<BYTES> { digits: &digits, weights: std::array::from_fn(row), sums }.run(arch);
     });
     let mut products = vec![0; inputs.count * weights.count];
     for (index, row) in products.chunks_mut(weights.count).enumerate() {
-        for (part, sums) in row.chunks_mut(BLOCK).zip(blocks[index..].iter().step_by(inputs.count))
-        {
-            part.iter_mut().zip(sums).for_each(|(product, sum)| *product = *sum);
+        for (lane, part) in row.chunks_mut(spacing).enumerate() {
+            let sums = blocks[index..].iter().step_by(inputs.count);
+            part.iter_mut().zip(sums).for_each(|(product, sums)| *product = sums[lane]);
         }
     }
     products

@@ -78,10 +78,14 @@ impl<E: Extension> Table<'_, E> {
             }
             Node::Sum(terms) => {
                 for (factor, term) in terms {
-                    if *factor == F::ONE {
+                    let repeat =
+                        |all: Targets<E>, axis| outer(&self.public_targets(&axis, point), &all);
+                    let repeated =
+                        expression.repetitions(term).fold(vec![(0, E::from(*factor))], repeat);
+                    if repeated == [(0, E::ONE)] {
                         self.add(term, point, targets);
                     } else {
-                        self.add(term, point, &outer(targets, &[(0, E::from(*factor))]));
+                        self.add(term, point, &outer(targets, &repeated));
                     }
                 }
             }
@@ -129,7 +133,7 @@ impl<E: Extension> Table<'_, E> {
         for (index, size) in indices.iter().zip(shape).rev() {
             match index {
                 Index::Fixed(index) => {
-                    cells = &cells[index * cells.len() / size..][..cells.len() / size]
+                    cells = &cells[index * cells.len() / size..][..cells.len() / size];
                 }
                 Index::Axis(axis) => axes.insert(0, (*axis, *size)),
             }

@@ -98,6 +98,7 @@ impl<E: Extension> WithSimd for Round<'_, E> {
                     nodes[index][0] = nodes[index][0].plus(factor.times(nodes[index][1]));
                     continue;
                 }
+                #[allow(clippy::needless_range_loop, reason = "it indexes three nodes")]
                 for part in 0..4 {
                     let (low, high) = (nodes[2 * index][part], nodes[2 * index + 1][part]);
                     nodes[index][part] = low.plus(factor.times(high.minus(low)));

@@ -38,7 +38,7 @@ impl Ranged {
         let offset: i64 = self.limbs().map(|(_, low, width)| 1_i64 << (low + width - 1)).sum();
         let limbs =
             self.limbs().map(|(id, low, _)| (1 << low, Expr::cells(Source::Witness, id, indices)));
-        Expr::sum(limbs.chain([(self.min + offset, Expr::constant(1))]))
+        Expr::sum(limbs.chain([(self.min + offset, Expr::one())]))
     }
 
     pub(super) fn along(&self, axes: &[Axis]) -> Expr {

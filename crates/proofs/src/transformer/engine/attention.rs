@@ -150,7 +150,7 @@ impl Pass<'_> {
             seen.iter_mut().for_each(|score| *score = maximum.wrapping_sub(*score));
             // Generation never sees masked scores, so it must not fail on one that is too large.
             masked.iter_mut().for_each(|score| {
-                *score = (maximum + MASK_DISTANCE - *score).max(EXP_ROWS - EXCESS_UNIT)
+                *score = (maximum + MASK_DISTANCE - *score).max(EXP_ROWS - EXCESS_UNIT);
             });
         }
         let distances = scores;
