@@ -132,14 +132,14 @@ def test_unknown_components_verify_and_are_preserved(tmp_path: Path) -> None:
     book, file = new_book(tmp_path)
     figures = FakeProcess(100).figures()
     figures[16][99] = 5
-    figures[24] = {1: 7, 2: "later"}
+    figures[99] = {1: 7, 2: "later"}
     book.start_chain(identity(1), 0)
     book.add(1, S, figures)
     book.seal(S)
     file.close()
     state = verify((tmp_path / "receipts.cbor").read_bytes())
     last = state.chains[1].last
-    assert (last.value(16, 99), last.value(24, 1), last.figures[24][2]) == (5, 7, "later")
+    assert (last.value(16, 99), last.value(99, 1), last.figures[99][2]) == (5, 7, "later")
     reference_verifier.verify_file((tmp_path / "receipts.cbor").read_bytes())
 
 
