@@ -56,10 +56,10 @@ if TYPE_CHECKING:
 @click.option(
     "--context", metavar="HEX", default="", help="Bind the proof to these bytes, such as a nonce."
 )
-@click.option("--temperature", type=float, hidden=True)
-@click.option("--top-p", type=float, hidden=True)
-@click.option("--top-k", type=int, hidden=True)
-@click.option("--sample-layers", is_flag=False, flag_value="", hidden=True)
+@click.option("--temperature", type=float, hidden=True, help="Not supported, unless it is 0.")
+@click.option("--top-p", type=float, hidden=True, help="Not supported.")
+@click.option("--top-k", type=int, hidden=True, help="Not supported.")
+@click.option("--sample-layers", is_flag=False, flag_value="", hidden=True, help="Not supported.")
 @import_options
 @click.option("--json", is_flag=True, help="Print as JSON.")
 @common_options
