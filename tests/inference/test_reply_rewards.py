@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import jsonschema
 import pytest
 
 from conformance.deployment import output_of
@@ -17,6 +18,7 @@ from maxwell.observe.interrupted_run import unfinished_process
 from maxwell.proofs import TransformerModel
 from maxwell.records.reply_record import ReplyRecord
 from support.fleets import process, run
+from support.guests import REPOSITORY
 from support.tiny_transformers import write_checkpoint
 
 pytestmark = pytest.mark.native
@@ -101,6 +103,8 @@ def test_unproved_reply_is_labelled_audited_everywhere(result, directory):
     assert (response["proof_required"], response["paid_credits"]) == (False, 3)
     expected = ReplyRecord(audited=1, audit_probability_ppm=1, failed_audits=3)
     assert result["cheat"].replies == expected  # `run` has compared it with the receipts.
+    schema = json.loads((REPOSITORY / "docs/reference/report.schema.json").read_text())
+    jsonschema.Draft202012Validator(schema).validate(result.report.to_json())
     assert unfinished_process(directory / "run/events.jsonl", "cheat").replies == expected
     text = output_of("replies", str(directory / "run"), "--reward", "rare")
     assert "audited with probability 0.000001" in text
