@@ -7,6 +7,9 @@ use crate::transcript::Transcript;
 
 /// The largest supported estimate of a proof's committed cells.
 pub(super) const CELLS_MAX: usize = 1 << 30;
+/// The most tiles of positions in all layers together. Each adds constraints that the verifier
+/// builds before it reads the proof, however few cells it has.
+const LAYER_TILES_MAX: usize = 1 << 10;
 
 /// A claim about a model's result.
 #[derive(Debug, Clone, Copy)]
@@ -62,9 +65,16 @@ impl Architecture {
     /// Estimates the cells that a proof commits to, which determine its time and memory.
     ///
     /// # Errors
-    /// [`ProofError::InvalidData`] if the proof would exceed the limit.
+    /// [`ProofError::InvalidData`] if the proof would exceed a limit.
     pub fn witness_cells(&self, positions: usize, reply_tokens: usize) -> Result<usize> {
         self.check_tokens(&[0], positions.max(reply_tokens))?;
+        let layers = self.layers.len();
+        let longest = LAYER_TILES_MAX / layers * TILE;
+        if positions > longest {
+            return invalid(format!(
+                "a proof for {layers} layers covers at most {longest} tokens, found {positions}"
+            ));
+        }
         let (queries, keys) = (self.heads * self.head_size, self.key_heads * self.head_size);
         let rope = if self.rope_frequencies.is_empty() { 0 } else { 2 * (queries + keys) };
         let mlp = self.hidden * if self.gated { 5 } else { 3 };
