@@ -1,60 +1,53 @@
 // Verifier fuzzing harness shared by `tests/hostile.rs` and the libFuzzer target.
 
 use maxwell_proofs::model::{Architecture, Op, OpKind, OpWeights, Table, Tensor, Weights, Window};
-use maxwell_proofs::{Header, Prepared, Profile, ProofError, Statement, verifier};
+use maxwell_proofs::{Header, Prepared, Profile, ProofError, Statement, transformer, verifier};
 
 #[path = "rng.rs"]
 mod rng;
+#[path = "transformers.rs"]
+pub(crate) mod transformers;
 
 pub(crate) use rng::Rng;
+
+/// What a proof claims.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Claim {
+    Network { batch: usize, x: Vec<i16>, y: Vec<i16> },
+    Reply { prompt: Vec<u32>, reply: Vec<u32>, max_tokens: u32 },
+    Embedding { tokens: Vec<u32>, output: Vec<i64> },
+}
 
 /// All inputs to the verifier.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Input {
     pub(crate) header: Vec<u8>,
-    pub(crate) batch: usize,
-    pub(crate) x: Vec<i16>,
-    pub(crate) y: Vec<i16>,
+    pub(crate) claim: Claim,
     pub(crate) context: Vec<u8>,
     pub(crate) proof: Vec<u8>,
 }
 
-/// A valid proof with its header and statement.
-pub(crate) struct Case {
-    pub(crate) header: Vec<u8>,
-    pub(crate) x: Vec<i16>,
-    pub(crate) y: Vec<i16>,
-    pub(crate) proof: Vec<u8>,
-}
-
-impl Case {
-    pub(crate) fn input(&self) -> Input {
-        Input {
-            header: self.header.clone(),
-            batch: 1,
-            x: self.x.clone(),
-            y: self.y.clone(),
-            context: b"fuzz".to_vec(),
-            proof: self.proof.clone(),
-        }
-    }
-}
+const CONTEXT: &[u8] = b"fuzz";
 
 /// Decodes and verifies untrusted input.
 pub(crate) fn decode_and_verify(input: &Input) -> Result<(), ProofError> {
-    let header = Header::from_bytes(&input.header)?;
-    let statement = Statement {
-        batch: input.batch,
-        input: &input.x,
-        output: &input.y,
-        context: &input.context,
+    let Input { header, claim, context, proof } = input;
+    let statement = match claim {
+        Claim::Network { batch, x, y } => {
+            let statement = Statement { batch: *batch, input: x, output: y, context };
+            return verifier::verify(&Header::from_bytes(header)?, &statement, proof);
+        }
+        Claim::Reply { prompt, reply, max_tokens } => {
+            transformer::Statement::Reply { prompt, reply, max_tokens: *max_tokens }
+        }
+        Claim::Embedding { tokens, output } => transformer::Statement::Embedding { tokens, output },
     };
-    verifier::verify(&header, &statement, &input.proof)
+    transformer::Header::from_bytes(header)?.verify(&statement, context, proof)
 }
 
 /// Builds the seed cases: a dense layer, a small MLP, a convolution with pooling and addition, and
 /// a dense layer at 128-bit security.
-pub(crate) fn cases() -> Vec<Case> {
+pub(crate) fn cases() -> Vec<Input> {
     let dense = |n| OpKind::Dense { row_axes: 0, n };
     let square = |kernel| Window { kernel: [kernel; 2], strides: [1; 2], pads: [0; 4] };
     let image = vec![
@@ -71,7 +64,7 @@ pub(crate) fn cases() -> Vec<Case> {
     ]
 }
 
-fn case(profile: Profile, shape: &[usize], kinds: Vec<(OpKind, usize)>) -> Case {
+fn case(profile: Profile, shape: &[usize], kinds: Vec<(OpKind, usize)>) -> Input {
     let mut rng = Rng(3);
     let input = Tensor { shape: shape.to_vec(), lo: -127, hi: 127 };
     let values = (-4000..=4000).map(|q: i16| q.clamp(-128, 127)).collect();
@@ -93,25 +86,26 @@ fn case(profile: Profile, shape: &[usize], kinds: Vec<(OpKind, usize)>) -> Case 
     let cells: usize = shape.iter().product();
     let x: Vec<i16> = (0..cells).map(|_| (rng.below(255) as i16) - 127).collect();
     let prepared = Prepared::registered(architecture, &weights, profile, &[0; 32]).unwrap();
-    let proof = prepared.prove(&x, 1, b"fuzz").unwrap();
-    Case { header: prepared.header().to_bytes(), x, y: proof.output, proof: proof.bytes }
+    let proof = prepared.prove(&x, 1, CONTEXT).unwrap();
+    let claim = Claim::Network { batch: 1, x, y: proof.output };
+    Input {
+        header: prepared.header().to_bytes(),
+        claim,
+        context: CONTEXT.into(),
+        proof: proof.bytes,
+    }
 }
 
 /// Applies one to three mutations to a valid input, mostly to the proof.
-pub(crate) fn mutate(case: &Case, other: &Case, rng: &mut Rng) -> Input {
-    let mut input = case.input();
+pub(crate) fn mutate(case: &Input, other: &Input, rng: &mut Rng) -> Input {
+    let mut input = case.clone();
+    let is_transformer = case.header.starts_with(transformer::MAGIC);
     for _ in 0..=rng.below(3) {
-        match rng.below(16) {
+        match rng.below(if is_transformer { 22 } else { 16 }) {
             0 => mutate_bytes(&mut input.header, rng),
-            1 => {
-                let offset = rng.below(input.x.len());
-                input.x[offset] ^= 1 << rng.below(16);
-            }
-            2 => {
-                let offset = rng.below(input.y.len());
-                input.y[offset] ^= 1 << rng.below(16);
-            }
-            3 => input.batch = [0, 2, 4096, usize::MAX][rng.below(4)],
+            1..=3 => mutate_claim(&mut input.claim, rng),
+            16..=20 => transformers::mutate_header(&mut input.header, rng),
+            21 => input.claim = other.claim.clone(),
             4 => input.context.push(rng.next() as u8),
             5 => splice(&mut input.proof, &other.proof, rng),
             6..=9 => mutate_element(&mut input.proof, rng),
@@ -119,6 +113,30 @@ pub(crate) fn mutate(case: &Case, other: &Case, rng: &mut Rng) -> Input {
         }
     }
     input
+}
+
+fn mutate_claim(claim: &mut Claim, rng: &mut Rng) {
+    match (claim, rng.below(3)) {
+        (Claim::Network { batch, .. }, 0) => *batch = [0, 2, 4096, usize::MAX][rng.below(4)],
+        (Claim::Network { x: values, .. }, 1) | (Claim::Network { y: values, .. }, _) => {
+            let offset = rng.below(values.len());
+            values[offset] ^= 1 << rng.below(16);
+        }
+        (Claim::Reply { max_tokens, .. }, 0) => *max_tokens = [0, 1, 9, u32::MAX][rng.below(4)],
+        (Claim::Reply { prompt, .. }, 1) => transformers::mutate_tokens(prompt, rng),
+        (Claim::Reply { reply, max_tokens, .. }, _) => {
+            transformers::mutate_tokens(reply, rng);
+            *max_tokens = reply.len() as u32;
+        }
+        (Claim::Embedding { tokens, .. }, 0) => transformers::mutate_tokens(tokens, rng),
+        (Claim::Embedding { output, .. }, 1) => output.resize(rng.below(9), i64::MIN),
+        (Claim::Embedding { output, .. }, _) => {
+            let offset = rng.below(output.len());
+            if let Some(value) = output.get_mut(offset) {
+                *value ^= 1 << rng.below(64);
+            }
+        }
+    }
 }
 
 /// Applies a random byte-level flip, truncation, insertion, deletion, extension or swap.

@@ -11,11 +11,14 @@
 #[path = "../fuzz/harness.rs"]
 mod harness;
 
-use harness::{Case, Rng, cases, decode_and_verify, mutate};
+use harness::{Input, Rng, cases, decode_and_verify, mutate, transformers};
 use memory::peak_bytes;
 
 /// Maximum bytes of verifier memory per byte of a valid proof.
 const MEMORY_PER_BYTE: usize = 8;
+
+/// A transformer's circuit and tables depend on the header and statement, not on the proof.
+const CIRCUIT_BYTES: usize = 16 << 20;
 
 #[allow(unsafe_code, reason = "a global allocator is an unsafe trait; this one only counts")]
 mod memory {
@@ -58,15 +61,14 @@ mod memory {
     }
 }
 
-fn fuzz(rounds: usize, seed: u64) {
-    let cases = cases();
+/// Mutates `cases`. A mutated header or statement may use `allowance` bytes more than a valid one.
+fn fuzz(cases: &[Input], allowance: usize, rounds: usize, seed: u64) {
     // Verify twice so that the twiddle factor cache is excluded from the measurement.
     let honest: Vec<usize> = cases
         .iter()
         .map(|case| {
-            let input = case.input();
-            decode_and_verify(&input).unwrap();
-            let (peak, found) = peak_bytes(|| decode_and_verify(&input));
+            decode_and_verify(case).unwrap();
+            let (peak, found) = peak_bytes(|| decode_and_verify(case));
             found.unwrap();
             assert!(peak <= MEMORY_PER_BYTE * case.proof.len(), "{peak} for {}", case.proof.len());
             peak
@@ -75,12 +77,13 @@ fn fuzz(rounds: usize, seed: u64) {
     let mut rng = Rng(seed);
     for round in 0..rounds {
         let chosen = rng.below(cases.len());
-        let case: &Case = &cases[chosen];
+        let case = &cases[chosen];
         let input = mutate(case, &cases[rng.below(cases.len())], &mut rng);
         let (peak, found) = peak_bytes(|| decode_and_verify(&input));
-        assert!(found.is_err() || input == case.input(), "accepted: round {round} of seed {seed}");
+        assert!(found.is_err() || input == *case, "accepted: round {round} of seed {seed}");
         // Allow for the error message.
-        let limit = honest[chosen] + 4096;
+        let is_same_claim = input.header == case.header && input.claim == case.claim;
+        let limit = honest[chosen] + 4096 + if is_same_claim { 0 } else { allowance };
         assert!(peak <= limit, "{peak} bytes beside {limit}: round {round} of seed {seed}");
     }
 }
@@ -88,11 +91,33 @@ fn fuzz(rounds: usize, seed: u64) {
 /// 4,000 inputs over four models.
 #[test]
 fn hostile_inputs_are_rejected_within_memory() {
-    fuzz(4_000, 1);
+    fuzz(&cases(), 0, 4_000, 1);
 }
 
 #[test]
 #[ignore = "slow: a million inputs"]
 fn million_hostile_inputs_are_rejected() {
-    fuzz(1_000_000, 2);
+    fuzz(&cases(), 0, 1_000_000, 2);
+}
+
+#[test]
+fn hostile_transformer_inputs_are_rejected_within_memory() {
+    fuzz(&transformers::cases(), CIRCUIT_BYTES, 200, 1);
+}
+
+#[test]
+#[ignore = "slow: 20,000 inputs"]
+fn many_hostile_transformer_inputs_are_rejected() {
+    fuzz(&transformers::cases(), CIRCUIT_BYTES, 20_000, 2);
+}
+
+/// Narrow models with many layers have the largest circuits, and odd sizes give the most pieces.
+#[test]
+#[ignore = "slow: builds the largest circuits"]
+fn largest_transformer_circuits_are_rejected_within_memory() {
+    for (size, heads, positions) in [(3, 1, 511), (3, 1, 1700), (127, 3, 511), (31, 3, 511)] {
+        let input = transformers::deep_input(size, heads, positions);
+        let (peak, found) = peak_bytes(|| decode_and_verify(&input));
+        assert!(found.is_err() && peak < 400 << 20, "{peak} bytes for {positions} positions");
+    }
 }

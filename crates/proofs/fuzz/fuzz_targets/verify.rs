@@ -8,10 +8,10 @@ mod harness;
 
 use std::sync::LazyLock;
 
-use harness::{Case, Rng, cases, decode_and_verify, mutate};
+use harness::{Input, Rng, cases, decode_and_verify, mutate, transformers};
 use libfuzzer_sys::fuzz_target;
 
-static CASES: LazyLock<Vec<Case>> = LazyLock::new(cases);
+static CASES: LazyLock<Vec<Input>> = LazyLock::new(|| [cases(), transformers::cases()].concat());
 
 // The first 9 bytes select a case and structured mutations. The rest is XORed into the proof.
 fuzz_target!(|data: &[u8]| {
@@ -19,7 +19,7 @@ fuzz_target!(|data: &[u8]| {
     let case = &CASES[usize::from(head[0] >> 1) % CASES.len()];
     let seed = u64::from_le_bytes(head[1..].try_into().unwrap());
     let mut input = if head[0] & 1 == 0 {
-        case.input()
+        case.clone()
     } else {
         mutate(case, &CASES[seed as usize % CASES.len()], &mut Rng(seed))
     };
@@ -29,8 +29,5 @@ fuzz_target!(|data: &[u8]| {
             None => input.proof.push(*byte),
         }
     }
-    assert!(
-        decode_and_verify(&input).is_err() || input == case.input(),
-        "a false proof was accepted"
-    );
+    assert!(decode_and_verify(&input).is_err() || input == *case, "a false proof was accepted");
 });
