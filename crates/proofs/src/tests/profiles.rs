@@ -15,15 +15,15 @@ use crate::verifier::{verify, verify_hidden_input};
 use crate::{Header, Statement};
 
 /// Protocol steps with their soundness errors.
-type Terms = Vec<(&'static str, f64)>;
+pub(crate) type Terms = Vec<(&'static str, f64)>;
 
 /// Returns the size |E| of the challenge field.
-fn size(security: Security) -> f64 {
+pub(crate) fn size(security: Security) -> f64 {
     (MODULUS as f64).powi(security.degree() as i32)
 }
 
 /// Returns a code's query error. Each query misses with probability at most (1 + ρ)/2.
-fn queries(message: usize, log_length: u32, count: usize) -> f64 {
+pub(crate) fn queries(message: usize, log_length: u32, count: usize) -> f64 {
     f64::midpoint(1.0, message as f64 / f64::from(1_u32 << log_length)).powi(count as i32)
 }
 
@@ -46,7 +46,7 @@ fn rounds(architecture: &Architecture, batch: usize) -> usize {
 
 /// Returns an opening's algebraic error: batching of claims and groups (at most one per claim), the
 /// column sum-check, and the tensor and line proximity gaps.
-fn opening(matrix: &MatrixLayout, claims: usize, size: f64) -> f64 {
+pub(crate) fn opening(matrix: &MatrixLayout, claims: usize, size: f64) -> f64 {
     let length = f64::from(1_u32 << matrix.log_length);
     let proximity = (log2_ceil(matrix.total_rows()) as f64 + 1.0) * length;
     (2.0 * claims as f64 + 2.0 * matrix.log_columns as f64 + proximity) / size

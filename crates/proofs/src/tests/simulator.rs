@@ -8,6 +8,7 @@
 
 use super::models::{self, Model, Rng};
 use super::security;
+use crate::circuit::Circuit;
 use crate::extension::{self, Extension};
 use crate::field::F;
 use crate::header::{Header, Profile};
@@ -22,6 +23,28 @@ const OPENINGS: u32 = 4;
 
 struct Simulator {
     rng: Rng,
+}
+
+/// The public data from which the verifier derives its equations.
+#[derive(Clone, Copy)]
+enum Subject<'a> {
+    /// A version 1 model, its statement, and whether the input is hidden.
+    Network(&'a Header, &'a Statement<'a>, bool),
+    Circuit(&'a Circuit),
+}
+
+/// Returns the transcript whose challenges the simulator knows in advance.
+pub(crate) fn programmed() -> Transcript {
+    Transcript::programmed("simulator")
+}
+
+/// Returns a simulated proof of a circuit and the root of its weight commitment.
+pub(crate) fn simulate_circuit<E: Extension>(
+    circuit: &Circuit,
+    plan: &HidingParams,
+) -> (Vec<u8>, Digest) {
+    let (proof, roots) = Simulator { rng: Rng(1) }.prove::<E>(plan, Subject::Circuit(circuit));
+    (proof, roots[0])
 }
 
 fn pad(leaf: &[u8]) -> Vec<u8> {
@@ -89,22 +112,41 @@ impl Simulator {
         )
         .unwrap();
 
+        let (proof, roots) =
+            self.prove::<E>(&plan, Subject::Network(&header, statement, hides_input));
+        header.weight_root = roots[0];
+        (header, proof, roots.get(1).copied())
+    }
+
+    /// Returns a simulated proof and the roots of its external commitments.
+    fn prove<E: Extension>(
+        &mut self,
+        plan: &HidingParams,
+        subject: Subject<'_>,
+    ) -> (Vec<u8>, Vec<Digest>) {
         // Supply random messages, then a test polynomial with the expected coefficient.
         let mut proof: Vec<u8> = self.digest().to_vec();
-        for _ in 0..1 << 16 {
+        let combinations: usize = plan.external.iter().map(|matrix| matrix.message).sum();
+        for _ in
+            0..plan.pads.messages + plan.columns.message + combinations + 2 + plan.test_length()
+        {
             self.extension::<E>().write(&mut proof);
         }
         let supply = proof.clone();
-        let transcript = Transcript::programmed("simulator");
-        let mut deferred = verifier::inference_checks::<E>(
-            &header,
-            statement,
-            hides_input,
-            &plan,
-            transcript,
-            &supply,
-        )
-        .unwrap();
+        let deferred = match subject {
+            Subject::Network(header, statement, hides_input) => verifier::inference_checks::<E>(
+                header,
+                statement,
+                hides_input,
+                plan,
+                programmed(),
+                &supply,
+            ),
+            Subject::Circuit(circuit) => {
+                verifier::circuit::hiding_checks::<E>(circuit, plan, programmed(), &supply)
+            }
+        };
+        let mut deferred = deferred.unwrap();
         proof.truncate(supply.len() - deferred.reader.remaining());
         let mut test: Vec<E> = (0..plan.test_length()).map(|_| self.extension()).collect();
         test[plan.pad_columns() - 1] = deferred.target;
@@ -131,7 +173,6 @@ impl Simulator {
                 mask.extend(self.masks(word - combine(column, factors), of_masks));
             }
         }
-        header.weight_root = roots[0];
 
         let leaves: Vec<Vec<u8>> = masks.iter().map(|mask| self.leaf(mask)).collect();
         let hashes = leaves.iter().map(|leaf| merkle::mask_leaves(&pad(leaf), 1)[0]);
@@ -144,7 +185,7 @@ impl Simulator {
         let mut own: Vec<usize> =
             positions.iter().map(|position| position >> plan.fold()).collect();
         own.dedup();
-        let linear_test = LinearTest::new(&plan, &deferred.functional);
+        let linear_test = LinearTest::new(plan, &deferred.functional);
         let log_length = plan.columns.log_length;
         let words = deferred.columns.encode_at(log_length, &own);
         let tests = verifier::encode_at(&test, log_length, &own);
@@ -172,7 +213,7 @@ impl Simulator {
         let tree = self.tree(log_length, own.iter().copied().zip(hashes));
         proof.extend(tree.open(&own).concat());
         proof[..32].copy_from_slice(&tree.root());
-        (header, proof, roots.get(1).copied())
+        (proof, roots)
     }
 
     /// Solves Σ factor · value = `residual` for degree + 1 values, choosing the last at random.
@@ -207,7 +248,6 @@ fn combine<E: Extension>(column: &[F], factors: &[E]) -> E {
 }
 
 fn simulated_proofs_are_accepted_under_programmed_challenges<E: Extension>() {
-    let programmed = || Transcript::programmed("simulator");
     for (model, batch, hides_input) in [
         (models::mlp([5, 4, 3, 2]), 1, false),
         (models::all_ops(), 2, false),

@@ -33,6 +33,7 @@ impl Builder<'_> {
         let masked = self.mask(site.tile, key, key_tile);
 
         // The rounded score is the maximum minus its distance, so it needs no cell of its own.
+        // Only the maximum is limited to `SCORE_BITS`. A lower score is exact even if it has more.
         let wires = ["index", "weight", "is_maximum"].map(|name| (site, name));
         let [index, weight, is_maximum] = self.table_row(wires, &cell, Arc::clone(&EXP));
         let excess = self.unsigned((site, "excess"), &cell, 16).expr();

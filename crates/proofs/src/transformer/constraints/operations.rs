@@ -1,7 +1,7 @@
 //! Constraints of the row-wise operations.
 //!
-//! Every committed value is range-checked, and every equation's terms stay below 2^62. An equation
-//! modulo p therefore holds over the integers, where it has only one solution.
+//! Every committed value is range-checked, and every equation stays strictly between −p and p (see
+//! `tests/magnitudes.rs`). It therefore holds over the integers, where it has only one solution.
 
 use std::sync::Arc;
 

@@ -106,7 +106,7 @@ pub(super) fn prover(architecture: Architecture, profile: Profile) -> Prover {
 
 pub(super) fn tokens(count: usize) -> Vec<u32> {
     let mut rng = Rng(count as u64);
-    (0..count).map(|_| rng.int(0, 36) as u32).collect()
+    (0..count).map(|_| rng.int(0, 36).unsigned_abs() as u32).collect()
 }
 
 /// Decodes `count` tokens greedily, one at a time.
@@ -122,4 +122,48 @@ pub(super) fn generate(engine: &Arc<Engine>, prompt: &[u32], count: usize) -> Ve
 /// States that a reply stopped at its token limit.
 pub(super) fn statement<'a>(prompt: &'a [u32], reply: &'a [u32]) -> Statement<'a> {
     Statement::Reply { prompt, reply, max_tokens: reply.len() as u32 }
+}
+
+/// Returns a narrow model with the most layers, whose circuit is large for its number of cells.
+pub(super) fn deepest() -> Architecture {
+    let base = llama();
+    Architecture {
+        context_length: 1 << 13,
+        heads: 1,
+        key_heads: 1,
+        centered: true,
+        layers: vec![base.layers[0].clone(); 128],
+        ..base
+    }
+}
+
+/// Returns a model with the largest dimensions, shifts and epsilons.
+pub(super) fn widest(layers: usize) -> Architecture {
+    let layer = Layer {
+        attention_epsilon: 1 << 56,
+        query_shift: 32,
+        key_shift: 32,
+        value_shift: 32,
+        score_shift: 32,
+        output_shift: 32,
+        mlp_epsilon: 1 << 56,
+        hidden_shift: 32,
+        activation_log_step: 0,
+        up_shift: 32,
+        down_shift: 32,
+    };
+    Architecture {
+        vocabulary: 1 << 18,
+        context_length: 1 << 13,
+        width: 1 << 11,
+        heads: 64,
+        key_heads: 64,
+        head_size: 256,
+        hidden: 1 << 14,
+        gated: true,
+        rope_frequencies: vec![1 << 50; 128],
+        layers: vec![layer; layers],
+        final_epsilon: 1 << 56,
+        ..gpt2()
+    }
 }
