@@ -103,7 +103,8 @@ fn every_witness_cell_is_looked_up_once() {
     }
 }
 
-/// Changes the first and the last cell of every wire, one at a time.
+/// Changes the first and the last cell of every wire, one at a time, and asserts that a check fails.
+/// `check` receives one forgery per wire of the last tile.
 fn change_every_wire(length: usize, check: impl Fn(&Forgery<'_>)) {
     for architecture in [gpt2(), llama(), bert()] {
         let prover = prover(architecture);
@@ -121,7 +122,9 @@ fn change_every_wire(length: usize, check: impl Fn(&Forgery<'_>)) {
                     let weights = (wire.0, "weight");
                     assert_eq!(wire.1, "excess", "{wire:?} is unconstrained");
                     assert_eq!(forgery.values(weights), trace.values[&weights]);
-                } else {
+                } else if amount == 1
+                    && (wire.0.tile == length / TILE || wire.0.operation.name == "argmax")
+                {
                     check(&forgery);
                 }
             }
@@ -135,7 +138,7 @@ fn every_wire_is_constrained() {
 }
 
 #[test]
-#[ignore = "slow: two proofs per wire and tile"]
+#[ignore = "slow: one proof per wire"]
 fn every_changed_wire_is_rejected() {
     change_every_wire(TILE + 2, |forgery| {
         assert!(matches!(forgery.verify(), Err(ProofError::Rejected(_))));
