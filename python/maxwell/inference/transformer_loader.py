@@ -8,7 +8,9 @@ import msgspec
 
 from maxwell.errors import ConfigError, ProofError
 from maxwell.proofs.model_store import ModelStore
+from maxwell.proofs.transformers.hub_files import HUB_PREFIX
 from maxwell.proofs.transformers.model import TransformerModel
+from maxwell.proofs.transformers.registration import find_source
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -72,9 +74,6 @@ def _open(
     store = ModelStore()
     if not config.source and not store.is_transformer(store.find(config.digest)):
         return None
-    from maxwell.proofs.transformers.model import TransformerModel
-    from maxwell.proofs.transformers.registration import HUB_PREFIX, find_source
-
     if not config.source or config.digest in store.digests():
         store.check_settings(config.digest, hiding=config.hiding, security=None)
         return TransformerModel.stored(config.digest, store)

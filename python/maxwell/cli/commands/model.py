@@ -159,7 +159,7 @@ def register(
     stored in a file that only you can read.
     """
     from maxwell.proofs.prover import Model
-    from maxwell.proofs.transformers.registration import HUB_PREFIX
+    from maxwell.proofs.transformers.hub_files import HUB_PREFIX
 
     path = Path(file)
     if file.startswith(HUB_PREFIX) or path.is_dir():

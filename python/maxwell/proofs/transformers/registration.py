@@ -26,6 +26,7 @@ from maxwell.proofs.model_store import (
 )
 from maxwell.proofs.openings import proofs_left
 from maxwell.proofs.profiles import check_security
+from maxwell.proofs.transformers.hub_files import HUB_PREFIX
 from maxwell.proofs.transformers.manifest import (
     ARCHITECTURE_FILE,
     WEIGHTS_FILE,
@@ -47,7 +48,6 @@ if TYPE_CHECKING:
 
     from maxwell.proofs.model_store import ModelStore
 
-HUB_PREFIX: Final = "hf:"
 _CHECKPOINT_SUFFIXES: Final = (".json", ".safetensors", ".jinja", ".txt", ".model")
 SOURCES_MAX: Final = 32
 """Number of recent aliases and directory fingerprints that a model retains."""
