@@ -408,7 +408,7 @@ EXPLANATIONS: Final[dict[str, str]] = {
     ),
     "MX1715": (
         "A file in the model store is corrupt, does not match its digest or cannot be updated "
-        "safely. If it is corrupt, delete the model's directory and register the model again."
+        "safely. If it is corrupt, remove the model with `maxwell model rm` and register it again."
     ),
     "MX1716": (
         "A zero-knowledge model has used all the openings of its weight commitment. Each proof "

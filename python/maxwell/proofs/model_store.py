@@ -165,6 +165,14 @@ class ModelStore:
         The directory is deleted unless it was renamed. If the process is killed, a later call
         deletes it.
         """
+        with self._temporary_directory() as parent:
+            staging = parent / "model"
+            staging.mkdir(mode=0o700 if private else 0o777)
+            yield staging
+
+    @contextmanager
+    def _temporary_directory(self) -> Generator[Path]:
+        """Yields a private directory in the store, after deleting those of killed processes."""
         self.folder.mkdir(parents=True, exist_ok=True)
         for other in self.folder.glob(f"{_STAGING_PREFIX}*"):
             with suppress(OSError), locked_directory(other):
@@ -174,9 +182,38 @@ class ModelStore:
             tempfile.TemporaryDirectory(dir=self.folder, prefix=_STAGING_PREFIX) as temp_dir,
             locked_directory(Path(temp_dir), wait=True),
         ):
-            staging = Path(temp_dir) / "model"
-            staging.mkdir(mode=0o700 if private else 0o777)
-            yield staging
+            yield Path(temp_dir)
+
+    def remove(self, digest: str, *, force: bool = False) -> int:
+        """Removes a model, even a damaged one, and returns the size of its files.
+
+        Raises:
+            ProofError: MX1700 if the model has commitment secrets and `force` is not set; MX1715 if
+                the store cannot be written.
+        """
+        from maxwell.proofs.weight_commitment_state import COMMITMENTS_DIR
+
+        assert _DIGEST.fullmatch(digest), "BUG: not a digest"
+        directory = self.folder / digest
+        try:
+            if not force and (directory / COMMITMENTS_DIR).exists():
+                raise ProofError(
+                    f"model {digest[:16]}… hides its weights; removing it destroys the secret that "
+                    "is required to prove against this digest",
+                    hint="pass --force to remove it; registering it again gives a different digest",
+                )
+            size = self.disk_bytes(digest)
+            # Renaming first keeps an interrupted removal from leaving a partial model.
+            with self._temporary_directory() as trash:
+                directory.rename(trash / "model")
+        except OSError as error:
+            raise write_error(directory, error) from error
+        return size
+
+    def disk_bytes(self, digest: str) -> int:
+        """Returns the total size of a model's files."""
+        paths = (self.folder / digest).rglob("*")
+        return sum(path.stat().st_size for path in paths if path.is_file())
 
     def digests(self) -> list[str]:
         """Returns the digests of all models, sorted."""
@@ -357,7 +394,7 @@ class ModelStore:
         return ProofError(
             f"model {digest[:16]}… in {self.folder} is corrupt: {reason}",
             code="MX1715",
-            hint="remove the model's directory and register the model again",
+            hint=f"run `maxwell model rm {digest[:16]}` and register the model again",
         )
 
 

@@ -1,4 +1,4 @@
-"""`maxwell model`: imports, registers and inspects models for inference proofs."""
+"""`maxwell model`: registers, inspects and removes models for inference proofs."""
 
 from __future__ import annotations
 
@@ -10,11 +10,19 @@ import click
 
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.prompt_flags import reject_options
-from maxwell.cli.ui.console import print_data, print_hint, print_warning, printable
+from maxwell.cli.ui.console import (
+    print_data,
+    print_hint,
+    print_maxwell_error,
+    print_note,
+    print_warning,
+    printable,
+)
 from maxwell.cli.ui.stage_progress import Stages
 from maxwell.errors import ProofError
 from maxwell.proofs.openings import TOTAL_DEFAULT, TOTAL_TRANSFORMER_DEFAULT, proofs_left
 from maxwell.proofs.profiles import SECURITY_DEFAULT, SECURITY_LEVELS
+from maxwell.units import format_bytes
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -345,3 +353,39 @@ def list_models(settings: Settings, *, json: bool) -> int:
         table.add_row(digest[:16], printable(about.name), printable(size), bits, kind)
     print_data(table)
     return 0
+
+
+@command.command()
+@click.argument("models", nargs=-1, required=True, metavar="DIGEST|NAME...")
+@click.option("-f", "--force", is_flag=True, help="Remove a model even if it hides its weights.")
+@click.option("--json", is_flag=True, help="Print as JSON.")
+@common_options
+@click.pass_obj
+def rm(settings: Settings, *, models: tuple[str, ...], force: bool, json: bool) -> int:
+    """Remove models from the local store.
+
+    Existing proofs remain valid, but jobs that use a removed model fail. The model's source and the
+    Hugging Face cache are not changed. A model registered with --zk requires --force, because its
+    secret cannot be recreated and no further proofs can be made for its digest.
+    """
+    from maxwell.proofs.model_store import ModelStore
+
+    store = ModelStore()
+    removed: list[dict[str, object]] = []
+    code = 0
+    for model in dict.fromkeys(models):
+        try:
+            digest = store.find(model)
+            size = store.remove(digest, force=force)
+        except ProofError as error:
+            print_maxwell_error(error)
+            code = error.exit_code
+            continue
+        removed.append({"digest": digest, "freed_bytes": size})
+        if not (json or settings.quiet):
+            print_note(f"removed {digest[:16]}: freed {format_bytes(size)}")
+    if json:
+        import msgspec
+
+        click.echo(msgspec.json.encode({"schema": "maxwell.model-removal/1", "removed": removed}))
+    return code

@@ -127,9 +127,18 @@ class StoredTransformer:
             put_file(path, cache_files(prover)[CACHE_FILE], secret=hidden is not None)
         return prover
 
+    @contextmanager
+    def locked(self) -> Generator[None]:
+        """Waits for exclusive access to the model's directory; raises MX1715 if that fails."""
+        try:
+            with locked_directory(self.directory, wait=True):
+                yield
+        except OSError as error:
+            raise write_error(self.directory, error) from error
+
     def disk_bytes(self) -> int:
         """Returns the total size of the model's files."""
-        return sum(path.stat().st_size for path in self.directory.rglob("*") if path.is_file())
+        return self.store.disk_bytes(self.digest)
 
     def _damaged(self, reason: object) -> ProofError:
         text = reason.message if isinstance(reason, ProofError) else str(reason)
