@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import stat
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -177,3 +178,19 @@ def test_model_with_damaged_secrets_is_registered_anew(
     fresh = TransformerModel.register(source, hiding=True, store=store)
     assert fresh.digest != digest
     assert TransformerModel.resolve(source, hiding=True, store=store).digest == fresh.digest
+
+
+@pytest.mark.extended
+def test_concurrent_provers_refresh_an_exhausted_commitment_once(
+    store: ModelStore, source: Path
+) -> None:
+    model = TransformerModel.register(source, hiding=True, openings=4, store=store)
+    hidden, _ = model.files.current_commitment()
+    assert hidden is not None
+    while model.proofs_left:
+        hidden.spend_for_proof()
+    provers = [TransformerModel.stored(model.digest, store) for _ in range(3)]
+    with ThreadPoolExecutor(len(provers)) as pool:
+        list(pool.map(TransformerModel.refresh_if_exhausted, provers))
+    assert sorted(p.name for p in (model.files.directory / "hiding").iterdir()) == ["0", "1"]
+    assert (hidden.openings.used(), model.proofs_left) == (3, 1)

@@ -337,16 +337,29 @@ class TransformerModel:
         """Commits to hidden weights again, keeping the same digest; see `Model.refresh`."""
         if not self.hiding:
             raise ProofError("only a model with hidden weights can be refreshed")
-        with self._lock:
-            hidden, prover = self._load_prover()
-            _, self._prover = refresh_commitment(
-                hidden,
-                prover,
-                commit=lambda new: commit(self._load_engine(), new, self.security),
-                directory=self.files.directory,
-                keep_last=keep_last,
-                extra_files=cache_files,
-            )
+        with self._lock, self.files.locked():
+            self._refresh(keep_last=keep_last)
+
+    def refresh_if_exhausted(self) -> None:
+        """Refreshes a hiding model that has no proofs left, unless another process does so first.
+
+        The commitment's last opening is kept for a manual refresh.
+        """
+        if self.proofs_left == 0:
+            with self._lock, self.files.locked():
+                if self.proofs_left == 0:
+                    self._refresh(keep_last=True)
+
+    def _refresh(self, *, keep_last: bool) -> None:
+        hidden, prover = self._load_prover()
+        _, self._prover = refresh_commitment(
+            hidden,
+            prover,
+            commit=lambda new: commit(self._load_engine(), new, self.security),
+            directory=self.files.directory,
+            keep_last=keep_last,
+            extra_files=cache_files,
+        )
 
     def _load_engine(self) -> TransformerEngine:
         if self._engine is not None:  # Do not wait for a refresh.

@@ -8,12 +8,12 @@ next to that commitment's seed.
 from __future__ import annotations
 
 import hashlib
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
 import maxwell._native as native
 from maxwell.errors import ProofError
-from maxwell.proofs.model_store import TransformerMetadata
+from maxwell.proofs.model_store import TransformerMetadata, locked_directory, write_error
 from maxwell.proofs.native_backend import digest as header_digest
 from maxwell.proofs.transformers.manifest import (
     ARCHITECTURE_FILE,
@@ -27,6 +27,7 @@ from maxwell.proofs.weight_commitment_state import HidingCommitment
 from maxwell.util.user_file_io import put_file
 
 if TYPE_CHECKING:
+    from collections.abc import Generator
     from pathlib import Path
 
     from maxwell.proofs.model_store import ModelStore

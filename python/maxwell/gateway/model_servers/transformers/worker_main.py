@@ -124,8 +124,7 @@ class JobRunner:
         self, model: TransformerModel, prompt_length: int, reply_length: int
     ) -> None:
         """Replaces an exhausted hiding commitment, and checks that the proof fits in memory."""
-        if model.proofs_left == 0:
-            model.refresh(keep_last=True)
+        model.refresh_if_exhausted()
         available = max(0, self._memory_bytes - model.weight_bytes)
         model.check_provable(prompt_length, reply_length, memory_bytes=available)
 
