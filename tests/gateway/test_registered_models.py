@@ -265,7 +265,7 @@ def user(content, **fields):
         ({"maxwell_proof": True, "stop": "."}, "combined with stop"),
         ({"maxwell_proof": {"context": "xyz"}}, "hexadecimal"),
         ({"maxwell_proof": {"nonce": "00"}}, "nonce"),
-        ({"input": [[1, 2]]}, "token IDs"),
+        ({"input": [[1, 2]]}, r"token IDs.*OpenAIEmbeddings\(check_embedding_ctx_length=False\)"),
         ({"input": "a", "dimensions": 8}, "has 24 dimensions"),
         ({"input": ["a"] * 2_049}, "2048"),
         ({"input": ["a"] * 9, "maxwell_proof": True}, "too many inputs"),

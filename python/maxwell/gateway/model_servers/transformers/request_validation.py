@@ -158,7 +158,8 @@ def parse_embeddings(body: Json, model: ServedTransformer) -> TransformerRequest
         raise Refusal(
             "request",
             "input: token IDs are not supported, because clients compute them with OpenAI's "
-            "tokenizer; send text (in LangChain, set check_embedding_ctx_length=False)",
+            "tokenizer; send text. In LangChain, use "
+            "OpenAIEmbeddings(check_embedding_ctx_length=False)",
         )
     fields = _convert(body, _Embeddings)
     if fields.dimensions not in {None, model.width}:
