@@ -23,7 +23,7 @@ from maxwell.errors import ConfigError, ProofError
 from maxwell.gateway.billing_ipc import ServedTransformer
 from maxwell.gateway.budget import Purse
 from maxwell.gateway.error_responses import Refusal
-from maxwell.gateway.model_servers.transformers import worker_pool
+from maxwell.gateway.model_servers.transformers import worker_pool, worker_slots
 from maxwell.gateway.model_servers.transformers.request_validation import (
     parse_chat,
     parse_embeddings,
@@ -393,6 +393,27 @@ def test_concurrent_calls_share_a_bounded_pool(models, workers, monkeypatch):
         monkeypatch.setattr(worker_pool, "CALLS_MAX", 0)
         with pytest.raises(openai.RateLimitError):
             ask(run.client)
+
+
+@pytest.mark.extended
+def test_gateways_share_the_worker_limit_of_their_node(models, workers, tmp_path, monkeypatch):
+    shared = [replace(m, slots_directory=str(tmp_path), slot_count=1) for m in describe(models)]
+    # Only the other gateway's call may evict an idle worker.
+    monkeypatch.setattr(worker_pool, "IDLE_TIMEOUT_S", 1e9)
+    with serving(shared) as first, serving(shared) as second:
+        for run in (first, second, first):
+            ask(run.client, max_tokens=1)
+            assert sum(is_running(worker.pid) for worker in workers[:-1]) == 0
+    assert len(workers) == 3
+
+
+def test_call_that_gets_no_worker_slot_is_refused_unbilled(models, workers, tmp_path, monkeypatch):
+    shared = [replace(m, slots_directory=str(tmp_path), slot_count=0) for m in describe(models)]
+    monkeypatch.setattr(worker_slots, "WAIT_TIMEOUT_S", 0)
+    purse = Purse(KILOJOULE)
+    with serving(shared, purse) as run, pytest.raises(openai.RateLimitError, match="all 0 workers"):
+        ask(run.client)
+    assert (workers, purse.spent) == ([], NOTHING)
 
 
 @pytest.mark.extended

@@ -295,6 +295,7 @@ class AuctionEngine(Engine):
             has_budget=self.config.budget_uj is not None,
             mode="fleet" if self._is_run else "node",
             find_transformer=self.inferences.find_transformer,
+            worker_slots=self._workdir.directory / "worker-slots",
         )
         stack.callback(self.model_calls.close)
         self._guest_api = GuestListener(self._workdir.directory, self._create_guest_server)

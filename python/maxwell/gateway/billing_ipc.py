@@ -71,6 +71,8 @@ class ServedTransformer(msgspec.Struct, frozen=True, kw_only=True):
         width: the number of dimensions of an embedding.
         threads: the number of threads of a worker process.
         memory_bytes: the memory limit of a worker process.
+        slots_directory: the lock files that limit workers across gateways; empty for no limit.
+        slot_count: the number of workers that those gateways may run in total.
     """
 
     name: str
@@ -81,6 +83,8 @@ class ServedTransformer(msgspec.Struct, frozen=True, kw_only=True):
     width: int
     threads: int
     memory_bytes: int
+    slots_directory: str = ""
+    slot_count: int = 0
 
 
 # Messages from the parent process.

@@ -37,6 +37,7 @@ class CommandCalls(Subsystem):
         find_transformer: returns the store directory of a command's model, given its name, or None
             if the model is not a transformer.
         standalone_cores: the number of cores of a standalone command.
+        worker_slots: a directory for the lock files that limit the node's transformer workers.
     """
 
     event_types = (Withdrawn,)
@@ -49,7 +50,9 @@ class CommandCalls(Subsystem):
         mode: Mode,
         find_transformer: Callable[[ProcessEntry, str], Path | None],
         standalone_cores: int | None = None,
+        worker_slots: Path | None = None,
     ) -> None:
+        self._worker_slots = worker_slots
         self._engine = engine
         self._find_transformer = find_transformer
         self._standalone_cores = standalone_cores
@@ -85,11 +88,13 @@ class CommandCalls(Subsystem):
 
         transformers: list[ServedTransformer] = []
         if directories := self.transformers_of(entry):
-            from maxwell.engine.drivers.process.served_transformers import describe_transformers
+            from maxwell.engine.drivers.process import served_transformers as served
 
-            cores = self._standalone_cores or entry.config.cores
-            threads = self._engine.config.cells if cores == ALL_CORES else cores
-            transformers = describe_transformers(directories, environ, threads=threads)
+            cells, cores = self._engine.config.cells, self._standalone_cores or entry.config.cores
+            threads = cells if cores == ALL_CORES else cores
+            transformers = served.describe_transformers(directories, environ, threads=threads)
+            if self._worker_slots is not None:
+                transformers = served.with_node_limit(transformers, self._worker_slots, cells)
         changed = open_calls(self, entry, environ, transformers)
         if entry.calls is not None:
             descriptor = entry.calls.gateway.fileno()

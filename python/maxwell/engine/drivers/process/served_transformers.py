@@ -7,7 +7,10 @@ from __future__ import annotations
 
 import os
 import re
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
 
 from maxwell.config.schema import ModelConfig
 from maxwell.errors import ConfigError, ProofError
@@ -25,6 +28,9 @@ if TYPE_CHECKING:
 
 MODELS_MAX: Final = 16
 """The limit for a standalone command, which may have to import each model before it starts."""
+_NODE_WORKERS_MIN: Final = 4
+_WORKERS_PER_CELL: Final = 2
+"""More workers would use more memory without finishing calls sooner."""
 _ALIAS: Final = re.compile(r"([\w.:@-]+(?:/[\w.:@-]+)?)=(.+)", re.ASCII)
 
 
@@ -87,6 +93,16 @@ def describe_transformers(
             hint=f"remove {OPENAI} from {SKIP_VARIABLE}; the models are served at OPENAI_BASE_URL",
         )
     return [_describe(name, directory, threads) for name, directory in directories.items()]
+
+
+def with_node_limit(
+    transformers: Sequence[ServedTransformer], directory: Path, cells: int
+) -> list[ServedTransformer]:
+    """Limits the workers of all gateways that share `directory`, which this creates."""
+    with suppress(OSError):  # The gateway reports the error when it opens a lock file.
+        directory.mkdir(mode=0o700, exist_ok=True)
+    count = max(_NODE_WORKERS_MIN, _WORKERS_PER_CELL * cells)
+    return [replace(m, slots_directory=str(directory), slot_count=count) for m in transformers]
 
 
 def _describe(name: str, directory: Path, threads: int) -> ServedTransformer:

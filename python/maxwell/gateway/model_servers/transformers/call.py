@@ -58,7 +58,10 @@ class TransformerCall(MeteredCall):
 
     async def _forward(self) -> web.StreamResponse:
         try:
-            self._meter = self._worker = self._pool.take(self._model)
+            self._meter = self._worker = await self._pool.take(self._model)
+        except Refusal:
+            self._settle_unbilled()
+            raise
         except OSError as error:
             self._settle_unbilled()
             text = f"cannot start a worker process for {self._model.name!r}: {error.strerror}"

@@ -29,6 +29,7 @@ from maxwell.gateway.model_servers.transformers.worker_protocol import (
     encode,
     reply_decoder,
 )
+from maxwell.gateway.model_servers.transformers.worker_slots import acquire_slot, is_slot_wanted
 from maxwell.util.framing import HEADER_BYTES, body_length
 
 if TYPE_CHECKING:
@@ -42,21 +43,27 @@ CALLS_MAX: Final = 128
 """Running and queued calls. Each holds a request of at most 4 MiB."""
 IDLE_TIMEOUT_S: Final = 60.0
 """Idle workers pay no rent, so they do not keep their memory for long."""
+_IDLE_CHECK_S: Final = 0.25
+"""How often an idle worker checks whether another gateway needs its slot."""
 _READ_BYTES: Final = 1 << 18
 
 
 class Worker:
     """A process that runs jobs on one model. Implements `CpuMeter` for the call that uses it.
 
+    Args:
+        model: the model to load.
+        node_slot: the result of `acquire_slot`, which the process inherits.
+
     Raises:
         OSError: the process could not be started.
     """
 
-    def __init__(self, model: ServedTransformer) -> None:
+    def __init__(self, model: ServedTransformer, node_slot: int | None) -> None:
         self.model = model
         self._socket, child_end = socket.socketpair()
         try:
-            self._process = _spawn(model, child_end.fileno())
+            self._process = _spawn(model, child_end.fileno(), node_slot)
         except OSError:
             self._socket.close()
             raise
@@ -133,7 +140,9 @@ class Worker:
         )
 
 
-def _spawn(model: ServedTransformer, descriptor: int) -> subprocess.Popen[bytes]:
+def _spawn(
+    model: ServedTransformer, descriptor: int, node_slot: int | None
+) -> subprocess.Popen[bytes]:
     arguments = (os.getpid(), descriptor, model.memory_bytes, model.directory)
     threads = {
         "RAYON_NUM_THREADS": str(model.threads),
@@ -142,7 +151,7 @@ def _spawn(model: ServedTransformer, descriptor: int) -> subprocess.Popen[bytes]
     }
     return subprocess.Popen(  # noqa: S603 - the arguments are trusted
         [sys.executable, "-P", "-m", f"{__package__}.worker_main", *map(str, arguments)],
-        pass_fds=(descriptor,),
+        pass_fds=(descriptor,) if node_slot is None else (descriptor, node_slot),
         stdin=subprocess.DEVNULL,
         env=without_keys(os.environ) | threads,
         process_group=0,
@@ -156,7 +165,7 @@ class WorkerPool:
         self._slots = asyncio.Semaphore(WORKERS_MAX)
         self._proof_slot = asyncio.Lock()
         self._idle: dict[Worker, asyncio.TimerHandle] = {}
-        """Idle workers and their timeouts, least recently used first."""
+        """Idle workers and their timers, least recently used first."""
         self._calls = 0
         self._taken = 0
 
@@ -176,10 +185,11 @@ class WorkerPool:
         finally:
             self._calls -= 1
 
-    def take(self, model: ServedTransformer) -> Worker:
+    async def take(self, model: ServedTransformer) -> Worker:
         """Returns an idle or new worker. The caller holds a slot, and must call `release`.
 
         Raises:
+            Refusal: the node's workers remained in use.
             OSError: the process could not be started.
         """
         for worker in [worker for worker in self._idle if not worker.is_usable]:
@@ -187,25 +197,42 @@ class WorkerPool:
         worker = next((w for w in reversed(self._idle) if w.model.digest == model.digest), None)
         if worker is not None:
             self._idle.pop(worker).cancel()
-        else:
-            if self._taken + len(self._idle) >= WORKERS_MAX:
-                self._evict(next(iter(self._idle)))
-            worker = Worker(model)
+            self._taken += 1
+            return worker
+        if self._taken + len(self._idle) >= WORKERS_MAX:
+            self._evict(next(iter(self._idle)))
         self._taken += 1
-        return worker
+        node_slot = None
+        try:
+            node_slot = await acquire_slot(model)
+            return Worker(model, node_slot)
+        except BaseException:
+            self._taken -= 1
+            raise
+        finally:
+            if node_slot is not None:
+                os.close(node_slot)
 
     def release(self, worker: Worker) -> None:
         """Returns a worker after its call has been settled."""
         self._taken -= 1
         if not worker.is_killed:
-            loop = asyncio.get_running_loop()
-            self._idle[worker] = loop.call_later(IDLE_TIMEOUT_S, self._evict, worker)
+            self._keep_idle(worker, asyncio.get_running_loop().time() + IDLE_TIMEOUT_S)
 
     def close(self) -> None:
         """Kills the idle workers. Call it after all calls have ended."""
         for worker in list(self._idle):
             self._evict(worker)
 
+    def _keep_idle(self, worker: Worker, deadline: float) -> None:
+        """Keeps a worker until `deadline`, or until a call is waiting for its node slot."""
+        loop = asyncio.get_running_loop()
+        if loop.time() >= deadline or is_slot_wanted(worker.model):
+            self._evict(worker)
+        else:
+            self._idle[worker] = loop.call_later(_IDLE_CHECK_S, self._keep_idle, worker, deadline)
+
     def _evict(self, worker: Worker) -> None:
-        self._idle.pop(worker).cancel()
+        if (timer := self._idle.pop(worker, None)) is not None:
+            timer.cancel()
         worker.kill()
