@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 from pathlib import Path
 
 import jsonschema
@@ -184,3 +185,13 @@ def test_registered_model_with_hidden_weights_is_paid_at_tier_4(directory, tmp_p
     honest = agent("honest", AGENTS / "honest.py", 9)
     result = run_replies(directory, [honest], [reply_reward(tier="T4")], [model], tmp_path / "run")
     assert result["honest"].replies == ReplyRecord(proved=2)
+
+
+def test_replies_as_json_escape_terminal_controls(result, directory, tmp_path):
+    del result
+    copy = shutil.copytree(directory / "run", tmp_path / "run")
+    events = copy / "events.jsonl"
+    events.write_text(events.read_text().replace(r"\u0001", r"\u009b"))
+    line = output_of("replies", str(copy), "--reward", "rare", "--json")
+    assert line.isascii()
+    assert json.loads(line)["reply"].startswith("\x9b")

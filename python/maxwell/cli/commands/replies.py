@@ -11,6 +11,7 @@ import msgspec
 from maxwell.cli.commands.explain_exit import chosen_run
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_note, printable
+from maxwell.cli.ui.transformer_proof_output import print_json
 from maxwell.observe.paid_replies import node_event_logs, read_paid_replies
 from maxwell.records.json_integers import to_json
 from maxwell.records.segments import find_records
@@ -37,7 +38,7 @@ def command(settings: Settings, *, directory: Path | None, reward: str | None, j
             continue
         count += 1
         if json:
-            click.echo(msgspec.json.encode(to_json(msgspec.structs.asdict(reply))))
+            print_json(to_json(msgspec.structs.asdict(reply)))
             continue
         # Indentation keeps a reply from imitating the heading of another one.
         text = (

@@ -13,8 +13,6 @@ import click
 from maxwell.cli.ui.console import printable
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from maxwell.proofs.transformers.proof import TransformerProof
 
 STOP_REASONS: Final = {
@@ -45,7 +43,7 @@ def proof_json(proof: TransformerProof, *, has_text: bool = True) -> dict[str, o
     }
 
 
-def print_json(fields: Mapping[str, object]) -> None:
+def print_json(fields: object) -> None:
     """Prints JSON in ASCII, which also escapes C1 controls and bidirectional overrides."""
     click.echo(json.dumps(fields, separators=(",", ":")))
 
