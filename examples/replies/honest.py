@@ -5,30 +5,42 @@ Usage: honest.py COUNT
 
 import sys
 import time
+from collections.abc import Callable
 
 import maxwell_guest as guest
 
 from maxwell.proofs import TransformerModel
 
 
-def take_order() -> dict | None:
-    """Waits for an order. Returns None if the reward has no more."""
+def retry_while_busy(call: Callable[..., dict], *arguments: object) -> dict:
+    """Repeats a call until the node has capacity for it."""
     while True:
         try:
-            return guest.order()
+            return call(*arguments)
         except guest.GuestError as error:
-            if error.code == "reward_closed":
-                return None
             if error.code != "busy":
                 raise
             time.sleep(0.5)
+
+
+def take_order() -> dict | None:
+    """Waits for an order. Returns None if the reward has no more."""
+    try:
+        return retry_while_busy(guest.order)
+    except guest.GuestError as error:
+        if error.code != "reward_closed":
+            raise
+        return None
 
 
 def answer(model: TransformerModel, order: dict) -> bytes | None:
     """Generates a reply and commits to it. Returns its proof, or None if none is required."""
     prompt, limit = order["prompt_tokens"], order["max_tokens"]
     reply = list(model.generate(prompt, max_tokens=limit))
-    commitment = guest.commit(order["order"], reply)
+    # A commitment locks the stake, so first make sure that the proof is possible.
+    model.refresh_if_exhausted()
+    model.check_provable(len(prompt), len(reply))
+    commitment = retry_while_busy(guest.commit, order["order"], reply)
     if not commitment["proof_required"]:
         return None
     context = bytes.fromhex(commitment["context"])
@@ -43,7 +55,7 @@ def main() -> None:
             break
         model = model or TransformerModel.stored(order["model"])
         if proof := answer(model, order):
-            guest.deliver({"order": order["order"], "proof": proof})
+            retry_while_busy(guest.deliver, {"order": order["order"], "proof": proof})
 
 
 if __name__ == "__main__":

@@ -13,6 +13,7 @@ from conformance.deployment import output_of
 from inference.fleet_helpers import MLP
 from inference.reply_helpers import AGENTS, MODEL, SPONSOR, agent, reply_reward, tiny_models
 from maxwell.config.reply_reward_options import minimum_stake_credits
+from maxwell.engine.subsystems import inference_jobs
 from maxwell.engine.subsystems.reply_orders import is_drawn
 from maxwell.errors import MaxwellError
 from maxwell.observe.interrupted_run import unfinished_process
@@ -195,3 +196,29 @@ def test_replies_as_json_escape_terminal_controls(result, directory, tmp_path):
     line = output_of("replies", str(copy), "--reward", "rare", "--json")
     assert line.isascii()
     assert json.loads(line)["reply"].startswith("\x9b")
+
+
+@pytest.mark.extended
+def test_example_agent_retries_when_the_prover_is_busy(directory, monkeypatch):
+    capacity, reject = inference_jobs.PENDING_MAX, inference_jobs.InferenceSubsystem._reject
+
+    def reject_and_free_capacity(*arguments):
+        reject(*arguments)
+        monkeypatch.setattr(inference_jobs, "PENDING_MAX", capacity)
+
+    monkeypatch.setattr(inference_jobs, "PENDING_MAX", 0)
+    monkeypatch.setattr(inference_jobs.InferenceSubsystem, "_reject", reject_and_free_capacity)
+    reward = reply_reward(tier="T2", audit_probability=1)
+    result = run_replies(directory, [agent("honest", AGENTS / "honest.py", 1)], [reward])
+    assert result["honest"].replies == ReplyRecord(proved=1)
+
+
+@pytest.mark.extended
+def test_example_agent_refreshes_a_hiding_model_before_it_stakes(directory, tmp_path):
+    source = write_checkpoint(tmp_path / "secret", "gpt2", seed=1)
+    stored = TransformerModel.register(source, hiding=True, openings=4)
+    count = stored.proofs_left + 1
+    honest = agent("honest", AGENTS / "honest.py", count)
+    reward = reply_reward(tier="T2", audit_probability=1, rounds=count)
+    result = run_replies(directory, [honest], [reward], [{"name": "tiny", "digest": stored.digest}])
+    assert result["honest"].replies == ReplyRecord(proved=count)
