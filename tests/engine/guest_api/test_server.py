@@ -128,6 +128,18 @@ def test_full_server_closes_a_connection_of_the_job_with_the_most(harness, monke
         assert b" 200 " in client.recv(100)
 
 
+def test_oldest_unfinished_inference_body_is_dropped_when_buffers_are_full(harness, monkeypatch):
+    monkeypatch.setattr(server_module, "INFERENCE_BUFFER_BYTES_MAX", 60)
+    harness.router.padding = ""
+    clients = [harness.connect(owner) for owner in ("stalled", "other")]
+    for client in clients:
+        client.sendall(post("deliver")[:-1])
+        harness.poll()
+    clients[1].sendall(b"}")
+    harness.poll()
+    assert [client.recv(12, socket.MSG_DONTWAIT)[-3:] for client in clients] == [b"429", b"200"]
+
+
 def test_socket_avoids_a_directory_whose_path_is_too_long(tmp_path):
     (directory := tmp_path / ("d" * 110)).mkdir()
     with closing(GuestListener(directory, None)) as listener, socket.socket(socket.AF_UNIX) as peer:

@@ -39,6 +39,11 @@ class HttpConnection:
         self._body = bytearray()
         self._output = memoryview(b"")
 
+    @property
+    def buffered_bytes(self) -> int:
+        """The size of the unfinished request body."""
+        return len(self._body)
+
     def receive(self) -> None:
         """Reads the available input."""
         in_head = self._parser.their_state is h11.IDLE

@@ -27,6 +27,8 @@ CONNECTIONS_MAX: Final = 256
 """A quarter of the usual open-file limit."""
 BODY_BYTES_MAX: Final = 256 << 10
 """Limit on a body other than an inference call's. All connections then buffer at most 64 MiB."""
+INFERENCE_BUFFER_BYTES_MAX: Final = 256 << 20
+"""Limit on all unfinished bodies of inference calls: four times what the prover can queue."""
 
 
 class _Exchange:
@@ -113,11 +115,28 @@ class GuestServer:
             exchange.route = self._admit(owner, head)
             connection.request_body()
         if (body := connection.read_body()) is None:
+            if exchange.route.is_inference:
+                self._limit_inference_buffers()
             return
         assert owner is not None, "BUG: admitted a request from an unknown caller"
         self._waiting[exchange] = self._router.start(owner, exchange.route.decode(body))
         exchange.state = "waiting"
         self._epoll.unregister(connection.stream)
+
+    def _limit_inference_buffers(self) -> None:
+        """Rejects the oldest unfinished inference calls, so stalled clients block no others."""
+        unfinished = [
+            e
+            for e in self._exchanges.values()
+            if e.state == "reading" and e.route is not None and e.route.is_inference
+        ]
+        excess = sum(e.connection.buffered_bytes for e in unfinished) - INFERENCE_BUFFER_BYTES_MAX
+        for exchange in unfinished:
+            if excess <= 0:
+                return
+            excess -= exchange.connection.buffered_bytes
+            error = ApiError("busy", "the node is receiving too many large requests")
+            self._respond(exchange, error.status, error.body)
 
     def _admit(self, owner: ProcessEntry | None, head: RequestHead) -> Route:
         """Checks a request's head before its body is buffered."""
