@@ -84,7 +84,10 @@ def test_digest_lookup_ignores_names(tmp_path: Path, network: Network) -> None:
 def test_empty_store_error_has_register_hint(tmp_path: Path) -> None:
     with pytest.raises(ProofError) as caught:
         ModelStore(tmp_path / "none").find("x")
-    assert caught.value.hint == "add a model with `maxwell model register m.onnx`"
+    assert (
+        caught.value.hint
+        == "add a model with `maxwell model register hf:OWNER/NAME|DIRECTORY|MODEL.onnx`"
+    )
 
 
 @pytest.mark.parametrize(

@@ -80,9 +80,9 @@ def _open(
     source = config.source
     if not source.startswith(HUB_PREFIX):
         source = str(base_dir / source)
+    # The tier of a reward depends on `hiding`, so it must match exactly.
     digest = find_source(store, source, hiding=config.hiding, security=config.security)
-    # The tier of a reward depends on `hiding`, so a model that hides too much does not match.
-    if digest is not None and store.metadata(digest).hiding == config.hiding:
+    if digest is not None:
         return TransformerModel.stored(digest, store)
     return TransformerModel.register(
         source, hiding=config.hiding, security=config.security, progress=progress, store=store

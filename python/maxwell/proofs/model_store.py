@@ -28,6 +28,7 @@ from maxwell.proofs.model import ProofModel
 from maxwell.proofs.openings import FileOpenings
 from maxwell.proofs.profiles import profile_of
 from maxwell.proofs.quantise import Grid
+from maxwell.proofs.transformers.hub_files import HUB_PREFIX
 from maxwell.util.archive.directory_walk import remove_tree
 
 if TYPE_CHECKING:
@@ -79,6 +80,8 @@ class TransformerMetadata(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
     hiding: bool
     openings: int
     security: int
+    name_ranks: dict[str, int] = {}
+    """For each name, this model's position among the models that were registered under it."""
 
 
 class _FormatTag(msgspec.Struct):
@@ -221,39 +224,61 @@ class ModelStore:
             return []
         return sorted(p.name for p in self.folder.iterdir() if _DIGEST.fullmatch(p.name))
 
-    def find(self, word: str) -> str:
+    def find(self, word: str, *, hiding: bool = False, security: int | None = None) -> str:
         """Resolves a digest, unique digest prefix or model name to a full digest.
 
+        A name with several variants of one transformer selects the first that was registered. A hub
+        name does so even if the weights differ.
+
+        Args:
+            word: The digest, prefix or name.
+            hiding: Prefer variants that hide their weights.
+            security: Prefer variants with exactly this security level.
+
         Raises:
-            ProofError: MX1707 unless exactly one model matches.
+            ProofError: MX1707 if no model matches, or the word is ambiguous.
+        """
+        matches = self.find_all(word)
+        if len(matches) == 1:
+            return matches[0]
+        matches = [
+            digest
+            for digest in matches
+            if (self.metadata(digest).hiding or not hiding)
+            and (security is None or self.security(digest) == security)
+        ] or matches
+        sources = {self.metadata(digest).source_sha256 for digest in matches}
+        are_variants = len(sources) == 1 or word.startswith(HUB_PREFIX)
+        if len(matches) > 1 and not (are_variants and all(map(self.is_transformer, matches))):
+            raise ambiguity_error(word, matches)
+        return matches[0]
+
+    def find_all(self, word: str) -> list[str]:
+        """Returns the model with a digest or prefix, or those with a name in registration order.
+
+        Raises:
+            ProofError: MX1707 if no model matches, or a digest prefix is ambiguous.
         """
         known = self.digests()
         word = normalize_name(word.strip())
         lowered = word.lower()
-        if lowered in known:
-            return lowered
         matches = [d for d in known if len(lowered) >= PREFIX_MIN and d.startswith(lowered)]
-        if not matches:
-            names = {digest: model_names(self.metadata(digest)) for digest in known}
-            # A full digest pins a model, so never match it against untrusted model names.
-            if not _DIGEST.fullmatch(lowered):
-                matches = [digest for digest in known if word in names[digest]]
-            if not matches:
-                raise ProofError(
-                    f"model {word!r} not found in {self.folder}",
-                    code="MX1707",
-                    hint=choices_hint(word, [name for group in names.values() for name in group])
-                    if names
-                    else "add a model with `maxwell model register m.onnx`",
-                )
         if len(matches) > 1:
+            raise ambiguity_error(word, matches)
+        if matches:
+            return matches
+        metadata = {digest: self.metadata(digest) for digest in known}
+        # A full digest pins a model, so never match it against untrusted model names.
+        if not _DIGEST.fullmatch(lowered):
+            matches = [digest for digest in known if word in model_names(metadata[digest])]
+        if not matches:
+            names = [name for about in metadata.values() for name in model_names(about)]
             raise ProofError(
-                f"{len(matches)} models match {word!r}",
+                f"model {word!r} not found in {self.folder}",
                 code="MX1707",
-                hint="use a longer digest prefix: "
-                + ", ".join(digest[:16] for digest in matches[:8]),
+                hint=_not_found_hint(word, known, names),
             )
-        return matches[0]
+        return sorted(matches, key=lambda digest: name_rank(metadata[digest], word))
 
     def find_source(
         self, source_sha256: str, *, hiding: bool = False, security: int = 0
@@ -263,16 +288,17 @@ class ModelStore:
         Args:
             source_sha256: SHA-256 of the ONNX file.
             hiding: Match only models that hide their weights.
-            security: Minimum security level in bits.
+            security: Security level in bits; 0 for that of the file's first registration.
         """
         metadata = {digest: self.metadata(digest) for digest in self.digests()}
         found = [
             ((self.folder / digest).stat().st_mtime_ns, digest)
             for digest, about in metadata.items()
-            if about.source_sha256 == source_sha256
-            and (about.hiding or not hiding)
-            and (not security or self.security(digest) >= security)
+            if about.source_sha256 == source_sha256 and (about.hiding or not hiding)
         ]
+        if len(found) > 1 or (found and security):
+            level = security or self.security(min(found)[1])
+            found = [entry for entry in found if self.security(entry[1]) == level]
         return max(found)[1] if found else None
 
     def security(self, digest: str) -> int:
@@ -290,7 +316,7 @@ class ModelStore:
             raise self.corruption_error(digest, error.message) from error
 
     def check_settings(self, digest: str, *, hiding: bool, security: int | None) -> None:
-        """Raises MX1700 unless a model hides its weights, if asked, and has enough security."""
+        """Raises MX1700 unless a model hides its weights, if asked, and has this security."""
         about = self.metadata(digest)
         source = "SOURCE" if isinstance(about, TransformerMetadata) else "m.onnx"
         if hiding and not about.hiding:
@@ -298,9 +324,10 @@ class ModelStore:
                 f"model {digest[:16]}… was registered without hiding its weights",
                 hint=f"register it again with `maxwell model register --zk {source}`",
             )
-        if security is not None and (bits := self.security(digest)) < security:
+        if security is not None and (bits := self.security(digest)) != security:
+            only = "only " if bits < security else ""
             raise ProofError(
-                f"model {digest[:16]}… was registered with only {bits} bits of security",
+                f"model {digest[:16]}… was registered with {only}{bits} bits of security",
                 hint=f"register it again with `maxwell model register --security {security} "
                 f"{source}`",
             )
@@ -396,6 +423,34 @@ class ModelStore:
             code="MX1715",
             hint=f"run `maxwell model rm {digest[:16]}` and register the model again",
         )
+
+
+def ambiguity_error(word: str, digests: list[str]) -> ProofError:
+    """Builds the error for a name or digest prefix that matches several models."""
+    return ProofError(
+        f"{len(digests)} models match {word!r}",
+        code="MX1707",
+        hint="select one by its digest: " + ", ".join(digest[:16] for digest in digests[:8]),
+    )
+
+
+def _not_found_hint(word: str, digests: list[str], names: list[str]) -> str:
+    if word.startswith(HUB_PREFIX):
+        return f"register it with `maxwell model register {word}`"
+    if word and any(digest.startswith(word.lower()) for digest in digests):
+        return f"a digest prefix needs at least {PREFIX_MIN} digits"
+    if full_names := [name for name in names if name.endswith(f"/{word}")]:
+        return f"did you mean {full_names[0]!r}?"
+    if re.fullmatch(rf"[0-9a-fA-F]{{{PREFIX_MIN},63}}", word):
+        return "a prefix selects only a registered model; `verify` accepts a full 64-digit digest"
+    if names:
+        return choices_hint(word, names)
+    return "add a model with `maxwell model register hf:OWNER/NAME|DIRECTORY|MODEL.onnx`"
+
+
+def name_rank(about: ModelMetadata | TransformerMetadata, name: str) -> int:
+    """Returns a model's position among those that were registered under a name."""
+    return about.name_ranks.get(name, 0) if isinstance(about, TransformerMetadata) else 0
 
 
 def write_error(path: Path, error: OSError) -> ProofError:

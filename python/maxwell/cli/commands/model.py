@@ -233,7 +233,7 @@ def refresh(settings: Settings, *, model: str, json: bool) -> int:
 
     store = ModelStore()
     stages = Stages(settings)
-    digest = store.find(model)
+    digest = store.find(model, hiding=True)
     with stages.stage("commit", "committing to the weights again"):
         kind = TransformerModel if store.is_transformer(digest) else Model
         registered = kind.stored(digest, store)
@@ -321,6 +321,8 @@ def inspect(
 @click.pass_obj
 def list_models(settings: Settings, *, json: bool) -> int:
     """List the models in the local store."""
+    from rich.cells import cell_len, set_cell_size
+
     from maxwell.proofs.model_store import ModelMetadata, ModelStore
 
     store = ModelStore()
@@ -332,13 +334,9 @@ def list_models(settings: Settings, *, json: bool) -> int:
         return 0
     if not found:
         if not settings.quiet:
-            print_hint("register a model with `maxwell model register m.onnx`")
+            print_hint("register a model with `maxwell model register`")
         return 0
-    from rich.table import Table
-
-    table = Table.grid(padding=(0, 2, 0, 0))
-    for _ in range(5):
-        table.add_column(no_wrap=True)
+    rows = [("DIGEST", "NAME", "MODEL", "SIZE", "SECURITY", "")]
     for digest, about in found.items():
         kind = ""
         if about.hiding:
@@ -350,8 +348,12 @@ def list_models(settings: Settings, *, json: bool) -> int:
             size = f"{about.macs:,} multiplications"
         else:
             size = f"{about.family}, {about.parameters:,} weights"
-        table.add_row(digest[:16], printable(about.name), printable(size), bits, kind)
-    print_data(table)
+        disk = format_bytes(store.disk_bytes(digest))
+        rows.append((digest[:16], printable(about.name), printable(size), disk, bits, kind))
+    # A Rich table would truncate cells to fit the terminal.
+    widths = [max(map(cell_len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:
+        click.echo("  ".join(map(set_cell_size, row, widths)).rstrip())
     return 0
 
 
@@ -368,14 +370,16 @@ def rm(settings: Settings, *, models: tuple[str, ...], force: bool, json: bool) 
     Hugging Face cache are not changed. A model registered with --zk requires --force, because its
     secret cannot be recreated and no further proofs can be made for its digest.
     """
-    from maxwell.proofs.model_store import ModelStore
+    from maxwell.proofs.model_store import ModelStore, ambiguity_error
 
     store = ModelStore()
     removed: list[dict[str, object]] = []
     code = 0
     for model in dict.fromkeys(models):
         try:
-            digest = store.find(model)
+            digest, *others = store.find_all(model)
+            if others:
+                raise ambiguity_error(model, [digest, *others])
             size = store.remove(digest, force=force)
         except ProofError as error:
             print_maxwell_error(error)

@@ -10,16 +10,16 @@ import msgspec
 from maxwell.cli.ui import transformer_inspect_output as output
 from maxwell.cli.ui.console import print_data, print_note
 from maxwell.cli.ui.stage_progress import Stages
+from maxwell.proofs.model_store import ModelStore
 from maxwell.proofs.openings import TOTAL_TRANSFORMER_DEFAULT
 from maxwell.proofs.transformers.model import TransformerModel
-from maxwell.proofs.transformers.registration import find_source, is_source
+from maxwell.proofs.transformers.registration import find_source, is_source, source_name
 from maxwell.units import format_bytes
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.cli.options.output_flags import Settings
-    from maxwell.proofs.model_store import ModelStore
 
 
 def import_progress(settings: Settings, show_step: Callable[[str], None]) -> Callable[[str], None]:
@@ -52,6 +52,11 @@ def register_transformer(
     if not settings.quiet:
         size = format_bytes(model.files.disk_bytes())
         print_note(f"registered {model.name}: {size} in {model.files.directory}")
+        if (first := find_source(ModelStore(), source)) not in (None, model.digest):
+            print_note(
+                f"{source_name(source)} still selects {first!s:.16}, which was registered first; "
+                "select this variant by its digest"
+            )
         if zk:
             print_note(f"weights hidden; {model.proofs_left} proofs left before a refresh")
     return model
@@ -61,7 +66,7 @@ def inspect_transformer(store: ModelStore, reference: str, *, json: bool) -> Non
     """Describes a registered model, or else a checkpoint."""
     digest = reference
     if is_source(reference):
-        digest = find_source(store, reference, hiding=False, security=0)
+        digest = find_source(store, reference)
     if digest is None:
         data = output.inspect_checkpoint(reference)
     else:

@@ -226,7 +226,7 @@ def _is_transformer(reference: str) -> bool:
     if reference.endswith(".onnx") or Path(reference).is_file():
         return False
     store = ModelStore()
-    return store.is_transformer(store.find(reference))
+    return store.is_transformer(store.find_all(reference)[0])
 
 
 def _check_default_opening_path(secret: Path) -> None:
@@ -290,7 +290,7 @@ def _resolve_model(
         data: Input to validate against the model.
         import_args: Calibration file, percentile and quantisation flags for an import.
         zk: Whether weights must be hidden.
-        security: Minimum security in bits, or None for any.
+        security: Exact security level in bits, or None for any.
         hide_input: Whether the proof will hide the input.
     """
     from maxwell.proofs.model_store import ModelStore
@@ -302,7 +302,7 @@ def _resolve_model(
     path = Path(reference)
     digest = None
     if not (reference.endswith(".onnx") or path.is_file()):
-        digest = store.find(reference)
+        digest = store.find(reference, hiding=zk, security=security)
         store.check_settings(digest, hiding=zk, security=security)
     elif import_args == (None, None, False, False):
         source = hashlib.sha256(read_bytes(path)).hexdigest()

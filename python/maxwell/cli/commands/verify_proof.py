@@ -16,6 +16,7 @@ from maxwell.errors import ProofError
 
 if TYPE_CHECKING:
     from maxwell.proofs.proof import Proof
+    from maxwell.proofs.transformers.proof import TransformerProof
 
 EXIT_REFUSED: Final = 1
 
@@ -24,7 +25,8 @@ EXIT_REFUSED: Final = 1
 @click.argument("proof", metavar="PROOF", type=click.Path(path_type=Path))
 @click.option(
     "--model", metavar="DIGEST|NAME", required=True,
-    help="Expected model: a digest, or the name of a model in the local store.",
+    help="Expected model: a digest, or a name in the local store, which accepts every model "
+    "registered under it.",
 )  # fmt: skip
 @click.option(
     "--context", metavar="HEX", default="", help="Context bytes that the proof must be bound to."
@@ -78,24 +80,24 @@ def command(
 
     flags = PromptFlags(prompt, prompt_file, system, raw, max_tokens)
     bound_to = parse_hex(context, "--context")
-    expected = _find_digest(model)
+    trusted = _find_digests(model)
     try:
         file_format, fields = proof_file.decode(proof_file.read_bytes(proof), proof)
         if file_format in proof_file.TRANSFORMER_FORMATS:
-            from maxwell.cli.commands.verify_transformer import verify_transformer
+            from maxwell.cli.commands.verify_transformer import report_transformer
             from maxwell.proofs.transformers.proof import TransformerProof
 
             reject_options({"--input": x}, "a transformer's proof", "use --prompt")
             parsed = TransformerProof.from_fields(file_format, fields, proof)
-            verify_transformer(
-                settings, parsed, flags, digest=expected, context=bound_to, json=json
-            )
+            stages = _verify(settings, parsed, trusted, bound_to)
+            report_transformer(settings, stages, parsed, flags, json=json)
         else:
             from maxwell.proofs.proof import Proof
 
             reject_options(flags.options, "an ONNX model's proof", "use --input")
             loaded = Proof.from_fields(fields, proof)
-            _verify_network(settings, loaded, expected, bound_to, x=x, opening=opening, json=json)
+            stages = _verify(settings, loaded, trusted, bound_to)
+            _report_network(settings, stages, loaded, x=x, opening=opening, json=json)
     except ProofError as error:
         if error.code != "MX1706":
             raise
@@ -104,36 +106,43 @@ def command(
     return 0
 
 
-def _find_digest(model: str) -> str:
+def _find_digests(model: str) -> list[str]:
     if len(model) == 64 and all(c in "0123456789abcdef" for c in model.lower()):
-        return model
+        return [model]
     from maxwell.proofs.model_store import ModelStore
 
-    return ModelStore().find(model)
+    return ModelStore().find_all(model)
 
 
-def _verify_network(
+def _verify(
+    settings: Settings, proof: Proof | TransformerProof, trusted: list[str], context: bytes
+) -> Stages:
+    """Verifies a proof against any of the trusted digests, and returns the timed stages."""
+    stages = Stages(settings)
+    with stages.stage("verify", "verifying"):
+        is_variant = len(trusted) > 1 and proof.digest in trusted
+        proof.verify(proof.digest if is_variant else trusted[0], context=context)
+    return stages
+
+
+def _report_network(
     settings: Settings,
+    stages: Stages,
     loaded: Proof,
-    digest: str,
-    context: bytes,
     *,
     x: Path | None,
     opening: Path | None,
     json: bool,
 ) -> None:
-    """Verifies an ONNX model's proof and prints its output."""
+    """Checks the input of a verified ONNX proof and prints its output."""
     import numpy as np
 
     from maxwell.proofs.input_commitment_secret import InputOpening
     from maxwell.proofs.npy_reader import load_array
 
-    stages = Stages(settings)
-    with stages.stage("verify", "verifying"):
-        loaded.verify(digest, context=context)
-        if x is not None:
-            secret = None if opening is None else InputOpening.load(opening)
-            loaded.check_input(load_array(x), secret)
+    if x is not None:
+        secret = None if opening is None else InputOpening.load(opening)
+        loaded.check_input(load_array(x), secret)
     output = loaded.output_ints if loaded.network is None else loaded.result
     if json:
         import msgspec

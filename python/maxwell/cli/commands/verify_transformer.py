@@ -9,29 +9,20 @@ import click
 from maxwell.cli.options.prompt_flags import reject_options
 from maxwell.cli.ui import transformer_proof_output as output
 from maxwell.cli.ui.console import print_hint, print_note, print_warning
-from maxwell.cli.ui.stage_progress import Stages
 from maxwell.errors import ProofError
 
 if TYPE_CHECKING:
     from maxwell.cli.options.output_flags import Settings
     from maxwell.cli.options.prompt_flags import PromptFlags
+    from maxwell.cli.ui.stage_progress import Stages
     from maxwell.proofs.transformers.proof import TransformerProof
 
 
-def verify_transformer(
-    settings: Settings,
-    proof: TransformerProof,
-    flags: PromptFlags,
-    *,
-    digest: str,
-    context: bytes,
-    json: bool,
+def report_transformer(
+    settings: Settings, stages: Stages, proof: TransformerProof, flags: PromptFlags, *, json: bool
 ) -> None:
-    """Verifies a proof and prints its statement; raises MX1706 if it is rejected."""
+    """Prints a verified proof's statement; raises MX1706 if it does not match the flags."""
     expected = flags.read()
-    stages = Stages(settings)
-    with stages.stage("verify", "verifying"):
-        proof.verify(digest, context=context)
     if proof.is_embedding:
         reject_options(flags.decoder_options, "the proof of an embedding")
     if flags.max_tokens not in {None, proof.max_tokens}:

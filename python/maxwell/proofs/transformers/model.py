@@ -126,17 +126,19 @@ class TransformerModel:
         Args:
             reference: A digest, digest prefix, name, `hf:OWNER/NAME` or checkpoint directory.
             hiding: Whether the model must hide its weights.
-            security: The minimum security level in bits.
+            security: The exact security level in bits. By default, the first registration's.
             progress: Called with a description of each step of a registration.
             store: Defaults to the local store.
         """
         model_store = ModelStore() if store is None else store
         word = str(reference)
         if not registration.is_source(word):
-            digest = model_store.find(word)
+            digest = model_store.find(word, hiding=hiding, security=security)
             model_store.check_settings(digest, hiding=hiding, security=security)
             return cls.stored(digest, model_store)
-        digest = registration.find_source(model_store, word, hiding=hiding, security=security or 0)
+        digest = registration.find_source(
+            model_store, word, hiding=hiding or None, security=security
+        )
         if digest is not None:
             return cls.stored(digest, model_store)
         level = security or SECURITY_DEFAULT

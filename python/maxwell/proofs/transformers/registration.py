@@ -21,6 +21,7 @@ from maxwell.proofs.model_store import (
     TransformerMetadata,
     locked_directory,
     model_names,
+    name_rank,
     normalize_name,
     write_error,
 )
@@ -72,8 +73,7 @@ def register(
     hidden = None if openings is None else HidingCommitment.new(openings)
     # Taken first, so that a checkpoint that changes during the import does not match later.
     fingerprint = _fingerprint(source)
-    name = source if source.startswith(HUB_PREFIX) else Path(source).resolve().name
-    name = normalize_name(name.encode(errors="replace").decode())
+    name = source_name(source)
     try:
         with store.staging(private=hidden is not None) as staging:
             import_checkpoint(source, staging, progress)
@@ -98,6 +98,8 @@ def register(
                 progress(new if digest is None else "already registered; reusing the commitment")
             if digest is None:
                 digest = _write_commitment(staging, about, commit(engine, hidden, security), hidden)
+            if digest in _transformers(store):  # A repair keeps the recorded names.
+                (staging / "about.json").unlink(missing_ok=True)
             _publish(staging, store.folder / digest)
         _record_source(store, digest, name, fingerprint)
     except OSError as error:
@@ -113,30 +115,36 @@ def is_source(reference: str) -> bool:
     return os.path.isfile(Path(reference) / "config.json")
 
 
-def find_source(store: ModelStore, source: str, *, hiding: bool, security: int) -> str | None:
-    """Returns the digest of a model registered from a hub name or an unchanged directory.
+def source_name(source: str) -> str:
+    """Returns the name under which a hub model or a directory is registered."""
+    name = source if source.startswith(HUB_PREFIX) else Path(source).resolve().name
+    return normalize_name(name.encode(errors="replace").decode())
 
-    Among several, it prefers a model that does not hide its weights, and then the newest.
+
+def find_source(
+    store: ModelStore, source: str, *, hiding: bool | None = None, security: int | None = None
+) -> str | None:
+    """Returns the first model that was registered from a hub name or an unchanged directory.
 
     Args:
         store: The store to search.
         source: `hf:OWNER/NAME` or a directory.
-        hiding: Match only models that hide their weights.
-        security: Minimum security level in bits.
+        hiding: Whether the model hides its weights; None matches both.
+        security: The exact security level in bits; None matches any.
     """
-    fingerprint = _fingerprint(source)
+    fingerprint, name = _fingerprint(source), source_name(source)
     found = [
-        (not about.hiding, (store.folder / digest / "about.json").stat().st_mtime_ns, digest)
+        (name_rank(about, name), digest)
         for digest, about in _transformers(store).items()
         if (
-            normalize_name(source) in model_names(about)
+            name in model_names(about)
             if source.startswith(HUB_PREFIX)
             else fingerprint in about.directories
         )
-        and (about.hiding or not hiding)
-        and about.security >= security
+        and hiding in (None, about.hiding)
+        and security in (None, about.security)
     ]
-    return max(found)[2] if found else None
+    return min(found)[1] if found else None
 
 
 def _transformers(store: ModelStore) -> dict[str, TransformerMetadata]:
@@ -153,9 +161,8 @@ def _find_reusable(
     store: ModelStore, wanted: TransformerMetadata, engine: native.TransformerEngine
 ) -> str | None:
     """Finds a stored model that has the same weights and settings, and can still make proofs."""
-    settings = (wanted.source_sha256, wanted.openings, wanted.security)
     for digest, about in _transformers(store).items():
-        if (about.source_sha256, about.openings, about.security) != settings:
+        if _settings(about) != _settings(wanted):
             continue
         with suppress(ProofError):
             stored = StoredTransformer(store, digest)
@@ -205,18 +212,37 @@ def _publish(staging: Path, target: Path) -> None:
 
 
 def _record_source(store: ModelStore, digest: str, name: str, fingerprint: str | None) -> None:
-    """Records a name and a directory, so that `find_source` finds the model without importing."""
-    with locked_directory(store.folder / digest, wait=True):
-        about = store.metadata(digest)
-        assert isinstance(about, TransformerMetadata), "BUG: registered a model of another kind"
+    """Records a name and a directory, so that `find_source` finds the model without importing.
+
+    A new model ranks last under its name, unless it replaces an unusable one with its settings.
+    """
+    with locked_directory(store.folder, wait=True):
+        models = _transformers(store)
+        about = models.pop(digest)
+        rank = about.name_ranks.get(name)
+        if rank is None:
+            rank = 1 + max((name_rank(other, name) for other in models.values()), default=0)
+            for other_digest, other in models.items():
+                if _settings(other) == _settings(about) and other.name_ranks.get(name, rank) < rank:
+                    ranks, rank = other.name_ranks | {name: rank}, other.name_ranks[name]
+                    _save(store, other_digest, msgspec.structs.replace(other, name_ranks=ranks))
+        aliases = _remember(about.aliases, None if name == about.name else name)
+        ranks = {known: name_rank(about, known) for known in (about.name, *aliases)} | {name: rank}
+        directories = _remember(about.directories, fingerprint)
         updated = msgspec.structs.replace(
-            about,
-            aliases=_remember(about.aliases, None if name == about.name else name),
-            directories=_remember(about.directories, fingerprint),
+            about, aliases=aliases, directories=directories, name_ranks=ranks
         )
-        path = store.folder / digest / "about.json"
-        put_file(path, _encode(updated))
-        sync_path(path)
+        _save(store, digest, updated)
+
+
+def _settings(about: TransformerMetadata) -> tuple[str, int, int]:
+    return about.source_sha256, about.openings, about.security
+
+
+def _save(store: ModelStore, digest: str, about: TransformerMetadata) -> None:
+    path = store.folder / digest / "about.json"
+    put_file(path, _encode(about))
+    sync_path(path)
 
 
 def _remember(recent: tuple[str, ...], entry: str | None) -> tuple[str, ...]:
