@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use rayon::prelude::*;
 
-use super::channel::{Channel, Honest};
+use super::channel::{Channel, Fork, Honest, Tamper};
 use super::commit::{BlockData, Commitment, LigeroCommitment};
 use super::hiding::{self, CommitmentClaims};
 use super::opening;
@@ -60,9 +60,9 @@ impl<'a> Assignment<'a> {
         profile: Profile,
         weights: &LigeroCommitment,
         transcript: Transcript,
+        tamper: &mut dyn Tamper<E>,
     ) -> Result<Vec<u8>> {
         let values = vec![BlockData::Packed(Arc::clone(&self.witness))];
-        let honest = &mut Honest;
         if profile.hides() {
             let (plan, pad_counts) =
                 verifier::circuit::plan_hiding::<E>(self.circuit, weights.matrix.clone(), profile)?;
@@ -82,14 +82,14 @@ impl<'a> Assignment<'a> {
                 values,
                 &[weights],
                 transcript,
-                honest,
+                tamper,
                 reduce,
                 functional,
             );
         }
         let matrix = profile.packed_matrix(self.circuit.witness.block())?;
-        let witness = LigeroCommitment::new::<E>(matrix, values, None, honest);
-        let mut channel = Channel::<E>::new(transcript, honest);
+        let witness = LigeroCommitment::new::<E>(matrix, values, None, tamper);
+        let mut channel = Channel::<E>::new(transcript, tamper);
         channel.send_bytes("columns root", &witness.root());
         let claims = self.reduce(&mut channel, &[]);
         for (committed, claim) in [&witness, weights].into_iter().zip(claims) {
@@ -108,7 +108,7 @@ impl<'a> Assignment<'a> {
         let tasks = self.circuit.tasks().into_iter().enumerate();
         let fork = |(index, task)| (index, task, channel.fork(pad_counts.get(index).copied()));
         let queue: Vec<_> = tasks.map(fork).collect();
-        let prove = |scratch: &mut _, (index, task, fork): (usize, _, super::channel::Fork<E>)| {
+        let prove = |scratch: &mut _, (index, task, fork): (usize, _, Fork<E>)| {
             (index, fork.run(|channel| tasks::prove(self, channel, task, scratch)))
         };
         // A shared queue starts the tasks in order, unlike splitting the list between threads.

@@ -169,15 +169,15 @@ impl LigeroCommitment {
         Self { matrix, blocks, blinding, extra, encoded: None, salts, tree }
     }
 
-    /// Writes all coefficients of a data or extra row.
+    /// Writes all coefficients of a data or extra row to the front of `message`.
     fn fill_message(&self, row: usize, message: &mut [F]) {
-        message.fill(F::ZERO);
+        message[..self.matrix.message].fill(F::ZERO);
         if let Some(extra) = row.checked_sub(self.matrix.rows).map(|row| &self.extra[row]) {
             message[..extra.len()].copy_from_slice(extra);
         } else {
             fill_row(&self.matrix, &self.blocks, row, message);
             let width = self.matrix.blinding_len();
-            message[self.matrix.columns()..]
+            message[self.matrix.columns()..self.matrix.message]
                 .copy_from_slice(&self.blinding[row * width..][..width]);
         }
     }
@@ -189,10 +189,21 @@ impl LigeroCommitment {
         let mut encoded: Vec<F> =
             (0..size).into_par_iter().with_min_len(1 << 14).map(|_| F::ZERO).collect();
         encoded.par_chunks_exact_mut(domain.size()).enumerate().for_each(|(row, word)| {
-            self.fill_message(row, &mut word[..self.matrix.message]);
+            self.fill_message(row, word);
             domain.evaluate(word, self.matrix.message);
         });
         encoded
+    }
+
+    /// Returns a row's values on a subgroup, which are a prefix of its codeword.
+    pub(crate) fn values_on(&self, row: usize, subgroup: &Domain) -> Cow<'_, [F]> {
+        if let Some(encoded) = &self.encoded {
+            return encoded[row << self.matrix.log_length..][..subgroup.size()].into();
+        }
+        let mut values = vec![F::ZERO; subgroup.size()];
+        self.fill_message(row, &mut values);
+        subgroup.evaluate(&mut values, self.matrix.message);
+        values.into()
     }
 
     fn stream<T>(&self, work: impl FnOnce(&Rows<'_>) -> T) -> T {

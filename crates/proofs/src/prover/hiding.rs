@@ -164,17 +164,13 @@ fn linear_test_polynomial<E: Extension>(
 
     let log_size = commitment_layout::log2_ceil(plan.test_length()) as u32;
     let domain = Domain::new(log_size);
-    let encode = |word: &mut Vec<F>| {
-        let filled = word.len();
-        word.resize(domain.size(), F::ZERO);
-        domain.evaluate(word, filled);
-    };
-    let pad_rows = &secrets.columns.extra[plan.first_pad_row() - plan.columns.rows..];
-    let products = reversed.par_iter().zip(pad_rows).map(|(coefficients, pads)| {
-        let mut pads = pads.clone();
-        encode(&mut pads);
-        let values = extension::map_coordinates(coefficients, encode);
-        values.into_iter().zip(pads).map(|(value, pad)| value.scale(pad)).collect::<Vec<E>>()
+    let products = reversed.par_iter().enumerate().map(|(row, coefficients)| {
+        let values = extension::map_coordinates(coefficients, |word: &mut Vec<F>| {
+            word.resize(domain.size(), F::ZERO);
+            domain.evaluate(word, plan.pad_columns());
+        });
+        let pads = secrets.columns.values_on(plan.first_pad_row() + row, &domain);
+        values.into_iter().zip(&*pads).map(|(value, pad)| value.scale(*pad)).collect::<Vec<E>>()
     });
     let sum = products.reduce_with(|mut sum, product| {
         add(&mut sum, &product);

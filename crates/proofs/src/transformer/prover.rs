@@ -15,7 +15,7 @@ use crate::merkle::{Digest, Tree};
 use crate::params::Security;
 use crate::prover::circuit::{self, Assignment};
 use crate::prover::commit::{Blinding, BlockData, Commitment, LigeroCommitment};
-use crate::prover::{Honest, consume_opening, in_thread_pool};
+use crate::prover::{Honest, Tamper, consume_opening, in_thread_pool};
 use crate::random::Seed;
 
 /// A registered transformer, ready to prove.
@@ -118,7 +118,7 @@ impl Prover {
             let witness = Witness::new(wires);
             witness::run(&self.engine, statement, &witness, check_tokens)?;
             let assignment = Assignment::new(&circuit, witness.into_tensors(), &weights.packed);
-            self.prove_assignment(&assignment, statement, context)
+            self.prove_assignment(&assignment, statement, context, &mut Honest)
         })
     }
 
@@ -127,13 +127,18 @@ impl Prover {
         assignment: &Assignment<'_>,
         statement: &Statement<'_>,
         context: &[u8],
+        tamper: &mut (impl Tamper<Quadratic> + Tamper<Cubic>),
     ) -> Result<Vec<u8>> {
         let profile = self.header.profile;
         profile.openings().map_or(Ok(()), |openings| consume_opening(&self.opened, openings))?;
         let transcript = statement.transcript(&self.header.digest(), context);
         match profile.security() {
-            Security::Bits100 => assignment.prove::<Quadratic>(profile, &self.weights, transcript),
-            Security::Bits128 => assignment.prove::<Cubic>(profile, &self.weights, transcript),
+            Security::Bits100 => {
+                assignment.prove::<Quadratic>(profile, &self.weights, transcript, tamper)
+            }
+            Security::Bits128 => {
+                assignment.prove::<Cubic>(profile, &self.weights, transcript, tamper)
+            }
         }
     }
 

@@ -140,18 +140,17 @@ impl Pass<'_> {
         })?;
         let mut maxima = Vec::with_capacity(scores.len() / slots);
         for (index, row) in scores.chunks(slots).enumerate() {
+            // A proof also commits to the masked scores, which generation never sees.
+            let checked = if self.recorder.is_some() { slots } else { visible(index) };
+            check_range(site.operation, &row[..checked], SCORE_BITS)?;
             let row = &row[..visible(index)];
-            check_range(site.operation, row, SCORE_BITS)?;
             maxima.push(row.iter().fold(i64::MIN, |maximum, score| maximum.max(*score)));
         }
         let maxima = self.commit((site, "maximum"), maxima)?;
         for (index, (row, maximum)) in scores.chunks_mut(slots).zip(maxima).enumerate() {
             let (seen, masked) = row.split_at_mut(visible(index));
             seen.iter_mut().for_each(|score| *score = maximum.wrapping_sub(*score));
-            // Generation never sees masked scores, so it must not fail on one that is too large.
-            masked.iter_mut().for_each(|score| {
-                *score = (maximum + MASK_DISTANCE - *score).max(EXP_ROWS - EXCESS_UNIT);
-            });
+            masked.iter_mut().for_each(|score| *score = maximum + MASK_DISTANCE - *score);
         }
         let distances = scores;
         let excess =

@@ -100,3 +100,29 @@ fn refreshed_commitment_is_linked_within_the_opening_budget() {
         Err(crate::ProofError::BudgetSpent(_))
     ));
 }
+
+/// Generation never computes the product of the first query and the second key, but a proof does.
+#[test]
+fn masked_score_that_overflows_is_an_error() {
+    let mut architecture = Architecture { centered: false, learned_positions: false, ..gpt2() };
+    architecture.layers.truncate(1);
+    architecture.layers[0].score_shift = 0;
+    let file = models::weight_file(&architecture, 1, |name, values| {
+        let entries: &[usize] = match name {
+            "embeddings" => &[0, 13],
+            "layers.0.query.weight" => &[0],
+            "layers.0.key.weight" => &[1],
+            "layers.0.query.bias" | "layers.0.key.bias" => &[],
+            _ => return,
+        };
+        values.fill(0);
+        entries.iter().for_each(|entry| values[*entry] = 8192);
+    });
+    let engine = Arc::new(crate::transformer::Engine::new(architecture, &file[..]).unwrap());
+    let reply = models::generate(&engine, &[0, 1], 1);
+    let prover = Prover::new(engine, Profile::Plain100, &[0; 32], 0, None).unwrap();
+    let found = prover.prove_reply(&[0, 1], &reply, 1, b"");
+    let found =
+        found.map(|proof| prover.header().verify(&models::statement(&[0, 1], &reply), b"", &proof));
+    assert!(matches!(found, Err(crate::ProofError::Overflow(_))), "{found:?}");
+}

@@ -15,6 +15,16 @@ use crate::transformer::wire::{Operation, Wire};
 use crate::transformer::witness::{self, Witness};
 use crate::transformer::{Engine, Prover, Statement, constraints};
 
+/// Finishes the hiding proof of a forged witness, which the honest prover refuses to do, by sending
+/// the coefficient that the verifier expects.
+struct ForgeLinearTest;
+
+impl<E> crate::prover::Tamper<E> for ForgeLinearTest {
+    fn linear_test_polynomial(&mut self, polynomial: &mut [E], tested: usize, target: E) {
+        polynomial[tested] = target;
+    }
+}
+
 /// Names a wire of the first layer and tile.
 pub(super) fn wire(operation: &'static str, name: &'static str) -> Wire {
     (Operation::in_layer(0, operation).on(0), name)
@@ -146,7 +156,8 @@ impl<'a> Forgery<'a> {
     /// Proves the forged witness and runs the verifier.
     pub(super) fn verify(&self) -> Result<()> {
         self.assign(|assignment, statement| {
-            let proof = self.prover.prove_assignment(assignment, statement, b"")?;
+            let proof =
+                self.prover.prove_assignment(assignment, statement, b"", &mut ForgeLinearTest)?;
             self.prover.header().verify(statement, b"", &proof)
         })
     }
@@ -156,9 +167,6 @@ impl<'a> Forgery<'a> {
     pub(super) fn assert_rejected(&self, expected: &[&'static str]) {
         assert_eq!(self.violations(), expected.iter().copied().collect(), "{:?}", self.changes);
         let found = self.verify();
-        // A hiding prover evaluates the verifier's equations and stops if they are false.
-        let is_refused = matches!(&found, Err(ProofError::InvalidData(message))
-            if message.contains("own equations do not hold"));
-        assert!(is_refused || matches!(found, Err(ProofError::Rejected(_))), "{found:?}");
+        assert!(matches!(found, Err(ProofError::Rejected(_))), "{found:?}");
     }
 }

@@ -61,7 +61,9 @@ fn every_message_has_its_own_pad() {
     let honest = Forgery::new(&prover, 5);
     let (plan, _) = plan_hiding::<Quadratic>(&honest.draft().circuit, matrix, profile).unwrap();
     let [first, second] = honest.assign(|assignment, _| {
-        [0, 1].map(|_| assignment.prove::<Quadratic>(profile, &weights, programmed()).unwrap())
+        [0, 1].map(|_| {
+            assignment.prove::<Quadratic>(profile, &weights, programmed(), &mut Honest).unwrap()
+        })
     });
     assert_eq!(first.len(), second.len());
 
