@@ -199,6 +199,15 @@ def format_power(mw: int, *, exact: bool = False) -> str:
     return _format(mw, (("mW", 1), ("W", 10**3), ("kW", 10**6), ("MW", 10**9)), exact=exact)
 
 
+def format_count(count: int, noun: str, plural: str = "") -> str:
+    """Formats a count with its noun.
+
+    >>> format_count(1, "proof"), format_count(2_000, "batch", "batches")
+    ('1 proof', '2,000 batches')
+    """
+    return f"{count:,} {noun if count == 1 else plural or f'{noun}s'}"
+
+
 def format_bytes(n: int, *, exact: bool = False) -> str:
     """Formats a memory size for display, such as `64 MiB`.
 

@@ -306,8 +306,8 @@ def test_cli_hiding_workflow(maxwell: Maxwell, own_store: Path) -> None:
     assert json.loads(result.out)["output"] == made["output"]
     shown = json.loads(maxwell("model", "inspect", digest, "--json").out)
     assert (shown["profile"], shown["openings"], shown["proofs_left"]) == ("hiding, 100 bits", 5, 1)
-    assert "1 proofs left" in maxwell("model", "inspect", digest).out
-    assert "weights hidden, 1 proofs left" in maxwell("model", "list").out
+    assert "1 proof left" in maxwell("model", "inspect", digest).out
+    assert "weights hidden, 1 proof left" in maxwell("model", "list").out
     maxwell("prove", digest, "x.npy", "-o", "r.bin")
     result = maxwell("prove", digest, "x.npy", "-o", "s.bin")
     assert result.code == 125
@@ -315,7 +315,7 @@ def test_cli_hiding_workflow(maxwell: Maxwell, own_store: Path) -> None:
     assert "model refresh" in result.err
     assert maxwell("model", "refresh", digest).out.strip() == digest
     result = maxwell("prove", digest, "x.npy", "-o", "s.bin")
-    assert "1 proofs left before a refresh" in result.err
+    assert "1 proof left before a refresh" in result.err
     assert maxwell("verify", "s.bin", "--model", digest).code == 0
 
 

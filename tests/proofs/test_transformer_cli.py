@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import base64
 import io
 import json
 import subprocess
 import sys
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
+import numpy as np
 import pytest
 
 from cli.conftest import Maxwell, here, maxwell
+from maxwell.cli.options.prompt_flags import PromptFlags
+from maxwell.cli.ui.transformer_proof_output import embedding_text
 from maxwell.proofs import ModelStore, TransformerModel, TransformerProof
 from maxwell.proofs.transformers import proof_memory
 from support.tiny_transformers import write_checkpoint
@@ -113,13 +118,16 @@ def test_hiding_with_refresh(maxwell: Maxwell, here: Path, family: str, security
     digest = maxwell("model", "register", source, *options).out.strip()
     limit = () if family == "bert" else ("--max-tokens", "1", "--raw")
     prove = ("prove", digest, "--prompt", "a", "--zk", "-o", "p", *limit)
-    assert "1 proofs left" in maxwell(*prove).err
+    assert "1 proof left" in maxwell(*prove).err
     assert maxwell(*prove).code == 0
     exhausted = maxwell(*prove)
     assert "MX1716" in exhausted.err
     assert "loading" not in exhausted.err
-    assert maxwell("model", "refresh", "tiny").out.strip() == digest
-    assert "weights hidden, 1 proofs left" in maxwell("model", "list").out
+    assert f"model refresh {digest[:16]}" in exhausted.err
+    refreshed = maxwell("model", "refresh", "tiny")
+    assert refreshed.out.strip() == digest
+    assert "1 proof left" in refreshed.err
+    assert "weights hidden, 1 proof left" in maxwell("model", "list").out
     assert maxwell(*prove).code == 0
     verified = json.loads(maxwell("verify", "p", "--model", digest, "--json").out)
     assert (verified["hiding"], verified["security"]) == (True, security)
@@ -212,7 +220,7 @@ REJECTED = {
     "hidden-prompt": (("prove", "gpt2", "--prompt", "a", "--zk", "--hide-input"), "hidden prompts"),
     "not-hiding": (("prove", "gpt2", "--prompt", "a", "--zk"), "without hiding its weights"),
     "security": (("prove", "gpt2", "--prompt", "a", "--security", "128"), "only 100 bits"),
-    "array": (("prove", "gpt2", "x.npy", "-o", "p"), "X.npy cannot be used with a transformer"),
+    "array": (("prove", "gpt2", "x.npy", "-o", "p"), "'x.npy' cannot be used with a transformer"),
     "quantisation": (("prove", "gpt2", "--prompt", "a", "--per-tensor"), "--per-tensor cannot"),
     "encoder": (("prove", "bert", "--prompt", "a", "--max-tokens", "2"), "with an encoder"),
     "onnx-prompt": (("prove", ONNX, "--prompt", "a"), "--prompt cannot be used with an ONNX"),
@@ -253,3 +261,44 @@ def test_proof_that_exceeds_the_cell_limit_is_not_started(maxwell: Maxwell, here
     result = maxwell("prove", source, "--prompt", "a", "--max-tokens", "8191")
     assert "cannot prove 8,192 tokens" in result.err
     assert "loading" not in result.err
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_prompt_file_loses_its_byte_order_mark(here: Path, encoding: str) -> None:
+    (here / "p.txt").write_bytes("Hi 😀\r\n".encode(encoding))
+    assert PromptFlags(None, here / "p.txt", None, False, None).read() == "Hi 😀\r\n"
+
+
+def test_verify_explains_common_mistakes(
+    maxwell: Maxwell, here: Path, proof: TransformerProof
+) -> None:
+    replace(proof, context=b"\x01").save("bound")
+    assert "pass --context" in maxwell("verify", "bound", "--model", "gpt2").err
+    (here / "encoded").write_bytes(base64.b64encode(proof.to_bytes()) + b"\n")
+    assert "base64 --decode" in maxwell("verify", "encoded", "--model", "gpt2").err
+
+
+def test_prove_messages_name_what_was_passed(maxwell: Maxwell) -> None:
+    assert "the argument 'Hello' cannot" in maxwell("prove", "gpt2", "Hello").err
+    too_long = maxwell("prove", "gpt2", "--prompt", "a", "--max-tokens", "8000")
+    assert "has 1 token and" in too_long.err
+
+
+def test_long_embedding_is_abbreviated() -> None:
+    proof = SimpleNamespace(embedding=np.linspace(-1, 1, 384))
+    assert embedding_text(proof).count("\n") <= 1
+
+
+@pytest.mark.usefixtures("empty_store")
+def test_lossy_tokenizer_is_reported(maxwell: Maxwell, here: Path) -> None:
+    source = write_checkpoint(here / "lossy", "bert")
+    tokenizer = json.loads((source / "tokenizer.json").read_text())
+    vocabulary = tokenizer["model"]["vocab"]
+    vocabulary["[UNK]"] = vocabulary.pop("z")
+    tokenizer["model"]["unk_token"] = "[UNK]"
+    (source / "tokenizer.json").write_text(json.dumps(tokenizer))
+    proved = maxwell("prove", str(source), "--prompt", "az", "-o", "p")
+    verify = ("verify", "p", "--model", "lossy", "--prompt", "az")
+    for result in (proved, maxwell(*verify)):
+        assert "1 unknown token" in result.err
+    assert json.loads(maxwell(*verify, "--json").out)["unknown_tokens"] == 1

@@ -21,7 +21,7 @@ from maxwell.records.model_bill import (
     total,
 )
 from maxwell.records.overruns import overrun_of, overrun_text
-from maxwell.units import format_cost, format_energy
+from maxwell.units import format_cost, format_count, format_energy
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -111,7 +111,8 @@ def _line(bill: ModelBill) -> str:
     parts = [f"{bill.calls:,} call{'' if bill.calls == 1 else 's'}"]
     if bill.input_tokens or bill.output_tokens:
         cached = f" ({bill.cached_tokens:,} cached)" if bill.cached_tokens else ""
-        parts[0] += f", {bill.input_tokens:,} tokens in{cached}, {bill.output_tokens:,} out"
+        tokens = format_count(bill.input_tokens, "token")
+        parts[0] += f", {tokens} in{cached}, {bill.output_tokens:,} out"
     if bill.calls:
         for source, text, unit in (
             (bill.energy_source, format_energy(bill.energy_uj), "energy"),

@@ -74,9 +74,9 @@ def proofs_left(openings: Openings) -> int:
     return max(0, openings.total - openings.used() - refresh_reserve(openings.total))
 
 
-def check_proof_allowed(openings: Openings) -> None:
+def check_proof_allowed(openings: Openings, digest: str) -> None:
     """Raises MX1716 if a weight commitment allows no more proofs. Spends nothing."""
-    _check(openings.used(), openings.total, refresh_reserve(openings.total))
+    _check(openings.used(), openings.total, refresh_reserve(openings.total), digest)
 
 
 def opened_before(openings: Openings) -> int:
@@ -165,13 +165,13 @@ class FileOpenings:
             ) from error
 
 
-def _check(used: int, total: int, reserve: int) -> None:
+def _check(used: int, total: int, reserve: int, digest: str = "DIGEST") -> None:
     if used + 1 + reserve > total:
         raise ProofError(
             f"the weight commitment has used {used} of its {total} openings"
             + ("; the rest are reserved for a refresh" if used < total else ""),
             code="MX1716",
-            hint="run `maxwell model refresh DIGEST` to renew the commitment and keep the digest"
+            hint=f"run `maxwell model refresh {digest[:16]}` to renew the commitment"
             if used < total
             else "register the model again with --zk; no openings are left for a refresh",
         )

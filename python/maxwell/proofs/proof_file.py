@@ -7,6 +7,7 @@ fields are rejected.
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Final, cast
 
 from maxwell.errors import ProofError
@@ -91,6 +92,10 @@ def decode(data: bytes, path: Path | None = None) -> tuple[str, dict[str, object
     """
     if len(data) > FILE_BYTES_MAX:
         raise malformed(path, f"larger than {FILE_BYTES_MAX:,} bytes")
+    # The first byte of a CBOR map is not ASCII.
+    if re.fullmatch(rb"[A-Za-z0-9+/\r\n]{256}", data[:256]):
+        hint = "the gateway returns proofs in base64; decode the file with `base64 --decode`"
+        raise malformed(path, "expected CBOR, found base64 text", hint)
     try:
         decoded: object = import_optional("cbor2").loads(data)
     except ProofError:
@@ -151,10 +156,10 @@ def _dumps(values: Mapping[str, object], file_format: str) -> bytes:
     return data
 
 
-def malformed(path: Path | None, reason: str) -> ProofError:
+def malformed(path: Path | None, reason: str, hint: str | None = None) -> ProofError:
     """Builds the error for a malformed proof file."""
     return ProofError(
         f"invalid proof: {reason}" if path is None else f"invalid proof file {path}: {reason}",
         code="MX1706",
-        hint="request a new proof; the file may be corrupt or tampered with",
+        hint=hint or "request a new proof; the file may be corrupt or tampered with",
     )

@@ -253,5 +253,6 @@ def check_identity(
             f"the proof is for model {digest[:16]}…, expected {expected[:16]}…", code="MX1706"
         )
     if context != expected_context:
-        raise ProofError("the proof is bound to a different context", code="MX1706")
+        hint = None if expected_context else "pass --context with the value that you requested"
+        raise ProofError("the proof is bound to a different context", code="MX1706", hint=hint)
     check_lineage(lineage, header)

@@ -22,7 +22,7 @@ from maxwell.cli.ui.stage_progress import Stages
 from maxwell.errors import ProofError
 from maxwell.proofs.openings import TOTAL_DEFAULT, TOTAL_TRANSFORMER_DEFAULT, proofs_left
 from maxwell.proofs.profiles import SECURITY_DEFAULT, SECURITY_LEVELS
-from maxwell.units import format_bytes
+from maxwell.units import format_bytes, format_count
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -87,6 +87,12 @@ def security_option(
         help="Security level in bits. A false claim is accepted with a probability of at most "
         "2^-bits.",
     )  # fmt: skip
+
+
+def print_proofs_left(count: int | None) -> None:
+    """Prints how many proofs a commitment to hidden weights allows; nothing for public weights."""
+    if count is not None:
+        print_note(f"weights hidden; {format_count(count, 'proof')} left before a refresh")
 
 
 def import_model(
@@ -225,7 +231,7 @@ def refresh(settings: Settings, *, model: str, json: bool) -> int:
 
     Use this when a model registered with --zk has no proofs left. The new commitment uses fresh
     randomness, and the digest does not change. Later proofs also prove that the weights are
-    unchanged.
+    unchanged, so each refresh makes them larger.
     """
     from maxwell.proofs.model_store import ModelStore
     from maxwell.proofs.prover import Model
@@ -250,6 +256,8 @@ def refresh(settings: Settings, *, model: str, json: bool) -> int:
         click.echo(msgspec.json.encode({"schema": "maxwell.model/1", **about}))
     else:
         click.echo(digest)
+        if not settings.quiet:
+            print_proofs_left(registered.proofs_left)
     return 0
 
 
@@ -341,8 +349,8 @@ def list_models(settings: Settings, *, json: bool) -> int:
         kind = ""
         if about.hiding:
             openings = store.openings(digest)
-            left = "unknown" if openings is None else f"{proofs_left(openings)}"
-            kind = f"weights hidden, {left} proofs left"
+            left = "unknown" if openings is None else format_count(proofs_left(openings), "proof")
+            kind = f"weights hidden, {left} left"
         bits = f"{store.security(digest)} bits"
         if isinstance(about, ModelMetadata):
             size = f"{about.macs:,} multiplications"

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
+from maxwell.cli.commands.model import print_proofs_left
 from maxwell.cli.ui import transformer_inspect_output as output
 from maxwell.cli.ui.console import print_data, print_note
 from maxwell.cli.ui.stage_progress import Stages
@@ -57,8 +58,7 @@ def register_transformer(
                 f"{source_name(source)} still selects {first!s:.16}, which was registered first; "
                 "select this variant by its digest"
             )
-        if zk:
-            print_note(f"weights hidden; {model.proofs_left} proofs left before a refresh")
+        print_proofs_left(model.proofs_left)
     return model
 
 

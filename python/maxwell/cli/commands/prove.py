@@ -11,6 +11,7 @@ import click
 from maxwell.cli.commands.model import (
     import_model,
     import_options,
+    print_proofs_left,
     quantisation_options,
     security_option,
 )
@@ -130,7 +131,8 @@ def command(
             calibration, percentile, per_tensor, rescale_dead_channels
         )
         reject_options(onnx_options | {"--opening": opening}, "a transformer")
-        reject_options({"X.npy": x}, "a transformer", "pass text with --prompt or --prompt-file")
+        hint = "pass text with --prompt or --prompt-file"
+        reject_options({f"the argument {str(x)!r:.60}": x}, "a transformer", hint)
         if not flags.has_prompt:
             raise click.UsageError("a transformer requires --prompt or --prompt-file")
         return prove_transformer(
@@ -191,8 +193,7 @@ def command(
             f"{took:,.0f} ms"
         )
         print_note(f"model {proof.digest}")
-        if registered.proofs_left is not None:
-            print_note(f"weights hidden; {registered.proofs_left} proofs left before a refresh")
+        print_proofs_left(registered.proofs_left)
         if proof.hides_input:
             print_note(f"input hidden; commitment {proof.input_commitment.hex()}")
             print_note(f"keep {secret} private: it is required to confirm which input was used")

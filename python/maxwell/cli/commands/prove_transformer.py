@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from maxwell.cgroup_limits import group_limits
+from maxwell.cli.commands.model import print_proofs_left
 from maxwell.cli.commands.model_transformer import import_progress
 from maxwell.cli.options.prompt_flags import reject_options
 from maxwell.cli.ui import transformer_proof_output as output
@@ -17,7 +18,7 @@ from maxwell.cli.ui.console import print_note, printable
 from maxwell.cli.ui.stage_progress import Stages
 from maxwell.errors import ProofError
 from maxwell.proofs.transformers.model import TransformerModel
-from maxwell.units import format_bytes
+from maxwell.units import format_bytes, format_duration
 
 if TYPE_CHECKING:
     from maxwell.cli.options.output_flags import Settings
@@ -71,16 +72,16 @@ def prove_transformer(
         )
         return 0
     click.echo(output.embedding_text(proof) if model.is_encoder else printable(proof.reply))
+    output.warn_about_unknown_tokens(proof)
     if not settings.quiet:
         print_note(
             f"wrote {path}: {len(proof.proof):,}-byte proof, {proof.security} bits of security, "
-            f"{stages.took_ns['prove'] / 1e6:,.0f} ms"
+            f"{format_duration(stages.took_ns['prove'])}"
         )
         if proof.stop_reason == "max_tokens":
             print_note(f"the reply reached the limit of {output.count_tokens(max_tokens)}")
         print_note(f"model {proof.digest}")
-        if model.hiding:
-            print_note(f"weights hidden; {model.proofs_left} proofs left before a refresh")
+        print_proofs_left(model.proofs_left)
     return 0
 
 

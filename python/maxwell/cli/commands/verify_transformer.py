@@ -47,6 +47,8 @@ def report_transformer(
         )
         return
     click.echo(output.statement_text(proof, has_text=has_text))
+    if has_text:
+        output.warn_about_unknown_tokens(proof)
     if canonical is False and expected is None:
         print_warning(
             "the prompt's tokens are not the usual tokens for this text, so the model may respond "

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import sys
 from dataclasses import dataclass
 from pathlib import Path
@@ -123,5 +124,14 @@ def _read_prompt(path: Path) -> str:
         raise ProofError(
             f"failed to read the prompt from {path}: {error.strerror or error}", code="MX1746"
         ) from error
-    # `check_text` reports the size, or else the first invalid byte.
-    return data.decode(errors="replace" if len(data) > TEXT_BYTES_MAX else "surrogateescape")
+    if len(data) > TEXT_BYTES_MAX:
+        return data.decode(errors="replace")  # `check_text` reports the size.
+    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        try:
+            return data.decode("utf-16")
+        except UnicodeDecodeError:
+            raise ProofError(
+                f"{path} is not valid UTF-16", code="MX1746", hint="convert the text to UTF-8"
+            ) from None
+    # `check_text` reports the first invalid byte.
+    return data.decode("utf-8-sig", errors="surrogateescape")

@@ -11,6 +11,7 @@ from maxwell.proofs.model import NAMES, op_macs
 from maxwell.proofs.openings import proofs_left
 from maxwell.proofs.profiles import profile_of
 from maxwell.proofs.range_analysis import FIELD_BOUND
+from maxwell.units import format_count
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -155,7 +156,8 @@ def inspection_view(data: Inspection) -> RenderableType:
 def _profile(data: Inspection) -> str:
     if data.openings is None:
         return data.profile or "unknown"
-    return f"{data.profile}; {data.proofs_left} proofs left, {data.openings} openings in total"
+    left = format_count(data.proofs_left or 0, "proof")
+    return f"{data.profile}; {left} left, {data.openings} openings in total"
 
 
 def _shape(shape: tuple[int, ...]) -> str:

@@ -8,7 +8,7 @@ import msgspec
 
 from maxwell.cli.ui.console import printable
 from maxwell.proofs.profiles import Profile
-from maxwell.units import format_bytes
+from maxwell.units import format_bytes, format_count
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -92,8 +92,9 @@ def inspection_view(data: TransformerInspection) -> RenderableType:
     from rich.table import Table
 
     profile = data.profile
-    if data.openings is not None:
-        profile = f"{profile}; {data.proofs_left} proofs left, {data.openings} openings in total"
+    if data.proofs_left is not None:
+        left = format_count(data.proofs_left, "proof")
+        profile = f"{profile}; {left} left, {data.openings} openings in total"
     disk = None if data.disk_bytes is None else f"{format_bytes(data.disk_bytes)} in {data.folder}"
     rows = [
         ("model", data.name),

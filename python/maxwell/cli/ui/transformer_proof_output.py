@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from maxwell.cli.ui.console import printable
+from maxwell.cli.ui.console import print_warning, printable
+from maxwell.units import format_count
 
 if TYPE_CHECKING:
     from maxwell.proofs.transformers.proof import TransformerProof
@@ -31,6 +32,7 @@ def proof_json(proof: TransformerProof, *, has_text: bool = True) -> dict[str, o
         "context": proof.context.hex(),
         "prompt": proof.prompt if has_text else None,
         "prompt_tokens": proof.prompt_tokens,
+        "unknown_tokens": proof.codec.count_unknown(proof.prompt_tokens) if has_text else None,
     }
     if proof.is_embedding:
         return fields | {"output": proof.output, "embedding": proof.embedding.tolist()}
@@ -43,17 +45,26 @@ def proof_json(proof: TransformerProof, *, has_text: bool = True) -> dict[str, o
     }
 
 
+def warn_about_unknown_tokens(proof: TransformerProof) -> None:
+    """Warns if the tokenizer replaced part of the prompt, which the proof then does not cover."""
+    if count := proof.codec.count_unknown(proof.prompt_tokens):
+        print_warning(
+            f"the prompt has {format_count(count, 'unknown token')}; the proof also matches any "
+            "other text that the tokenizer cannot represent there"
+        )
+
+
 def print_json(fields: object) -> None:
     """Prints JSON in ASCII, which also escapes C1 controls and bidirectional overrides."""
     click.echo(json.dumps(fields, separators=(",", ":")))
 
 
 def embedding_text(proof: TransformerProof) -> str:
-    """Formats an embedding, abbreviated if it is very long."""
+    """Formats an embedding, abbreviated if it is long."""
     import numpy as np
 
     return np.array2string(
-        proof.embedding, precision=6, suppress_small=True, threshold=1_000, max_line_width=98
+        proof.embedding, precision=6, suppress_small=True, threshold=32, max_line_width=98
     )
 
 
@@ -78,7 +89,7 @@ def statement_text(proof: TransformerProof, *, has_text: bool) -> str:
 
 def count_tokens(count: int) -> str:
     """Formats a number of tokens."""
-    return f"{count:,} token{'' if count == 1 else 's'}"
+    return format_count(count, "token")
 
 
 def _block(title: str, text: str) -> list[str]:

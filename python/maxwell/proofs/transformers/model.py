@@ -18,6 +18,7 @@ from maxwell.proofs.transformers.proof import TransformerProof, to_embedding
 from maxwell.proofs.transformers.sampling import Sampler
 from maxwell.proofs.transformers.storage import StoredTransformer, cache_files
 from maxwell.proofs.weight_commitment_state import encode_lineage
+from maxwell.units import format_count
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -183,7 +184,8 @@ class TransformerModel:
             reply = f" and the reply up to {max_tokens:,}" if max_tokens else ""
             room = limit - len(tokens)
             raise ProofError(
-                f"the prompt has {len(tokens):,} tokens{reply}, but the model's limit is {limit:,}",
+                f"the prompt has {format_count(len(tokens), 'token')}{reply}, but the model's "
+                f"limit is {limit:,}",
                 code="MX1746",
                 hint="shorten the prompt" + (f" or set --max-tokens {room}" if room > 0 else ""),
             )
@@ -229,7 +231,7 @@ class TransformerModel:
             )
         hidden, _ = self.files.current_commitment()
         if hidden is not None:
-            check_proof_allowed(hidden.openings)
+            check_proof_allowed(hidden.openings, self.digest)
 
     def generate(
         self,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import json
 import zlib
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
@@ -173,6 +174,16 @@ class TextCodec:
             list(tokens) == self._encode(self.decode(tokens, skip_special=added), added)
             for added in (False, True)
         )
+
+    def count_unknown(self, tokens: Sequence[int]) -> int:
+        """Counts the tokens, such as `[UNK]`, that stand for text outside the vocabulary."""
+        return 0 if self._unknown_token is None else list(tokens).count(self._unknown_token)
+
+    @cached_property
+    def _unknown_token(self) -> int | None:
+        tokenizer, model = self._tokenizer, json.loads(self._tokenizer_json)["model"]
+        name = model.get("unk_token")
+        return model.get("unk_id") if name is None else tokenizer.token_to_id(name)
 
     def _encode(self, text: str, add_special_tokens: bool) -> list[int]:
         try:
