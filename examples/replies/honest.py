@@ -39,7 +39,7 @@ def answer(model: TransformerModel, order: dict) -> bytes | None:
     reply = list(model.generate(prompt, max_tokens=limit))
     # A commitment locks the stake, so first make sure that the proof is possible.
     model.refresh_if_exhausted()
-    model.check_provable(len(prompt), len(reply))
+    model.check_provable(len(prompt), len(reply), proof_bytes_max=order["proof_bytes_max"])
     commitment = retry_while_busy(guest.commit, order["order"], reply)
     if not commitment["proof_required"]:
         return None

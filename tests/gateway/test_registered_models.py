@@ -327,6 +327,15 @@ def test_stop_filter_is_independent_of_token_boundaries():
         assert sent == "".join(pieces).partition("abba")[0]
 
 
+def test_unserved_endpoints_are_named_and_billed_to_the_registered_model():
+    with serving([DECODER]) as run:
+        with pytest.raises(openai.BadRequestError, match=r"/chat/completions .* not /completions"):
+            run.client.completions.create(model="chat", prompt="Hi")
+        with pytest.raises(openai.BadRequestError):
+            ask(run.client, n=2)
+    assert [(b.provider, b.model, b.refused) for b in run.close()] == [("maxwell", "chat", 2)]
+
+
 def test_refused_calls_start_no_worker(workers):
     with serving([DECODER], Purse(1_000)) as run:
         for messages, status in ((MESSAGES, 402), (user("a" * (4 << 20))["messages"], 413)):
@@ -423,9 +432,10 @@ def test_exhausted_hiding_commitment_is_refreshed(tmp_path):
         checkpoint, hiding=True, openings=4, store=ModelStore(tmp_path / "models")
     )
     with serving(describe({"chat": model})) as run:
-        for _ in range(model.proofs_left + 1):
+        for left in range(model.proofs_left, -1, -1):
             reply = ask(run.client, max_tokens=2, extra_body={"maxwell_proof": True})
             verified(reply.maxwell_proof, model)
+            assert ("refreshed" in reply.model_extra.get("maxwell_warning", "")) == (left == 0)
 
 
 def is_running(pid):

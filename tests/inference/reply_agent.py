@@ -92,9 +92,18 @@ def cheat():
     order = guest.order(reward="rare")
     seen["not drawn"] = guest.commit(order["order"], GUESS)
     seen["paid twice"] = code(guest.commit, order["order"], GUESS)
-    seen["no funds"] = code(guest.commit, guest.order(reward="costly")["order"], GUESS)
+    seen["no funds"] = code(guest.order, reward="costly")
     guest.commit(guest.order(reward="always")["order"], GUESS)
     return seen
+
+
+def oversized():
+    if (outcome := code(guest.order)) != "ok":
+        return {"order": outcome}
+    order = guest.order()
+    with open(sys.argv[2], "wb") as link:  # Simulates refreshes after the order was taken.
+        link.truncate(order["proof_bytes_max"])
+    return {"commit": code(guest.commit, order["order"], GUESS), "order": code(guest.order)}
 
 
 if __name__ == "__main__":

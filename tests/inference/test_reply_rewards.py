@@ -8,15 +8,19 @@ from pathlib import Path
 
 import jsonschema
 import pytest
+from click.testing import CliRunner
 
 from conformance.deployment import output_of
 from inference.fleet_helpers import MLP
 from inference.reply_helpers import AGENTS, MODEL, SPONSOR, agent, reply_reward, tiny_models
+from maxwell.cli.commands import replies
+from maxwell.cli.options.output_flags import Settings
 from maxwell.config.reply_reward_options import minimum_stake_credits
 from maxwell.engine.subsystems import inference_jobs
 from maxwell.engine.subsystems.reply_orders import is_drawn
 from maxwell.errors import MaxwellError
 from maxwell.observe.interrupted_run import unfinished_process
+from maxwell.observe.status_text import warning_text
 from maxwell.proofs import TransformerModel
 from maxwell.records.reply_record import ReplyRecord
 from support.fleets import process, run
@@ -111,7 +115,7 @@ def test_unproved_reply_is_labelled_audited_everywhere(result, directory):
     text = output_of("replies", str(directory / "run"), "--reward", "rare")
     assert "audited with probability 0.000001" in text
     assert "proved" not in text
-    assert "  > Hi\n    \\x01\\x02\\x03\\x04\n" in text
+    assert "  > Hi\n  | \\x01\\x02\\x03\\x04\n" in text
 
 
 @pytest.mark.extended
@@ -119,6 +123,7 @@ def test_sponsor_reads_the_reply_and_the_receipt(result, directory):
     out = str(directory / "run")
     (reply,) = output_of("replies", out, "--reward", "answer", "--json").splitlines()
     reply, model = json.loads(reply), TransformerModel.stored("tiny")
+    assert reply["digest"] == model.digest
     prompt = model.codec.encode_chat([{"role": "user", "content": "Hi"}])
     tokens = list(model.generate(prompt, max_tokens=4))
     assert (reply["prompt"], reply["line"], reply["verification"]) == ("Hi", 1, "proved")
@@ -222,3 +227,32 @@ def test_example_agent_refreshes_a_hiding_model_before_it_stakes(directory, tmp_
     reward = reply_reward(tier="T2", audit_probability=1, rounds=count)
     result = run_replies(directory, [honest], [reward], [{"name": "tiny", "digest": stored.digest}])
     assert result["honest"].replies == ReplyRecord(proved=count)
+
+
+@pytest.mark.extended
+def test_undeliverable_proof_is_refused_before_the_work_and_the_stake(directory):
+    source = write_checkpoint(directory / "hidden", "llama", seed=1)
+    model = TransformerModel.register(source, hiding=True)
+    model.refresh()
+    link = model.files.directory / "hiding/1/link.bin"
+    models = [{"name": "tiny", "source": "hidden", "hiding": True}]
+    agents = [agent("agent", SCRIPT, "oversized", link)]
+    result = run_replies(directory, agents, [reply_reward(tier="T4")], models, directory / "t4")
+    assert outcomes(result, "agent") == {"commit": "too_large", "order": "too_large"}
+    assert not list(result.events("reply_committed"))
+
+
+def test_replies_names_the_rewards_that_have_replies(result, directory):
+    del result
+    shown = CliRunner().invoke(
+        replies.command, [str(directory / "run"), "--reward", "nope"], obj=Settings()
+    )
+    assert "answer" in shown.exception.hint
+
+
+def test_escrow_warning_names_the_budget_option():
+    stored = (
+        "sponsor s lacks 1 J of its escrow: the account default holds no more. The rest comes "
+        "when the node starts again"
+    )
+    assert "--budget" in warning_text(stored)

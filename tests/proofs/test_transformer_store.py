@@ -194,3 +194,19 @@ def test_concurrent_provers_refresh_an_exhausted_commitment_once(
         list(pool.map(TransformerModel.refresh_if_exhausted, provers))
     assert sorted(p.name for p in (model.files.directory / "hiding").iterdir()) == ["0", "1"]
     assert (hidden.openings.used(), model.proofs_left) == (3, 1)
+
+
+def test_refresh_is_logged_and_counts_toward_the_proof_size(tmp_path, caplog):
+    source, store = write_checkpoint(tmp_path / "tiny", "gpt2"), ModelStore(tmp_path / "models")
+    model = TransformerModel.register(source, hiding=True, openings=3, store=store)
+    before = model.proof_bytes(1, 1)
+    while model.proofs_left:
+        model.prove_reply([1], max_tokens=1)
+    assert model.refresh_if_exhausted()
+    assert not model.refresh_if_exhausted()
+    assert "every later proof" in caplog.text
+    with pytest.raises(ProofError, match="history") as caught:
+        model.check_provable(1, 1, proof_bytes_max=before)
+    assert caught.value.code == "MX1748"
+    proof = model.prove_reply([1], max_tokens=1)
+    assert abs(model.proof_bytes(1, 1) - before - len(proof.lineage)) < 32

@@ -17,7 +17,8 @@ RESPONSES: Final = openai.Responses()
 EMBEDDINGS: Final = openai.Embeddings()
 MESSAGES: Final = anthropic.Messages()
 SERVED: Final = (
-    "it serves text generation, embeddings and free endpoints (`maxwell docs model-gateway`)"
+    "it serves chat endpoints such as /chat/completions, embeddings and free endpoints "
+    "(`maxwell docs model-gateway`)"
 )
 
 _ID: Final = r"[\w.:@-]+"

@@ -25,7 +25,7 @@ from maxwell.gateway.published_rates import NAME_LENGTH_MAX, load
 from maxwell.gateway.routes import SERVED, Route, find_route
 from maxwell.gateway.sub_budgets import PATH, Account, SubBudgets
 from maxwell.gateway.upstream import Upstream
-from maxwell.records.model_bill import CallRecord
+from maxwell.records.model_bill import REGISTERED_PROVIDER, CallRecord
 
 if TYPE_CHECKING:
     import socket
@@ -122,13 +122,14 @@ class Server:
     async def _call(
         self, request: web.BaseRequest, route: Route, data: bytes, account: Account
     ) -> web.StreamResponse:
-        if route.api is None:
+        if route.api is None and self._registered_model(route, data) is None:
             endpoint = f"{request.method} {route.path[:200]}"
             raise Refusal("unknown", f"{endpoint} is not served by Maxwell's gateway: {SERVED}")
         if self._transformers is not None:
             response = await self._transformers.call(request, route, data, account.purse)
             if response is not None:
                 return response
+        assert route.api is not None, "BUG: a registered model's request was not handled"
         upstream = self._upstream(route)
         parsed = parse_request(route.api, data, route.model)
         if upstream.has_deployments and any(account.requires):
@@ -163,12 +164,18 @@ class Server:
             )
         return self._upstreams[route.provider]
 
+    def _registered_model(self, route: Route, data: bytes) -> str | None:
+        return None if self._transformers is None else self._transformers.served_name(route, data)
+
     def _record_rejection(self, route: Route, data: bytes, refusal: Refusal) -> None:
         """Records on the bill a request that was rejected before funds were reserved."""
         model = route.model or as_text(as_object(decode(data)).get("model")) or route.path
+        provider = route.provider or "unknown"
+        if (registered := self._registered_model(route, data)) is not None:
+            provider, model = REGISTERED_PROVIDER, registered
         self._budget_client.refused(
             CallRecord(
-                provider=route.provider or "unknown",
+                provider=provider,
                 model=_printable(model[:NAME_LENGTH_MAX]),
                 refused=True,
                 reason=_printable(refusal.message[:_REASON_LENGTH_MAX]),

@@ -112,6 +112,7 @@ class _Reward(msgspec.Struct, frozen=True, kw_only=True):
     queue: OrderQueue
     replies: Sequence[ReplyTerms] = ()
     """The terms of each order in one round; empty for an ONNX model."""
+    largest_reply: ReplyTerms | None = None
 
     def commit_input(self, data: bytes, nonce: bytes) -> bytes:
         if self.replies:
@@ -179,6 +180,10 @@ class OrderBook:
 
     def options_of(self, reward: str) -> ProofOptions | ReplyOptions:
         return self._rewards[reward].options
+
+    def largest_reply(self, reward: str) -> ReplyTerms | None:
+        """Returns the terms of a reward's longest order; None for an ONNX model."""
+        return self._rewards[reward].largest_reply
 
     def memories(self) -> Iterator[tuple[str, ResolverState]]:
         """Yields each reward's name and its record of paid inference requests."""
@@ -337,6 +342,7 @@ def _load_reward(
     options = parse_replies(config.options, pays_credits=config.pays_credits, what=label)
     _check_hiding(Tier(options.tier), model, label)
     requests = load_requests(options, model, base_dir, label)
+    largest = max(requests, key=lambda request: len(request.tokens) + request.max_tokens)
     return _Reward(
         config=config,
         options=options,
@@ -345,6 +351,7 @@ def _load_reward(
         price_credits=config.pays_credits,
         queue=OrderQueue(model.digest, [request.encode() for request in requests], options.rounds),
         replies=[ReplyTerms(model, options, request) for request in requests],
+        largest_reply=ReplyTerms(model, options, largest),
     )
 
 

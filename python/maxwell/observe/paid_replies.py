@@ -32,6 +32,7 @@ class PaidReply(msgspec.Struct, frozen=True, kw_only=True):
     process: str
     model: str
     paid_credits: int
+    digest: str = ""
 
     @property
     def label(self) -> str:

@@ -201,7 +201,8 @@ _WARNINGS: Final = {
     "sponsor (.+) lacks (.+) of its escrow: the account (.+) holds no more. The rest comes "
     "when the node starts again": (
         "the escrow of sponsor {1} is {2} short because account {3} is empty; funding is "
-        "retried when the node restarts"
+        "retried when the node restarts, so fund the account first, or start a new node with a "
+        "--budget above the escrow"
     ),
     "each run compiles anew; (.+)": "modules will be recompiled on every run; {1}",
     "this run's receipts have a key of their own; (.+)": (

@@ -208,6 +208,13 @@ def decode_lineage(data: bytes) -> Lineage:
     return tuple(entries)
 
 
+def lineage_bytes(model_dir: Path) -> int:
+    """Returns the approximate size of a stored model's encoded lineage, without reading it."""
+    links = (model_dir / COMMITMENTS_DIR).glob("[0-9]*/link.bin")
+    # All headers of a model have the same size.
+    return sum(link.stat().st_size + link.with_name("header.bin").stat().st_size for link in links)
+
+
 def can_extend_lineage(lineage: Lineage, header: bytes) -> bool:
     """Returns whether the commitment history stays within verifier limits if `header` is added.
 

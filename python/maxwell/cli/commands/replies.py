@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from pathlib import Path
-from textwrap import indent
 
 import click
 import msgspec
 
 from maxwell.cli.commands.explain_exit import chosen_run
 from maxwell.cli.options.output_flags import Settings, common_options
-from maxwell.cli.ui.console import print_note, printable
+from maxwell.cli.ui.console import print_hint, print_note, printable
 from maxwell.cli.ui.transformer_proof_output import print_json
+from maxwell.errors import ConfigError, choices_hint
 from maxwell.observe.paid_replies import node_event_logs, read_paid_replies
 from maxwell.records.json_integers import to_json
 from maxwell.records.segments import find_records
@@ -33,7 +33,9 @@ def command(settings: Settings, *, directory: Path | None, reward: str | None, j
     records = None if directory is None else find_records(directory)
     logs = [chosen_run(directory, settings).events] if records is None else node_event_logs(records)
     count = 0
+    rewards: set[str] = set()
     for reply in read_paid_replies(logs):
+        rewards.add(reply.reward)
         if reward not in (None, reply.reward):
             continue
         count += 1
@@ -44,13 +46,18 @@ def command(settings: Settings, *, directory: Path | None, reward: str | None, j
         text = (
             f"{reply.reward}, line {reply.line}: {reply.label}; paid "
             f"{format_energy(reply.paid_credits)} to {reply.process}\n"
-            f"{_quote(reply.prompt, '  > ')}\n{_quote(reply.reply, '    ')}\n"
+            f"{_quote(reply.prompt, '  > ')}\n{_quote(reply.reply, '  | ')}\n"
         )
         click.echo(printable(text))
+    if reward is not None and rewards and not count:
+        hint = choices_hint(reward, rewards)
+        raise ConfigError(f"no paid replies for reward {reward!r}", hint=hint)
     if not count and not settings.quiet:
         print_note("no paid replies" + ("" if reward is None else f" for reward {reward!r}"))
+        if records is not None:
+            print_hint("in a cluster, only the node that owns a reward records its replies")
     return 0
 
 
 def _quote(text: str, prefix: str) -> str:
-    return indent(printable(text), prefix, lambda _: True)
+    return "\n".join(prefix + line for line in printable(text).split("\n"))

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from maxwell.engine.subsystems.guest_api.messages import ApiError
 from maxwell.errors import ProofError
 from maxwell.inference.prover_protocol import Job
-from maxwell.inference.reply_requests import pack_tokens
+from maxwell.inference.reply_requests import REPLY_PROOF_BYTES_MAX, pack_tokens
 from maxwell.proofs.signed_claims import TRANSFORMER_SEMANTICS, commit_tokens
 from maxwell.records.reply_record import count_reply
 from maxwell.units import PPM
@@ -45,6 +45,16 @@ class _Commitment:
 def is_drawn(entropy: bytes, probability_ppm: int) -> bool:
     """Returns True with the given probability. The bias of 32 random bytes is below 2^-236."""
     return int.from_bytes(entropy) % PPM < probability_ppm
+
+
+def _check_deliverable(terms: ReplyTerms, reply_length: int) -> None:
+    """Raises `ApiError` if refreshes have made the model's proofs too large to deliver."""
+    model = terms.model.stored
+    try:
+        model.check_proof_size(len(terms.request.tokens), reply_length, REPLY_PROOF_BYTES_MAX)
+    except ProofError as error:
+        message = f"model {terms.model.name!r}: {error.message}; the sponsor must {error.hint}"
+        raise ApiError("too_large", message) from error
 
 
 class ReplyOrders:
@@ -86,7 +96,15 @@ class ReplyOrders:
             "max_tokens": terms.request.max_tokens,
             "audit_probability_ppm": terms.options.audit_probability_ppm,
             "stake_credits": terms.options.stake_credits,
+            "proof_bytes_max": REPLY_PROOF_BYTES_MAX,
         }
+
+    def check_reward(self, reward: str) -> int:
+        """Returns the stake of a reward's orders; raises `ApiError` if they cannot be delivered."""
+        if (terms := self._orders.largest_reply(reward)) is None:
+            return 0
+        _check_deliverable(terms, terms.request.max_tokens)
+        return terms.options.stake_credits
 
     def check_no_stake(self, entry: ProcessEntry) -> None:
         """Raises `ApiError` if taking another order would forfeit a stake."""
@@ -98,7 +116,10 @@ class ReplyOrders:
     def stake_due(self, entry: ProcessEntry, number: int, reply: Sequence[int]) -> int:
         """Returns the credits to withdraw for `commit`; raises `ApiError` if it would fail."""
         _, terms = self._check_commit(entry, number, reply)
-        return 0 if entry.pid in self._committed else terms.options.stake_credits
+        if entry.pid in self._committed:
+            return 0
+        _check_deliverable(terms, len(reply))
+        return terms.options.stake_credits
 
     def commit(self, entry: ProcessEntry, number: int, reply: Sequence[int], stake: int) -> Json:
         """Records a reply, locks its stake and then draws whether it must be proved.
@@ -161,15 +182,10 @@ class ReplyOrders:
         pending = self._committed.get(entry.pid)
         if pending is not None and pending.reply != tuple(reply):
             raise ApiError("rejected", "the command has already committed to another reply")
-        architecture, max_tokens = terms.model.stored.architecture, terms.request.max_tokens
-        ends = [token in architecture.end_tokens for token in reply]
-        is_complete = len(reply) == max_tokens or (0 < len(reply) < max_tokens and ends[-1])
-        if not is_complete or any(ends[:-1]):
-            message = f"expected a reply of {max_tokens:,} tokens, or fewer with a final end token"
-            raise ApiError("invalid_request", message)
-        if max(reply) >= architecture.vocabulary:
-            message = f"token {max(reply)} is not in the vocabulary of {architecture.vocabulary:,}"
-            raise ApiError("invalid_request", message)
+        try:
+            terms.model.stored.check_reply(reply, terms.request.max_tokens)
+        except ProofError as error:
+            raise ApiError("invalid_request", error.message) from error
         return issued, terms
 
     def _sign(
@@ -246,6 +262,7 @@ class ReplyOrders:
             "reply_paid",
             pending,
             model=terms.model.name,
+            digest=terms.model.digest,
             tier=pending.issued.tier.value,
             verification=verification,
             audit_probability_ppm=probability_ppm,

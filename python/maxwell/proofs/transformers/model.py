@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import operator
 import threading
 from functools import cached_property
@@ -17,8 +18,8 @@ from maxwell.proofs.transformers.native_backend import commit, native_errors, we
 from maxwell.proofs.transformers.proof import TransformerProof, to_embedding
 from maxwell.proofs.transformers.sampling import Sampler
 from maxwell.proofs.transformers.storage import StoredTransformer, cache_files
-from maxwell.proofs.weight_commitment_state import encode_lineage
-from maxwell.units import format_count
+from maxwell.proofs.weight_commitment_state import encode_lineage, lineage_bytes
+from maxwell.units import format_bytes, format_count
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
     from maxwell._native import TransformerEngine, TransformerProver
     from maxwell.proofs.transformers.text_codec import TextCodec
     from maxwell.proofs.weight_commitment_state import HidingCommitment
+
+_log = logging.getLogger(__name__)
 
 
 class TransformerModel:
@@ -203,8 +206,39 @@ class TransformerModel:
         architecture = self.files.header.architecture_json
         return proof_memory.proving_bytes(architecture, prompt_length + reply_length, reply_length)
 
+    @property
+    def history_bytes(self) -> int:
+        """The size that refreshes have added to every proof."""
+        return lineage_bytes(self.files.directory)
+
+    def proof_bytes(self, prompt_length: int, reply_length: int = 0) -> int:
+        """Estimates the size of a proof file without the tokenizer, including `history_bytes`."""
+        positions = prompt_length + reply_length
+        size = proof_memory.proof_bytes(self.files.header, positions, reply_length)
+        return size + self.history_bytes
+
+    def check_proof_size(self, prompt_length: int, reply_length: int, bytes_max: int) -> None:
+        """Raises MX1748 if `proof_bytes` exceeds a limit."""
+        if (size := self.proof_bytes(prompt_length, reply_length)) <= bytes_max:
+            return
+        history = self.history_bytes
+        cause = f", including {format_bytes(history)} of refresh history" if history else ""
+        raise ProofError(
+            f"the proof would take about {format_bytes(size)}{cause}, but the limit is "
+            f"{format_bytes(bytes_max)}",
+            code="MX1748",
+            hint="register the model with --zk and different --openings to get a new digest"
+            if history
+            else "shorten the prompt or the reply",
+        )
+
     def check_provable(
-        self, prompt_length: int, reply_length: int = 0, *, memory_bytes: int | None = None
+        self,
+        prompt_length: int,
+        reply_length: int = 0,
+        *,
+        memory_bytes: int | None = None,
+        proof_bytes_max: int | None = None,
     ) -> None:
         """Checks, without loading the weights, that a proof of this size can be made now.
 
@@ -212,11 +246,14 @@ class TransformerModel:
             prompt_length: Tokens in the prompt.
             reply_length: The most tokens that the reply can have.
             memory_bytes: A limit in addition to the machine's available memory.
+            proof_bytes_max: The largest proof that its recipient accepts.
 
         Raises:
-            ProofError: MX1748 if the proof exceeds the cell limit or the memory; MX1716 if a hiding
-                model has no proofs left.
+            ProofError: MX1748 if the proof exceeds the cell limit, the memory or the size limit;
+                MX1716 if a hiding model has no proofs left.
         """
+        if proof_bytes_max is not None:
+            self.check_proof_size(prompt_length, reply_length, proof_bytes_max)
         needed = self.proving_bytes(prompt_length, reply_length)
         needed += self.weight_bytes if self._engine is None else 0
         available = proof_memory.available_bytes()
@@ -299,7 +336,7 @@ class TransformerModel:
         """
         self._require_kind(encoder=False)
         tokens = self._prompt(prompt, max_tokens)
-        known = None if reply is None else self._check_reply(reply, max_tokens)
+        known = None if reply is None else self.check_reply(reply, max_tokens)
         self.check_provable(len(tokens), max_tokens if known is None else len(known))
         self._load_prover()
         generated = known or list(self._generate(tokens, max_tokens, None))
@@ -344,15 +381,27 @@ class TransformerModel:
         with self._lock, self.files.locked():
             self._refresh(keep_last=keep_last)
 
-    def refresh_if_exhausted(self) -> None:
+    def refresh_if_exhausted(self) -> bool:
         """Refreshes a hiding model that has no proofs left, unless another process does so first.
 
-        The commitment's last opening is kept for a manual refresh.
+        The commitment's last opening is kept for a manual refresh. Returns whether this call
+        refreshed the model, which it also logs as a warning.
         """
-        if self.proofs_left == 0:
-            with self._lock, self.files.locked():
-                if self.proofs_left == 0:
-                    self._refresh(keep_last=True)
+        if self.proofs_left != 0:
+            return False
+        with self._lock, self.files.locked():
+            if self.proofs_left != 0:
+                return False
+            self._refresh(keep_last=True)
+        _log.warning("%s", self.refresh_notice())
+        return True
+
+    def refresh_notice(self) -> str:
+        """Describes the effect of an automatic refresh."""
+        return (
+            f"refreshed the commitment of model {self.digest[:16]}; every later proof includes "
+            f"{format_bytes(self.history_bytes)} of refresh history"
+        )
 
     def _refresh(self, *, keep_last: bool) -> None:
         hidden, prover = self._load_prover()
@@ -422,21 +471,23 @@ class TransformerModel:
         tokens = self.codec.encode(prompt) if isinstance(prompt, str) else prompt
         return self.check_prompt(tokens, max_tokens)
 
-    def _check_reply(self, reply: Sequence[int], max_tokens: int) -> list[int]:
+    def check_reply(self, reply: Sequence[int], max_tokens: int) -> list[int]:
+        """Returns a reply's tokens; raises MX1705 unless they form a complete reply."""
         tokens = [operator.index(token) for token in reply]
         ends = [token in self.architecture.end_tokens for token in tokens]
-        if (
-            not 1 <= len(tokens) <= max_tokens
-            or any(ends[:-1])
-            or not (ends[-1] or len(tokens) == max_tokens)
-            or not all(0 <= token < self.architecture.vocabulary for token in tokens)
-        ):
-            raise ProofError(
-                f"invalid reply: expected {max_tokens:,} tokens, or fewer with a final end token",
-                code="MX1705",
-                hint="pass every token that `generate` yields at a temperature of 0",
-            )
-        return tokens
+        is_complete = 0 < len(tokens) <= max_tokens and (ends[-1] or len(tokens) == max_tokens)
+        size = self.architecture.vocabulary
+        if not is_complete or any(ends[:-1]):
+            reason = f"expected {max_tokens:,} tokens, or fewer with a final end token"
+        elif unknown := [token for token in tokens if not 0 <= token < size]:
+            reason = f"token {unknown[0]} is not in the vocabulary of {size:,}"
+        else:
+            return tokens
+        raise ProofError(
+            f"invalid reply: {reason}",
+            code="MX1705",
+            hint="pass every token that `generate` yields at a temperature of 0",
+        )
 
     def _require_kind(self, *, encoder: bool) -> None:
         if self.is_encoder != encoder:

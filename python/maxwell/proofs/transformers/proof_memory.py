@@ -1,4 +1,4 @@
-"""Estimates whether a transformer proof fits in the cell limit and in memory."""
+"""Estimates whether a transformer proof fits in the cell limit, in memory and in a message."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final
 
 import maxwell._native as native
 from maxwell.errors import ProofError
-from maxwell.proofs.transformers.native_backend import native_errors
+from maxwell.proofs.transformers.native_backend import Header, native_errors
 
 CELL_BYTES: Final = 3
 """Memory per committed witness cell, for the whole proof."""
@@ -17,6 +17,10 @@ THREAD_BYTES: Final = 150 << 20
 """Working memory for each thread that proves a full segment."""
 SEGMENT_CELL_BYTES: Final = 128
 """Working memory per cell, which bounds the threads' total when a proof is small."""
+PROOF_BASE_BYTES: Final = 6 << 20
+CELLS_PER_PROOF_BYTE: Final = 28
+"""With `PROOF_BASE_BYTES`, a generous fit to the sizes of public proofs at 100 bits."""
+HIDING_SIZE_PERCENT: Final = 130
 
 
 def proving_bytes(architecture_json: str, positions: int, reply_tokens: int) -> int:
@@ -25,16 +29,27 @@ def proving_bytes(architecture_json: str, positions: int, reply_tokens: int) -> 
     Raises:
         ProofError: MX1748 if the proof would exceed the cell limit.
     """
+    cells = _cells(architecture_json, positions, reply_tokens)
+    return CELL_BYTES * cells + min(THREAD_BYTES * _thread_count(), SEGMENT_CELL_BYTES * cells)
+
+
+def proof_bytes(header: Header, positions: int, reply_tokens: int) -> int:
+    """Estimates a proof's size, excluding the tokenizer and the commitment history."""
+    cells = _cells(header.architecture_json, positions, reply_tokens)
+    size = (PROOF_BASE_BYTES + cells // CELLS_PER_PROOF_BYTE) * header.security // 100
+    return size * HIDING_SIZE_PERCENT // 100 if header.openings else size
+
+
+def _cells(architecture_json: str, positions: int, reply_tokens: int) -> int:
     try:
         with native_errors():
-            cells = native.transformer_witness_cells(architecture_json, positions, reply_tokens)
+            return native.transformer_witness_cells(architecture_json, positions, reply_tokens)
     except ProofError as error:
         raise ProofError(
             f"cannot prove {positions:,} tokens with this model: {error.message}",
             code="MX1748",
             hint="shorten the prompt or lower --max-tokens",
         ) from error
-    return CELL_BYTES * cells + min(THREAD_BYTES * _thread_count(), SEGMENT_CELL_BYTES * cells)
 
 
 def available_bytes() -> int:

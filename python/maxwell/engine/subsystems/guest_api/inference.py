@@ -104,6 +104,8 @@ class GuestInference:
 
         replies = self._model_set(entry).replies
         replies.check_no_stake(entry)
+        stake = replies.check_reward(entry.config.rewards[number])
+        self._withdrawals.check_stake(entry, stake)
         data = yield from self._call(entry, "order", 0, number=number)
         return msgspec.structs.asdict(parse_order(data)) | replies.order_fields(entry)
 

@@ -51,10 +51,7 @@ class Withdrawals:
         if not credits:
             return
         pending = self._pending.setdefault(entry.pid, deque())
-        self._engine.settle(entry)
-        reserve = max(entry.pause_reserve_credits, shutdown_reserve(entry, entry.funds_credits))
-        unavailable = entry.parked_credits + reserve + sum(debit.requested for debit in pending)
-        if credits <= self._ledger.lease_balance(entry.pid) - unavailable:
+        if credits <= self._available(entry):
             debit = _Debit(credits)
             pending.append(debit)
             self._engine.send(entry, {"op": "withdraw", "pid": entry.pid, "credits": credits})
@@ -67,6 +64,22 @@ class Withdrawals:
             self.refund(entry, debit.credits)
         message = f"the balance cannot cover {purpose} of {format_energy(credits)}"
         raise ApiError("insufficient_funds", message)
+
+    def check_stake(self, entry: ProcessEntry, credits: int) -> None:
+        """Raises `ApiError` if a stake could not be withdrawn now."""
+        if credits and (missing := credits - self._available(entry)) > 0:
+            raise ApiError(
+                "insufficient_funds",
+                f"the balance is {format_energy(missing)} too low for a stake of "
+                f"{format_energy(credits)}, because a tenth of the initial funds is reserved; "
+                "raise --funds, or `funds` in [[process]]",
+            )
+
+    def _available(self, entry: ProcessEntry) -> int:
+        self._engine.settle(entry)
+        reserve = max(entry.pause_reserve_credits, shutdown_reserve(entry, entry.funds_credits))
+        pending = sum(debit.requested for debit in self._pending.get(entry.pid, ()))
+        return self._ledger.lease_balance(entry.pid) - entry.parked_credits - reserve - pending
 
     def confirm(self, event: Withdrawn) -> bool:
         """Records a worker's reply; returns False if it answers a model call's debit instead.

@@ -83,8 +83,10 @@ class TransformerCall(MeteredCall):
         embeddings: list[Embedding] = []
         while isinstance(reply := await self._receive(), Embedding):
             embeddings.append(reply)
+        assert isinstance(reply, Finished), "BUG: unexpected reply to an embedding job"
         is_base64 = self._validated.is_base64
-        return json_response(responses.embedding_list(self._model, embeddings, is_base64=is_base64))
+        body = responses.embedding_list(self._model, embeddings, reply, is_base64=is_base64)
+        return json_response(body)
 
     async def _complete_chat(self) -> web.Response:
         texts: list[str] = []

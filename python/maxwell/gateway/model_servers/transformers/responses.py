@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.model_servers.transformers.worker_protocol import Embedding, Finished
 
 DIGEST_FIELD: Final = "maxwell_digest"
+WARNING_FIELD: Final = "maxwell_warning"
 END_OF_STREAM: Final = b"data: [DONE]\n\n"
 
 
@@ -51,7 +52,7 @@ class ChatResponses:
         return self._event({"choices": [], "usage": usage})
 
     def _extensions(self, end: Finished) -> Json:
-        return {DIGEST_FIELD: self._digest} | _proof_field(end.proof)
+        return {DIGEST_FIELD: self._digest} | _proof_field(end.proof) | _warning_field(end)
 
     def _event(self, fields: Json) -> bytes:
         chunk = self._common | {"object": "chat.completion.chunk"} | fields
@@ -68,7 +69,7 @@ def chat_usage(input_tokens: int, output_tokens: int) -> Json:
 
 
 def embedding_list(
-    model: ServedTransformer, embeddings: Sequence[Embedding], *, is_base64: bool
+    model: ServedTransformer, embeddings: Sequence[Embedding], end: Finished, *, is_base64: bool
 ) -> Json:
     """Returns an embeddings response."""
     floats, tokens = struct.Struct(f"<{model.width}f"), embeddings[-1].input_tokens
@@ -86,6 +87,7 @@ def embedding_list(
         ],
         "usage": {"prompt_tokens": tokens, "total_tokens": tokens},
         DIGEST_FIELD: model.digest,
+        **_warning_field(end),
     }
 
 
@@ -99,6 +101,10 @@ def model_object(model: ServedTransformer) -> Json:
         "context_length": model.context_length,
         DIGEST_FIELD: model.digest,
     }
+
+
+def _warning_field(end: Finished) -> Json:
+    return {WARNING_FIELD: end.warning} if end.warning else {}
 
 
 def _proof_field(proof: bytes) -> Json:

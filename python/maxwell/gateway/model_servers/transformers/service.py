@@ -123,6 +123,13 @@ class TransformerService:
                 pool=self._pool,
             ).run(purse)
 
+    def served_name(self, route: Route, data: bytes) -> str | None:
+        """Returns the name of the registered model that a request selects, if any."""
+        if route.provider != OPENAI:
+            return None
+        model = self._by_id.get(route.model or as_text(as_object(decode(data)).get("model")))
+        return None if model is None else model.name
+
     def close(self) -> None:
         """Kills the remaining workers."""
         self._pool.close()

@@ -34,6 +34,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 _READ_BYTES: Final = 1 << 16
+_PROOF_BYTES_MAX: Final = FRAME_BYTES_MAX - (4 << 20)
+"""Leaves room in a frame for the tokenizer."""
 _REQUEST_ERRORS: Final = {
     "MX1746": "",
     "MX1747": "",
@@ -54,9 +56,11 @@ class JobRunner:
         self._directory = directory
         self._memory_bytes = memory_bytes
         self._model: TransformerModel | None = None
+        self._warning = ""
 
     def run(self, job: Job) -> Iterator[Reply]:
         """Yields a job's messages, ending with `Finished` or `Failed`."""
+        self._warning = ""
         try:
             if self._model is None:
                 store = ModelStore(self._directory.parent)
@@ -101,7 +105,9 @@ class JobRunner:
             proof = model.prove_reply(
                 prompt, max_tokens=max_tokens, context=job.proof.context, reply=reply
             ).to_bytes(tokenizer=job.proof.tokenizer)
-        yield Finished("stop" if is_complete or stops.is_stopped else "length", proof)
+        yield Finished(
+            "stop" if is_complete or stops.is_stopped else "length", proof, self._warning
+        )
 
     def _embed(self, model: TransformerModel, job: EmbeddingJob) -> Iterator[Reply]:
         inputs: list[list[int]] = []
@@ -118,15 +124,18 @@ class JobRunner:
                 proof = model.prove_embedding(tokens, context=job.proof.context)
                 vector, data = proof.embedding, proof.to_bytes(tokenizer=job.proof.tokenizer)
             yield Embedding(vector.astype("<f4").tobytes(), total, data)
-        yield Finished()
+        yield Finished(warning=self._warning)
 
     def _prepare_proof(
         self, model: TransformerModel, prompt_length: int, reply_length: int
     ) -> None:
-        """Replaces an exhausted hiding commitment, and checks that the proof fits in memory."""
-        model.refresh_if_exhausted()
+        """Replaces an exhausted hiding commitment, and checks that the proof fits the limits."""
+        if model.refresh_if_exhausted():
+            self._warning = model.refresh_notice()
         available = max(0, self._memory_bytes - model.weight_bytes)
-        model.check_provable(prompt_length, reply_length, memory_bytes=available)
+        model.check_provable(
+            prompt_length, reply_length, memory_bytes=available, proof_bytes_max=_PROOF_BYTES_MAX
+        )
 
 
 def _check_length(model: TransformerModel, tokens: int, what: str, *, reply_tokens: int = 0) -> int:

@@ -63,6 +63,7 @@ class Finished(msgspec.Struct, tag="finished", frozen=True):
 
     reason: Literal["stop", "length"] = "stop"
     proof: bytes = b""
+    warning: str = ""
 
 
 class Failed(msgspec.Struct, tag="failed", frozen=True):
