@@ -8,6 +8,7 @@ import msgspec
 
 from maxwell.cli.ui.console import printable
 from maxwell.proofs.profiles import Profile
+from maxwell.proofs.transformers.manifest import ModelSummary
 from maxwell.units import format_bytes, format_count
 
 if TYPE_CHECKING:
@@ -22,7 +23,7 @@ _OUTPUTS: Final = {
 }
 
 
-class TransformerInspection(msgspec.Struct, frozen=True, kw_only=True):
+class TransformerInspection(ModelSummary, frozen=True, kw_only=True):
     """A summary in the `maxwell.transformer-inspection/1` JSON format.
 
     The fields from `digest` on are None for a checkpoint that was inspected without registering it.
@@ -30,19 +31,6 @@ class TransformerInspection(msgspec.Struct, frozen=True, kw_only=True):
 
     schema: str = "maxwell.transformer-inspection/1"
     name: str
-    family: str
-    output: str
-    layers: int
-    width: int
-    heads: int
-    key_heads: int
-    hidden: int
-    vocabulary: int
-    context_length: int
-    parameters: int
-    weight_bytes: int
-    has_chat_template: bool
-    notes: tuple[str, ...] = ()
     digest: str | None = None
     profile: str | None = None
     security: int | None = None

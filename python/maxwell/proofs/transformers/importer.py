@@ -9,8 +9,6 @@ import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-import msgspec
-
 from maxwell.errors import ProofError
 from maxwell.proofs.transformers.checkpoint_config import LAYERS_MAX, parse_config, parse_end_tokens
 from maxwell.proofs.transformers.checkpoint_files import (
@@ -28,9 +26,8 @@ from maxwell.proofs.transformers.manifest import (
     TOKENIZER_FILE,
     WEIGHTS_FILE,
     Architecture,
-    Family,
     Manifest,
-    Output,
+    ModelSummary,
 )
 from maxwell.proofs.transformers.quantiser import Quantiser
 from maxwell.proofs.transformers.safetensors_reader import find_weight_files, read_headers
@@ -65,27 +62,11 @@ _IGNORED_DECODING_SETTINGS: Final = {
 """Settings of generation_config.json that change a greedy reply, with their neutral values."""
 
 
-class CheckpointInfo(msgspec.Struct, frozen=True, kw_only=True):
+class CheckpointInfo(ModelSummary, frozen=True, kw_only=True):
     """A summary of a checkpoint that can be imported."""
 
-    family: Family
-    output: Output
-    layers: int
-    width: int
-    heads: int
-    key_heads: int
-    hidden: int
-    vocabulary: int
-    context_length: int
-    parameters: int
-    """Number of values in the imported weight file."""
     checkpoint_bytes: int
     """Size of the checkpoint's safetensors files."""
-    weight_bytes: int
-    """Size of the imported weight file."""
-    has_chat_template: bool
-    notes: tuple[str, ...]
-    """Differences between the imported model and the checkpoint."""
 
 
 class _Checkpoint(NamedTuple):

@@ -152,3 +152,24 @@ def _invalid(part: str, reason: object) -> ProofError:
         code="MX1703",
         hint="register the model again with `maxwell model register`",
     )
+
+
+class ModelSummary(msgspec.Struct, frozen=True, kw_only=True):
+    """The shape and size of a checkpoint or a registered model."""
+
+    family: Family
+    output: Output
+    layers: int
+    width: int
+    heads: int
+    key_heads: int
+    hidden: int
+    vocabulary: int
+    context_length: int
+    parameters: int
+    """Number of values in the imported weight file."""
+    weight_bytes: int
+    """Size of the imported weight file."""
+    has_chat_template: bool
+    notes: tuple[str, ...] = ()
+    """Differences between the imported model and the checkpoint."""
