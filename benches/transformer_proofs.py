@@ -88,7 +88,15 @@ def measure(name: str, case: Case, source: str, runs: int = 3) -> None:
     result("prove.peak_bytes", two["peak_bytes"], "bytes", "peak memory", target=case.memory_bytes)
 
     result("verify.proof_bytes", one["proof_bytes"], "bytes", "proof", target=case.proof_bytes)
-    result("verify.ms", one["verify_ms"], "ms", "verify, one thread")
+    emit(
+        f"verify.{name}.ms",
+        one["verify_ms"],
+        "ms",
+        what="verify, one thread",
+        row=row,
+        peer="float pass",
+        peer_value=float_ms,
+    )
     verify_ratio = one["verify_ms"] / float_ms
     result("verify.ratio", verify_ratio, "times", "verify / float", target=case.verify_ratio)
     result("verify.register_ms", register_ms, "ms", "register, CPU time")

@@ -18,6 +18,8 @@ ROWS: Final = (
     ("node", "node_latency_p50", "Submit and start a Wasm job, p50", "to run `true`"),
     ("market/decision", "auction_decide_n1000000", "Auction decision among a million bidders",
      "with a `BTreeMap`"),
+    ("transformer_proofs", "verify.gpt2.ms", "Verify a GPT-2 reply, 32 + 32 tokens",
+     "to run it again with NumPy"),
 )  # fmt: skip
 """The benchmark, measurement, label and baseline description of each row."""
 
