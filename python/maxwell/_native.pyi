@@ -26,6 +26,9 @@ __all__ = [
     "SecretVector",
     "Slot",
     "Slots",
+    "TransformerEngine",
+    "TransformerProver",
+    "TransformerSession",
     "admit",
     "end_at_random",
     "inspect",
@@ -37,6 +40,11 @@ __all__ = [
     "proof_verify_hidden_input",
     "proof_verify_link",
     "run_cell",
+    "transformer_header",
+    "transformer_layout",
+    "transformer_verify_embedding",
+    "transformer_verify_reply",
+    "transformer_witness_cells",
 ]
 
 ENGINE_VERSION: Final[str]
