@@ -210,6 +210,27 @@ mod tests {
         }
     }
 
+    /// A processor with AVX-512 never selects the AVX2 kernel on its own.
+    #[cfg(target_arch = "x86_64")]
+    #[test]
+    fn avx2_kernel_matches_scalar_code() {
+        let avx2 = pulp::x86::V3::try_new().map_or(pulp::Arch::Scalar, pulp::Arch::V3);
+        let (mut rng, length) = (Rng(2), 2 * TERMS + 21);
+        let mut random = |count, top: i64| -> Vec<i16> {
+            (0..count * length).map(|_| rng.int(-top, top - 1) as i16).collect()
+        };
+        let extreme = (vec![-128; 4 * length], vec![i16::MIN; BLOCK * length]);
+        for (digits, rows) in [(random(4, 128), random(BLOCK, 1 << 15)), extreme] {
+            let [found, expected] = [avx2, pulp::Arch::Scalar].map(|arch| {
+                let weights = std::array::from_fn(|row| &rows[row * length..][..length]);
+                let mut sums = [[0; BLOCK]];
+                Kernel::<4> { digits: &digits, weights, sums: &mut sums }.run(arch);
+                sums
+            });
+            assert_eq!(found, expected);
+        }
+    }
+
     #[test]
     fn extreme_values_do_not_overflow_a_lane() {
         let weights = vec![i16::MIN; 1 << 14];
