@@ -330,8 +330,11 @@ def test_high_temperature_raises_price_and_pauses_low_bids(tmp_path: Path) -> No
     sensor.write_text("50000")
     text = f'[node]\nbudget = "1 kJ"\n[heat]\nsensor = "{sensor}"\ntrip = 90\n'
     with running_daemon(tmp_path, text) as node:
-        low, high = (node.submit("samples:spin.wasm", bid=bid, funds="50 J") for bid in (1.1, 50.0))
-        await_true("both work", lambda: min(p.energy_uj for p in node.processes()) > 0)
+        # The low bidder starts alone, because it may win no auction against the high bidder.
+        low = node.submit("samples:spin.wasm", bid=1.1, funds="50 J")
+        await_true("the low bidder works", lambda: low.info().energy_uj > 0)
+        high = node.submit("samples:spin.wasm", bid=50.0, funds="500 J")
+        await_true("the high bidder works", lambda: high.info().energy_uj > 0)
         sensor.write_text("88000")
         await_true("the price rises", lambda: node.info().price_ppm > 1_200_000)
         await_true("the low bidder is paused", lambda: low.info().state == "broke")
