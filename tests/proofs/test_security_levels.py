@@ -133,6 +133,15 @@ def test_cli_reports_and_enforces_level(maxwell: Maxwell, here: Path) -> None:
     assert here.is_dir()
 
 
+@pytest.mark.usefixtures("here")
+def test_cli_security_is_a_minimum_for_a_registered_onnx_model(maxwell: Maxwell) -> None:
+    digest = maxwell("model", "register", INT8, "--security", "128").out.strip()
+    result = maxwell("prove", digest, str(SAMPLES), "-o", "p.bin", "--security", "100", "--json")
+    assert result.code == 0, result.err
+    made: Any = json.loads(result.out)
+    assert (made["model"], made["security"]) == (digest, 128)
+
+
 def test_cli_hiding_model_keeps_level(maxwell: Maxwell, here: Path) -> None:
     result = maxwell(
         "prove", INT8, str(SAMPLES), "-o", "p.bin", "--zk", "--security", "128", "--json"

@@ -316,15 +316,23 @@ class ModelStore:
             raise self.corruption_error(digest, error.message) from error
 
     def check_settings(self, digest: str, *, hiding: bool, security: int | None) -> None:
-        """Raises MX1700 unless a model hides its weights, if asked, and has this security."""
+        """Raises MX1700 unless a model hides its weights, if asked, and meets `security`.
+
+        `security` is a minimum for an ONNX model. For a transformer it selects a variant, so it
+        must match exactly.
+        """
         about = self.metadata(digest)
-        source = "SOURCE" if isinstance(about, TransformerMetadata) else "m.onnx"
+        is_transformer = isinstance(about, TransformerMetadata)
+        source = "SOURCE" if is_transformer else "m.onnx"
         if hiding and not about.hiding:
             raise ProofError(
                 f"model {digest[:16]}… was registered without hiding its weights",
                 hint=f"register it again with `maxwell model register --zk {source}`",
             )
-        if security is not None and (bits := self.security(digest)) != security:
+        if security is None:
+            return
+        bits = self.security(digest)
+        if bits < security or (is_transformer and bits != security):
             only = "only " if bits < security else ""
             raise ProofError(
                 f"model {digest[:16]}… was registered with {only}{bits} bits of security",

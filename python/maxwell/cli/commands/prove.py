@@ -94,7 +94,8 @@ def command(
     """Run a model on an input and write a proof of the result.
 
     MODEL is the digest or name of a registered model, an ONNX file, hf:OWNER/NAME or a checkpoint
-    directory. A registered model uses the settings it was registered with. Any other model is
+    directory. A registered model uses the settings it was registered with: --security is a
+    minimum for an ONNX model, and must match a transformer's level exactly. Any other model is
     registered first, at the level set by --security (100 bits by default).
 
     A language model generates a reply to --prompt by greedy decoding, using its chat template if it
@@ -291,7 +292,8 @@ def _resolve_model(
         data: Input to validate against the model.
         import_args: Calibration file, percentile and quantisation flags for an import.
         zk: Whether weights must be hidden.
-        security: Exact security level in bits, or None for any.
+        security: Minimum security of a registered model, or the level at which to register a
+            file, in bits; None for any.
         hide_input: Whether the proof will hide the input.
     """
     from maxwell.proofs.model_store import ModelStore
