@@ -45,7 +45,7 @@ def execute(port: BinaryIO, request: dict[str, Any]) -> int:
 
 def main() -> None:
     (CGROUP / "cgroup.subtree_control").write_text("+cpu +memory +pids")
-    descriptor = os.open(next(Path("/dev").glob("vport*")), os.O_RDWR)
+    descriptor = os.open(min(Path("/dev").glob("vport*")), os.O_RDWR)
     with open(descriptor, "rb") as requests, open(os.dup(descriptor), "wb") as replies:
         while True:
             if line := requests.readline():

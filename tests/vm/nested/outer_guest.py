@@ -1,14 +1,15 @@
-"""An emulated Linux host with KVM and only cgroup v2, for tests that this machine cannot run.
+"""An emulated Linux host with only cgroup v2, for tests that this machine cannot run.
 
-QEMU emulates AMD's virtualization extensions, so a real monitor can run inside. The guest has no
-network. Its clock counts instructions, so it behaves like an idle 1 GHz machine however slow or
-loaded the host is, and the tests' timeouts and energy budgets need no adjustment.
+The guest has no network. `KVM_HOST` emulates AMD's virtualization extensions, so a real monitor can
+run inside. The `SCHED_EXT` types can load a BPF scheduler: one has two CPUs, and the other has one
+CPU and a clock that does not depend on the host's load.
 """
 
 from __future__ import annotations
 
 import base64
 import json
+import re
 import shlex
 import socket
 import subprocess
@@ -16,12 +17,15 @@ import sys
 import time
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 from xml.etree import ElementTree
 
 from support.guests import REPOSITORY
+from vm.nested.identity import KERNEL_MARKER
 from vm.nested.outer_kernel import build_boot_files
+from vm.nested.prepare import KVM_KERNEL, SCHED_EXT_KERNEL, KernelChoice, libbpf_path
 from vm.nested.root_disk import QEMU, build_root_disk, find_program
 
 _ENVIRONMENT: Final = {
@@ -32,13 +36,32 @@ _ENVIRONMENT: Final = {
 }
 _KERNEL_ARGUMENTS: Final = (
     "console=ttyS0 quiet panic=-1 reboot=t pci=off no_timer_check tsc=reliable "
-    "tsc_early_khz=1000000 mitigations=off"
+    f"mitigations=off {KERNEL_MARKER}"
 )
 STALL_TIMEOUT_S: Final = 900
 """The longest wall time without output. The slowest step takes about a minute on an idle core.
 
 Timeouts inside the guest cannot replace this one: while it is busy, they take hours of wall time.
 """
+
+
+@dataclass(frozen=True)
+class GuestType:
+    kernel: KernelChoice
+    cpu_model: str
+    cpus: int = 1
+    icount_shift: int | None = 0
+    """Each instruction advances the guest's clock by 2**shift ns. None selects the host's clock.
+
+    With 0, the guest behaves like an idle 1 GHz machine however slow or loaded the host is, and the
+    tests' timeouts and energy budgets need no adjustment. Several CPUs need the host's clock: when
+    QEMU 7.2 counts instructions, one busy CPU can starve the others indefinitely.
+    """
+
+
+KVM_HOST: Final = GuestType(KVM_KERNEL, "EPYC,+svm,+npt")
+SCHED_EXT_HOST: Final = GuestType(SCHED_EXT_KERNEL, "Nehalem,+rdrand", cpus=2, icount_shift=None)
+SCHED_EXT_ICOUNT_HOST: Final = GuestType(SCHED_EXT_KERNEL, "Nehalem,+rdrand")
 
 
 class Completed(NamedTuple):
@@ -99,21 +122,30 @@ class OuterGuest:
 
 
 @contextmanager
-def boot(directory: Path, extra_paths: Sequence[Path] = ()) -> Generator[OuterGuest]:
+def boot(
+    directory: Path,
+    extra_paths: Sequence[Path] = (),
+    guest_type: GuestType = KVM_HOST,
+    qemu_options: Sequence[str] = (),
+) -> Generator[OuterGuest]:
     """Boots a guest whose disk also contains `extra_paths`, and kills it on exit."""
-    kernel, initramfs = build_boot_files(directory)
+    kernel, initramfs = build_boot_files(directory, guest_type.kernel)
     disk, console = directory / "root.ext4", directory / "console.log"
-    build_root_disk(disk, extra_paths)
+    has_kvm = guest_type.kernel == KVM_KERNEL
+    build_root_disk(disk, extra_paths, [] if has_kvm else [libbpf_path()])
+    clock_options, tsc_khz = _clock(guest_type)
     channel, guest_end = socket.socketpair()
     options = f"""
-        -M microvm,acpi=on,rtc=on -bios qboot.rom -accel tcg,tb-size=512 -icount shift=0
-        -cpu EPYC,+svm,+npt -m 4096 -rtc clock=vm -nodefaults -no-user-config -display none
+        -M microvm,acpi=on,rtc=on -bios qboot.rom -accel tcg,tb-size=512 {clock_options}
+        -cpu {guest_type.cpu_model} -smp {guest_type.cpus} -m 4096
+        -rtc clock=vm -nodefaults -no-user-config -display none
         -no-reboot -nic none -global virtio-mmio.force-legacy=false
         -device virtio-blk-device,drive=root -device virtio-serial-device
         -chardev socket,id=commands,fd={guest_end.fileno()} -device virtserialport,chardev=commands
     """.split()
     options += ("-drive", f"if=none,id=root,format=raw,cache=unsafe,file={disk}")
-    options += ("-kernel", str(kernel), "-initrd", str(initramfs), "-append", _KERNEL_ARGUMENTS)
+    options += ("-kernel", str(kernel), "-initrd", str(initramfs))
+    options += ("-append", f"{_KERNEL_ARGUMENTS} tsc_early_khz={tsc_khz}", *qemu_options)
     with channel, console.open("wb") as log:
         with guest_end:
             qemu = subprocess.Popen(
@@ -127,10 +159,20 @@ def boot(directory: Path, extra_paths: Sequence[Path] = ()) -> Generator[OuterGu
             guest = OuterGuest(channel, console)
             # Cached bytecode and file digests assume that files are not from the future.
             assert guest.run("date", "-s", f"@{int(time.time())}").status == 0
-            workaround = Path(__file__).with_name("interrupt_workaround.py")
-            assert guest.run(sys.executable, "-IS", str(workaround)).status == 0
+            if has_kvm:
+                workaround = Path(__file__).with_name("interrupt_workaround.py")
+                assert guest.run(sys.executable, "-IS", str(workaround)).status == 0
             yield guest
         finally:
             qemu.kill()
             qemu.wait()
             disk.unlink()
+
+
+def _clock(guest_type: GuestType) -> tuple[str, int]:
+    """Returns QEMU's clock options and the resulting frequency of the guest's TSC in kHz."""
+    if guest_type.icount_shift is not None:
+        return f"-icount shift={guest_type.icount_shift}", 1_000_000
+    bogomips = re.search(r"^bogomips\s*: (\S+)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
+    assert bogomips, "/proc/cpuinfo does not give the TSC frequency"
+    return "", round(float(bogomips[1]) * 500)

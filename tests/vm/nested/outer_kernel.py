@@ -1,4 +1,4 @@
-"""Builds the outer guest's kernel and initramfs from the package that Maxwell's VMs use."""
+"""Builds the outer guest's kernel and initramfs from Debian's cloud kernel."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final
 
 from maxwell.vm.images.boot_files import CpioEntry, cpio_archive
 from maxwell.vm.images.kernel import cached_kernel
-from vm.nested.prepare import MODULES
+from vm.nested.prepare import KernelChoice
 from vm.nested.root_disk import find_program
 
 _INIT: Final = f"""#!/busybox sh
@@ -34,9 +34,9 @@ exec /busybox switch_root /new /bin/sh -c \
 """
 
 
-def build_boot_files(directory: Path) -> tuple[Path, Path]:
+def build_boot_files(directory: Path, choice: KernelChoice) -> tuple[Path, Path]:
     """Writes the initramfs; returns the paths of the kernel and the initramfs."""
-    kernel = cached_kernel(MODULES)
+    kernel = cached_kernel(choice.modules, choice.suite)
     assert kernel, "the outer guest's kernel is missing: run `python tests/vm/nested/prepare.py`"
     files = {"init": _INIT.encode(), "busybox": find_program("busybox").read_bytes()}
     files |= {x: (kernel.directory / x).read_bytes() for x in kernel.files if x != "vmlinux"}

@@ -1,13 +1,64 @@
-"""Downloads the outer guest's kernel, so that the tests themselves need no network."""
+"""Downloads the outer guest's kernels and libbpf, so that the tests themselves need no network.
+
+usage: prepare.py [kvm] [sched_ext]     (default: both)
+"""
 
 import os
+import platform
+import sys
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
+from maxwell.vm.images.apt import Apt
 from maxwell.vm.images.kernel import ensure_kernel
+from maxwell.vm.images.kernel_package import unpack_packages
+from maxwell.vm.images.staging import locked, staging_directory
+from maxwell.vm.storage import vm_directory
 
-MODULES: Final = ("virtio_mmio", "virtio_blk", "crc32c_generic", "kvm_amd")
+
+class KernelChoice(NamedTuple):
+    modules: tuple[str, ...]
+    suite: str | None = None
+
+
+KVM_KERNEL: Final = KernelChoice(("virtio_mmio", "virtio_blk", "crc32c_generic", "kvm_amd"))
+SCHED_EXT_KERNEL: Final = KernelChoice(
+    ("virtio_mmio", "virtio_blk", "virtio_console", "ext4"), "trixie-backports"
+)
+"""The kernels of Debian 12 and 13 are built without sched_ext."""
+
+
+def libbpf_path() -> Path:
+    """Returns where the guest's libbpf is cached."""
+    return vm_directory() / "outer-guest/libbpf.so.1"
+
+
+def ensure_libbpf() -> None:
+    """Downloads libbpf 1.4 or later, built for the host's C library, which the guest also uses."""
+    with locked("libbpf"), staging_directory() as staging:
+        if libbpf_path().exists():
+            return
+        apt = Apt(staging / "apt")
+        apt.update()
+        if platform.freedesktop_os_release().get("VERSION_CODENAME") == "bookworm":
+            apt = apt.for_suite("bookworm-backports")  # Debian 12 has libbpf 1.1.
+        unpack_packages(apt.download(["libbpf1"]), staging / "tree")
+        libbpf_path().parent.mkdir(exist_ok=True)
+        next(staging.glob("tree/**/libbpf.so.1")).resolve().replace(libbpf_path())
+
+
+def use_checkout_cache() -> None:
+    """Selects the same default directory as the Makefile and tests/conftest.py."""
+    os.environ.setdefault("MAXWELL_VM_DIR", str(Path(__file__).parents[3] / ".cache/maxwell-vm"))
+
 
 if __name__ == "__main__":
-    os.environ.setdefault("MAXWELL_VM_DIR", str(Path(__file__).parents[3] / ".cache/maxwell-vm"))
-    ensure_kernel(print, modules=MODULES)
+    use_checkout_cache()
+    guests = sys.argv[1:] or ["kvm", "sched_ext"]
+    if not {"kvm", "sched_ext"}.issuperset(guests):
+        sys.exit(__doc__)
+    if "kvm" in guests:
+        ensure_kernel(print, modules=KVM_KERNEL.modules)
+    if "sched_ext" in guests:
+        ensure_kernel(print, modules=SCHED_EXT_KERNEL.modules, suite=SCHED_EXT_KERNEL.suite)
+        ensure_libbpf()

@@ -21,6 +21,7 @@ SOURCES_VARIABLE: Final = "MAXWELL_VM_APT_SOURCES"
 """Names a `.list` or `.sources` file to use instead of the system's package sources."""
 
 _SYSTEM_LISTS: Final = Path("/var/lib/apt/lists")
+_DEBIAN_KEYRING: Final = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
 _HOOKS: Final = (
     "APT::Update::Pre-Invoke",
     "APT::Update::Post-Invoke",
@@ -47,7 +48,7 @@ class Apt:
     Sources, keys, pins, credentials and proxy settings are the system's.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, sources: Path | str | None = None) -> None:
         self._directory = directory
         self.archives = directory / "archives"
         self._update_errors: list[str] = []
@@ -72,7 +73,7 @@ class Apt:
             "Acquire::Languages": "none",
             **{f"Acquire::IndexTargets::deb::{x}::DefaultEnabled": "no" for x in _UNUSED_INDEXES},
         }
-        if sources := os.environ.get(SOURCES_VARIABLE):
+        if sources := sources or os.environ.get(SOURCES_VARIABLE):
             _copy_sources(Path(sources), directory / "sources")
             settings["Dir::Etc::SourceList"] = "/dev/null"
             settings["Dir::Etc::SourceParts"] = directory / "sources"
@@ -89,6 +90,27 @@ class Apt:
         """Refreshes the package lists. A failed source matters only if a download then fails."""
         output = self._run(["apt-get", "--quiet", "update"], "read the package lists", check=False)
         self._update_errors = [line for line in output if line.startswith(("E:", "W: Failed"))]
+
+    def debian_mirror(self) -> str:
+        """Returns the URL of Debian's main archive among the sources. Call `update` first."""
+        filters = ["Origin: Debian", "Label: Debian", "Identifier: Packages"]
+        argv = ["apt-get", "indextargets", "--format", "$(REPO_URI)", *filters]
+        if mirrors := self._run(argv, "list the package sources"):
+            return mirrors[0]
+        raise VmError(
+            f"no package source is a Debian mirror{self.describe_update_errors()}",
+            code="MX2104",
+            hint=f"set {SOURCES_VARIABLE} to a file that lists a Debian mirror",
+        )
+
+    def for_suite(self, suite: str) -> Apt:
+        """Returns an updated `Apt` whose only source is one suite of the same Debian mirror."""
+        sources = self._directory / f"{suite}.list"
+        options = f"[signed-by={_DEBIAN_KEYRING}] " if _DEBIAN_KEYRING.is_file() else ""
+        sources.write_text(f"deb {options}{self.debian_mirror()} {suite} main\n")
+        apt = Apt(self._directory / suite, sources)
+        apt.update()
+        return apt
 
     def dependencies(self, package: str) -> list[str]:
         """Returns a package's direct dependencies, or nothing if no source has the package."""

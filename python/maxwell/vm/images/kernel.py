@@ -56,10 +56,10 @@ class Kernel(msgspec.Struct, frozen=True, kw_only=True):
         return self.directory / "vmlinux"
 
 
-def cached_kernel(modules: Sequence[str] = MODULES) -> Kernel | None:
+def cached_kernel(modules: Sequence[str] = MODULES, suite: str | None = None) -> Kernel | None:
     """Returns the configured kernel if it is cached and intact."""
     with suppress(OSError, msgspec.DecodeError):
-        kernel = msgspec.json.decode(_index_path(modules).read_bytes(), type=Kernel)
+        kernel = msgspec.json.decode(_index_path(modules, suite).read_bytes(), type=Kernel)
         digests = {name: cached_digest(kernel.directory / name) for name in kernel.files}
         if (digests, _source_stamp()) == (kernel.files, kernel.source_stamp):
             return kernel
@@ -67,24 +67,32 @@ def cached_kernel(modules: Sequence[str] = MODULES) -> Kernel | None:
 
 
 def ensure_kernel(
-    progress: Progress, *, modules: Sequence[str] = MODULES, update: bool = False
+    progress: Progress,
+    *,
+    modules: Sequence[str] = MODULES,
+    suite: str | None = None,
+    update: bool = False,
 ) -> Kernel:
-    """Returns the configured kernel, fetching it if it is missing or corrupt, or on `update`."""
-    if not update and (kernel := cached_kernel(modules)):
+    """Returns the configured kernel, fetching it if it is missing or corrupt, or on `update`.
+
+    Args:
+        suite: The Debian suite to download from, instead of those in the system's sources.
+    """
+    if not update and (kernel := cached_kernel(modules, suite)):
         return kernel
     with (
         translate_os_errors("store the guest kernel"),
         locked("kernel", lambda: progress("waiting for another download of the guest kernel")),
     ):
-        if not update and (kernel := cached_kernel(modules)):
+        if not update and (kernel := cached_kernel(modules, suite)):
             return kernel
         with staging_directory() as staging:
-            kernel = _extract(staging, modules, progress)
+            kernel = _extract(staging, modules, suite, progress)
             (staging / "index").write_bytes(msgspec.json.encode(kernel))
             (kernel.directory / "modules").mkdir(parents=True, exist_ok=True)
             for name in kernel.files:
                 (staging / "kernel" / name).replace(kernel.directory / name)
-            (staging / "index").replace(_index_path(modules))
+            (staging / "index").replace(_index_path(modules, suite))
         return kernel
 
 
@@ -98,12 +106,14 @@ def superseded_kernels() -> list[Path]:
     return [path for path in directory.iterdir() if path.is_dir() and path.name not in current]
 
 
-def _extract(staging: Path, modules: Sequence[str], progress: Progress) -> Kernel:
+def _extract(
+    staging: Path, modules: Sequence[str], suite: str | None, progress: Progress
+) -> Kernel:
     from maxwell.vm.images import kernel_package
 
     source = _custom_source()
     if source is None:
-        packages = kernel_package.download_kernel(staging, progress)
+        packages = kernel_package.download_kernel(staging, progress, suite)
     else:
         packages = sorted(source.glob("*.deb")) if source.is_dir() else [source]
     progress("unpacking the guest kernel")
@@ -145,8 +155,8 @@ def _source_stamp() -> str:
     return " ".join(str(path.lstat().st_ctime_ns) for path in sorted(files))
 
 
-def _index_path(modules: Sequence[str]) -> Path:
+def _index_path(modules: Sequence[str], suite: str | None) -> Path:
     """Returns the file that records which kernel the current configuration resolves to."""
     source = _custom_source()
-    key = "\0".join([*modules, *([str(source)] if source else [])])
+    key = "\0".join([*modules, *(str(x) for x in (source, suite) if x)])
     return vm_directory() / "kernels" / f"{hashlib.sha256(os.fsencode(key)).hexdigest()[:16]}.json"

@@ -29,8 +29,8 @@ _HINT: Final = (
 _ELF_MAGIC: Final = b"\x7fELF"
 
 
-def download_kernel(staging: Path, progress: Progress) -> list[Path]:
-    """Downloads the packages of Debian's cloud kernel."""
+def download_kernel(staging: Path, progress: Progress, suite: str | None = None) -> list[Path]:
+    """Downloads the packages of Debian's cloud kernel, from `suite` if one is given."""
     if find_tool("apt-get") is None:
         raise VmError(
             "cannot download the guest kernel: this system has no apt", code="MX2101", hint=_HINT
@@ -39,7 +39,9 @@ def download_kernel(staging: Path, progress: Progress) -> list[Path]:
     progress("reading the package lists")
     apt = Apt(staging / "apt")
     apt.update()
-    packages = next(filter(None, (_kernel_packages(apt, name) for name in _METAPACKAGES)), None)
+    if suite is not None:
+        apt = apt.for_suite(suite)
+    packages = next(filter(None, (kernel_packages(apt, name) for name in _METAPACKAGES)), None)
     if packages is None:
         raise VmError(
             "cannot download the guest kernel: no package source has Debian's "
@@ -51,7 +53,8 @@ def download_kernel(staging: Path, progress: Progress) -> list[Path]:
     return apt.download(packages)
 
 
-def _kernel_packages(apt: Apt, metapackage: str) -> list[str]:
+def kernel_packages(apt: Apt, metapackage: str) -> list[str]:
+    """Returns the packages with the kernel and the modules that a metapackage depends on."""
     found = [metapackage]
     for package in found:
         dependencies = apt.dependencies(package)
