@@ -2,7 +2,8 @@
 
 Codes are grouped by category: MX10xx configuration, MX11xx modules, MX12xx guests, MX13xx ledger
 and rewards, MX14xx energy, MX15xx auction, MX16xx receipts, MX17xx proofs, MX18xx thermal control,
-MX19xx internal errors (experiments from MX1950), MX20xx daemon and cluster, MX21xx microVMs.
+MX19xx internal errors (experiments from MX1950), MX20xx daemon and cluster, MX21xx microVMs,
+MX22xx the kernel scheduler and the node image.
 """
 
 from typing import Final
@@ -704,6 +705,43 @@ EXPLANATIONS: Final[dict[str, str]] = {
     "MX2109": (
         "The VM image is used by a running or suspended VM, so it was not removed. With `--force`, "
         "a running VM continues but cannot be suspended, and a suspended VM cannot resume."
+    ),
+    "MX2200": (
+        "`--scheduler kernel` requires sched_ext, which this kernel lacks. Boot Linux 6.12 or "
+        "later with `CONFIG_SCHED_CLASS_EXT=y`, or use the freezer. `maxwell doctor` lists every "
+        "unmet requirement of the kernel scheduler."
+    ),
+    "MX2201": (
+        "The kernel has no BTF type information, which libbpf needs to load the kernel scheduler. "
+        "Boot a kernel that was built with `CONFIG_DEBUG_INFO_BTF=y`."
+    ),
+    "MX2202": (
+        "Loading the kernel scheduler requires root, or the capabilities `CAP_BPF` and "
+        "`CAP_PERFMON`. Run the node with these privileges, or use the freezer."
+    ),
+    "MX2203": (
+        "The kernel scheduler is loaded with the system's `libbpf.so.1`, which is missing or older "
+        "than version 1.4."
+    ),
+    "MX2204": (
+        "The kernel scheduler identifies jobs by their cgroup v2 directory. `/sys/fs/cgroup` must "
+        "be a pure cgroup v2 hierarchy, and `MAXWELL_METER` must not select another backend."
+    ),
+    "MX2205": (
+        "The kernel scheduler controls the whole machine and identifies cells by their process "
+        "IDs, so the node must run in the initial PID namespace, outside any container."
+    ),
+    "MX2206": (
+        "Linux allows one sched_ext scheduler at a time, and another one is attached. Stop the "
+        "program that loaded it. `/sys/kernel/sched_ext/root/ops` has the scheduler's name."
+    ),
+    "MX2207": (
+        "The kernel scheduler runs one auction per CPU, so a node cannot have more cells than the "
+        "CPUs that it may use."
+    ),
+    "MX2208": (
+        "The host meets the kernel scheduler's requirements, but libbpf or Linux refused to load "
+        "it, for example because of a security policy. No job has started."
     ),
 }
 """Explanations by error code. A test checks that every code in the sources has one."""

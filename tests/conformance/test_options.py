@@ -201,6 +201,7 @@ NODE_VALUES = {
     "allow_emulated_tenants": True,
     "tenant_memory_max": "1 GiB",
     "tenant_hosts": [],
+    "scheduler": "kernel",
 }
 
 

@@ -24,7 +24,17 @@ from maxwell.records.ledger_types import Credits
 
 SPECIAL_CHARS = 'a"b\\c\nd}{=,é'
 UNITS = ("joules", "credits", "seconds", "watts", "bytes", "ratio", "dollars")
-COUNTS = ("cells", "processes", "warnings", "results", "calls", "windows", "info", "lost")
+COUNTS = (
+    "cells",
+    "processes",
+    "warnings",
+    "results",
+    "calls",
+    "windows",
+    "info",
+    "lost",
+    "ejections",
+)
 
 
 def sample_snapshot() -> MetricsSnapshot:

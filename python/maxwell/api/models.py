@@ -291,6 +291,10 @@ class Node(msgspec.Struct, kw_only=True, frozen=True):
     """Temperature in millidegrees Celsius; None without a valid sensor reading."""
     vm_progress: str = ""
     """The current step while the node prepares a VM image or template; otherwise empty."""
+    scheduler: str = "freezer"
+    """The active scheduler of Linux commands and VMs: `freezer` or `kernel`."""
+    scheduler_ejection: str | None = None
+    """Linux's reason, if it has ejected the kernel scheduler and the freezer has taken over."""
 
 
 class VmSupport(msgspec.Struct, kw_only=True, frozen=True):

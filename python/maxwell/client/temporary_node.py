@@ -123,7 +123,11 @@ class LocalNode:
 
 
 def local_node(
-    *, power: str | None = None, budget: str | None = None, cells: int | None = None
+    *,
+    power: str | None = None,
+    budget: str | None = None,
+    cells: int | None = None,
+    scheduler: str | None = None,
 ) -> LocalNode:
     """Returns a temporary node that runs for the duration of a `with` or `async with` block.
 
@@ -134,7 +138,8 @@ def local_node(
         power: the power cap, such as `12 W`.
         budget: a fixed energy budget, instead of a power cap.
         cells: the number of cores that run workloads.
+        scheduler: `freezer` (the default) or `kernel`; see `maxwell up --scheduler`.
     """
-    settings = {"--power": power, "--budget": budget, "--cells": cells}
+    settings = {"--power": power, "--budget": budget, "--cells": cells, "--scheduler": scheduler}
     options = [[name, str(value)] for name, value in settings.items() if value is not None]
     return LocalNode([word for pair in options for word in pair])

@@ -47,6 +47,7 @@ NODE_KEYS: Final = (
     "allow_emulated_tenants",
     "tenant_memory_max",
     "tenant_hosts",
+    "scheduler",
 )
 SLICE_NS_MIN: Final = 50_000
 SLICE_NS_MAX: Final = 100_000_000
@@ -98,6 +99,7 @@ def read_node(table: Table, cpus: int) -> NodeConfig:
     # Clamp the file's value so that a fleet runs on smaller machines. `check_fleet` rejects an
     # excessive command-line value.
     missing = 0 if deterministic or "cells" in table.overridden else max(0, cells - cpus)
+    scheduler = table.choice("scheduler", ("freezer", "kernel"), default="freezer")
     return NodeConfig(
         cells=cells - missing,
         cells_missing=missing,
@@ -136,6 +138,7 @@ def read_node(table: Table, cpus: int) -> NodeConfig:
             "tenant_memory_max", default=TENANT_MEMORY_MAX_BYTES_DEFAULT, minimum=0, maximum=1 << 50
         ),
         tenant_hosts=read_allow_hosts(table, "tenant_hosts"),
+        scheduler="kernel" if scheduler == "kernel" else "freezer",
     )
 
 

@@ -41,6 +41,7 @@ HORIZON_DIVISOR: Final = 4
 
 
 Metering = Literal["counted", "timed"]
+SchedulerName = Literal["freezer", "kernel"]
 Restart = Literal["never", "lost", "on-failure", "always"]
 OnBroke = Literal["kill", "pause"]
 
@@ -84,6 +85,8 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Limit on the total `memory_max` of the VMs that one grant's remote holders run."""
     tenant_hosts: tuple[str, ...] = ()
     """The hosts that remote grant holders may list in `allow_hosts`."""
+    scheduler: SchedulerName = "freezer"
+    """Whether cells freeze and thaw commands, or a sched_ext program schedules them."""
 
 
 SIMULATED: Final = "simulated"

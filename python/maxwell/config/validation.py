@@ -120,6 +120,7 @@ class FleetValidator:
         Raises:
             ConfigError: this step or an earlier one recorded an error.
         """
+        self._check_scheduler()
         self._check_deterministic()
         self._check_cells(cpus)
         self._check_funds()
@@ -136,6 +137,18 @@ class FleetValidator:
                     f"use at most {bid_ppm_max}, which is {BID_CAP_FACTOR} times the reserve price",
                 )
         self._errors.raise_if_any()
+
+    def _check_scheduler(self) -> None:
+        """Rejects the kernel scheduler in a run. It takes over the host, so only a node has it."""
+        if self._use == "run" and self._fleet.node.scheduler == "kernel":
+            self._add_error(
+                "node",
+                "",
+                "scheduler",
+                'scheduler: "kernel" requires a node, because it schedules the whole machine',
+                "MX1009",
+                "remove scheduler, or use `maxwell up --scheduler kernel` and `maxwell submit`",
+            )
 
     def _check_pausing(self) -> None:
         """Rejects `on_broke = "pause"` if the process could never run or receive more funds."""

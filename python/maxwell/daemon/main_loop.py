@@ -103,6 +103,11 @@ class Daemon:
         log_retention: RetentionPolicy | None = None,
         cluster: Mapping[str, object] | None = None,
     ) -> None:
+        if config.scheduler == "kernel":
+            from maxwell.engine.kernel.probe import Host, require_support
+
+            # Fail before calibration, and before recovery changes the state directory.
+            require_support(Host.current(), config.cells)
         self._state = state
         self._file_config = file_config
         self._listeners = listeners

@@ -22,6 +22,7 @@ from maxwell.engine.core.worker_protocol import Output, ProcessExited, UnknownPr
 from maxwell.engine.drivers.wasm.calibration import select_energy_model
 from maxwell.engine.drivers.wasm.driver import WasmDriver
 from maxwell.engine.engine import Engine
+from maxwell.engine.kernel.ejection import EjectionMonitor
 from maxwell.engine.placement import Placement
 from maxwell.engine.subsystems.batch_queue import BatchQueue
 from maxwell.engine.subsystems.bid_weighting import BidWeighting
@@ -162,7 +163,7 @@ class AuctionEngine(Engine):
         self.predictions = PredictionSubsystem(self, self._results, self._workdir.directory)
         for process in fleet.processes:
             self.add(process, admitted[process.name])
-        self.scheduler = self.cell_pool = CellPool(clock, self.energy)
+        self.scheduler = self.cell_pool = self._make_cell_pool()
         stack.callback(self.cell_pool.close)
         self.placement = Placement(
             self,
@@ -186,6 +187,7 @@ class AuctionEngine(Engine):
         self._register(
             self.thermal,
             self.placement,
+            EjectionMonitor(self, self.cell_pool),
             PauseReserves(self),
             requests,
             self.inferences,
@@ -219,6 +221,13 @@ class AuctionEngine(Engine):
         return self._workdir.directory
 
     # Initialization.
+
+    def _make_cell_pool(self) -> CellPool:
+        if self.config.scheduler == "freezer":
+            return CellPool(self.clock, self.energy)
+        from maxwell.engine.kernel.pool import KernelCellPool
+
+        return KernelCellPool(self.clock, self.energy, self.config)
 
     def _make_thermal(self) -> ThermalSubsystem | None:
         config = self._fleet.heat

@@ -9,7 +9,6 @@ from maxwell.engine.core.process_state import MOVED, ExitStatus
 from maxwell.engine.core.spending_limits import energy_exhausted
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import Revoked, Started
-from maxwell.engine.workers.core_group import CoreGroup
 from maxwell.errors import InsufficientEnergy, InternalError
 from maxwell.grants.job_names import unqualified_name
 
@@ -54,7 +53,6 @@ class Placement(Subsystem):
         self._kills: list[tuple[str, str]] = []
         self._shared_dir = shared_dir
         self._cells_of: dict[int, tuple[Cell, ...]] = {}
-        self._groups: dict[int, CoreGroup] = {}
         self._placed = [0] * config.cells
 
     def kill(self, name: str, reason: str) -> None:
@@ -141,15 +139,14 @@ class Placement(Subsystem):
 
     def secondary_processes(self, cell: Cell) -> list[ProcessEntry]:
         """Returns the commands that run on `cell` but keep their balance on another worker."""
-        pids = [pid for pid in self._groups if cell in self._cells_of[pid][1:]]
+        pids = self._cells.secondary_pids(cell)
         return [entry for pid in pids if (entry := self._processes.known[pid]).is_scheduled]
 
     def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
         """Releases the workers of a process that has exited or is moving to another worker."""
         del slot, ending, t_ns
         self._uncount(entry)
-        if group := self._groups.pop(entry.pid, None):
-            group.close()
+        self._cells.unassign(entry.pid)
 
     def _uncount(self, entry: ProcessEntry) -> None:
         for cell in self._cells_of.pop(entry.pid, ()):
@@ -173,7 +170,6 @@ class Placement(Subsystem):
         for cell in cells:
             self._placed[cell.number] += 1
             self._cells.loads[cell.number] += int(ratio ** (1 << node.temperature_log2))
-        deliver, cpus = cells[0].queue, [] if cells[0].core is None else [cells[0].core]
         common: Message = {
             "op": "spawn",
             "pid": entry.pid,
@@ -192,18 +188,17 @@ class Placement(Subsystem):
             entry.is_scheduled = True
             # The owner may have changed the bid while the driver was starting the process.
             bid = {"urgency_millis": entry.config.urgency_millis, "bid_ppm": entry.config.bid_ppm}
-            deliver({**common, **bid, **driver_fields, "credits": purse})
+            message = {**common, **bid, **driver_fields, "credits": purse}
+            self._cells.spawn(entry.pid, cells[0], message)
 
         if not entry.capabilities.movable:
             self._processes.begin(entry)  # Started processes are never migrated.
         entry.is_scheduled = False
-        if len(cells) > 1:
-            try:
-                group = self._groups[entry.pid] = CoreGroup(entry.pid, cells, self._shared_dir)
-            except OSError as error:
-                self._fail_start(entry, f"failed to allocate shared memory: {error.strerror}")
-                return
-            deliver, cpus = group.spawn, group.cpus
+        try:
+            cpus = self._cells.assign(entry.pid, cells, self._shared_dir)
+        except OSError as error:
+            self._fail_start(entry, f"failed to allocate shared memory: {error.strerror}")
+            return
         self._engine.driver_of(config).start(entry, cpus, spawn)
 
     # Work stealing.

@@ -130,6 +130,15 @@ def _node_metrics(snapshot: MetricsSnapshot) -> list[str]:
             str(snapshot.cells_lost),
         ),
         *_single_metric(
+            "scheduler_info", "gauge", "Active scheduler", "1", {"scheduler": node.scheduler}
+        ),
+        *_single_metric(
+            "scheduler_ejections_total",
+            "counter",
+            "Number of times that Linux ejected the kernel scheduler",
+            str(int(node.scheduler_ejection is not None)),
+        ),
+        *_single_metric(
             "warnings_total", "counter", "Number of warnings logged", str(snapshot.warnings)
         ),
         *_single_metric(

@@ -37,6 +37,12 @@ if TYPE_CHECKING:
     help="Number of CPU cores to run workloads on.  [default: all]",
 )
 @click.option(
+    "--scheduler",
+    type=click.Choice(["freezer", "kernel"]),
+    help="How to schedule Linux commands and VMs: by freezing them from user space, or inside the "
+    "kernel, which requires root and sched_ext.  [default: freezer]",
+)
+@click.option(
     "--state",
     type=click.Path(path_type=Path),
     metavar="DIR",
@@ -129,6 +135,7 @@ def command(
     power: str | None,
     budget: str | None,
     cells: int | None,
+    scheduler: str | None,
     state: Path | None,
     port: int,
     no_page: bool,
@@ -188,6 +195,7 @@ def command(
         "power": power,
         "budget": budget,
         "cells": cells,
+        "scheduler": scheduler,
         "allow_emulated_tenants": allow_emulated_tenants or None,
         "tenant_memory_max": tenant_memory_max,
         "tenant_hosts": list(tenant_hosts) or None,
@@ -272,6 +280,8 @@ def _describe_limits(config: NodeConfig) -> str:
     from maxwell.units import format_energy, format_power
 
     noun = "core" if config.cells == 1 else "cores"
+    if config.scheduler == "kernel":
+        noun += " (kernel scheduler)"
     if config.power_mw is None:
         return f"{config.cells} {noun}, a budget of {format_energy(config.budget_uj or 0)}"
     return f"{config.cells} {noun}, at most {format_power(config.power_mw)}"

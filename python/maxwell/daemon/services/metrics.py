@@ -158,4 +158,7 @@ def status_line(engine: AuctionEngine, storage_error: MaxwellError | None = None
     power = f"{format_power(engine.stats.power_mw)}"
     if engine.config.power_mw is not None:
         power += f" of {format_power(engine.config.power_mw)}"
-    return f"{count:,} process{'' if count == 1 else 'es'}, {power}"
+    line = f"{count:,} process{'' if count == 1 else 'es'}, {power}"
+    if engine.cell_pool.ejection_reason is not None:
+        line += "; kernel scheduler ejected, using the freezer"
+    return line

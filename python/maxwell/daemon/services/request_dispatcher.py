@@ -646,6 +646,8 @@ class RequestDispatcher:
             state=str(self._state),
             vm_progress=self._journal.vm_progress,
             temperature_mc=None if engine.thermal is None else engine.thermal.view().temperature_mc,
+            scheduler=engine.cell_pool.active_scheduler,
+            scheduler_ejection=engine.cell_pool.ejection_reason,
         )
 
 

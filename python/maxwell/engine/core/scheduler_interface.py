@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 class Scheduler(Protocol):
     """Grants CPU time to running processes and charges it to their credit balances.
 
-    `CellPool` and `DirectScheduler` implement this interface.
+    `CellPool`, `KernelCellPool` and `DirectScheduler` implement this interface.
     """
 
     def watch(self, source: int) -> None:
@@ -29,6 +29,10 @@ class Scheduler(Protocol):
 
     def broadcast(self, message: Message) -> None:
         """Submits a control message to all worker processes."""
+        ...
+
+    def on_kill(self, pid: int) -> None:
+        """Lets a command that is being sent SIGKILL exit, even if it cannot pay. Idempotent."""
         ...
 
 

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.energy_attribution import NodeEnergy
     from maxwell.engine.core.event_log_writer import Journal
     from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
+    from maxwell.engine.core.scheduler_interface import Scheduler
     from maxwell.engine.core.worker_protocol import CellEvent, Message
 
 
@@ -64,6 +65,11 @@ class EngineContext(Protocol):
     @property
     def config(self) -> NodeConfig:
         """The node's settings."""
+        ...
+
+    @property
+    def scheduler(self) -> Scheduler:
+        """The scheduler that grants and charges CPU time."""
         ...
 
     @property

@@ -137,6 +137,15 @@ class UnknownProcess(msgspec.Struct, frozen=True, tag_field="event", tag="unknow
     credits: int
 
 
+class SchedulerFallback(msgspec.Struct, frozen=True, tag_field="event", tag="scheduler_fallback"):
+    """Reports that a command moved to the freezer after Linux ejected the kernel scheduler."""
+
+    pid: int
+    t_ns: int
+    gap_cpu_ns: int
+    """The CPU time that the kernel scheduler did not record, which was billed from `cpu.stat`."""
+
+
 CellEvent: TypeAlias = (
     Started
     | Output
@@ -150,6 +159,7 @@ CellEvent: TypeAlias = (
     | ProcessExited
     | Revoked
     | UnknownProcess
+    | SchedulerFallback
 )
 
 

@@ -87,6 +87,9 @@ class DirectScheduler:
     def broadcast(self, message: Message) -> None:
         self.send(0, message)
 
+    def on_kill(self, pid: int) -> None:
+        """Does nothing, because a supervisor can kill a frozen command."""
+
     # Balance.
 
     @property

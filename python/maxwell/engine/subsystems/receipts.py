@@ -94,6 +94,7 @@ LEGACY_NODE_VALUES: Final = {
     "allow_emulated_tenants": False,
     "tenant_memory_max_bytes": TENANT_MEMORY_MAX_BYTES_DEFAULT,
     "tenant_hosts": (),
+    "scheduler": "freezer",
 }
 """Newer node keys and their legacy values, which are omitted from the fleet hash."""
 

@@ -29,7 +29,7 @@ class CoreGroup:
 
     def __init__(self, pid: int, cells: Sequence[Cell], directory: Path) -> None:
         self._pid = pid
-        self._cells = cells
+        self.cells: Final = cells
         self._path = directory / f"cores-{pid}"
         usable = sorted(os.sched_getaffinity(0))
         self.cpus: Final = [
@@ -44,12 +44,12 @@ class CoreGroup:
     def spawn(self, message: Message) -> None:
         """Sends the command's `spawn` message to every worker."""
         tree = cast("Message", message["tree"])
-        for rank, cell in enumerate(self._cells):
+        for rank, cell in enumerate(self.cells):
             group = {"path": str(self._path), "cpus": self.cpus, "rank": rank}
             cell.queue({**message, "tree": {**tree, "group": group}})
 
     def close(self) -> None:
         """Removes an exited command from all workers but the first, and deletes the state file."""
-        for cell in self._cells[1:]:
+        for cell in self.cells[1:]:
             cell.queue({"op": "kill", "pid": self._pid, "outcome": "killed", "reason": ""})
         self._path.unlink(missing_ok=True)

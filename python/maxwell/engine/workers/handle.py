@@ -26,7 +26,7 @@ from maxwell.engine.core.worker_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterator, Mapping, Sequence
 
 _MAIN: Final = Path(__file__).with_name("main.py")
 _READ_BYTES: Final = 1 << 20
@@ -52,6 +52,7 @@ class Cell:
         config: the initial configuration message.
         environ: the subprocess environment.
         stdin: the socket over which the cell requests a guest's standard input, if any.
+        fds: descriptors that the cell inherits under the same numbers, also after a restart.
     """
 
     def __init__(
@@ -61,6 +62,7 @@ class Cell:
         environ: Mapping[str, str],
         *,
         stdin: socket.socket | None = None,
+        fds: Sequence[int] = (),
     ) -> None:
         self.number = number
         self.restarts = 0
@@ -69,6 +71,7 @@ class Cell:
         self._config = config
         self._environ = dict(environ)
         self._stdin = stdin
+        self._fds = fds
         self._previous_totals = CellTotals()
         self._crash_times_ns: deque[int] = deque(maxlen=RESTARTS_MAX)
         self._start()
@@ -81,7 +84,7 @@ class Cell:
                     *(sys.executable, "-S", "-P", str(_MAIN), "maxwell.engine.workers.main"),
                     *(str(child_socket.fileno()), str(_native.__file__)),
                 ],
-                pass_fds=(child_socket.fileno(),),
+                pass_fds=(child_socket.fileno(), *self._fds),
                 stdin=subprocess.DEVNULL if self._stdin is None else self._stdin.fileno(),
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.PIPE,

@@ -8,15 +8,17 @@ import os
 import selectors
 from typing import TYPE_CHECKING, Final
 
+from maxwell.engine.workers.core_group import CoreGroup
 from maxwell.engine.workers.handle import Cell
 from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
     import socket
-    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
     from pathlib import Path
 
     from maxwell.config import NodeConfig
+    from maxwell.config.schema import SchedulerName
     from maxwell.energy import EnergyModel
     from maxwell.engine.core.clock import RunClock
     from maxwell.engine.core.energy_attribution import NodeEnergy
@@ -36,12 +38,30 @@ _log = logging.getLogger(__name__)
 class CellPool:
     """Manages the per-core workers (cells) and their control sockets. Implements `Scheduler`.
 
+    The cells schedule commands by freezing and thawing them. `KernelCellPool` is the alternative.
+
+    Args:
+        clock: the node's clock.
+        energy: the node's energy meter.
+        settings: additional fields for every cell's configuration.
+        fds: descriptors that every cell inherits.
+
     Attributes:
         cells: the cells, indexed by cell number.
         loads: the sum of bidder rates on each cell, as last reported or estimated.
     """
 
-    def __init__(self, clock: RunClock, energy: NodeEnergy) -> None:
+    def __init__(
+        self,
+        clock: RunClock,
+        energy: NodeEnergy,
+        *,
+        settings: Message | None = None,
+        fds: Sequence[int] = (),
+    ) -> None:
+        self._settings = settings or {}
+        self._fds = fds
+        self._groups: dict[int, CoreGroup] = {}
         self._clock = clock
         self._energy = energy
         self._selector = selectors.DefaultSelector()
@@ -55,6 +75,16 @@ class CellPool:
     def open(self) -> list[Cell]:
         """The workers whose control connection is open."""
         return [cell for cell in self.cells if cell.is_open]
+
+    @property
+    def active_scheduler(self) -> SchedulerName:
+        """The mechanism that schedules new commands."""
+        return "freezer"
+
+    @property
+    def ejection_reason(self) -> str | None:
+        """Linux's reason for ejecting the kernel scheduler, if it has."""
+        return None
 
     def watch(self, source: int) -> None:
         """Registers an additional file descriptor that wakes `wait` when readable."""
@@ -85,7 +115,7 @@ class CellPool:
         """
         self._pending_messages = pending_messages
         for number, config in enumerate(configs):
-            cell = Cell(number, config, environ, stdin=stdin)
+            cell = Cell(number, config | self._settings, environ, stdin=stdin, fds=self._fds)
             self.cells.append(cell)
             self.loads.append(0)
             _log.info("started cell %d (pid %d) on core %s", number, cell.pid, cell.core)
@@ -128,6 +158,36 @@ class CellPool:
         """Queues a message for all workers."""
         for cell in self.cells:
             cell.queue(message)
+
+    def assign(self, pid: int, cells: Sequence[Cell], shared_dir: Path) -> list[int]:
+        """Assigns a process to `cells` and returns their CPUs; empty if they are not pinned.
+
+        Raises:
+            OSError: a multi-core command's state file cannot be allocated in `shared_dir`.
+        """
+        if len(cells) > 1:
+            group = self._groups[pid] = CoreGroup(pid, cells, shared_dir)
+            return group.cpus
+        return [] if cells[0].core is None else [cells[0].core]
+
+    def spawn(self, pid: int, primary: Cell, message: Message) -> None:
+        """Queues a process's `spawn` message for its cells. `primary` holds its balance."""
+        if (group := self._groups.get(pid)) is not None:
+            group.spawn(message)
+        else:
+            primary.queue(message)
+
+    def secondary_pids(self, cell: Cell) -> list[int]:
+        """Returns the commands that `cell` schedules but whose balance another cell holds."""
+        return [pid for pid, group in self._groups.items() if cell in group.cells[1:]]
+
+    def on_kill(self, pid: int) -> None:
+        """Does nothing, because a supervisor can kill a frozen command."""
+
+    def unassign(self, pid: int) -> None:
+        """Reverses `assign`, once the primary cell has dropped the process or crashed."""
+        if (group := self._groups.pop(pid, None)) is not None:
+            group.close()
 
     def flush(self) -> None:
         """Sends the queued messages of every connected worker."""
@@ -216,12 +276,12 @@ def cell_configs(
         rent: rent per second, as (per process, per MiB).
         idle_backoff: whether empty cells report less often.
     """
-    cores = sorted(os.sched_getaffinity(0))
+    cpus = cell_cpus(config.cells)
     return [
         {
             "cell": number,
-            "core": cores[number % len(cores)] if len(cores) >= config.cells else None,
-            "seed": list(derived_key(config.seed, "auction")[:16]),
+            "core": cpus[number] if cpus else None,
+            "seed": list(auction_seed(config)),
             "deterministic": config.deterministic,
             "epoch_ns": epoch_ns,
             "temperature_log2": config.temperature_log2,
@@ -239,6 +299,17 @@ def cell_configs(
         }
         for number in range(config.cells)
     ]
+
+
+def cell_cpus(count: int) -> list[int]:
+    """Returns the CPU of each of `count` cells; empty if there are too few CPUs to pin them."""
+    cpus = sorted(os.sched_getaffinity(0))
+    return cpus[:count] if len(cpus) >= count else []
+
+
+def auction_seed(config: NodeConfig) -> bytes:
+    """Returns the 16-byte key of the auction's random draws."""
+    return derived_key(config.seed, "auction")[:16]
 
 
 def _rates(model: EnergyModel, *, timed: bool) -> dict[str, int]:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import os
 import selectors
+import signal
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -299,7 +300,10 @@ class ProcessDriver(CommandDriver):
     def _apply(self, tree: CommandTree) -> None:
         """Sends the signals queued by `CommandMonitor`, and reports the exit status once final."""
         entry, monitor = tree.entry, tree.monitor
-        tree.supervisor.signal_tree(monitor.take_signals())
+        signals = monitor.take_signals()
+        tree.supervisor.signal_tree(signals)
+        if signal.SIGKILL in signals:
+            self._engine.scheduler.on_kill(entry.pid)
         if tree.is_over or not monitor.is_done:
             return
         tree.is_over = True
@@ -405,6 +409,7 @@ class ProcessDriver(CommandDriver):
             return
         self._label_energy(tree)
         tree.supervisor.kill()
+        self._engine.scheduler.on_kill(entry.pid)
         self._unwatch(tree.supervisor.fileno())
         if not self._reap(tree, SUPERVISOR_EXIT_TIMEOUT_S):
             self._unreaped.append(tree)

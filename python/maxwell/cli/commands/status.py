@@ -1,0 +1,40 @@
+"""`maxwell status`: shows a node's status."""
+
+from __future__ import annotations
+
+import sys
+
+import click
+
+from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
+from maxwell.cli.options.output_flags import common_options
+from maxwell.units import format_energy, format_power
+
+
+@click.command()
+@json_option
+@node_option
+@common_options
+def command(*, json: bool, node: str | None) -> int:
+    """Show a node's version, active scheduler, power and number of processes."""
+    with connect(node) as client:
+        status = client.info()
+    if json:
+        print_json(status)
+        return 0
+    scheduler, power = status.scheduler, format_power(status.power_mw)
+    if status.scheduler_ejection is not None:
+        scheduler += f" (Linux ejected the kernel scheduler: {status.scheduler_ejection})"
+    if status.power_cap_mw is not None:
+        power += f" of {format_power(status.power_cap_mw)}"
+    rows = {
+        "version": status.version,
+        "started": status.started_at,
+        "cells": status.cells,
+        "scheduler": scheduler,
+        "power": power,
+        "energy": f"{format_energy(status.energy_uj)} ({status.provenance})",
+        "processes": f"{status.processes:,} active, {status.ended:,} exited",
+    }
+    sys.stdout.writelines(f"{name:<11}{value}\n" for name, value in rows.items())
+    return 0

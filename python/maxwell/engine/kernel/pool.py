@@ -1,0 +1,121 @@
+"""A cell pool whose commands are scheduled by the sched_ext program instead of the freezer.
+
+The cells still hold the balances. Each publishes its jobs' bids and allowances in BPF maps, and
+bills the CPU time that the kernel records there.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
+
+from maxwell.engine.kernel.libbpf import BpfError
+from maxwell.engine.kernel.loader import BpfScheduler
+from maxwell.engine.kernel.probe import Host, require_support
+from maxwell.engine.workers.pool import CellPool, auction_seed, cell_cpus
+from maxwell.errors import NodeError
+from maxwell.executor.kernel_files import write_kernel_file
+
+if TYPE_CHECKING:
+    from maxwell.config import NodeConfig
+    from maxwell.config.schema import SchedulerName
+    from maxwell.engine.core.clock import RunClock
+    from maxwell.engine.core.energy_attribution import NodeEnergy
+    from maxwell.engine.core.worker_protocol import Message
+    from maxwell.engine.workers.handle import Cell
+
+_log = logging.getLogger(__name__)
+
+
+class _Job(NamedTuple):
+    """A registered command: its index in the BPF maps, and its cgroup directory."""
+
+    slot: int
+    cgroup: str
+
+
+class KernelCellPool(CellPool):
+    """Loads the kernel scheduler, and registers each command's cgroup with it.
+
+    After Linux ejects the scheduler, this class behaves like `CellPool`.
+
+    Raises:
+        NodeError: MX2200 to MX2207 if a requirement is unmet; MX2208 if loading fails.
+    """
+
+    def __init__(self, clock: RunClock, energy: NodeEnergy, config: NodeConfig) -> None:
+        require_support(Host.current(), config.cells)
+        try:
+            self._bpf: Final = BpfScheduler.load(
+                cpus=cell_cpus(config.cells),
+                seed=auction_seed(config),
+                temperature_log2=config.temperature_log2,
+            )
+        except BpfError as error:
+            raise NodeError(
+                f"failed to load the kernel scheduler: {error}",
+                code="MX2208",
+                hint="check `dmesg` for the kernel's reason, or use --scheduler freezer",
+            ) from error
+        super().__init__(
+            clock, energy, settings={"kernel": self._bpf.cell_config}, fds=self._bpf.descriptors
+        )
+        self._jobs: dict[int, _Job] = {}
+
+    @property
+    def ejection_reason(self) -> str | None:
+        return self._bpf.exit_reason
+
+    @property
+    def active_scheduler(self) -> SchedulerName:
+        return "kernel" if self.ejection_reason is None else "freezer"
+
+    def spawn(self, pid: int, primary: Cell, message: Message) -> None:
+        """Registers a command's cgroup, then sends `message` to the primary cell only."""
+        tree = cast("Message | None", message.get("tree"))
+        job = None if tree is None or self.ejection_reason is not None else self._register(tree)
+        if tree is not None and job is not None:
+            # `assign` prepared a core group, in case of an ejection while the command started.
+            super().unassign(pid)
+            self._jobs[pid] = job
+            message = {**message, "tree": {**tree, "kernel_slot": job.slot}}
+        super().spawn(pid, primary, message)
+
+    def _register(self, tree: Message) -> _Job | None:
+        """Registers a process tree; returns None if it has to use the freezer."""
+        usage_file = cast("dict[str, str]", tree["hold"]).get("usage", "")
+        cgroup, name = os.path.split(usage_file)
+        if name != "cpu.stat":
+            _log.warning("a command uses the freezer, because it has no cgroup v2 directory")
+            return None
+        try:
+            return _Job(self._bpf.register(Path(cgroup)), cgroup)
+        except (BpfError, OSError) as error:
+            if os.path.isdir(cgroup):  # Otherwise the command has already exited.
+                _log.warning("a command uses the freezer, because registration failed: %s", error)
+            return None
+
+    def on_kill(self, pid: int) -> None:
+        """Releases a command from the auction, because a task that never runs cannot exit."""
+        if (job := self._jobs.get(pid)) is None:
+            return
+        # Kill it first, so that it cannot run unmetered if its supervisor is unresponsive.
+        with suppress(OSError):
+            write_kernel_file(f"{job.cgroup}/cgroup.kill", "1")
+        self._bpf.release(job.slot)
+
+    def unassign(self, pid: int) -> None:
+        self.on_kill(pid)
+        if (job := self._jobs.pop(pid, None)) is not None:
+            self._bpf.free(job.slot)
+        super().unassign(pid)
+
+    def close(self) -> None:
+        """Kills any remaining commands, stops the cells and unloads the scheduler."""
+        with self._bpf:
+            for pid in self._jobs:
+                self.on_kill(pid)
+            super().close()
