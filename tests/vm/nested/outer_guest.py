@@ -81,13 +81,17 @@ class OuterGuest:
         self._console = console
 
     def run(
-        self, *argv: str, environ: Mapping[str, str] | None = None, stdin: bytes = b""
+        self,
+        *argv: str,
+        environ: Mapping[str, str] | None = None,
+        stdin: bytes = b"",
+        cwd: Path = REPOSITORY,
     ) -> Completed:
-        """Runs a command in the checkout, and echoes its output as it arrives."""
+        """Runs a command, by default in the checkout, and echoes its output as it arrives."""
         assert not self._is_busy, "an earlier command in the outer guest did not finish"
         request = {
             "argv": argv,
-            "cwd": str(REPOSITORY),
+            "cwd": str(cwd),
             "environ": {**_ENVIRONMENT, **(environ or {})},
             "stdin": base64.b64encode(stdin).decode(),
         }
