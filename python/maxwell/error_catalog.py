@@ -743,5 +743,28 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "The host meets the kernel scheduler's requirements, but libbpf or Linux refused to load "
         "it, for example because of a security policy. No job has started."
     ),
+    "MX2220": (
+        "The node image's `maxwell.toml`, or a file that it names, is missing or invalid. The node "
+        "does not start, and its state is unchanged. Correct the file on the boot partition and "
+        "restart the machine. See `maxwell docs node-image-config`."
+    ),
+    "MX2221": (
+        "The node had a power cap, a budget or a cluster at its last boot, and `maxwell.toml` no "
+        "longer mentions it. The file may have been truncated or replaced. Restore the setting, or "
+        'remove it explicitly with `power = "unlimited"` or `join = "none"`.'
+    ),
+    "MX2222": (
+        "The node image's state partition is full. Accounts and audit records use reserved space "
+        "and are not affected. Delete the files of jobs, lower `keep` in `maxwell.toml`, or move "
+        "to a larger disk."
+    ),
+    "MX2223": (
+        "The node image cannot reach its cluster, or the cluster rejects its credentials or name. "
+        "The node keeps retrying. The log lines on the console give the cause."
+    ),
+    "MX2224": (
+        "The node image's state partition is not mounted or cannot be written, so the node does "
+        "not start. Attach the disk to another machine and check the partition with `fsck`."
+    ),
 }
 """Explanations by error code. A test checks that every code in the sources has one."""

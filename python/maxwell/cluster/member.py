@@ -32,7 +32,8 @@ from maxwell.cluster.jobs.thermal_migration import ThermalMigration
 from maxwell.cluster.jobs.vms.images import has_vm_programs
 from maxwell.cluster.jobs.vms.local_vms import LocalVms
 from maxwell.cluster.jobs.workdir_transfer import JOBS_DIR, JobDirectories
-from maxwell.cluster.transport.jetstream import ClusterStore, connect, redact_url
+from maxwell.cluster.transport.jetstream import ClusterStore, connect
+from maxwell.cluster.transport.join_option_validation import redact_url
 from maxwell.cluster.transport.relay import Relay
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.storage.uploads import CLUSTER_KEY_FILE

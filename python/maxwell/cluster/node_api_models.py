@@ -35,6 +35,8 @@ class ClusterNode(msgspec.Struct, kw_only=True, frozen=True):
     evacuation_price_ppm: int | None = None
     """The lowered price for jobs from an overheated peer, while the node offers or charges it."""
     runs_vms: bool = False
+    has_lease: bool | None = None
+    """Whether the node that served the request is in contact with the cluster; None for others."""
 
 
 class Drain(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):

@@ -123,10 +123,12 @@ class NodeHandlers:
         return json_response(self._record(node))
 
     def _record(self, row: NodeRow) -> ClusterNode:
+        member = self._member
+        is_here = row.name == member.name and not member.reconciler.has_name_conflict
         return ClusterNode(
             name=row.name,
             state=row.state,
-            is_here=row.name == self._member.name and not self._member.reconciler.has_name_conflict,
+            is_here=is_here,
             cells=row.cells,
             price_ppm=row.price_ppm,
             headroom_mw=row.headroom_mw,
@@ -137,4 +139,5 @@ class NodeHandlers:
             version=row.version,
             evacuation_price_ppm=evacuation_price_ppm(row, self._member.reconciler),
             runs_vms=row.runs_vms,
+            has_lease=member.reconciler.has_lease(member.now_ms()) if is_here else None,
         )

@@ -7,7 +7,6 @@ import logging
 import secrets
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, Protocol, cast
-from urllib.parse import urlsplit
 
 import msgspec
 from nats.errors import Error as NatsError
@@ -17,6 +16,7 @@ from nats.js.errors import APIError, BadRequestError, KeyNotFoundError, NotFound
 from maxwell.cluster.core import row_versions
 from maxwell.cluster.core.state_schema import ROW_BYTES_MAX, JobRow, NodeRow
 from maxwell.cluster.transport.credentials import CREDS_VARIABLE, tls_context
+from maxwell.cluster.transport.join_option_validation import redact_url
 from maxwell.cluster.transport.nats_client import ReconnectingClient
 from maxwell.errors import NodeError
 
@@ -457,9 +457,3 @@ def unreachable_error(url: str, reason: str) -> NodeError:
         code="MX2030",
         hint="check that the NATS server is running with JetStream enabled",
     )
-
-
-def redact_url(url: str) -> str:
-    """Returns server URLs with credentials removed."""
-    parts = [urlsplit(server.strip()) for server in url.split(",")]
-    return ",".join(f"{part.scheme}://{part.netloc.rpartition('@')[2]}" for part in parts)

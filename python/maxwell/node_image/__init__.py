@@ -1,0 +1,1 @@
+"""The bootable node image."""

@@ -1,0 +1,1 @@
+"""The services that run inside the node image: boot setup, daemon launcher and console."""

@@ -1,0 +1,79 @@
+"""Formats the node's status for the console."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from maxwell.units import format_bytes, format_power
+
+if TYPE_CHECKING:
+    from maxwell.node_image.runtime.layout import Settings
+    from maxwell.node_image.runtime.status import Status
+
+ADDRESSES_MAX: Final = 3
+PROBLEMS_MAX: Final = 5
+LINE_LENGTH_MAX: Final = 400
+"""Five rows of a text-mode screen."""
+_LABEL_WIDTH: Final = 13
+"""Leaves room for a fingerprint in 80 columns."""
+
+
+def status_lines(status: Status, *, with_usage: bool) -> list[str]:
+    """Returns the status as lines without control characters.
+
+    Args:
+        status: the node's status.
+        with_usage: whether to include the figures that change continuously.
+    """
+    settings = status.settings
+    fields = [("Status", status.state)]
+    if settings is not None:
+        urls = [f"https://{host}:{settings.port}" for host in status.addresses[:ADDRESSES_MAX]]
+        fields += [("Address", url) for url in urls or ["none; waiting for a network with DHCP"]]
+        fields += _node_fields(status, settings)
+    storage = str(status.storage.level)
+    if with_usage:
+        free, total = map(format_bytes, (status.storage.free_bytes, status.storage.total_bytes))
+        storage += f", {free} of {total} free"
+    fields.append(("Storage", storage))
+    if with_usage and status.node is not None:
+        power = format_power(status.node.power_mw)
+        fields.append(("Load", f"{status.node.processes:,} running, {power}"))
+    lines = [f"Maxwell node {settings.name}" if settings else "Maxwell node"]
+    lines += [f"{f'{label}:':{_LABEL_WIDTH}}{value}" for label, value in fields]
+    for problem in status.problems[:PROBLEMS_MAX]:
+        lines.append(f"{problem.code}: {problem.message}")
+        if problem.hint:
+            lines.append(f"  hint: {problem.hint}")
+    if len(status.problems) > PROBLEMS_MAX:
+        lines.append(f"and {len(status.problems) - PROBLEMS_MAX} more")
+    if status.state == "failed" and settings is None:
+        lines.append("The node has not started, and its state is unchanged.")
+        lines.append("Turn the machine off, correct the problem and start it again.")
+    elif status.state == "failed":
+        lines.append("The node retries every 10 seconds.")
+    return [printable(line) for line in lines]
+
+
+def _node_fields(status: Status, settings: Settings) -> list[tuple[str, str]]:
+    token = "set in maxwell.toml" if settings.token else "hidden; set token in maxwell.toml"
+    fields = [
+        ("Fingerprint", status.fingerprint or "not generated yet"),
+        ("Token", status.token or ("not shown yet" if settings.show_token else token)),
+        ("Power cap", settings.limit or "none"),
+    ]
+    if status.node is not None:
+        ejection = status.node.scheduler_ejection
+        cause = f" (Linux ejected the kernel scheduler: {ejection})" if ejection else ""
+        fields.append(("Scheduler", status.node.scheduler + cause))
+    membership = f"{'joined' if status.is_joined else 'joining'} {settings.cluster}"
+    return [*fields, ("Cluster", membership if settings.cluster else "none")]
+
+
+def printable(text: str) -> str:
+    r"""Truncates a line and replaces its control characters, which jobs can put in messages.
+
+    >>> printable("a\x1b[2J\nb")
+    'a?[2J?b'
+    """
+    return "".join(c if c.isprintable() else "?" for c in text[:LINE_LENGTH_MAX])
