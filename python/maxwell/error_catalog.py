@@ -743,6 +743,22 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "The host meets the kernel scheduler's requirements, but libbpf or Linux refused to load "
         "it, for example because of a security policy. No job has started."
     ),
+    "MX2210": (
+        "The node image could not be written. The output must be a regular file in a writable "
+        "directory with enough free space. The builder never writes to a device."
+    ),
+    "MX2211": (
+        "The existing file was left unchanged. It is in use, it is not a node image that "
+        "`--update` can change, or neither `--update` nor `--force` was given."
+    ),
+    "MX2212": (
+        "The configured Debian mirror does not provide what a node image needs: Debian 13, and a "
+        "backports kernel with sched_ext, RAPL, hwmon and KVM."
+    ),
+    "MX2213": (
+        "The node image is too small for the system and 1 GiB of state, `--size` would shrink an "
+        "existing image, or a new root does not fit its partition."
+    ),
     "MX2220": (
         "The node image's `maxwell.toml`, or a file that it names, is missing or invalid. The node "
         "does not start, and its state is unchanged. Correct the file on the boot partition and "

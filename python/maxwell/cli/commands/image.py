@@ -1,4 +1,4 @@
-"""`maxwell image`: builds, imports, lists and removes the root images of VMs."""
+"""`maxwell image`: manages the root images of VMs, and builds bootable node images."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ if TYPE_CHECKING:
 json_option = click.option("--json", is_flag=True, help="Print as JSON.")
 
 
-@click.group(subcommand_metavar="build|import|ls|rm ...")
+@click.group(subcommand_metavar="build|import|ls|node|rm ...")
 @common_options
 def command() -> None:
-    """Build, import, list and remove VM images.
+    """Build, import, list and remove VM images, or build a bootable node.
 
-    Images are stored on this machine by digest, in MAXWELL_VM_DIR (default:
+    VM images are stored on this machine by digest, in MAXWELL_VM_DIR (default:
     ~/.local/share/maxwell/vm). Select one with `maxwell run --image`. No subcommand needs root.
     """
 
@@ -152,6 +152,91 @@ def ls(settings: Settings, *, verify: bool, json: bool) -> int:
     errors = [corrupt_error(x) for x in images if verify and file_digest(x.path) != x.digest]
     if errors:
         raise errors[0].with_more(errors[1:])
+    return 0
+
+
+@command.command()
+@click.option(
+    "-o", "--output", metavar="FILE", type=click.Path(readable=False, path_type=Path),
+    help="The image file to write. Default: node.img.",
+)  # fmt: skip
+@click.option(
+    "--size", metavar="SIZE",
+    help="Size of the sparse file, such as 32GiB. Default: the system and 3 GiB for the state.",
+)  # fmt: skip
+@click.option(
+    "--config", metavar="FILE", type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="Copy this file to the boot partition as maxwell.toml, with the files that it names.",
+)  # fmt: skip
+@click.option(
+    "--update", is_flag=True,
+    help="Replace the system in an existing image, and keep its state and configuration.",
+)  # fmt: skip
+@click.option("-f", "--force", is_flag=True, help="Overwrite an existing file, with all its state.")
+@click.option(
+    "--export-root", metavar="DIR", type=click.Path(readable=False, path_type=Path),
+    help="Instead of an image, write the files that update a node's disk.",
+)  # fmt: skip
+@click.option(
+    "-p", "--package", "packages", multiple=True, metavar="PACKAGE",
+    help="Install a Debian package. Can be repeated.",
+)  # fmt: skip
+@click.option(
+    "--extra", "extras", multiple=True, metavar="NAME",
+    help="Install an extra of Maxwell, such as proofs. `cluster` is included. Can be repeated.",
+)  # fmt: skip
+@click.option("--refresh", is_flag=True, help="Download current packages instead of cached ones.")
+@json_option
+@common_options
+@click.pass_obj
+def node(
+    settings: Settings,
+    *,
+    output: Path | None,
+    size: str | None,
+    config: Path | None,
+    update: bool,
+    force: bool,
+    export_root: Path | None,
+    packages: tuple[str, ...],
+    extras: tuple[str, ...],
+    refresh: bool,
+    json: bool,
+) -> int:
+    """Build a UEFI disk image that boots into a node.
+
+    The image contains Debian 13 and this installation of Maxwell. Only regular files are written.
+    See `maxwell docs bare-metal`.
+    """
+    from maxwell.node_image.build.builder import Contents, build_node_image, export_node_root
+    from maxwell.units import parse_bytes
+
+    if update and force:
+        raise click.UsageError("--update keeps the state and --force erases it; give only one")
+    if export_root and (output or size or config or update or force):
+        raise click.UsageError(
+            "--export-root cannot be used with --output, --size, --config, --update or --force"
+        )
+    contents = Contents(packages=packages, extras=extras, refresh=refresh)
+    path = export_root or output or Path("node.img")
+    with _clean_up_on_signals(), step_progress(settings) as progress:
+        if export_root:
+            export_node_root(path, contents, progress)
+        else:
+            build_node_image(
+                path,
+                contents,
+                existing="update" if update else "overwrite" if force else "refuse",
+                size_bytes=None if size is None else parse_bytes(size, what="--size"),
+                config=config,
+                progress=progress,
+            )
+    if json:
+        _print_json({"schema": "maxwell.node-image/1", "path": str(path.absolute())})
+        return 0
+    click.echo(printable(str(path)))
+    if not settings.quiet:
+        print_hint("`maxwell docs bare-metal` explains how to write it to a disk")
     return 0
 
 

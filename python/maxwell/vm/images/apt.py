@@ -91,11 +91,15 @@ class Apt:
         output = self._run(["apt-get", "--quiet", "update"], "read the package lists", check=False)
         self._update_errors = [line for line in output if line.startswith(("E:", "W: Failed"))]
 
+    def mirrors(self, label: str) -> list[str]:
+        """Returns the URLs of the sources that mirror a Debian archive. Call `update` first."""
+        filters = ["Origin: Debian", f"Label: {label}", "Identifier: Packages"]
+        argv = ["apt-get", "indextargets", "--format", "$(REPO_URI)", *filters]
+        return self._run(argv, "list the package sources")
+
     def debian_mirror(self) -> str:
         """Returns the URL of Debian's main archive among the sources. Call `update` first."""
-        filters = ["Origin: Debian", "Label: Debian", "Identifier: Packages"]
-        argv = ["apt-get", "indextargets", "--format", "$(REPO_URI)", *filters]
-        if mirrors := self._run(argv, "list the package sources"):
+        if mirrors := self.mirrors("Debian"):
             return mirrors[0]
         raise VmError(
             f"no package source is a Debian mirror{self.describe_update_errors()}",
@@ -105,12 +109,21 @@ class Apt:
 
     def for_suite(self, suite: str) -> Apt:
         """Returns an updated `Apt` whose only source is one suite of the same Debian mirror."""
-        sources = self._directory / f"{suite}.list"
+        return self.for_sources(suite, [f"{self.debian_mirror()} {suite} main"])
+
+    def for_sources(self, name: str, entries: Sequence[str]) -> Apt:
+        """Returns an updated `Apt` with other Debian sources, each `URL SUITE COMPONENT...`."""
+        sources = self._directory / f"{name}.list"
         options = f"[signed-by={_DEBIAN_KEYRING}] " if _DEBIAN_KEYRING.is_file() else ""
-        sources.write_text(f"deb {options}{self.debian_mirror()} {suite} main\n")
-        apt = Apt(self._directory / suite, sources)
+        sources.write_text("".join(f"deb {options}{entry}\n" for entry in entries))
+        apt = Apt(self._directory / name, sources)
         apt.update()
         return apt
+
+    def has_package(self, package: str) -> bool:
+        """Returns whether a source has a package, given as `NAME` or `NAME/SUITE`."""
+        output = self._run(["apt-cache", "show", package], f"look up {package}", check=False)
+        return any(line.startswith("Filename: ") for line in output)
 
     def dependencies(self, package: str) -> list[str]:
         """Returns a package's direct dependencies, or nothing if no source has the package."""

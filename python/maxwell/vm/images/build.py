@@ -52,11 +52,12 @@ _EXCLUDED: Final = (
     "usr/share/man/man*/*",
     "usr/share/man/*/man*/*",
 )
+DPKG_OPTIONS: Final = (
+    *(f"path-exclude=/{pattern}" for pattern in _EXCLUDED),
+    "path-include=/usr/share/doc/*/copyright",
+)
 _CONFIGURATION: Final = {
-    "etc/dpkg/dpkg.cfg.d/maxwell": (
-        "".join(f"path-exclude=/{pattern}\n" for pattern in _EXCLUDED)
-        + "path-include=/usr/share/doc/*/copyright\n"
-    ),
+    "etc/dpkg/dpkg.cfg.d/maxwell": "".join(f"{option}\n" for option in DPKG_OPTIONS),
     "usr/sbin/policy-rc.d": "#!/bin/sh\n# Keeps packages from starting services.\nexit 101\n",
     "var/lib/dpkg/status": "",
 }
@@ -96,7 +97,7 @@ def build_image(
         return add_image(staging / "image", names=names)
 
 
-def check_build(packages: Sequence[str]) -> None:
+def check_build(packages: Sequence[str], extra_tools: Sequence[str] = ()) -> None:
     """Rejects invalid package names and unsuitable hosts before anything is downloaded."""
     for package in packages:
         if _PACKAGE.fullmatch(package) is None:
@@ -114,7 +115,8 @@ def check_build(packages: Sequence[str]) -> None:
         )
     # The kernel is downloaded next, so one error names all the packages to install.
     has_kernel = bool(os.environ.get(KERNEL_VARIABLE) or cached_kernel())
-    require_tools({*BUILD_TOOLS, *(() if has_kernel else KERNEL_TOOLS)}, "build an image")
+    tools = {*BUILD_TOOLS, *extra_tools, *(() if has_kernel else KERNEL_TOOLS)}
+    require_tools(tools, "build an image")
 
 
 def _install_packages(

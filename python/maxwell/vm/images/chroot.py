@@ -34,6 +34,7 @@ def run_in_tree(
     argv: Sequence[str],
     action: str,
     *,
+    read_only: bool = False,
     options: Sequence[str | Path] = (),
     environ: Mapping[str, str] | None = None,
     hint: str | None = None,
@@ -42,6 +43,7 @@ def run_in_tree(
     """Runs a command that can write only to `root`, by default without a network.
 
     Args:
+        read_only: whether to mount `root` read-only.
         options: additional options for bubblewrap.
     """
     variables = {
@@ -58,7 +60,8 @@ def run_in_tree(
         command += ["--uid", "0", "--gid", "0", "--cap-drop", "ALL"]
         command += ["--cap-add", "CAP_DAC_OVERRIDE", "--cap-add", "CAP_FOWNER"]
         command += ["--die-with-parent", "--hostname", "maxwell"]
-        command += ["--bind", root, "/", "--dev", "/dev", "--proc", "/proc", "--tmpfs", "/run"]
+        command += ["--ro-bind" if read_only else "--bind", root, "/"]
+        command += ["--dev", "/dev", "--proc", "/proc", "--tmpfs", "/run"]
         command += ["--seccomp", str(seccomp.fileno()), *options]
         # Values may be credentials, so they must not appear in the command line.
         run_tool(

@@ -44,13 +44,18 @@ def pack_image(root: Path, output: Path, env: dict[str, str], progress: Progress
     grant_owner_access(root)
     newest_s = _newest_file_time(root)
     _add_defaults(root)
-    options = ["--quiet", "--all-root", "-x-1", "-Eforce-inode-extended", f"-U{_UUID}"]
+    write_erofs(root, output, _UUID, newest_s)  # clamps the times of what was just created
+    append_metadata(output, Metadata(env=env, description=_distribution(root)))
+
+
+def write_erofs(root: Path, output: Path, uuid: str, newest_s: int | None = None) -> None:
+    """Writes a file system in which root owns all files, and none is newer than `newest_s`."""
+    options = ["--quiet", "--all-root", "-x-1", "-Eforce-inode-extended", f"-U{uuid}"]
     run_tool(
         ["mkfs.erofs", *options, output, root],
         "write the image",
-        environ={"SOURCE_DATE_EPOCH": str(newest_s)},  # clamps the times of what was just created
+        environ={"SOURCE_DATE_EPOCH": str(newest_s or _newest_file_time(root))},
     )
-    append_metadata(output, Metadata(env=env, description=_distribution(root)))
 
 
 def _newest_file_time(root: Path) -> int:

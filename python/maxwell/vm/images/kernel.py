@@ -106,6 +106,14 @@ def superseded_kernels() -> list[Path]:
     return [path for path in directory.iterdir() if path.is_dir() and path.name not in current]
 
 
+def index_name(
+    modules: Sequence[str] = MODULES, source: Path | None = None, suite: str | None = None
+) -> str:
+    """Returns the name of a configuration's index file in the directory `kernels`."""
+    key = "\0".join([*modules, *(str(x) for x in (source, suite) if x)])
+    return f"{hashlib.sha256(os.fsencode(key)).hexdigest()[:16]}.json"
+
+
 def _extract(
     staging: Path, modules: Sequence[str], suite: str | None, progress: Progress
 ) -> Kernel:
@@ -157,6 +165,4 @@ def _source_stamp() -> str:
 
 def _index_path(modules: Sequence[str], suite: str | None) -> Path:
     """Returns the file that records which kernel the current configuration resolves to."""
-    source = _custom_source()
-    key = "\0".join([*modules, *(str(x) for x in (source, suite) if x)])
-    return vm_directory() / "kernels" / f"{hashlib.sha256(os.fsencode(key)).hexdigest()[:16]}.json"
+    return vm_directory() / "kernels" / index_name(modules, _custom_source(), suite)

@@ -36,12 +36,20 @@ _HOST_MOUNT: Final = "/run/host"
 
 
 def pip_install(
-    root: Path, packages: Sequence[str], requirements: Sequence[Path], progress: Progress
+    root: Path,
+    packages: Sequence[str],
+    requirements: Sequence[Path],
+    progress: Progress,
+    *,
+    environment: tuple[Path, str] | None = None,
 ) -> None:
     """Runs pip in the tree, with the network and the user's index settings.
 
     Of the host's files, pip can read only the directories of the requirements files and the paths
     in its settings.
+
+    Args:
+        environment: a virtual environment to install into instead of the tree, and its mount point.
     """
     progress("installing Python packages")
     options = ["--share-net", "--tmpfs", "/tmp"]  # noqa: S108
@@ -65,7 +73,11 @@ def pip_install(
         "PIP_DISABLE_PIP_VERSION_CHECK": "1",
         "PIP_ROOT_USER_ACTION": "ignore",
     }
-    argv = ["python3", "-m", "pip", "install", "--no-cache-dir", "--no-input", "--progress-bar=off"]
+    argv = ["python3", "-m", "pip"]
+    if environment is not None:
+        options += ["--bind", str(environment[0]), environment[1]]
+        argv += ["--python", environment[1]]
+    argv += ["install", "--no-cache-dir", "--no-input", "--progress-bar=off"]
     directories = [mount(path.absolute().parent) for path in requirements]
     for directory, path in zip(directories, requirements, strict=True):
         argv += ["--requirement", f"{directory}/{path.name}"]
@@ -76,6 +88,7 @@ def pip_install(
         root,
         argv,
         "install the Python packages",
+        read_only=environment is not None,
         options=options,
         environ=environ,
         hint="a package without a wheel may need `--package gcc --package python3-dev`",

@@ -1,0 +1,1 @@
+"""Builds and updates the bootable disk image."""
