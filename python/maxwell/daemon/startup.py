@@ -66,13 +66,12 @@ def open_and_recover(
     Raises:
         NodeError: the database is unusable, or orphaned processes do not exit.
     """
+    meters = MeterFiles(state.path)
+    meters.kill_commands()  # A process that is frozen with cgroup v1 survives a plain SIGKILL.
     kill_orphans(state.path)
     store = Store(state.database)
     stack.callback(store.close)
-    persistent, meters = (
-        PersistentState(store, RollbackFence(state.path, store)),
-        MeterFiles(state.path),
-    )
+    persistent = PersistentState(store, RollbackFence(state.path, store))
     usage = UsageTracker(store, retention_days=usage_days)
     audit_log = AuditLog(store, state.records, keep=retention)
     recovered = recover(persistent, meters)
@@ -82,6 +81,9 @@ def open_and_recover(
     )
     for lost in recovered.lost:
         name = lost.exited.process.name
+        if lost.gap is not None:
+            fields = {"process": name, "cause": "daemon_crash", **lost.gap.event_fields()}
+            audit_log.event("gap_billed", fields)
         audit_log.lost(lost.pid, lost.statement, lost.slot, name=name, reason=CRASH_REASON)
     _mint_initial_credits(recovered.ledger, recovered.boot_record.boot, opening_uj, budget_uj)
     recovered.warnings.extend(fund_configured_sponsors(persistent, recovered.ledger, sponsors))

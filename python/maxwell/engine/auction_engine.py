@@ -15,6 +15,7 @@ from maxwell.engine.core.clock import EPOCH_NS
 from maxwell.engine.core.driver import CAPABILITIES, driver_name
 from maxwell.engine.core.economy import Economy
 from maxwell.engine.core.energy_attribution import NodeEnergy
+from maxwell.engine.core.gap_billing import bill_gap
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.process_table import ProcessTable
 from maxwell.engine.core.temp_dirs import WorkDir, child_environment
@@ -294,6 +295,7 @@ class AuctionEngine(Engine):
         needed = set(map(driver_name, self._fleet.processes) if self._is_run else CAPABILITIES)
         if needed.isdisjoint({"process", "vm"}):
             return []
+        from maxwell.engine.drivers.process.crash_records import record_prefix
         from maxwell.engine.drivers.process.driver import ProcessDriver
         from maxwell.engine.drivers.process.gateway_manager import CommandCalls
         from maxwell.engine.drivers.process.result_socket import Reports
@@ -315,6 +317,7 @@ class AuctionEngine(Engine):
             lambda entry, line: self._guest_router.results.submit_datagram(entry, line),
         )
         stack.callback(self._result_sockets.close)
+        records = "" if self._is_run else record_prefix(self._workdir.slots)
         commands = ProcessDriver(
             self,
             self.model,
@@ -322,6 +325,7 @@ class AuctionEngine(Engine):
             inputs=self.inputs,
             calls=self.model_calls,
             reports=self._result_sockets,
+            record_prefix=records,
         )
         stack.callback(commands.close)
         drivers = [commands]
@@ -335,6 +339,7 @@ class AuctionEngine(Engine):
                 inputs=self.inputs,
                 calls=self.model_calls,
                 reports=self._result_sockets,
+                record_prefix=records,
                 checkpoints=self._checkpoint_directory,
             )
             stack.callback(self.vms.close)
@@ -471,12 +476,12 @@ class AuctionEngine(Engine):
             self.send(entry, {"op": "kill", "pid": entry.pid, "outcome": "lost", "reason": reason})
         for entry in lost:
             if entry not in waiting:
-                self.end(entry, ExitStatus(outcome="lost", reason=reason), now_ns)
+                self._end_lost(entry, reason)
         if not self.cell_pool.restart(cell):
             self.warn(f"cell {cell.number} is given up")
             for entry in [e for e in self.processes if e.cell == cell.number]:
                 reason = f"its cell {cell.number} is given up: {how}"
-                self.end(entry, ExitStatus(outcome="lost", reason=reason), now_ns)
+                self._end_lost(entry, reason)
             return
         if self.thermal is not None:
             cell.queue(self.thermal.price_message())
@@ -487,6 +492,18 @@ class AuctionEngine(Engine):
             self.placement.send(
                 entry, self.economy.ledger.lease_balance(entry.pid) - entry.parked_credits, cell
             )
+
+    def _end_lost(self, entry: ProcessEntry, reason: str) -> None:
+        """Ends a process whose cell is gone, and bills its CPU time since the last charge."""
+        now_ns = self.clock.elapsed_ns
+        if (usage := self.driver_of(entry.config).kill_and_measure(entry)) is not None:
+            bill = bill_gap(self.economy.ledger, entry.pid, self.processes.slot(entry), usage)
+            self.processes.set_final_slot(entry, bill.slot)
+            fields = bill.event_fields()
+            self.journal.event(
+                "gap_billed", now_ns, process=entry.name, cause="cell_crash", **fields
+            )
+        self.end(entry, ExitStatus(outcome="lost", reason=reason), now_ns)
 
     def _drain_vms(self, outcome: Outcome, reason: str) -> None:
         """Kills all other processes, and gives VMs their grace period to copy files back."""
@@ -512,8 +529,7 @@ class AuctionEngine(Engine):
             self.handle_report(report)
         for entry in list(self.processes.current.values()):
             if entry.is_alive:
-                why = "its cell did not report its end"
-                self.end(entry, ExitStatus(outcome="lost", reason=why), self.clock.elapsed_ns)
+                self._end_lost(entry, "its cell did not report its end")
             else:
                 entry.exit_status = ExitStatus(
                     outcome=outcome, reason=f"it had not started: {reason}"

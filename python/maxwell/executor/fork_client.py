@@ -58,12 +58,14 @@ class ForkClient:
 
     Args:
         variables: additional environment variables that the server inherits.
+        usage_prefix: the path prefix of the commands' usage files; see `usage_file`.
 
     Attributes:
         reaped_ns: the CPU time that exited servers and their jobs added to `RUSAGE_CHILDREN`.
     """
 
-    def __init__(self, variables: Collection[str] = ()) -> None:
+    def __init__(self, variables: Collection[str] = (), *, usage_prefix: str = "") -> None:
+        self._usage_prefix = usage_prefix
         self.reaped_ns = 0
         self._variables = (*_VARIABLES, *variables)
         self._server: tuple[subprocess.Popen[bytes], socket.socket] | None = None
@@ -110,7 +112,10 @@ class ForkClient:
             control.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER_BYTES)
             control.settimeout(TIMEOUT_S)
             process = subprocess.Popen(  # noqa: S603 - runs Maxwell itself
-                [*interpreter_argv("fork_server"), str(remote.fileno()), chosen_meter()],
+                [
+                    *interpreter_argv("fork_server"),
+                    *(self._usage_prefix, str(remote.fileno()), chosen_meter()),
+                ],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,

@@ -28,6 +28,7 @@ from maxwell.executor.kill import kill_all
 from maxwell.executor.process_tree import ProcessTree
 from maxwell.executor.supervisor import Supervisor, catch_signals, open_wakeup_pipe
 from maxwell.executor.supervisor_protocol import MessageReader, send
+from maxwell.executor.usage_file import append_usage, usage_path
 from maxwell.executor.watchdog import close_descriptors_except, open_pidfd
 
 if TYPE_CHECKING:
@@ -43,7 +44,8 @@ _INT_BYTES: Final = 4
 class _Server:
     """Forks a supervisor for each request, and cleans up after those that crash."""
 
-    def __init__(self, control: socket.socket, meter: str) -> None:
+    def __init__(self, control: socket.socket, meter: str, usage_prefix: str) -> None:
+        self._usage_prefix = usage_prefix
         self._control = control
         self._owner_pidfd = open_pidfd(os.getppid())
         self._cgroups = CgroupFactory(meter)
@@ -115,7 +117,14 @@ class _Server:
         if message is None:
             os._exit(1)  # The server removes the cgroup.
         settings = cast("Mapping[str, object]", message[0])
-        Supervisor(settings, group, requests, reports, owner_pidfds=[self._owner_pidfd]).run()
+        Supervisor(
+            settings,
+            group,
+            requests,
+            reports,
+            owner_pidfds=[self._owner_pidfd],
+            usage_path=usage_path(self._usage_prefix, os.getpid()),
+        ).run()
 
     def _reap(self) -> None:
         with suppress(ChildProcessError):
@@ -130,7 +139,9 @@ class _Server:
             kill_all(*([] if group is None else [group]), ProcessTree(excluded=self._jobs))
             if group is not None:
                 with suppress(OSError):
-                    send(reports, "used", group.cpu_ns(), 0, 0, 0)
+                    cpu_ns = group.cpu_ns()
+                    append_usage(usage_path(self._usage_prefix, pid), cpu_ns)
+                    send(reports, "used", cpu_ns, 0, 0, 0)
                 group.remove()
         os.close(reports)
 
@@ -143,7 +154,7 @@ def _report_failure(reports: int, group: Cgroup | None, error: OSError) -> None:
 
 
 def main() -> NoReturn:
-    """Runs the server. The last two arguments are the control socket and the metering backend."""
+    """Runs the server. The last arguments are the usage file prefix, control socket and meter."""
     os.environ.pop("LD_BIND_NOW", None)
     # Jobs must not inherit signals that Maxwell's parent blocked or ignored.
     for number in signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP, signal.SIGPIPE}:
@@ -154,7 +165,7 @@ def main() -> NoReturn:
     with suppress(ValueError):  # The hard limit may exceed `fs.nr_open`.
         resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     become_subreaper()
-    server = _Server(socket.socket(fileno=int(sys.argv[-2])), sys.argv[-1])
+    server = _Server(socket.socket(fileno=int(sys.argv[-2])), sys.argv[-1], sys.argv[-3])
     gc.freeze()  # A collection in a child would copy every page that holds an object.
     server.run()
     os._exit(0)

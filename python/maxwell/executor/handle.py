@@ -109,6 +109,11 @@ class SupervisorChannel:
         """Whether the supervisor has closed the report pipe."""
         return self._reports.closed
 
+    @property
+    def cgroup(self) -> Cgroup | None:
+        """The command's cgroup, once the supervisor has reported one."""
+        return self._group
+
     def read(self) -> list[Message]:
         """Blocks until the supervisor sends reports, and returns them."""
         reports: list[Message] = []

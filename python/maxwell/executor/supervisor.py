@@ -36,6 +36,7 @@ from maxwell.executor.memory_usage import (
 from maxwell.executor.process_tree import ProcessTree, descendants, is_alive
 from maxwell.executor.supervisor_priority import lower_oom_score, raise_priority
 from maxwell.executor.supervisor_protocol import CONFINED, MessageReader, send, send_all
+from maxwell.executor.usage_file import append_usage
 from maxwell.executor.watchdog import (
     COMMAND_SIGNALS,
     GroupSignalProbe,
@@ -87,6 +88,7 @@ class Supervisor:
         signal_probe: checks whether the command has already received a signal.
         mask: signals that were blocked at startup.
         spent_ns: CPU time used by the supervisor's startup.
+        usage_path: the file for the command's final CPU time, in case the daemon has crashed.
     """
 
     def __init__(
@@ -100,7 +102,9 @@ class Supervisor:
         signal_probe: GroupSignalProbe | None = None,
         mask: Collection[int] = (),
         spent_ns: int = 0,
+        usage_path: str = "",
     ) -> None:
+        self._usage_path = usage_path
         self._settings = settings
         self._requests = requests
         self._reports = reports
@@ -182,13 +186,14 @@ class Supervisor:
                     os.read(self._wakeup_reader, 4_096)
             if self._requests.closed or not ready.isdisjoint(self._owner_pidfds):
                 self._is_orphaned = True  # Maxwell or the watchdog has exited.
+                self._save_usage()  # A service manager may kill this process at any moment.
                 self._kill()
             self._reap()
             if self._is_scheduled and self._is_finished():
                 break
             if time.monotonic_ns() >= self._next_sample_ns or self._kill_at_ns:
                 self._sample()
-        self._cpu_ns = max(self._cpu_ns, self._tree.cpu_ns())
+        self._save_usage()
         self._erasure.finish(self._tree.memory)
         self._tree.remove()
         if self._survivors:
@@ -511,6 +516,12 @@ class Supervisor:
         self._is_terminating = True
         self._survivors = kill_all(self._tree, ProcessTree(), reap=self._reap)
         self._frozen = False
+
+    def _save_usage(self) -> None:
+        """Reads the tree's CPU time, and appends it to the usage file if there is one."""
+        self._cpu_ns = max(self._cpu_ns, self._tree.cpu_ns())
+        if self._usage_path:
+            append_usage(self._usage_path, self._cpu_ns)
 
     def _own_cpu_ns(self) -> int:
         return self._startup_ns + time.process_time_ns()

@@ -4,8 +4,9 @@ A lease is the ledger's record of a process's funds. A meter is the process's us
 shared memory.
 
 Recovery computes the final charges of each open lease from the process's meter, which is accurate
-to one CPU time slice. After a power failure there are no meters, so the charges last recorded in
-the ledger are used. External operations in flight, such as model calls, are charged in full.
+to one CPU time slice. A command also pays for the CPU time that Linux counted after that. After a
+power failure there are no meters, so the charges last recorded in the ledger are used. External
+operations in flight, such as model calls, are charged in full.
 Recovery commits in one transaction with the new boot number, so it is safe to interrupt.
 """
 
@@ -19,7 +20,9 @@ from msgspec.structs import replace
 from maxwell.daemon.storage.process_status_views import exited_process
 from maxwell.daemon.storage.shared_memory_counters import system_boot_id
 from maxwell.daemon.storage.state import SINGLETON_KEY, BootRecord, balance_key
+from maxwell.engine.core.gap_billing import GapBill, bill_gap
 from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
+from maxwell.engine.drivers.process.crash_records import collect_usage
 from maxwell.engine.subsystems.receipts import credits_section, erasure_section, usage_section
 from maxwell.errors import InternalError, NodeError
 from maxwell.market.ledger import Ledger
@@ -55,6 +58,8 @@ class LostProcess(NamedTuple):
     slot: Slot | None
     """The process's shared-memory usage counters; None after a power failure."""
     config: ProcessConfig
+    gap: GapBill | None
+    """A command's charge for its CPU time after the last bill. `slot` includes it."""
 
 
 class RecoveryResult(NamedTuple):
@@ -93,6 +98,9 @@ def recover(persistent: PersistentState, meters: MeterFiles) -> RecoveryResult:
     ledger.track()
     warnings: list[str] = []
     slots_of = {pid: _meter(slots, pid, lease) for pid, lease in leases.items()}
+    usage = {} if slots is None else collect_usage(meters.path(last.boot))
+    gaps = {pid: bill_gap(ledger, pid, slots_of[pid], usage[pid]) for pid in leases if pid in usage}
+    slots_of |= {pid: gap.slot for pid, gap in gaps.items()}
     returned = {pid: _close(ledger, pid, slots_of[pid], warnings) for pid in leases}
     ledger.charge_lost()
     ended_s = persistent.store.written_s
@@ -104,6 +112,7 @@ def recover(persistent: PersistentState, meters: MeterFiles) -> RecoveryResult:
             ledger.statement(pid),
             slots_of[pid],
             rows[lease.number].config,
+            gaps.get(pid),
         )
         for pid, lease in leases.items()
         if lease.number in rows

@@ -16,6 +16,7 @@ from typing import Final
 
 from maxwell._native import KernelError, Slots
 from maxwell.engine.core.temp_dirs import SHARED_MEMORY
+from maxwell.engine.drivers.process.crash_records import kill_recorded_commands
 
 ORPHAN_S: Final = 3_600.0
 _PREFIX: Final = "maxwell-node-"
@@ -55,6 +56,10 @@ class MeterFiles:
             return Slots.open(self.path(boot))
         except (KernelError, OSError):
             return None
+
+    def kill_commands(self) -> None:
+        """Kills the commands that an earlier daemon boot left running or frozen."""
+        kill_recorded_commands(self._directory)
 
     def clear(self) -> None:
         """Deletes the usage counter files of earlier daemon runs. Call before creating new ones."""

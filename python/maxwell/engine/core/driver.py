@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config import ProcessConfig
+    from maxwell.engine.core.gap_billing import CpuUsage
     from maxwell.engine.core.prepared_workload import Admitted
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.worker_protocol import Message
@@ -112,6 +113,14 @@ class Driver(Subsystem, ABC):
     @abstractmethod
     def stop(self, entry: ProcessEntry, reason: str) -> None:
         """Ends a process as `killed`. With `graceful_stop`, a second call forces the exit."""
+
+    def kill_and_measure(self, entry: ProcessEntry) -> CpuUsage | None:
+        """Kills a process whose cell has crashed, and returns its total CPU time.
+
+        Returns None if the process could not run without its cell.
+        """
+        del entry
+        return None
 
     @abstractmethod
     def destroy(self, entry: ProcessEntry) -> None:

@@ -42,6 +42,7 @@ class ProcessTable:
         self._free: list[int] = []
         self._leased: set[int] = set()
         """Indexes of the slots whose current or last process is a cluster job."""
+        self._final_slots: dict[int, Slot] = {}
         self._next_slot = 1  # slot 0 stays empty
         self._slots: Final = slots
         self._empty: Final = self._slots.read(0)
@@ -129,15 +130,20 @@ class ProcessTable:
     def forget(self, entry: ProcessEntry) -> None:
         """Removes an exited process and frees its usage counters for reuse."""
         del self.known[entry.pid]
+        self._final_slots.pop(entry.pid, None)
         if self.by_number.get(entry.number) is entry:
             del self.by_number[entry.number]
         if self.by_name.get(entry.name) is entry:
             del self.by_name[entry.name]
         self._free.append(entry.slot_index)
 
+    def set_final_slot(self, entry: ProcessEntry, slot: Slot) -> None:
+        """Replaces the usage counters of a process that is about to end without its worker."""
+        self._final_slots[entry.pid] = slot
+
     def slot(self, entry: ProcessEntry) -> Slot:
         """Returns a process's usage counters and balances, or zeros if none are written yet."""
-        slot = self._slots.read(entry.slot_index)
+        slot = self._final_slots.get(entry.pid) or self._slots.read(entry.slot_index)
         return slot if slot.pid == entry.pid else self._empty
 
     def slots(self) -> dict[int, Slot]:

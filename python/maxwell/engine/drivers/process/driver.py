@@ -16,6 +16,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.core.energy_attribution import command_tariff
+from maxwell.engine.core.gap_billing import CpuUsage
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.spending_limits import (
     SHUTDOWN_DIVISOR,
@@ -28,6 +29,7 @@ from maxwell.engine.core.spending_limits import (
 )
 from maxwell.engine.core.temp_dirs import MARK_VARIABLE
 from maxwell.engine.core.worker_protocol import Output
+from maxwell.engine.drivers.process.crash_records import create_record
 from maxwell.engine.drivers.process.launch_setup import (
     CommandDriver,
     LaunchSpec,
@@ -38,6 +40,7 @@ from maxwell.engine.drivers.process.state_machine import start_failure
 from maxwell.errors import MaxwellError
 from maxwell.executor.fork_client import ForkClient, ForkedSupervisor
 from maxwell.executor.process_tree import parent_pid
+from maxwell.executor.usage_file import usage_path
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
@@ -81,6 +84,8 @@ class CommandTree:
         self.settings: Message | None = None
         """The settings that the worker uses to pause and meter the process tree."""
         self.monitor = monitor
+        self.record_path = ""
+        """The command's crash record, if it has one."""
         self.is_over = False
         """Whether the exit has been reported."""
         self.labelled_uj = 0
@@ -99,6 +104,7 @@ class ProcessDriver(CommandDriver):
         inputs: standard input supplied by clients.
         calls: meters the commands' model calls.
         reports: receives the results that commands report.
+        record_prefix: the path prefix of the commands' crash records; empty for none.
     """
 
     def __init__(
@@ -110,7 +116,9 @@ class ProcessDriver(CommandDriver):
         calls: CommandCalls,
         reports: Reports,
         inputs: StdinSubsystem | None = None,
+        record_prefix: str = "",
     ) -> None:
+        self._record_prefix = record_prefix
         self._inputs = inputs
         self._calls = calls
         self._reports = reports
@@ -122,7 +130,7 @@ class ProcessDriver(CommandDriver):
         self._ended_supervisors_ns = 0
         self._unreaped: list[CommandTree] = []
         self._selector = selectors.EpollSelector()
-        self._fork_client = ForkClient([MARK_VARIABLE])
+        self._fork_client = ForkClient([MARK_VARIABLE], usage_prefix=record_prefix)
 
     @property
     def poll_fd(self) -> int | None:
@@ -277,6 +285,7 @@ class ProcessDriver(CommandDriver):
                     "erasure_tax": taxes_erasure(entry, self._engine.config)
                 }
                 entry.supervisor_pid = parent_pid(main)
+                self._create_record(tree, entry.supervisor_pid)
                 entry.metered_by = metered_by
                 entry.launched_ns = self._engine.clock.elapsed_ns
                 tree.supervisor.allow(NO_CEILING_NS, 0)
@@ -296,6 +305,15 @@ class ProcessDriver(CommandDriver):
                 self._engine.send(entry, {"op": "weigh", "pid": entry.pid, "bytes": memory_bytes})
             case _:
                 pass
+
+    def _create_record(self, tree: CommandTree, supervisor_pid: int) -> None:
+        tree.record_path = path = usage_path(self._record_prefix, supervisor_pid)
+        if not path:
+            return
+        try:
+            create_record(path, tree.entry.pid, self._tariff.power_mw, tree.supervisor.cgroup)
+        except OSError as error:
+            self._engine.warn(f"failed to save a command's crash record: {error.strerror}")
 
     def _apply(self, tree: CommandTree) -> None:
         """Sends the signals queued by `CommandMonitor`, and reports the exit status once final."""
@@ -402,6 +420,16 @@ class ProcessDriver(CommandDriver):
         """Kills the command and drains its output before final billing; output may earn rewards."""
         self.destroy(entry)
 
+    def kill_and_measure(self, entry: ProcessEntry) -> CpuUsage | None:
+        if (tree := self._trees.get(entry.pid)) is None:
+            return None
+        cpu_ns = 0
+        if (cgroup := tree.supervisor.cgroup) is not None:
+            with suppress(OSError):  # Read it here too, in case the supervisor is slow to report.
+                cpu_ns = cgroup.cpu_ns()
+        self.destroy(entry)
+        return CpuUsage(max(cpu_ns, tree.supervisor.cpu_ns), self._tariff.power_mw)
+
     def destroy(self, entry: ProcessEntry) -> None:
         """Kills the command's remaining processes and drains its output."""
         tree = self._trees.pop(entry.pid, None)
@@ -413,6 +441,9 @@ class ProcessDriver(CommandDriver):
         self._unwatch(tree.supervisor.fileno())
         if not self._reap(tree, SUPERVISOR_EXIT_TIMEOUT_S):
             self._unreaped.append(tree)
+        if tree.record_path:
+            with suppress(OSError):
+                os.unlink(tree.record_path)
         self._ended_supervisors_ns += tree.supervisor.own_cpu_ns
         self._ended_ns += tree.supervisor.cpu_ns
         for number, descriptor in tree.supervisor.outputs.items():

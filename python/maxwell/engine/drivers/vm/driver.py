@@ -105,9 +105,18 @@ class VmDriver(ProcessDriver):
         calls: CommandCalls,
         reports: Reports,
         inputs: StdinSubsystem | None = None,
+        record_prefix: str = "",
         checkpoints: Callable[[], Path],
     ) -> None:
-        super().__init__(engine, model, base, calls=calls, reports=reports, inputs=inputs)
+        super().__init__(
+            engine,
+            model,
+            base,
+            calls=calls,
+            reports=reports,
+            inputs=inputs,
+            record_prefix=record_prefix,
+        )
         self._checkpoints = checkpoints
         self._vms: dict[int, _Vm] = {}
         self._pending: dict[int, _PendingStart] = {}
