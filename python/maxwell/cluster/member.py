@@ -452,7 +452,7 @@ def _load_node_secret(path: Path) -> bytes:
     """Loads the seed of this node's key, creating it on first use."""
     try:
         return bytes.fromhex(path.read_text("ascii"))
-    except OSError:
+    except FileNotFoundError:
         secret = secrets.token_bytes(32)
         put_file(path, f"{secret.hex()}\n".encode(), secret=True)
         return secret

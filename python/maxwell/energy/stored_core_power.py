@@ -48,7 +48,7 @@ def store_core_power(path: Path) -> CorePower:
     """
     power = processor_core_power(HostPaths())
     try:
-        put_file(path, msgspec.json.encode(power), mode=0o600)
+        put_file(path, msgspec.json.encode(power), mode=0o600, sync=True)
         # After `sudo maxwell calibrate`, the node's user must still be able to read the file.
         directory = path.parent.stat()
         with suppress(PermissionError):

@@ -99,7 +99,9 @@ def write_file(path: Path, data: bytes, *, secret: bool = False, wait: bool = Tr
     put_file(target, data, secret=secret)
 
 
-def put_file(target: Path, source: Source, *, mode: int = 0o666, secret: bool = False) -> None:
+def put_file(
+    target: Path, source: Source, *, mode: int = 0o666, secret: bool = False, sync: bool = False
+) -> None:
     """Creates or replaces a regular file without following symlinks.
 
     Args:
@@ -107,6 +109,7 @@ def put_file(target: Path, source: Source, *, mode: int = 0o666, secret: bool = 
         source: the content.
         mode: permissions of a new file, before the umask. An existing file retains its own.
         secret: make the file readable only by its owner; a newly created file is fsynced.
+        sync: fsync a newly created file before it is renamed, so that it is never left empty.
 
     Raises:
         OSError: the write failed. The file is left unchanged.
@@ -117,7 +120,9 @@ def put_file(target: Path, source: Source, *, mode: int = 0o666, secret: bool = 
         existing = None
     if existing is None or existing.st_nlink == 1:
         try:
-            _replace(target, source, existing, mode=0o600 if secret else mode, secret=secret)
+            _replace(
+                target, source, existing, mode=0o600 if secret else mode, secret=secret, sync=sync
+            )
         except OSError as error:
             if existing is None or error.errno not in _IN_PLACE_ERRNOS:
                 raise
@@ -143,7 +148,13 @@ def copy_content(source: Path, target: Path, *, is_cancelled: Callable[[], bool]
 
 
 def _replace(
-    target: Path, source: Source, existing: os.stat_result | None, *, mode: int, secret: bool
+    target: Path,
+    source: Source,
+    existing: os.stat_result | None,
+    *,
+    mode: int,
+    secret: bool,
+    sync: bool,
 ) -> None:
     """Atomically replaces a file, preserving its metadata."""
     dst = target.parent / f".maxwell-{os.getpid()}-{secrets.token_hex(4)}"
@@ -156,7 +167,7 @@ def _replace(
             if secret:
                 os.fchmod(descriptor, mode)
             _write_content(source, descriptor)
-            if secret:
+            if secret or sync:
                 os.fsync(descriptor)
         finally:
             os.close(descriptor)

@@ -197,4 +197,4 @@ def _generate(path: Path, key: Path, names: Sequence[str]) -> None:
     pem = serialization.Encoding.PEM
     form = serialization.PrivateFormat.PKCS8
     put_file(key, secret.private_bytes(pem, form, serialization.NoEncryption()), secret=True)
-    put_file(path, certificate.public_bytes(pem), mode=0o644)
+    put_file(path, certificate.public_bytes(pem), mode=0o644, sync=True)
