@@ -87,6 +87,7 @@ MISTAKES = {
     "token colon": ("token =", "token:", ":6: invalid TOML: expected '=' after the key"),
     "bad token": ('token = "', 'token = "!', ":6: [access]: token: expected 16 to 256"),
     "joined lines": ('"box-1"\n\n[access]\n', '"box-1" ', ":3: invalid TOML: unexpected text"),
+    "lost key": ("[cluster]\njoin =", "[cluster]", ":8: invalid TOML: unexpected text"),
     "open quote": (':4222"', ":4222", ":9: invalid TOML: missing closing quote: join = (hidden)"),
     "bad url": ("tls://", "https://", ":9: [cluster]: join: invalid NATS server URL"),
     "path": ("[cluster]", "[cluster]\nca_file = 'E:\\ca.pem'", ":9: [cluster]: ca_file: invalid"),
@@ -136,5 +137,6 @@ def test_damaged_file_is_accepted_or_reported(
     try:
         load(directory, text)
     except ConfigError as error:
-        assert re.match(r".*maxwell\.toml:\d+: ", error_text(error))
+        message = error_text(error)
         write_record(directory / "failure.json", Failure.from_exception(error))
+        assert re.match(r".*maxwell\.toml:\d+: ", message)

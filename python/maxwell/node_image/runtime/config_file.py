@@ -17,9 +17,11 @@ REFERENCE_HINT: Final = "see `maxwell docs node-image-config`"
 _ADDED_SUFFIXES: Final = (".txt", ".toml", ".rtf")
 """Extensions that editors append when they save a file under a new name."""
 _PUBLIC_LINE: Final = re.compile(
-    r"\s*(?:\[[^=]*|(?:power|budget|name|cells|scheduler|keep|show_token|port)\b[^=@]*=?[^=@]*)"
+    r"\s*(?:\[|(?:power|budget|name|cells|scheduler|keep|show_token|port)\b[^=]*=?)[^=]*"
 )
 """Matches a table header, or one setting whose value is not a secret."""
+_POSSIBLE_SECRET: Final = re.compile(r"@|token\W*[\"'“”‘’]|[\w.~+/-]{16}")
+"""Matches the remains of a URL or token that an editing mistake moved to such a line."""
 _KEY: Final = re.compile(r"\s*([A-Za-z_]+)\s*=")
 _WHAT: Final = "configuration file"
 
@@ -80,7 +82,7 @@ def _hide_secrets(error: ConfigError, path: Path, text: str) -> ConfigError:
     if found is None:
         return error
     line = text.split("\n")[int(found[1]) - 1]
-    if _PUBLIC_LINE.fullmatch(line):
+    if _PUBLIC_LINE.fullmatch(line) and not _POSSIBLE_SECRET.search(line):
         return error
     # The message ends with the first 64 characters of the line.
     start = error.message.rfind(f": {line.strip()[:64]}")
