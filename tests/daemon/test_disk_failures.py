@@ -7,14 +7,18 @@ from __future__ import annotations
 
 import os
 import resource
+import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
 
 from daemon.daemon_process import DaemonProcess
+from maxwell.api.log_files import STDOUT, LogWriter
+from maxwell.cluster.jobs.attempt_journal import AttemptJournal
+from maxwell.daemon.storage.database import Store
 from maxwell.errors import MaxwellError, NodeError
 from support.program import await_true
 
@@ -51,6 +55,51 @@ def test_full_disk_blocks_writes_without_data_loss(small: Path) -> None:
         steady.kill()
     assert node.returncode == 0
     assert node.credits() == node.minted
+
+
+@pytest.mark.parametrize("is_new", [True, False], ids=["new", "existing"])
+def test_full_disk_at_startup_is_not_reported_as_corruption(small: Path, is_new: bool) -> None:
+    def start() -> None:
+        with closing(Store(small / "node.db")) as store:
+            for number in range(20):
+                store.table(f"table_{number}", int)
+
+    if not is_new:
+        start()
+    for free_kib in (0, 4, 16, 48) if is_new else (0, 16):
+        fill(small / "filler")
+        os.truncate(small / "filler", (small / "filler").stat().st_size - (free_kib << 10))
+        with pytest.raises(NodeError, match="disk is full") as caught:
+            start()
+        assert caught.value.code == "MX2007"
+    (small / "filler").unlink()
+    start()
+
+
+def test_job_output_leaves_space_for_the_database(small: Path) -> None:
+    logs = LogWriter(small / "logs")
+    while logs.write(1, STDOUT, bytes(4_096)) is not None:
+        pass
+    assert "No space left" in logs.write_errors[1]
+    assert shutil.disk_usage(small).free >= 200 << 10
+
+
+def test_cluster_member_starts_and_ends_jobs_on_a_full_disk(small: Path) -> None:
+    """The API process must start, or the operator cannot ask the node to free space."""
+    path = small / "cluster.lives"
+    with closing(AttemptJournal(path)) as journal:
+        journal.record_start("a", "id-a", 1)
+        journal.record_start("b", "id-b", 2)
+    fill(small / "filler")
+    with closing(AttemptJournal(path)) as journal:
+        journal.record_exit("a")
+        with pytest.raises(OSError, match="No space"):
+            journal.record_start("c", "id-c", 3)
+        journal.record_exit("c")
+        (small / "filler").unlink()
+        journal.record_start("d", "id-d", 4)
+    with closing(AttemptJournal(path)) as journal:
+        assert journal.active == {"b": ("id-b", 2), "d": ("id-d", 4)}
 
 
 def fill(path: Path) -> None:

@@ -34,6 +34,9 @@ STDERR: Final = 2
 NOTE: Final = 0
 LOGS_MAX: Final = 10_000
 """Maximum number of retained logs of exited processes."""
+HEADROOM_BYTES_MAX: Final = 64 << 20
+HEADROOM_DIVISOR: Final = 25
+"""Logs leave 4 % of the disk free, up to `HEADROOM_BYTES_MAX`. ext4 itself withholds up to 2 %."""
 _SUFFIX: Final = ".log"
 _ROTATED_SUFFIX: Final = ".1"
 _POSITION_MARKER: Final = 0xFF
@@ -194,6 +197,7 @@ class LogWriter:
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC
         descriptor = os.open(path, flags, 0o600)
         try:
+            _check_headroom(descriptor, len(encoded))
             if os.write(descriptor, encoded) < len(encoded):
                 os.ftruncate(descriptor, length)
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -231,6 +235,15 @@ class LogWriter:
             for segment in (rotated_path(path), path):
                 with suppress(OSError):
                     segment.unlink()
+
+
+def _check_headroom(descriptor: int, size: int) -> None:
+    """Raises `OSError` (ENOSPC) if a write would take the space kept for the state database."""
+    disk = os.fstatvfs(descriptor)
+    # Count reserved blocks as free: in the node image, the daemon can use them.
+    headroom = min(HEADROOM_BYTES_MAX, disk.f_blocks * disk.f_frsize // HEADROOM_DIVISOR)
+    if headroom and disk.f_bfree * disk.f_frsize - size < headroom:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
 def _logs_in(directory: Path) -> list[tuple[float, int, int]]:

@@ -10,6 +10,7 @@ import msgspec
 from maxwell.util.user_file_io import put_file
 
 if TYPE_CHECKING:
+    from io import FileIO
     from pathlib import Path
 
 COMPACT_AFTER_LINES: Final = 10_000
@@ -42,19 +43,31 @@ class AttemptJournal:
             for line in path.read_bytes().splitlines():
                 self._apply(_decode(line))
         self._path = path
-        self._compact()
+        self._file: FileIO | None = None
+        """None while the file must be rewritten before the next append."""
+        self._lines = 0
+        self._is_closed = False
+        with suppress(OSError):  # A node with a full disk must still serve its API.
+            self._compact()
 
     def record_start(self, name: str, job: str, fence: int) -> None:
-        """Records a run of a job. Call before starting its process."""
+        """Records a run of a job, or raises `OSError`. Call before starting its process."""
         self._append(_JournalRecord(name, job, fence))
 
     def record_exit(self, name: str) -> None:
-        """Records that a job's local process has exited."""
-        if name in self.active and not self._file.closed:
-            self._append(_JournalRecord(name))
+        """Records that a job's local process has exited. The next write repairs a failed one."""
+        if name in self.active and not self._is_closed:
+            with suppress(OSError):
+                self._append(_JournalRecord(name))
 
     def close(self) -> None:
-        self._file.close()
+        self._is_closed = True
+        self._close_file()
+
+    def _close_file(self) -> None:
+        if self._file is not None:
+            self._file.close()
+            self._file = None
 
     def _apply(self, line: _JournalRecord) -> None:
         if line.job:
@@ -72,8 +85,11 @@ class AttemptJournal:
 
     def _append(self, line: _JournalRecord) -> None:
         self._apply(line)
-        self._file.write(_encode(line) + b"\n")
-        self._lines += 1
-        if self._lines >= COMPACT_AFTER_LINES:
-            self._file.close()
-            self._compact()
+        if self._file is not None and self._lines + 1 < COMPACT_AFTER_LINES:
+            data = _encode(line) + b"\n"
+            with suppress(OSError):
+                if self._file.write(data) == len(data):
+                    self._lines += 1
+                    return
+        self._close_file()
+        self._compact()

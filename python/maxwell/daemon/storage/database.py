@@ -29,6 +29,8 @@ APPLICATION_ID: Final = 0x4D58574C
 CACHE_KIB: Final = 8 << 10
 JOURNAL_BYTES_KEPT: Final = 16 << 20
 """Size to which SQLite truncates a larger write-ahead log."""
+OPEN_BYTES_MIN: Final = 1 << 20
+"""With less free space, a failure to open the database is attributed to a full disk."""
 _LOCKED_HINT: Final = "close the program that has locked the database, such as a sqlite3 shell"
 _RETRY_HINTS: Final = {
     sqlite3.SQLITE_FULL: "free some disk space",
@@ -148,8 +150,8 @@ class Store:
         written_s: Unix time of the last write before the database was opened.
 
     Raises:
-        NodeError: MX2008 if the file is inaccessible or not a state database, MX2009 if a newer
-            version of Maxwell wrote it.
+        NodeError: MX2007 if the disk is full, MX2008 if the file is inaccessible or not a state
+            database, MX2009 if a newer version of Maxwell wrote it.
     """
 
     def __init__(
@@ -177,9 +179,9 @@ class Store:
                 self._connection.close()
                 raise
         except OSError as error:
-            raise self._fatal_error(error.strerror) from error
+            raise self._startup_error(error.strerror) from error
         except sqlite3.Error as error:
-            raise self._fatal_error(str(error)) from error
+            raise self._startup_error(str(error)) from error
 
     def _open(
         self, migrations: Sequence[Callable[[sqlite3.Connection], None]], *, is_read: bool
@@ -216,6 +218,19 @@ class Store:
             execute(f"PRAGMA application_id = {APPLICATION_ID}")
             execute("COMMIT")
 
+    def _startup_error(self, why: str | None) -> NodeError:
+        """Distinguishes a full disk, which SQLite may report as an I/O error, from a fault."""
+        with suppress(OSError):
+            disk = os.statvfs(self.path.parent)
+            is_full = disk.f_blocks and disk.f_bavail * disk.f_frsize < OPEN_BYTES_MIN
+            if is_full or (disk.f_files and not disk.f_favail):
+                return NodeError(
+                    f"failed to open the state database {self.path}: the disk is full ({why})",
+                    code="MX2007",
+                    hint="free some disk space and start the node again",
+                )
+        return self._fatal_error(why)
+
     def _fatal_error(self, why: str | None) -> NodeError:
         return NodeError(
             f"failed to access the state database {self.path}: {why}",
@@ -228,10 +243,13 @@ class Store:
     def table(self, name: str, kind: type[T], *, is_binding: bool = False) -> Table[Any, T]:
         """Returns a table with integer or string keys, creating it if missing."""
         assert name.isidentifier(), "table names must be identifiers"
-        self._connection.execute(
-            f"CREATE TABLE IF NOT EXISTS {name} (key PRIMARY KEY NOT NULL, value NOT NULL) "
-            "WITHOUT ROWID"
-        )
+        try:
+            self._connection.execute(
+                f"CREATE TABLE IF NOT EXISTS {name} (key PRIMARY KEY NOT NULL, value NOT NULL) "
+                "WITHOUT ROWID"
+            )
+        except sqlite3.Error as error:
+            raise self._startup_error(str(error)) from error
         table = self._tables[name] = Table(self, name, kind, is_binding=is_binding)
         return table
 
