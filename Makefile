@@ -146,6 +146,14 @@ endif
 demo: build ## Runs the shipped samples for six seconds.
 	$(BIN)/maxwell demo
 
+.PHONY: node-image-tools boot
+node-image-tools:
+	@.ci/system-packages bwrap qemu ovmf mmdebstrap mkfs.erofs mkfs.vfat mcopy zstd
+
+BOOT_ARGS ?=
+boot: build node-image-tools ## Builds the node image and boots it in QEMU: BOOT_ARGS='--port 7654 --network'.
+	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' exec $(PY) tools/boot_node.py $(BOOT_ARGS)
+
 # --- checks --------------------------------------------------------------------------------
 
 .PHONY: lint lint-python lint-types lint-rust
@@ -171,7 +179,7 @@ test: build ## Runs lints, Rust tests and the default Python tests.
 	@$(MAKE) --no-print-directory test-python
 
 test-system:
-	@.ci/system-packages bwrap jq systemd-analyze
+	@.ci/system-packages bwrap jq systemd-analyze mcopy mkfs.vfat sfdisk
 
 # Tests reach no network, so the kernel, the image and the registry are downloaded first.
 # tests/conftest.py has the same default directory.

@@ -759,6 +759,10 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "The node image is too small for the system and 1 GiB of state, `--size` would shrink an "
         "existing image, or a new root does not fit its partition."
     ),
+    "MX2214": (
+        "`make boot`, in a checkout, could not start the node in QEMU. The message has the node's "
+        "last status or QEMU's error. The disk keeps its state."
+    ),
     "MX2220": (
         "The node image's `maxwell.toml`, or a file that it names, is missing or invalid. The node "
         "does not start, and its state is unchanged. Correct the file on the boot partition and "

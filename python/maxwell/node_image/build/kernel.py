@@ -37,7 +37,7 @@ _SETTINGS: Final = "MODULES=list\nBUSYBOX=n\nCOMPRESS=zstd\nRESUME=none\nFSTYPE=
 _HOOK: Final = """#!/bin/sh
 [ "$1" = prereqs ] && exit
 . /usr/share/initramfs-tools/hook-functions
-auto_add_modules base ata block mmc scsi
+auto_add_modules base ata block mmc scsi usb_storage
 manual_add_modules erofs
 """
 """Adds all storage drivers. `MODULES=most` would also add network drivers and file systems."""

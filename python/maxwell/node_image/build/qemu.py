@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -94,9 +94,10 @@ def running_qemu(command: Sequence[str], directory: Path) -> Generator[subproces
     with (
         (directory / LOG_NAME).open("wb") as log,
         subprocess.Popen(  # noqa: S603
-            ["setpriv", "--pdeathsig", "KILL", *command],  # noqa: S607
-            stdin=subprocess.DEVNULL,
-            stdout=log,
+            ["setpriv", "--pdeathsig", "KILL", *command, "-qmp", "stdio"],  # noqa: S607
+            bufsize=0,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
             stderr=log,
             start_new_session=True,
         ) as process,
@@ -105,6 +106,15 @@ def running_qemu(command: Sequence[str], directory: Path) -> Generator[subproces
             yield process
         finally:
             process.kill()
+
+
+def power_off(process: subprocess.Popen[bytes], timeout_s: float) -> bool:
+    """Presses the power button of a `running_qemu` guest, and returns whether it shut down."""
+    assert process.stdin is not None
+    with suppress(BrokenPipeError, subprocess.TimeoutExpired):
+        process.stdin.write(b'{"execute":"qmp_capabilities"}{"execute":"system_powerdown"}\n')
+        process.wait(timeout_s)
+    return process.poll() is not None
 
 
 def _escape(value: str | Path) -> str:

@@ -106,7 +106,8 @@ def build_root(
         ).read_bytes(),
         "linux/vmlinuz": (kernel / "vmlinuz").read_bytes(),
         "linux/initrd": (kernel / "initrd").read_bytes(),
-        "loader/loader.conf": b"timeout 0\neditor no\n",
+        # With a hidden menu, noise on a serial port would open it and stop the boot.
+        "loader/loader.conf": b"timeout menu-disabled\neditor no\n",
         LOADER_ENTRY: loader_entry(root_uuid).encode(),
     }.items():
         (boot / name).parent.mkdir(parents=True, exist_ok=True)
