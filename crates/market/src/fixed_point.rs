@@ -4,6 +4,11 @@
 //! series of the rest. Every term is non-negative, so small results keep their relative
 //! accuracy: they are the draws that win. Error bounds: `docs/design/economy.md`.
 
+use alloc::vec::Vec;
+
+use crate::bid_levels::STEP;
+use crate::tick_scale::INVERSE_STEP;
+
 /// Fractional bits of residuals and natural logarithms.
 pub(crate) const LN_BITS: u32 = 57;
 /// ln 2 in Q64, rounded down.
@@ -151,6 +156,19 @@ pub(crate) fn root(mantissa: u64, m: u32) -> u64 {
     let loss = (r >> m).wrapping_add(mul_high(r2, inner));
     let end = ROOT[m][at];
     end.wrapping_sub(mul_high(end, loss))
+}
+
+/// Returns the lookup tables that the BPF scheduler needs for the same arithmetic at T = 2^-m, in
+/// the order of `struct tables` in `fixed_point.h`.
+pub fn arithmetic_tables(temperature_log2: u8) -> Vec<u64> {
+    let m = temperature_log2.min(crate::TEMPERATURE_LOG2_MAX);
+    let (second, third) = SERIES[usize::from(m)];
+    let mut words = Vec::from([u64::from(m), second, third]);
+    words.extend(STEP.iter().chain(&INVERSE_STEP));
+    words.extend(SEGMENT.iter().map(|segment| segment.inverse));
+    words.extend(SEGMENT.iter().map(|segment| segment.neg_ln));
+    words.extend(&ROOT[usize::from(m)]);
+    words
 }
 
 #[cfg(test)]

@@ -25,6 +25,7 @@ mod fixed_point;
 mod heap;
 mod heap_overflow_set;
 mod price;
+mod quote;
 mod random_draws;
 mod rate_histogram;
 mod statistics;
@@ -37,5 +38,7 @@ pub use auction::{
 pub use bidder::BidderId;
 pub use decision::Decision;
 pub use error::AuctionError;
-pub use random_draws::{RESIDUAL_MAX, Residual};
+pub use fixed_point::arithmetic_tables;
+pub use quote::Quote;
+pub use random_draws::{RESIDUAL_MAX, Residual, draw_key};
 pub use statistics::Statistics;

@@ -22,6 +22,11 @@ pub struct Residual {
     pub wins: u64,
 }
 
+/// Derives the PRF key of a cell's draws from the committed seed.
+pub fn draw_key(seed: [u8; 16], cell: u32) -> [u8; 16] {
+    sip128::SipHasher24::new_with_key(&seed).hash(&cell.to_le_bytes()).as_bytes()
+}
+
 /// The source of draws: e = -ln u, u = PRF(seed, account, cell, wins) / 2^64, its last bit set.
 ///
 /// The PRF is SipHash-1-3 over the little-endian bytes of account (8) and wins (8), under a key
@@ -34,8 +39,7 @@ pub(crate) struct ClockSampler {
 
 impl ClockSampler {
     pub(crate) fn new(seed: [u8; 16], cell: u32) -> Self {
-        let key = sip128::SipHasher24::new_with_key(&seed).hash(&cell.to_le_bytes()).as_bytes();
-        Self { keyed: SipHasher13::new_with_key(&key) }
+        Self { keyed: SipHasher13::new_with_key(&draw_key(seed, cell)) }
     }
 
     /// Draw number `wins` of the account: Exp(1) in units of 2^-57, at most [`RESIDUAL_MAX`].

@@ -1,6 +1,7 @@
 //! A histogram that tracks the highest racing rate, and conversion of log rates to linear rates.
 
-use crate::bid_levels::STEP;
+use crate::bid_levels::{STEP, level_floor};
+use crate::fixed_point::low64;
 use crate::tick_scale::{BUCKETS, bucket};
 
 /// The level of a score of 1,000,000 ppm (bid at cost price, quality one), offset included.
@@ -60,6 +61,13 @@ pub(crate) fn rate(x: u32, temperature_log2: u32) -> u128 {
     let mantissa = u128::from(STEP[step]);
     // octave <= 95: at most 64 + 32 bits.
     if octave >= 63 { mantissa << (octave - 63) } else { mantissa >> (63 - octave) }
+}
+
+/// The inverse of [`rate`], rounded down to the grid.
+pub(crate) fn log_rate(rate: u128, temperature_log2: u32) -> u32 {
+    let shift = (u128::BITS - rate.leading_zeros()).saturating_sub(62);
+    let above = u32::from(level_floor(low64(rate >> shift))) + shift * 64;
+    ((UNIT_LEVEL << temperature_log2) + above).saturating_sub(UNIT_BITS * 64)
 }
 
 #[cfg(test)]

@@ -157,7 +157,7 @@ const fn powers() -> [u64; 64] {
 }
 
 /// floor(2^(63 - i/64)).
-static INVERSE_STEP: [u64; 64] = inverse_steps();
+pub(crate) static INVERSE_STEP: [u64; 64] = inverse_steps();
 
 const fn inverse_steps() -> [u64; 64] {
     let mut table = [1 << 63; 64];
