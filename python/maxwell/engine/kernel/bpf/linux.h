@@ -1,0 +1,79 @@
+/* SPDX-License-Identifier: MIT OR GPL-2.0-only */
+/* The parts of Linux's BPF and sched_ext interfaces that the scheduler uses.
+ *
+ * Structures list only the fields in use. libbpf resolves them by name against the running kernel,
+ * so one object file serves all supported kernels and compiling needs no system headers.
+ */
+#pragma once
+#include "types.h"
+
+#define SEC(name) __attribute__((section(name), used))
+#define MAP_NUMBER(name, value) int (*name)[value]
+#define MAP_TYPE(name, type) type *name
+#define RELOCATABLE __attribute__((preserve_access_index))
+
+struct kernfs_node { u64 id; } RELOCATABLE;
+struct cgroup { int level; struct kernfs_node *kn; } RELOCATABLE;
+struct css_set { struct cgroup *dfl_cgrp; } RELOCATABLE;
+struct cpumask { unsigned long bits[1]; } RELOCATABLE;
+struct sched_entity { u64 sum_exec_runtime; } RELOCATABLE;
+struct sched_ext_entity { u32 flags, weight; u64 slice; } RELOCATABLE;
+struct task_struct {
+    unsigned int __state;
+    int pid, nr_cpus_allowed;
+    const struct cpumask *cpus_ptr;
+    struct sched_entity se;
+    struct sched_ext_entity scx;
+    struct css_set *cgroups;
+} RELOCATABLE;
+struct scx_exit_info { const char *reason; char *msg; } RELOCATABLE;
+struct bpf_timer { u64 opaque[2]; } __attribute__((aligned(8)));
+
+typedef void (*operation)(void);
+struct sched_ext_ops {
+    operation select_cpu, enqueue, dispatch, running, stopping, quiescent, yield;
+    operation init_task, init, exit;
+    u64 flags;
+    u32 timeout_ms;
+    char name[128];
+};
+
+#define BPF_MAP_TYPE_HASH 1
+#define BPF_MAP_TYPE_ARRAY 2
+#define BPF_MAP_TYPE_TASK_STORAGE 29
+#define BPF_F_NO_PREALLOC 1
+#define BPF_F_MMAPABLE (1 << 10)
+#define BPF_LOCAL_STORAGE_GET_F_CREATE 1
+#define CLOCK_MONOTONIC 1
+#define ENOMEM 12
+#define TASK_UNINTERRUPTIBLE 2
+#define SCX_TASK_QUEUED 1
+#define SCX_OPS_ENQ_LAST 2
+#define SCX_ENQ_WAKEUP 1
+#define SCX_DEQ_SLEEP 1
+#define SCX_KICK_IDLE 1
+#define SCX_KICK_PREEMPT 2
+#define SCX_DSQ_LOCAL (1ull << 63 | 2)
+
+static void *(*const bpf_map_lookup_elem)(void *map, const void *key) = (void *)1;
+static u64 (*const bpf_ktime_get_ns)(void) = (void *)5;
+static long (*const bpf_probe_read_kernel_str)(void *to, u32 size, const void *from) = (void *)115;
+static void *(*const bpf_task_storage_get)(void *map, struct task_struct *, void *initial,
+                                           u64 flags) = (void *)156;
+static long (*const bpf_timer_init)(struct bpf_timer *, void *map, u64 clock) = (void *)169;
+static long (*const bpf_timer_set_callback)(struct bpf_timer *, void *callback) = (void *)170;
+static long (*const bpf_timer_start)(struct bpf_timer *, u64 ns, u64 flags) = (void *)171;
+
+extern struct cgroup *bpf_cgroup_ancestor(struct cgroup *, int level) KFUNC;
+extern void bpf_cgroup_release(struct cgroup *) KFUNC;
+extern u32 bpf_cpumask_any_distribute(const struct cpumask *) KFUNC;
+extern s32 scx_bpf_create_dsq(u64 queue, s32 node) KFUNC;
+extern void scx_bpf_dsq_insert(struct task_struct *, u64 queue, u64 slice, u64 flags) KFUNC;
+extern void scx_bpf_dsq_insert_vtime(struct task_struct *, u64 queue, u64 slice, u64 vtime,
+                                     u64 flags) KFUNC;
+extern bool scx_bpf_dsq_move_to_local(u64 queue) KFUNC;
+extern void scx_bpf_kick_cpu(s32 cpu, u64 flags) KFUNC;
+extern s32 scx_bpf_pick_idle_cpu(const struct cpumask *, u64 flags) KFUNC;
+extern s32 scx_bpf_select_cpu_dfl(struct task_struct *, s32 previous, u64 flags,
+                                  bool *is_idle) KFUNC;
+extern s32 scx_bpf_task_cpu(const struct task_struct *) KFUNC;

@@ -1,0 +1,474 @@
+/* SPDX-License-Identifier: MIT OR GPL-2.0-only */
+/* Maxwell's sched_ext scheduler; see docs/design/kernel-scheduler.md.
+ *
+ * Linux calls every operation except `select_cpu` with the run queue of the task's CPU locked,
+ * so each CPU's auction needs no lock of its own. Rebuild with `python tools/build_bpf.py`.
+ */
+#include "jobs.h"
+
+/* System tasks have priority until they are this far ahead of jobs; then the two alternate. */
+#define SYSTEM_LEAD_NS 20000000
+/* Limits on a system task's weight, where 100 is nice 0. Wider ones could starve a task. */
+#define WEIGHT_MIN 25
+#define WEIGHT_MAX 400
+/* A cell that is losing the auction still runs this often, to handle messages and billing. */
+#define WORKER_TURN_NS 10000000
+/* A slice normally ends at a scheduler tick. A timer ends it if the job can pay for less. */
+#define TICK_NS_MAX 10000000
+#define PERIOD_NS 100000000
+#define WATCHDOG_MS 30000
+/* Jobs' own cgroups are at most this deep. Their descendants may be at any depth. */
+#define CGROUP_LEVEL_MAX 32
+#define ATTEMPTS_MAX 32
+
+enum choice { NOTHING, MOVED_TASK, KEEP_PREVIOUS };
+
+/* --- classification ------------------------------------------------------------------------- */
+
+INLINE u32 lookup_cgroup(struct cgroup *cgroup)
+{
+    u32 i;
+    FOR_RANGE(i, CGROUP_LEVEL_MAX) {
+        struct cgroup *ancestor = bpf_cgroup_ancestor(cgroup, i + 1);
+        if (!ancestor)
+            break;
+        u64 id = ancestor->kn->id;
+        bpf_cgroup_release(ancestor);
+        u32 *slot = bpf_map_lookup_elem(&cgroup_slots, &id);
+        if (slot)
+            return *slot;
+    }
+    return SYSTEM;
+}
+
+/* Returns the slot of the job that pays for a task, or SYSTEM. */
+static __attribute__((noinline)) u32 slot_of(struct task_struct *p, struct task *task,
+                                             struct core *core)
+{
+    struct cgroup *cgroup = p->cgroups->dfl_cgrp;
+    u64 id = cgroup->kn->id, generation = READ_ONCE(settings.generation);
+    if (task->cgroup_id != id || task->generation != generation) {
+        task->cgroup_slot = lookup_cgroup(cgroup);
+        task->cgroup_id = id;
+        task->generation = generation;
+    }
+    u32 slot = (u64)p->pid == core->worker_pid ? core->worker_slot : task->cgroup_slot;
+    struct job *job = job_at(slot);
+    return job && is_managed(job) ? slot : SYSTEM;
+}
+
+/* --- turns ---------------------------------------------------------------------------------- */
+
+GLOBAL int set_deadline(struct core *core, u32 cpu, u64 ns)
+{
+    struct timer *timer = bpf_map_lookup_elem(&timers, &cpu);
+    if (!core || !timer)
+        return 0;
+    ns = max(ns, ADVANCE_NS_MIN);
+    core->deadline_ns = bpf_ktime_get_ns() + ns;
+    return bpf_timer_start(&timer->timer, ns, 0);
+}
+
+/* Starts billing a task that is about to run. Returns the length of its turn, in ns. */
+GLOBAL u64 begin_turn(struct core *core, u32 cpu, struct task *task, u32 slot, u32 cpus_allowed)
+{
+    struct job *job = job_at(slot);
+    if (!core || !task || !job)
+        return settings.slice_ns;
+    bool has_won = slot && slot == core->winner && core->remaining_ns > 0;
+    u64 advance_ns = core->advance_ns;
+    core->advance_ns = core->deadline_ns = 0;
+    core->running_winner = has_won ? slot : SYSTEM;
+    task->is_running = true;
+    task->running_slot = slot;
+    if (has_won) {
+        core->turn = TURN_WON;
+        task->price_ppm = core->price_ppm;
+        u64 cost = unspent_cost(job) > 0 ? min(unspent_cost(job), ~0ull / PPM) : 0;
+        /* Other CPUs may be spending the same allowance. */
+        u64 affordable_ns = cost * PPM / max(core->price_ppm, 1) / max(cpus_allowed, 1);
+        if (slot != core->worker_slot && affordable_ns < (u64)core->remaining_ns + TICK_NS_MAX)
+            set_deadline(core, cpu, affordable_ns);
+        return core->remaining_ns;
+    }
+    if (slot == SYSTEM || slot == core->worker_slot) {
+        core->turn = TURN_SYSTEM;
+        if (slot == SYSTEM && (s64)(task->vtime - settings.system_vtime) > 0)
+            settings.system_vtime = task->vtime;
+        if (slot == SYSTEM && advance_ns)
+            set_deadline(core, cpu, advance_ns);
+        return settings.slice_ns;
+    }
+    core->turn = TURN_ADVANCE;
+    task->price_ppm = clamp_price(job, account_at(core, job->bidder)->price_ppm);
+    set_deadline(core, cpu, advance_ns ?: ADVANCE_NS);
+    return ADVANCE_NS;
+}
+
+/* Charges a task, whose total CPU time is now `total_ns`, for its turn. */
+GLOBAL int end_turn(struct core *core, struct task *task, u64 total_ns, u32 weight)
+{
+    if (!core || !task || !task->is_running)
+        return 0;
+    u64 ns = total_ns - task->charged_ns;
+    u32 slot = task->running_slot;
+    struct job *job = job_at(slot);
+    task->is_running = false;
+    core->deadline_ns = 0;
+    if (!job)
+        return 0;
+    if (slot)
+        slot_set_add(&core->changed, slot);
+    if (slot && slot == core->worker_slot)
+        core->next_worker_turn_ns = bpf_ktime_get_ns() + WORKER_TURN_NS;
+    if (core->turn == TURN_SYSTEM) {
+        task->vtime += ns * 100 / max(min(weight, WEIGHT_MAX), WEIGHT_MIN);
+        core->system_ns = core->auction.racing ? min(core->system_ns + ns, 2 * SYSTEM_LEAD_NS) : 0;
+        return 0;
+    }
+    charge_job(job, ns, task->price_ppm);
+    core->system_ns -= min(core->system_ns, ns);
+    if (core->turn == TURN_WON) {
+        core->remaining_ns -= ns;
+    } else {
+        struct account *account = account_at(core, job->bidder);
+        account->debt_ns = min(account->debt_ns + ns, DEBT_SLICES_MAX * settings.slice_ns);
+    }
+    return 0;
+}
+
+INLINE void start_running(struct task_struct *p, struct task *task, struct core *core, u32 slot)
+{
+    task->charged_ns = p->se.sum_exec_runtime;
+    p->scx.slice = begin_turn(core, scx_bpf_task_cpu(p), task, slot, p->nr_cpus_allowed);
+}
+
+/* --- choosing the next task ----------------------------------------------------------------- */
+
+INLINE enum choice choose_system_task(bool can_keep_previous)
+{
+    if (scx_bpf_dsq_move_to_local(SYSTEM))
+        return MOVED_TASK;
+    return can_keep_previous ? KEEP_PREVIOUS : NOTHING;
+}
+
+GLOBAL u32 choose_overdue_task(struct core *core)
+{
+    u32 i;
+    if (!core)
+        return NOTHING;
+    FOR_RANGE(i, ATTEMPTS_MAX) {
+        if (!core->overdue.summary)
+            break;
+        u64 slot = slot_set_take(&core->overdue);
+        struct ring_entry *entry = entry_at(core, slot);
+        if (!slot || !entry->overdue_tasks || !scx_bpf_dsq_move_to_local(slot))
+            continue;
+        if (--entry->overdue_tasks)
+            slot_set_add(&core->overdue, slot);
+        core->advance_ns = entry->advance_ns;
+        return MOVED_TASK;
+    }
+    return NOTHING;
+}
+
+/* Continues the current slice with any task of its job, so that a slice is worth the same however
+ * many threads share it. */
+GLOBAL u32 continue_slice(struct core *core)
+{
+    u32 slot = core ? core->winner : SYSTEM;
+    if (!core || !slot)
+        return NOTHING;
+    if (core->remaining_ns > 0 && entry_at(core, slot)->bidder) {
+        if (READ_ONCE(*waiting_at(core, slot)) && scx_bpf_dsq_move_to_local(slot))
+            return MOVED_TASK;
+        if (slot == core->previous_job)
+            return KEEP_PREVIOUS;
+        /* The offered task is not in the queue yet, or another CPU has just taken it. */
+        leave_ring(core, slot);
+        slot_set_add(&core->changed, slot);
+    }
+    core->winner = SYSTEM;
+    return NOTHING;
+}
+
+GLOBAL u32 choose_winner(struct core *core, u32 cpu)
+{
+    u32 i, choice = continue_slice(core);
+    if (!core || choice != NOTHING)
+        return choice;
+    FOR_RANGE(i, ATTEMPTS_MAX) {
+        if (!core->auction.racing)
+            break;
+        decide(core, cpu);
+        if ((choice = continue_slice(core)) != NOTHING)
+            return choice;
+    }
+    return NOTHING;
+}
+
+GLOBAL u32 choose(struct core *core, u32 cpu, u32 is_system_task_runnable)
+{
+    if (!core)
+        return NOTHING;
+    u64 now = bpf_ktime_get_ns(), worker = core->worker_slot;
+    u32 choice = NOTHING;
+    if (now >= core->next_sweep_ns) {
+        core->next_sweep_ns = now + SWEEP_NS;
+        sweep(core);
+    }
+    refresh_changed_jobs(core);
+    if (core->system_ns < SYSTEM_LEAD_NS)
+        choice = choose_system_task(is_system_task_runnable);
+    if (choice == NOTHING && worker && now >= core->next_worker_turn_ns &&
+        READ_ONCE(*waiting_at(core, worker)) && scx_bpf_dsq_move_to_local(worker))
+        choice = MOVED_TASK;
+    if (choice == NOTHING)
+        choice = choose_overdue_task(core);
+    if (choice == NOTHING)
+        choice = choose_winner(core, cpu);
+    if (choice == NOTHING)
+        choice = choose_system_task(is_system_task_runnable);
+    if (choice == NOTHING && (core->changed.summary | core->overdue.summary | core->auction.racing))
+        scx_bpf_kick_cpu(cpu, 0);
+    return choice;
+}
+
+/* Ends the current slice if a waking job outbids its winner, which forces a new auction. */
+GLOBAL u32 preempt_lower_bid(struct core *core, u32 cpu, u32 slot)
+{
+    struct job *job = job_at(slot), *winner = core ? job_at(core->winner) : 0;
+    if (!core || !job || !winner || !job->bid_ppm || unspent_cost(job) <= 0)
+        return false;
+    if (!core->winner || winner->bidder == job->bidder || job->log_rate <= winner->log_rate)
+        return false;
+    core->winner = SYSTEM;
+    if (core->turn != TURN_SYSTEM)
+        scx_bpf_kick_cpu(cpu, SCX_KICK_PREEMPT);
+    return true;
+}
+
+/* --- queueing ------------------------------------------------------------------------------- */
+
+INLINE void enqueue_system_task(struct task_struct *p, struct task *task, struct core *core,
+                                u64 flags)
+{
+    s32 cpu = scx_bpf_task_cpu(p);
+    /* A sleeping task accumulates at most one slice of credit. */
+    u64 earliest = settings.system_vtime - settings.slice_ns;
+    if ((s64)(task->vtime - earliest) < 0)
+        task->vtime = earliest;
+    scx_bpf_dsq_insert_vtime(p, SYSTEM, settings.slice_ns, task->vtime, flags);
+    if (flags & SCX_ENQ_WAKEUP) {
+        bool preempts = core->turn != TURN_SYSTEM && core->system_ns < SYSTEM_LEAD_NS;
+        scx_bpf_kick_cpu(cpu, preempts ? SCX_KICK_PREEMPT : SCX_KICK_IDLE);
+    } else {
+        s32 idle = scx_bpf_pick_idle_cpu(p->cpus_ptr, 0);
+        scx_bpf_kick_cpu(idle >= 0 ? idle : cpu, SCX_KICK_IDLE);
+    }
+}
+
+/* Offers a task to its own CPU and to up to three others, including an idle one if there is any. */
+INLINE void offer_task(struct task_struct *p, struct task *task, u32 slot)
+{
+    s32 home = scx_bpf_task_cpu(p);
+    task->queued_slot = slot;
+    task->offers[0] = add_offer(home, slot);
+    if (p->nr_cpus_allowed == 1)
+        return;
+    s32 idle = scx_bpf_pick_idle_cpu(p->cpus_ptr, 0);
+    for (int i = 1; i < OFFERS_MAX; i++) {
+        s32 cpu = i == 1 && idle >= 0 ? idle : (s32)bpf_cpumask_any_distribute(p->cpus_ptr);
+        if (cpu != home)
+            task->offers[i] = add_offer(cpu, slot);
+    }
+}
+
+/* --- operations ----------------------------------------------------------------------------- */
+
+SEC("struct_ops/select_cpu") s32 on_select_cpu(u64 *args)
+{
+    bool is_idle = false;
+    return scx_bpf_select_cpu_dfl((void *)args[0], args[1], args[2], &is_idle);
+}
+
+SEC("struct_ops/enqueue") int on_enqueue(u64 *args)
+{
+    struct task_struct *p = (void *)args[0];
+    u64 flags = args[1];
+    u32 cpu = scx_bpf_task_cpu(p);
+    struct task *task = state_of(p);
+    struct core *core = core_of(cpu);
+    if (!task || !core) {
+        scx_bpf_dsq_insert(p, SCX_DSQ_LOCAL, settings.slice_ns, flags);
+        return 0;
+    }
+    withdraw_offers(task);
+    bool may_hold_lock = task->slept_in_kernel;
+    task->slept_in_kernel = false;
+    u32 slot = slot_of(p, task, core);
+    struct job *job = job_at(slot);
+    if (slot == SYSTEM || !job) {
+        enqueue_system_task(p, task, core, flags);
+        return 0;
+    }
+    bool preempts = flags & SCX_ENQ_WAKEUP && preempt_lower_bid(core, cpu, slot);
+    /* System tasks may be waiting for a lock that was just handed to this task. */
+    if (may_hold_lock && !preempts && core->winner && core->winner != slot &&
+        unspent_cost(job) > 0 && account_at(core, job->bidder)->debt_ns < settings.slice_ns) {
+        scx_bpf_dsq_insert(p, SCX_DSQ_LOCAL, ADVANCE_NS, flags);
+        return 0;
+    }
+    __sync_fetch_and_add(&job->queued_tasks, 1);
+    offer_task(p, task, slot);
+    scx_bpf_dsq_insert(p, slot, settings.slice_ns, flags);
+    return 0;
+}
+
+SEC("struct_ops/dispatch") int on_dispatch(u64 *args)
+{
+    u32 cpu = args[0], slot = SYSTEM;
+    struct task_struct *previous = (void *)args[1];
+    struct core *core = core_of(cpu);
+    struct task *task = 0;
+    if (!core)
+        return 0;
+    /* A task whose turn has ended is not queued until after this call, but it bids too. */
+    if (previous && previous->scx.flags & SCX_TASK_QUEUED && (task = state_of(previous))) {
+        end_turn(core, task, previous->se.sum_exec_runtime, previous->scx.weight);
+        slot = slot_of(previous, task, core);
+    }
+    if (core->previous_job != slot) {
+        slot_set_add(&core->changed, core->previous_job);
+        slot_set_add(&core->changed, slot);
+        core->previous_job = slot;
+    }
+    if (choose(core, cpu, task && slot == SYSTEM) == KEEP_PREVIOUS && previous && task)
+        start_running(previous, task, core, slot);
+    return 0;
+}
+
+SEC("struct_ops/running") int on_running(u64 *args)
+{
+    struct task_struct *p = (void *)args[0];
+    struct task *task = state_of(p);
+    struct core *core = core_of(scx_bpf_task_cpu(p));
+    if (task && core) {
+        withdraw_offers(task);
+        start_running(p, task, core, slot_of(p, task, core));
+    }
+    return 0;
+}
+
+SEC("struct_ops/stopping") int on_stopping(u64 *args)
+{
+    struct task_struct *p = (void *)args[0];
+    return end_turn(core_of(scx_bpf_task_cpu(p)), state_of(p), p->se.sum_exec_runtime,
+                    p->scx.weight);
+}
+
+SEC("struct_ops/quiescent") int on_quiescent(u64 *args)
+{
+    struct task_struct *p = (void *)args[0];
+    struct task *task = state_of(p);
+    if (task) {
+        withdraw_offers(task);
+        task->slept_in_kernel = args[1] & SCX_DEQ_SLEEP && p->__state & TASK_UNINTERRUPTIBLE;
+    }
+    return 0;
+}
+
+/* Gives up the rest of the job's slice. */
+SEC("struct_ops/yield") int on_yield(u64 *args)
+{
+    struct task_struct *p = (void *)args[0];
+    struct core *core = core_of(scx_bpf_task_cpu(p));
+    if (core && core->turn == TURN_WON)
+        core->winner = SYSTEM;
+    p->scx.slice = 0;
+    return false;
+}
+
+SEC("struct_ops.s/init_task") s32 on_init_task(u64 *args)
+{
+    struct task *task = bpf_task_storage_get(&tasks, (void *)args[0], 0,
+                                             BPF_LOCAL_STORAGE_GET_F_CREATE);
+    if (!task)
+        return -ENOMEM;
+    task->vtime = settings.system_vtime;
+    return 0;
+}
+
+/* Wakes an idle CPU that user space has sent a change to, or that is due for a sweep. */
+GLOBAL int wake_if_needed(u32 cpu, u64 now)
+{
+    struct core *core = core_of(cpu);
+    if (core && (core->changed.summary || now >= core->next_sweep_ns))
+        scx_bpf_kick_cpu(cpu, SCX_KICK_IDLE);
+    return 0;
+}
+
+static int on_timer(void *map __attribute__((unused)), u32 *index, struct timer *timer)
+{
+    struct core *core = core_of(*index);
+    u64 now = bpf_ktime_get_ns();
+    u32 cpu;
+    if (core) {
+        u64 deadline_ns = READ_ONCE(core->deadline_ns);
+        if (deadline_ns && now >= deadline_ns)
+            scx_bpf_kick_cpu(*index, SCX_KICK_PREEMPT);
+        return 0;
+    }
+    FOR_RANGE(cpu, settings.cpu_count)
+        wake_if_needed(cpu, now);
+    bpf_timer_start(&timer->timer, PERIOD_NS, 0);
+    return 0;
+}
+
+SEC("struct_ops.s/init") s32 on_init(u64 *args __attribute__((unused)))
+{
+    u32 i;
+    FOR_RANGE(i, JOBS_MAX) {
+        if (scx_bpf_create_dsq(i, -1))
+            return -ENOMEM;
+    }
+    FOR_RANGE(i, settings.cpu_count + 1) {
+        u32 index = i;
+        struct timer *timer = bpf_map_lookup_elem(&timers, &index);
+        if (!timer || bpf_timer_init(&timer->timer, &timers, CLOCK_MONOTONIC) ||
+            bpf_timer_set_callback(&timer->timer, on_timer))
+            return -ENOMEM;
+        if (i == settings.cpu_count)
+            bpf_timer_start(&timer->timer, PERIOD_NS, 0);
+    }
+    return 0;
+}
+
+SEC("struct_ops/exit") int on_exit(u64 *args)
+{
+    struct scx_exit_info *info = (void *)args[0];
+    bpf_probe_read_kernel_str(settings.exit_reason, sizeof(settings.exit_reason), info->reason);
+    bpf_probe_read_kernel_str(settings.exit_message, sizeof(settings.exit_message), info->msg);
+    __sync_fetch_and_or(&settings.is_ejected, 1);
+    return 0;
+}
+
+SEC(".struct_ops.link") struct sched_ext_ops maxwell = {
+    .select_cpu = (operation)on_select_cpu,
+    .enqueue = (operation)on_enqueue,
+    .dispatch = (operation)on_dispatch,
+    .running = (operation)on_running,
+    .stopping = (operation)on_stopping,
+    .quiescent = (operation)on_quiescent,
+    .yield = (operation)on_yield,
+    .init_task = (operation)on_init_task,
+    .init = (operation)on_init,
+    .exit = (operation)on_exit,
+    /* Without this flag, Linux keeps running a job that cannot pay if nothing else is runnable. */
+    .flags = SCX_OPS_ENQ_LAST,
+    .timeout_ms = WATCHDOG_MS,
+    .name = "maxwell",
+};
+
+/* Linux loads a sched_ext scheduler only if its licence is compatible with the GPL. */
+char LICENSE[] SEC("license") = "Dual MIT/GPL";
