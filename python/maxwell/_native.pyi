@@ -14,6 +14,7 @@ from os import PathLike
 from typing import Final, final
 
 __all__ = [
+    "BPF_JOB_SLOTS",
     "ENGINE_VERSION",
     "HOST_BYTE_FUEL",
     "HOST_CALL_FUEL",
@@ -23,6 +24,7 @@ __all__ = [
     "ModuleInfo",
     "ProofFailure",
     "ProofModel",
+    "SchedulerMaps",
     "SecretVector",
     "Slot",
     "Slots",
@@ -165,6 +167,52 @@ class Slot:
     def reports(self) -> int: ...
     @property
     def bankrupt_ns(self) -> int: ...
+
+BPF_JOB_SLOTS: Final[int]
+"""The number of job slots in the BPF scheduler, including slot 0 for system tasks."""
+
+@final
+class SchedulerMaps:
+    """The BPF scheduler's shared memory. A cost is CPU time in ns times its price in ppm / 10^6."""
+
+    def __new__(
+        cls,
+        descriptors: tuple[int, int, int, int],
+        cpu_count: int,
+        core_bytes: int,
+        trace_capacity: int,
+    ) -> SchedulerMaps:
+        """Maps the arrays `.bss`, `jobs`, `cores` and `trace`."""
+
+    def configure(self, seed: bytes, temperature_log2: int, slice_ns: int) -> None:
+        """Writes the settings, lookup tables and PRF keys. Call before attaching the scheduler."""
+
+    def register(self, slot: int, bidder: int, account: int) -> None:
+        """Resets a slot for a new job. Its tasks are system tasks until it has a bid."""
+
+    def release(self, slot: int) -> None:
+        """Turns a job's tasks into system tasks for good."""
+
+    def set_bid(
+        self, slot: int, bid_ppm: int, reserve_ppm: int, quality_ppm: int = 1_000_000
+    ) -> int:
+        """Bids for a job that no cell manages. Returns the effective bid; 0 below the reserve."""
+
+    def set_allowance(self, slot: int, cost: int) -> None:
+        """Lets a job run until its cumulative cost reaches `cost`."""
+
+    def usage(self, slot: int) -> tuple[int, int, int]:
+        """Returns a job's cumulative CPU time in ns, cost and wins."""
+
+    def counters(self, cpu: int) -> tuple[int, int]:
+        """Returns the decisions and operations of a CPU's auction so far."""
+
+    def trace(self) -> list[tuple[int, int, int, int, int]]:
+        """Returns the traced decisions: CPU, winner, runner-up or 0, bidders and price in ppm."""
+
+    @property
+    def exit_reason(self) -> str | None:
+        """Linux's reason for detaching the scheduler; None while it is attached."""
 
 @final
 class Slots:

@@ -23,6 +23,8 @@ pub struct Account {
     pub quality_ppm: u64,
     /// Weight of the current bid, in ppm of `quality_ppm`.
     pub weight_ppm: u64,
+    /// Total spendable credits of the runnable jobs in the BPF scheduler, at the last poll.
+    pub kernel_credits: u64,
 }
 
 impl Account {
@@ -30,14 +32,13 @@ impl Account {
     #[must_use]
     pub fn new(bidder: BidderId, quality_ppm: u64) -> Self {
         let (head, others) = (None, BTreeSet::new());
-        Self { bidder, head, others, spendable: 0, quality_ppm, weight_ppm: PPM }
+        Self { bidder, head, others, spendable: 0, quality_ppm, weight_ppm: PPM, kernel_credits: 0 }
     }
 
     /// Returns the weighted quality that the auction applies to the current bid, in ppm.
     #[must_use]
     pub fn effective_quality_ppm(&self) -> u64 {
-        let weighted = u128::from(self.quality_ppm) * u128::from(self.weight_ppm);
-        u64::try_from(weighted / u128::from(PPM)).unwrap_or(u64::MAX).max(QUALITY_PPM_MIN)
+        weighted_quality_ppm(self.quality_ppm, self.weight_ppm)
     }
 
     /// Enqueues a runnable process that has used `energy_uj` and can spend `credits`.
@@ -94,6 +95,13 @@ impl Account {
     pub fn is_empty(&self) -> bool {
         self.head.is_none()
     }
+}
+
+/// Applies a bid's weight to an account's quality.
+#[must_use]
+pub fn weighted_quality_ppm(quality_ppm: u64, weight_ppm: u64) -> u64 {
+    let weighted = u128::from(quality_ppm) * u128::from(weight_ppm);
+    u64::try_from(weighted / u128::from(PPM)).unwrap_or(u64::MAX).max(QUALITY_PPM_MIN)
 }
 
 /// Inputs to the bid calculation.

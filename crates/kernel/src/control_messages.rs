@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use crate::bpf_maps::MapsConfig;
 use crate::energy::EnergyModel;
 use crate::inference::InferencePolicy;
 use crate::outbound_requests::RequestPolicy;
@@ -56,6 +57,18 @@ pub struct CellConfig {
     /// Fixed duration of timed slices, in ns. `None` adapts it to the number of runnable guests.
     #[serde(default)]
     pub slice_ns: Option<u64>,
+    /// Set if the node uses the BPF scheduler.
+    #[serde(default)]
+    pub kernel: Option<KernelSchedulerConfig>,
+}
+
+/// A cell's access to the BPF scheduler.
+#[derive(Clone, Copy, Debug, Deserialize)]
+pub struct KernelSchedulerConfig {
+    /// The maps, whose descriptors the cell inherits.
+    pub maps: MapsConfig,
+    /// Cell `n` bids for its Wasm guests as the job in this slot plus `n`.
+    pub first_worker_slot: usize,
 }
 
 /// A host directory mounted into a guest.
@@ -480,6 +493,15 @@ pub enum CellEvent {
         exit_code: Option<u32>,
         /// Unsupported host calls that the guest attempted.
         unsupported: Vec<String>,
+    },
+    /// Linux ejected the BPF scheduler, and the freezer now schedules this process.
+    SchedulerFallback {
+        /// Process ID.
+        pid: u32,
+        /// Time on the cell's clock, in ns.
+        t_ns: u64,
+        /// CPU time that the scheduler did not meter and that was billed from the cgroup, in ns.
+        gap_cpu_ns: u64,
     },
     /// A process that had not started was returned to the parent.
     Revoked {

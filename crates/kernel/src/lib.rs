@@ -9,6 +9,7 @@
 
 pub mod accounts;
 pub mod allocator_instrumentation;
+pub mod bpf_maps;
 pub mod clock;
 pub mod control_messages;
 pub mod control_socket;
@@ -35,6 +36,7 @@ pub mod rent;
 pub mod scheduler;
 pub mod shared_counters;
 pub mod shared_state;
+mod shared_words;
 mod signal_mask;
 pub mod slice_budget;
 pub mod standalone_runner;

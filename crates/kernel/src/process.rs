@@ -8,7 +8,7 @@ use crate::energy::EnergyAccumulator;
 use crate::guest::{GuestFuture, GuestState};
 use crate::guest_suspend::{Pause, PauseSlot};
 use crate::preemption::CodeRanges;
-use crate::process_tree::ProcessTree;
+use crate::process_tree::{KernelJob, ProcessTree};
 use crate::shared_counters::{Record, state};
 use crate::shared_state::GuestShared;
 use crate::slice_budget::SliceBudget;
@@ -224,6 +224,12 @@ impl Process {
         self.tree.as_ref()?.rank()
     }
 
+    /// Returns the process's state in the BPF scheduler, if that schedules it.
+    #[must_use]
+    pub fn kernel_job(&self) -> Option<&KernelJob> {
+        self.tree.as_ref()?.kernel_job.as_deref()
+    }
+
     /// Returns whether another cell holds this process's purse and slot.
     #[must_use]
     pub fn is_secondary(&self) -> bool {
@@ -241,6 +247,9 @@ impl Process {
             pid: u64::from(self.pid),
             state: match self.state {
                 ProcessState::Created => state::CREATED,
+                ProcessState::Ready if self.kernel_job().is_some_and(|job| job.is_idle) => {
+                    state::BLOCKED
+                }
                 ProcessState::Ready => state::READY,
                 ProcessState::Unfunded if self.is_paused => state::PAUSED,
                 ProcessState::Blocked { .. } if billing.has_only_pause_reserve() => state::PAUSED,

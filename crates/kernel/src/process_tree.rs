@@ -6,6 +6,7 @@
 mod affinity;
 mod core_group;
 mod freezer;
+mod kernel_job;
 
 use serde::Deserialize;
 
@@ -13,6 +14,7 @@ pub use affinity::Demand;
 pub use core_group::{CoreGroup, CoreGroupConfig, CoreState, GroupState};
 use freezer::Freezer;
 pub use freezer::FreezerConfig;
+pub use kernel_job::{KernelJob, credits_to_cost};
 
 /// Converts CPU time to energy in µJ, rounding down.
 #[must_use]
@@ -34,6 +36,9 @@ pub struct ProcessTreeConfig {
     /// Whether the tree pays the erasure tax.
     #[serde(default)]
     pub erasure_tax: bool,
+    /// The tree's slot in the BPF scheduler, if that schedules it.
+    #[serde(default)]
+    pub kernel_slot: Option<usize>,
 }
 
 /// The memory that a process tree erases, as measured by its supervisor.
@@ -69,6 +74,8 @@ pub struct ProcessTree {
     pub tax_due_credits: u64,
     /// Memory that is erased when the tree exits, in bytes.
     pub held_bytes: u64,
+    /// Set while the BPF scheduler schedules the tree.
+    pub kernel_job: Option<Box<KernelJob>>,
 }
 
 impl ProcessTree {
@@ -88,6 +95,7 @@ impl ProcessTree {
             is_taxed: config.erasure_tax,
             tax_due_credits: 0,
             held_bytes: 0,
+            kernel_job: None,
         };
         if tree.group.is_none() {
             tree.set_running(false);
@@ -133,6 +141,18 @@ impl ProcessTree {
     /// Returns the sampled but uncharged CPU time in ns, and marks it as charged.
     pub fn take_used_ns(&mut self) -> u64 {
         self.sampled_ns - std::mem::replace(&mut self.charged_ns, self.sampled_ns)
+    }
+
+    /// Returns the tree's cumulative CPU time in ns, without recording it.
+    #[must_use]
+    pub fn read_cpu_ns(&self) -> Option<u64> {
+        self.freezer.sample().cpu_ns
+    }
+
+    /// Marks CPU time that the BPF scheduler measured as charged.
+    pub fn mark_charged(&mut self, ns: u64) {
+        self.charged_ns += ns;
+        self.record_cpu_ns(self.charged_ns);
     }
 
     /// Returns a multi-core tree's CPU time since the last call, given its cumulative `cpu_ns`.

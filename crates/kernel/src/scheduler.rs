@@ -10,6 +10,8 @@
 
 mod epoch;
 mod exit;
+mod kernel_jobs;
+mod kernel_scheduler;
 mod lease;
 mod lifecycle;
 mod multicore;
@@ -45,6 +47,7 @@ use crate::shared_counters::Slots;
 use crate::shared_state::CellShared;
 use crate::timer_wheel::{Timer, TimerWheel};
 use crate::wasmtime_config::{EngineOptions, Metering, engine};
+use kernel_scheduler::KernelScheduler;
 use stdio::StdioState;
 use throttle::Throttle;
 
@@ -75,6 +78,8 @@ pub struct Cell {
     /// Cache of prediction streams shared between processes, keyed by path and alphabet.
     stream_cache: HashMap<(PathBuf, Vec<u8>), Arc<SymbolStream>>,
     auction: Auction,
+    /// Set while the BPF scheduler is attached.
+    kernel: Option<KernelScheduler>,
     accounts: Vec<Account>,
     account_index: HashMap<u64, usize>,
     /// Account of each bidder, by the bidder's index.
@@ -185,7 +190,12 @@ pub fn run(control: UnixStream) -> Result<()> {
     let Some(config) = first_frame(&mut socket)? else { return Ok(()) };
     let mut cell = Cell::new(config, socket)?;
     cell.report_ready();
-    cell.run_loop()
+    let result = cell.run_loop();
+    // If the parent has died or this cell has failed, nothing bills the remaining trees any more.
+    for tree in cell.processes.iter().filter_map(|process| process.tree.as_ref()) {
+        tree.set_running(false);
+    }
+    result
 }
 
 fn first_frame(socket: &mut ControlSocket) -> Result<Option<CellConfig>> {
@@ -242,6 +252,7 @@ impl Cell {
             sigio_enabled: false,
             stream_cache: HashMap::new(),
             auction,
+            kernel: KernelScheduler::connect(&config)?,
             accounts: Vec::new(),
             account_index: HashMap::new(),
             bidder_account: Vec::new(),
@@ -299,6 +310,7 @@ impl Cell {
             if self.socket.is_closed() {
                 return Ok(());
             }
+            self.poll_kernel_scheduler(now)?;
             if now >= self.next_epoch_ns {
                 self.refill_thermal_quota()?;
                 self.settle_all_multicore(now)?;
@@ -306,7 +318,13 @@ impl Cell {
                 // Handle the parent's reply first, so that no slice runs after a stop.
                 continue;
             }
-            match self.auction.decide() {
+            let decision = if self.kernel.is_some() && self.auction.racing_len() > 0 {
+                let Some(decision) = self.decide_with_kernel_scheduler(now) else { continue };
+                Some(decision)
+            } else {
+                self.auction.decide()
+            };
+            match decision {
                 Some(decision) => match self.expired_winner(&decision) {
                     None => self.run_winner(decision)?,
                     Some(index) => self.pause_for_lease(index)?,
@@ -323,17 +341,24 @@ impl Cell {
         if self.alive.is_empty() && !self.events.is_empty() && !self.clock.is_virtual() {
             self.send_partial_report();
         }
+        let until = self.prepare_kernel_idle().min(self.wheel.next_ns()).min(self.next_epoch_ns);
+        self.wait_as_idle(|cell, now| {
+            let wait = until.saturating_sub(now);
+            if cell.clock.is_virtual() {
+                cell.clock.advance(wait);
+            } else {
+                let awaited = cell.stdin_sockets();
+                cell.socket.wait(wait.max(1_000), &awaited);
+                cell.next_control_ns = 0;
+            }
+        });
+    }
+
+    /// Calls `wait` with the current time, and records its duration as idle time.
+    fn wait_as_idle(&mut self, wait: impl FnOnce(&mut Self, u64)) {
         let now = self.clock.now_ns();
-        let until = self.wheel.next_ns().min(self.next_epoch_ns);
         self.record_overhead(now);
-        let wait = until.saturating_sub(now);
-        if self.clock.is_virtual() {
-            self.clock.advance(wait);
-        } else {
-            let awaited = self.stdin_sockets();
-            self.socket.wait(wait.max(1_000), &awaited);
-            self.next_control_ns = 0;
-        }
+        wait(self, now);
         let after = self.clock.now_ns();
         self.totals.idle_ns += after - now;
         self.boundary_ns = after;
@@ -570,6 +595,8 @@ impl Cell {
     /// Builds a report of the cumulative metrics, without the epoch's events and mean price.
     fn metrics(&self) -> EpochReport {
         let totals = self.totals;
+        let (kernel_jobs, kernel_rate) = self.kernel_load();
+        let queued: u64 = self.accounts.iter().map(|account| account.len() as u64).sum();
         EpochReport {
             cell: self.config.cell,
             epoch: self.epoch,
@@ -582,8 +609,9 @@ impl Cell {
             stolen_ns: totals.stolen_ns,
             slices: totals.slices,
             price_mean_ppm: 0,
-            rate_sum: u64::try_from(self.auction.rate_sum() >> 24).unwrap_or(u64::MAX),
-            runnable: self.accounts.iter().map(|account| account.len() as u64).sum(),
+            rate_sum: u64::try_from((self.auction.rate_sum() + kernel_rate) >> 24)
+                .unwrap_or(u64::MAX),
+            runnable: queued + kernel_jobs,
             alive: self.alive.len() as u64,
             digest: totals.digest,
             last: false,

@@ -9,10 +9,11 @@ use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 
-use memmap2::{MmapOptions, MmapRaw};
+use memmap2::MmapOptions;
 
 use crate::error::{KernelError, Result};
 use crate::purse::Purse;
+use crate::shared_words::SharedWords;
 
 /// Layout version of the mapping.
 pub const SLOTS_VERSION: u64 = 3;
@@ -143,7 +144,7 @@ pub struct Lease {
 /// The memory-mapped slot table.
 #[derive(Debug)]
 pub struct Slots {
-    map: MmapRaw,
+    map: SharedWords,
     capacity: usize,
     path: PathBuf,
 }
@@ -222,7 +223,7 @@ impl Slots {
         let map = MmapOptions::new().len(bytes(capacity)).map_raw(file).map_err(|source| {
             KernelError::Io { what: "failed to map the meters file", path: path.to_owned(), source }
         })?;
-        Ok(Self { map, capacity, path: path.to_owned() })
+        Ok(Self { map: SharedWords::new(map), capacity, path: path.to_owned() })
     }
 
     /// Returns the number of slots.
@@ -237,14 +238,8 @@ impl Slots {
         &self.path
     }
 
-    #[allow(unsafe_code)]
     fn word(&self, index: usize) -> &AtomicU64 {
-        assert!(index < HEADER_WORDS + self.capacity * SLOT_WORDS, "slot word out of range");
-        // SAFETY: the mapping is page-aligned and `bytes(capacity)` long, so word `index` is in
-        // bounds (asserted above) and 8-byte aligned; it lives as long as `self`; every access from
-        // any process goes through an atomic, so there is no data race.
-        // JUSTIFICATION: memory shared between processes can only be reached by address.
-        unsafe { AtomicU64::from_ptr(self.map.as_mut_ptr().cast::<u64>().add(index)) }
+        self.map.word(index)
     }
 
     /// Prefetches `slot` into the CPU cache.

@@ -1,6 +1,7 @@
 //! `maxwell._native`: Python bindings for the kernel and proofs crates. Only converts types and
 //! errors.
 
+mod bpf_maps;
 mod errors;
 mod freivalds;
 mod guest_benchmark;
@@ -23,6 +24,8 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<module_validation::ModuleInfo>()?;
     module.add_class::<shared_counters::Slot>()?;
     module.add_class::<shared_counters::Slots>()?;
+    module.add_class::<bpf_maps::SchedulerMaps>()?;
+    module.add("BPF_JOB_SLOTS", maxwell_kernel::bpf_maps::JOB_SLOTS)?;
     module.add_class::<guest_benchmark::Measurement>()?;
     module.add_function(wrap_pyfunction!(module_validation::inspect, module)?)?;
     module.add_function(wrap_pyfunction!(module_validation::admit, module)?)?;

@@ -111,6 +111,7 @@ impl Cell {
                 return Ok(());
             }
         } else if self.processes[index].tree.is_some() {
+            self.detach_kernel_job(index);
             self.bill_final_cpu_time(index);
         } else {
             self.record_final_fuel(index);

@@ -24,7 +24,7 @@ impl Cell {
     }
 
     /// Returns whether a process is a cluster job with an expired lease.
-    fn is_lease_expired(&self, index: usize) -> bool {
+    pub(super) fn is_lease_expired(&self, index: usize) -> bool {
         let Some(lease) = self.slots.lease() else { return false };
         let epoch = self.slots.epoch(self.processes[index].slot);
         epoch != 0 && (epoch != lease.epoch || boottime_ms() >= lease.until_ms)
@@ -72,7 +72,11 @@ impl Cell {
         }
         for index in self.alive.clone() {
             let process = &self.processes[index];
-            if process.tree.is_some() && matches!(process.state, ProcessState::Blocked { .. }) {
+            if process.kernel_job().is_some() {
+                self.update_kernel_job(index, self.clock.now_ns())?;
+            } else if process.tree.is_some()
+                && matches!(process.state, ProcessState::Blocked { .. })
+            {
                 self.apply_lease_to_tree(index)?;
             }
         }

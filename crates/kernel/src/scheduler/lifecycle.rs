@@ -18,6 +18,9 @@ impl Cell {
     /// Enqueues a process if it can afford a quantum. Otherwise it waits, paying rent from its
     /// runway.
     pub(super) fn make_ready(&mut self, index: usize, now: u64) -> Result<()> {
+        if self.processes[index].kernel_job().is_some() {
+            return self.update_kernel_job(index, now);
+        }
         let account = self.processes[index].account;
         let floor_ppm = self.auction.floor_ppm(self.accounts[account].bidder).map_err(bug)?;
         let floor_ppm = self.with_surcharge(index, floor_ppm);
@@ -228,6 +231,7 @@ impl Cell {
             return Ok(());
         };
         self.sync_core_group(index, false);
+        self.settle_kernel_job(index);
         let mut billing = self.processes[index].shared.billing();
         let available = requested.min(billing.spendable());
         let credits = if billing.purse.send(available, 0) { available } else { 0 };

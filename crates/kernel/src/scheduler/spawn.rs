@@ -40,7 +40,11 @@ impl Cell {
         if let Some(terms) = spawn.tree.clone() {
             return match terms.group.clone() {
                 Some(group) => self.spawn_multicore(&spawn, terms, &group),
-                None => self.spawn_tree(&spawn, ProcessTree::new(terms, None)),
+                None => {
+                    let (slot, mut tree) = (terms.kernel_slot, ProcessTree::new(terms, None));
+                    slot.map_or(Ok(()), |slot| self.attach_kernel_job(&mut tree, slot))?;
+                    self.spawn_tree(&spawn, tree)
+                }
             };
         }
         let (pid, account) = (spawn.pid, self.account(spawn.account, spawn.quality_ppm)?);
@@ -88,6 +92,9 @@ impl Cell {
         };
         self.by_pid.insert(pid, index);
         self.alive.push(index);
+        if let (Some(kernel), Some(_)) = (&mut self.kernel, self.processes[index].kernel_job()) {
+            kernel.jobs.push(index);
+        }
         if let Some(at_ns) = deadline {
             self.arm(index, timer_kind::DEADLINE, at_ns);
         }

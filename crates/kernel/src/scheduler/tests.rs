@@ -35,6 +35,7 @@ impl Fixture {
             femtoseconds_per_fuel: 1_000,
         };
         let config = CellConfig {
+            kernel: None,
             cell: 0,
             core: None,
             seed: [7; 16],

@@ -15,7 +15,7 @@ use crate::control_messages::{CellEvent, Spawn};
 use crate::error::{KernelError, Result};
 use crate::process::{Process, ProcessState};
 use crate::process_tree::{ProcessTree, TreeErasure, energy_uj};
-use crate::purse::{Purse, charge_credits};
+use crate::purse::{Purse, SliceBill, charge_credits};
 use crate::rent::{RentMeter, RentRates};
 use crate::shared_state::GuestShared;
 
@@ -133,32 +133,29 @@ impl Cell {
     }
 
     /// Bills a tree's CPU time, then requeues the tree, marks it idle or terminates it as bankrupt.
-    fn settle_tree(&mut self, index: usize, price_ppm: u64, now: u64, is_idle: bool) -> Result<()> {
+    pub(super) fn settle_tree(
+        &mut self,
+        index: usize,
+        price_ppm: u64,
+        now: u64,
+        is_idle: bool,
+    ) -> Result<()> {
+        let Some(tree) = self.processes[index].tree.as_mut() else { return Ok(()) };
+        let ns = tree.take_used_ns();
+        self.dequeue_process(index);
+        let bill = self.bill_tree_time(index, ns, price_ppm);
         let process = &mut self.processes[index];
-        let Some(tree) = process.tree.as_mut() else { return Ok(()) };
-        let (ns, core_pj) = (tree.take_used_ns(), tree.core_pj_per_ns());
-        let uj = process.carry.take_uj(ns.saturating_mul(core_pj));
         let mut billing = process.shared.billing();
-        let bill = billing.purse.close_escrow(uj, price_ppm);
         let solvent = billing.pay_rent(now);
         let conserved = billing.purse.is_conserved();
         drop(billing);
         if !conserved {
             return Err(KernelError::Bug(format!("process {} lost money", process.pid)));
         }
-        let (before, queued_credits) = (process.meters.energy_uj, process.queued_credits);
-        process.meters.energy_uj += uj;
-        process.meters.uncollected_uj += bill.uncollected_uj;
-        process.meters.cpu_ns += ns;
         process.meters.slices += 1;
-        process.price_ppm = price_ppm;
         let account = process.account;
-        self.epoch_price.add(price_ppm, uj);
-        self.totals.slice_ns += ns;
-        self.totals.tree_cpu_ns += ns;
         self.totals.slices += 1;
         self.reset_steal_baseline();
-        self.accounts[account].dequeue(index, before, queued_credits);
         self.refresh_bid(account)?;
         if !solvent || bill.uncollected_uj > 0 {
             return self.terminate_bankrupt(index);
@@ -169,6 +166,22 @@ impl Cell {
         self.mark_tree_idle(index, now, IDLE_POLL_NS);
         self.publish(index);
         Ok(())
+    }
+
+    /// Charges a tree that is not in a run queue for `ns` of CPU time, and updates the meters.
+    pub(super) fn bill_tree_time(&mut self, index: usize, ns: u64, price_ppm: u64) -> SliceBill {
+        let process = &mut self.processes[index];
+        let core_pj = process.tree.as_ref().map_or(0, ProcessTree::core_pj_per_ns);
+        let uj = process.carry.take_uj(ns.saturating_mul(core_pj));
+        let bill = process.shared.billing().purse.close_escrow(uj, price_ppm);
+        process.meters.energy_uj += uj;
+        process.meters.uncollected_uj += bill.uncollected_uj;
+        process.meters.cpu_ns += ns;
+        process.price_ppm = price_ppm;
+        self.epoch_price.add(price_ppm, uj);
+        self.totals.slice_ns += ns;
+        self.totals.tree_cpu_ns += ns;
+        bill
     }
 
     /// Marks a tree as blocked without freezing it and schedules its next poll.

@@ -1,0 +1,177 @@
+"""Loads the BPF scheduler and assigns its job slots to cgroups."""
+
+from __future__ import annotations
+
+import struct
+from collections import Counter, deque
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, Self
+
+from maxwell._native import BPF_JOB_SLOTS, SchedulerMaps
+from maxwell.engine.kernel.libbpf import BpfError, BpfObject, possible_cpu_count
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+OBJECT_PATH: Final = Path(__file__).with_name("bpf") / "scheduler.bpf.o"
+SLICE_NS: Final = 3_000_000
+"""CPU time per auction win. A slice ends at the first scheduler tick after this."""
+_FIRST_WORKER_SLOT: Final = 1
+_WORKER_ACCOUNT: Final = 2**64 - 1
+"""The account under which cells bid. Each CPU has its own draws, so they can share one."""
+_REUSE_DELAY: Final = 64
+
+
+class _IndexPool:
+    """Allocates low indexes, which keeps the scheduler's periodic sweep short.
+
+    A freed index waits behind `_REUSE_DELAY` others, because a CPU may still refer to it.
+    """
+
+    def __init__(self, start: int) -> None:
+        self._next = start
+        self._freed: deque[int] = deque()
+
+    def take(self) -> int:
+        if self._next < BPF_JOB_SLOTS and len(self._freed) <= _REUSE_DELAY:
+            self._next += 1
+            return self._next - 1
+        if not self._freed:
+            raise BpfError(f"all {BPF_JOB_SLOTS:,} job slots of the kernel scheduler are in use")
+        return self._freed.popleft()
+
+    def free(self, index: int) -> None:
+        self._freed.append(index)
+
+
+class BpfScheduler:
+    """The attached BPF scheduler. Linux detaches it when this process exits.
+
+    Attributes:
+        maps: the memory that is shared with the BPF program.
+        descriptors: the map descriptors, which cells must inherit under the same numbers.
+        cell_config: the value of `kernel` in each cell's configuration.
+    """
+
+    def __init__(self, program: BpfObject, cells: int, cpu_count: int, trace_capacity: int) -> None:
+        self._program = program
+        descriptor = program.descriptor
+        self.descriptors = (
+            *(descriptor(".bss"), descriptor("jobs")),
+            *(descriptor("cores"), descriptor("trace")),
+        )
+        core_bytes = program.value_bytes("cores")
+        self.maps = SchedulerMaps(self.descriptors, cpu_count, core_bytes, trace_capacity)
+        self.cell_config: dict[str, object] = {
+            "maps": {
+                "descriptors": list(self.descriptors),
+                "cpu_count": cpu_count,
+                "core_bytes": core_bytes,
+                "trace_capacity": trace_capacity,
+            },
+            "first_worker_slot": _FIRST_WORKER_SLOT,
+        }
+        first_job_slot = _FIRST_WORKER_SLOT + cells
+        for slot in range(_FIRST_WORKER_SLOT, first_job_slot):
+            self.maps.register(slot, slot, _WORKER_ACCOUNT)
+        self._slots = _IndexPool(first_job_slot)
+        self._bidders = _IndexPool(first_job_slot)
+        self._account_bidders: dict[int, int] = {}
+        self._account_jobs: Counter[int] = Counter()
+        self._slot_accounts: dict[int, int] = {}
+        self._slot_cgroups: dict[int, bytes] = {}
+
+    @classmethod
+    def load(
+        cls,
+        *,
+        cpus: Sequence[int],
+        seed: bytes,
+        temperature_log2: int,
+        slice_ns: int = SLICE_NS,
+        trace_capacity: int = 0,
+    ) -> Self:
+        """Replaces Linux's scheduler on all CPUs.
+
+        Args:
+            cpus: the CPU of each cell.
+            seed: the 16-byte seed of the auction's draws.
+            temperature_log2: the exponent `m` of the temperature `2**-m`.
+            slice_ns: CPU time per win.
+            trace_capacity: the number of decisions to record, for tests and benchmarks.
+
+        Raises:
+            BpfError: libbpf or Linux rejected the scheduler.
+        """
+        cpu_count = possible_cpu_count()
+        program = BpfObject(OBJECT_PATH)
+        try:
+            program.resize("cores", cpu_count)
+            program.resize("timers", cpu_count + 1)
+            program.resize("trace", max(trace_capacity, 1))
+            program.load()
+            scheduler = cls(program, len(cpus), cpu_count, trace_capacity)
+            scheduler.maps.configure(seed, temperature_log2, slice_ns)
+            program.attach("maxwell")
+        except BaseException:
+            program.close()
+            raise
+        return scheduler
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    @property
+    def exit_reason(self) -> str | None:
+        """Linux's reason for detaching the scheduler; None while it is attached."""
+        return self.maps.exit_reason
+
+    def register(self, cgroup: Path, account: int) -> int:
+        """Makes a cgroup and its descendants a job, and returns the job's slot.
+
+        Jobs of one account share a bidder. The tasks are system tasks until the job has a bid.
+
+        Raises:
+            BpfError: all slots are in use.
+            OSError: the cgroup does not exist.
+        """
+        # The inode number of a cgroup v2 directory is the cgroup's ID.
+        key = struct.pack("=Q", cgroup.stat().st_ino)
+        slot = self._slots.take()
+        if account not in self._account_bidders:
+            self._account_bidders[account] = self._bidders.take()
+        self._account_jobs[account] += 1
+        self._slot_accounts[slot] = account
+        try:
+            self._program.update("cgroup_slots", key, struct.pack("=I", slot))
+        except BpfError:
+            self.free(slot)
+            raise
+        self._slot_cgroups[slot] = key
+        self.maps.register(slot, self._account_bidders[account], account)
+        return slot
+
+    def release(self, slot: int) -> None:
+        """Turns a job's tasks into system tasks, so that they can exit. Idempotent."""
+        if (key := self._slot_cgroups.pop(slot, None)) is not None:
+            if self._program.handle:
+                self._program.delete("cgroup_slots", key)
+            self.maps.release(slot)
+
+    def free(self, slot: int) -> None:
+        """Releases a job and makes its slot reusable. Its cell must no longer use the slot."""
+        self.release(slot)
+        if (account := self._slot_accounts.pop(slot, None)) is None:
+            return
+        self._slots.free(slot)
+        self._account_jobs[account] -= 1
+        if not self._account_jobs[account]:
+            del self._account_jobs[account]
+            self._bidders.free(self._account_bidders.pop(account))
+
+    def close(self) -> None:
+        """Restores Linux's default scheduler. Idempotent."""
+        self._program.close()
