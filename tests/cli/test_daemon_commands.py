@@ -157,6 +157,13 @@ def test_wait_returns_exit_code_of_last_process(node: ApiFixture, maxwell: Maxwe
     assert [p["name"] for p in json.loads(maxwell("wait", "a", "b", "--json").out)] == ["a", "b"]
 
 
+@pytest.mark.usefixtures("node")
+def test_status_names_the_scheduler(maxwell: Maxwell) -> None:
+    assert "\nscheduler  freezer\n" in maxwell("status").out
+    status = json.loads(maxwell("status", "--json").out)
+    assert (status["scheduler"], status["scheduler_ejection"]) == ("freezer", None)
+
+
 def test_accounts(node: ApiFixture, maxwell: Maxwell) -> None:
     assert maxwell("account", "new", "alice", "--share", "20%", "--funds", "1J").code == 0
     assert "3.00 J" in maxwell("account", "fund", "alice", "2J").out

@@ -39,6 +39,16 @@ def test_system_unit(maxwell: Maxwell) -> None:
     assert "--unit" in refused.err
 
 
+@pytest.mark.parametrize("uid", [0, 1_000])
+def test_unit_keeps_the_scheduler_and_warns_without_root(
+    maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch, uid: int
+) -> None:
+    monkeypatch.setattr("os.getuid", lambda: uid)
+    result = maxwell("up", "--unit", "--scheduler", "kernel")
+    assert command_of(result.out).endswith(" up --scheduler kernel")
+    assert ("cannot load the kernel scheduler" in result.err) == (uid != 0)
+
+
 def test_dashboard_is_printed(maxwell: Maxwell) -> None:
     assert json.loads(maxwell("up", "--board").out)["title"] == "Maxwell"
 

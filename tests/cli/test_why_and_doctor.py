@@ -169,7 +169,7 @@ def test_doctor(maxwell: Maxwell) -> None:
     assert result.code in {0, 125}
     for name in ("engine", "cores", "RAPL", "hwmon", "temperature", "energy model", "KVM", "clock",
                  "open files", "shared memory", "cgroup", "--confine", "samples",
-                 "cache"):  # fmt: skip
+                 "cache", "kernel scheduler"):  # fmt: skip
         assert f"\n{name} " in f"\n{result.out}"
     data = json.loads(maxwell("doctor", "--json").out)
     assert data["schema"] == "maxwell.doctor/1"

@@ -335,6 +335,18 @@ def test_node_settings_in_a_submitted_fleet_are_named(target):
 
 
 @pytest.mark.extended
+@targets(("run", "command"), ("run", "module"), ("run", "fleet"))
+def test_runs_reject_the_kernel_scheduler(target):
+    probes = [target.probe("--scheduler", "kernel")]
+    if target.kind == "fleet":
+        node = toml_table("[node]", {"scheduler": "kernel"})
+        probes += [target.probe(tables=node), target.probe("--deterministic", tables=node)]
+    for probe in probes:
+        assert (probe.done.code, probe.report) == (2, {})
+        assert probe.complains_about("--scheduler"), probe.done.err
+
+
+@pytest.mark.extended
 def test_carry_with_wait_moves_the_job_or_warns(shared_deployment, tmp_path):
     cluster = shared_deployment("cluster")
     done = cli(

@@ -65,6 +65,7 @@ def run_checks(host: HostPaths | None = None) -> Iterator[Check]:
         check_open_files,
         lambda: check_shared_memory(Path("/dev/shm")),  # noqa: S108
         lambda: check_cgroup(paths),
+        lambda: check_kernel_scheduler(paths),
         check_confine,
         check_monitor,
         check_images,
@@ -281,6 +282,18 @@ def check_cgroup(host: HostPaths) -> Check:
         detail=f"limited to {' and '.join(limits)}",
         hint="use no more cells than the CPU quota allows; throttled time counts as idle",
     )
+
+
+def check_kernel_scheduler(paths: HostPaths) -> Check:
+    """Lists the unmet requirements of `maxwell up --scheduler kernel`, without loading it."""
+    from maxwell.engine.kernel.probe import Host, unmet_requirements
+
+    name, host = "kernel scheduler", Host.current(paths)
+    if errors := list(unmet_requirements(host, host.cpus)):
+        detail = "; ".join(f"{error.message} [{error.code}]" for error in errors)
+        hint = "; ".join(error.hint for error in errors if error.hint)
+        return Check(name=name, status="note", detail=detail, hint=hint)
+    return Check(name=name, status="ok", detail="`maxwell up --scheduler kernel` is available")
 
 
 def check_confine() -> Check:

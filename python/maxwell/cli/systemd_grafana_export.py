@@ -77,6 +77,11 @@ def _print_unit(context: click.Context, *, system: bool) -> None:
         requires_secrets=has_credentials,
     )
     sys.stdout.write(text)
+    if context.params["scheduler"] == "kernel" and os.getuid() != 0:
+        print_warning(
+            "the unit runs as your user, who cannot load the kernel scheduler; generate it with "
+            "`sudo maxwell up --unit --system`"
+        )
     if omitted:
         print_warning(
             f"the unit omits settings that may contain secrets: {', '.join(omitted)}; add them to "

@@ -76,15 +76,18 @@ class KernelCellPool(CellPool):
     def spawn(self, pid: int, primary: Cell, message: Message) -> None:
         """Registers a command's cgroup, then sends `message` to the primary cell only."""
         tree = cast("Message | None", message.get("tree"))
-        job = None if tree is None or self.ejection_reason is not None else self._register(tree)
-        if tree is not None and job is not None:
+        if (
+            tree is not None
+            and self.ejection_reason is None
+            and (job := self._register(tree, cast("int", message["account"]))) is not None
+        ):
             # `assign` prepared a core group, in case of an ejection while the command started.
             super().unassign(pid)
             self._jobs[pid] = job
             message = {**message, "tree": {**tree, "kernel_slot": job.slot}}
         super().spawn(pid, primary, message)
 
-    def _register(self, tree: Message) -> _Job | None:
+    def _register(self, tree: Message, account: int) -> _Job | None:
         """Registers a process tree; returns None if it has to use the freezer."""
         usage_file = cast("dict[str, str]", tree["hold"]).get("usage", "")
         cgroup, name = os.path.split(usage_file)
@@ -92,7 +95,7 @@ class KernelCellPool(CellPool):
             _log.warning("a command uses the freezer, because it has no cgroup v2 directory")
             return None
         try:
-            return _Job(self._bpf.register(Path(cgroup)), cgroup)
+            return _Job(self._bpf.register(Path(cgroup), account), cgroup)
         except (BpfError, OSError) as error:
             if os.path.isdir(cgroup):  # Otherwise the command has already exited.
                 _log.warning("a command uses the freezer, because registration failed: %s", error)

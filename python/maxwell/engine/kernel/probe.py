@@ -61,7 +61,8 @@ def require_support(host: Host, cells: int) -> None:
         time.sleep(0.02)
     for error in unmet_requirements(host, cells):
         message = f"cannot use the kernel scheduler: {error.message}"
-        raise NodeError(message, code=error.code, hint=error.hint)
+        hint = f"{error.hint}; or use --scheduler freezer"
+        raise NodeError(message, code=error.code, hint=hint)
 
 
 def unmet_requirements(host: Host, cells: int) -> Iterator[NodeError]:
@@ -81,8 +82,7 @@ def unmet_requirements(host: Host, cells: int) -> Iterator[NodeError]:
         yield NodeError(
             f"another sched_ext scheduler is attached: {name}",
             code="MX2206",
-            hint="stop the program that loaded it, such as scx.service or another Maxwell node; "
-            "Linux allows one at a time",
+            hint="stop the program that loaded it, such as scx.service or another Maxwell node",
         )
     if cells > host.cpus:
         yield NodeError(
@@ -100,7 +100,7 @@ def _check_kernel(host: Host) -> Iterator[NodeError]:
             f"{f'Linux {release}' if release else 'this kernel'} has no sched_ext support",
             code="MX2200",
             hint="boot Linux 6.12 or later with CONFIG_SCHED_CLASS_EXT=y, such as a Debian "
-            "backports kernel, or use --scheduler freezer",
+            "backports kernel",
         )
     if not os.path.exists(sysfs / "kernel/btf/vmlinux"):
         yield NodeError(
@@ -121,7 +121,7 @@ def _check_process(host: Host) -> Iterator[NodeError]:
         yield NodeError(
             "loading a scheduler requires root, or CAP_BPF and CAP_PERFMON",
             code="MX2202",
-            hint="start the node as root, or use --scheduler freezer",
+            hint="start the node as root",
         )
     try:
         namespace = os.readlink(host.paths.procfs / "self/ns/pid")

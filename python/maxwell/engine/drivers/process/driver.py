@@ -285,7 +285,7 @@ class ProcessDriver(CommandDriver):
                     "erasure_tax": taxes_erasure(entry, self._engine.config)
                 }
                 entry.supervisor_pid = parent_pid(main)
-                self._create_record(tree, entry.supervisor_pid)
+                self._create_record(tree)
                 entry.metered_by = metered_by
                 entry.launched_ns = self._engine.clock.elapsed_ns
                 tree.supervisor.allow(NO_CEILING_NS, 0)
@@ -306,10 +306,10 @@ class ProcessDriver(CommandDriver):
             case _:
                 pass
 
-    def _create_record(self, tree: CommandTree, supervisor_pid: int) -> None:
-        tree.record_path = path = usage_path(self._record_prefix, supervisor_pid)
-        if not path:
+    def _create_record(self, tree: CommandTree) -> None:
+        if not self._record_prefix or (supervisor_pid := tree.entry.supervisor_pid) is None:
             return
+        tree.record_path = path = usage_path(self._record_prefix, supervisor_pid)
         try:
             create_record(path, tree.entry.pid, self._tariff.power_mw, tree.supervisor.cgroup)
         except OSError as error:
