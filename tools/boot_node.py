@@ -129,7 +129,9 @@ def latest_status(console: str) -> str:
 
 
 def ready_fingerprint(status: str) -> str | None:
-    match = re.match(r"ready\s+Address: +https://.*?Fingerprint: ([0-9a-f]{64})", status, re.DOTALL)
+    match = re.match(
+        r"ready\s+Address: +https://\d.*?Fingerprint: ([0-9a-f]{64})", status, re.DOTALL
+    )
     return match[1] if match else None
 
 

@@ -78,7 +78,7 @@ def install_maxwell(root: Path, progress: Progress) -> None:
     shutil.copytree(
         _PACKAGE,
         site / "maxwell",
-        ignore=shutil.ignore_patterns("__pycache__", "_build", ".*", "runs"),
+        ignore=shutil.ignore_patterns("__pycache__", "_build", ".*"),
         copy_function=_copy_world_readable,
         ignore_dangling_symlinks=True,
     )
