@@ -10,16 +10,20 @@
 #define BIDDERS_MAX 4096
 #define HEAP_ARITY 4
 #define HEAP_DEPTH 6
-/* Rates are base-2 logarithms in 1/64 octave. A key cannot represent a rate further below the
- * anchor than this, so such a bidder races at this depth. It then wins one auction in 2^32 at
- * most, because the anchor is lowered when a winner is deeper than RESCALE_DEPTH. */
-#define DEPTH_OCTAVES_MAX 68
-#define DEPTH_MAX (DEPTH_OCTAVES_MAX * LEVELS_PER_OCTAVE)
+/* Rates are base-2 logarithms in 1/64 octave, and a bidder's depth is the anchor minus its rate.
+ * At this depth in octaves, a delay is the product of a residual and a step. */
+#define UNIT_OCTAVES 68
+/* A longer delay does not fit a key, and makes its bidder "far". Far clocks are paused. The error
+ * is below 2^-32 per decision, because the anchor is lowered if the leader is deeper than
+ * RESCALE_DEPTH while any bidder is far. */
+#define DELAY_BITS_MAX 126
 #define RESCALE_DEPTH (36 * LEVELS_PER_OCTAVE)
+#define FAR_MANTISSA_BITS 48
 #define ANCHOR_STEP (4 * LEVELS_PER_OCTAVE)
 
 struct heap_node {
     struct u128 key;
+    u64 far_delay; /* a far bidder's delay as bit length and mantissa; otherwise zero */
     u64 bidder;
 };
 
@@ -35,7 +39,7 @@ struct auction {
     u64 draw_key[2];
     u64 racing;     /* bidders in the heap */
     u64 operations; /* key comparisons, heap writes, draws, prices and table entries visited */
-    u64 clamped;    /* racing bidders deeper than DEPTH_MAX */
+    u64 far;        /* far bidders in the heap */
     u64 anchor;
     struct u128 now;
     struct heap_node heap[BIDDERS_MAX];
@@ -65,8 +69,10 @@ GLOBAL u64 earlier_position(struct auction *auction, u64 first, u64 second)
     if (!auction || second >= auction->racing)
         return first;
     auction->operations++;
-    struct u128 gap = subtract128(node_at(auction, second)->key, node_at(auction, first)->key);
-    return (s64)gap.high < 0 ? second : first;
+    struct heap_node *a = node_at(auction, first), *b = node_at(auction, second);
+    if (a->far_delay | b->far_delay)
+        return b->far_delay < a->far_delay ? second : first;
+    return (s64)subtract128(b->key, a->key).high < 0 ? second : first;
 }
 
 /* Returns the position of the earliest child, which is past the end if there is none. */
@@ -125,13 +131,19 @@ GLOBAL int start_clock(struct auction *auction, u64 position)
     struct heap_node *node = node_at(auction, position);
     struct bidder *bidder = bidder_at(auction, node->bidder);
     u64 depth = depth_of(auction, bidder);
-    auction->clamped += depth > DEPTH_MAX;
-    auction->operations++;
-    depth = min(depth, DEPTH_MAX);
     u64 step = tables()->step[bounded(depth, LEVELS_PER_OCTAVE)];
     struct u128 product = {mul_high(bidder->residual, step), bidder->residual * step};
-    u64 shift = DEPTH_OCTAVES_MAX - depth / LEVELS_PER_OCTAVE;
-    node->key = add128(auction->now, shift_right128(product, shift));
+    s64 zeros = leading_zeros128(product), shift = depth / LEVELS_PER_OCTAVE - UNIT_OCTAVES;
+    s64 bits = 128 - zeros + shift;
+    auction->operations++;
+    node->far_delay = 0;
+    if (bits > DELAY_BITS_MAX) {
+        u64 mantissa = shift128(product, zeros).high >> (64 - FAR_MANTISSA_BITS);
+        node->far_delay = bits << FAR_MANTISSA_BITS | mantissa;
+        auction->far++;
+    } else {
+        node->key = add128(auction->now, shift128(product, shift));
+    }
     return 0;
 }
 
@@ -143,13 +155,15 @@ GLOBAL int stop_clock(struct auction *auction, u64 position)
     struct heap_node *node = node_at(auction, position);
     struct bidder *bidder = bidder_at(auction, node->bidder);
     u64 depth = depth_of(auction, bidder);
-    auction->clamped -= depth > DEPTH_MAX;
     auction->operations++;
-    depth = min(depth, DEPTH_MAX);
-    u64 shift = DEPTH_OCTAVES_MAX - depth / LEVELS_PER_OCTAVE;
-    struct u128 product = shift_left128(subtract128(node->key, auction->now), shift);
+    if (node->far_delay) {
+        auction->far--;
+        return 0;
+    }
+    s64 shift = UNIT_OCTAVES - depth / LEVELS_PER_OCTAVE;
+    struct u128 product = shift128(subtract128(node->key, auction->now), shift);
     u64 inverse = tables()->inverse_step[bounded(depth, LEVELS_PER_OCTAVE)];
-    bidder->residual = 2 * mul_high(shift_right128(product, 63).low, inverse);
+    bidder->residual = 2 * mul_high(product.high << 1 | product.low >> 63, inverse);
     return 0;
 }
 
@@ -235,22 +249,25 @@ GLOBAL u64 auction_leader(struct auction *auction)
     if (!auction)
         return 0;
     struct bidder *first = bidder_at(auction, auction->heap[0].bidder);
-    if (auction->clamped && depth_of(auction, first) > RESCALE_DEPTH)
+    if (auction->far && depth_of(auction, first) > RESCALE_DEPTH)
         rescale(auction, 0);
     return auction->heap[0].bidder;
 }
 
-/* Returns the critical price of a winner whose bid is at `level`, against the bidder at heap
+/* Returns the critical price of the leader, whose bid is at `level`, against the bidder at heap
  * position `loser`. Returns zero if that position is past the end. */
-GLOBAL u64 auction_price(struct auction *auction, const struct u128 *key, s64 level, u64 loser)
+GLOBAL u64 auction_price(struct auction *auction, s64 level, u64 loser)
 {
-    if (!auction || !key || loser >= auction->racing)
+    if (!auction || loser >= auction->racing)
         return 0;
     struct heap_node *node = node_at(auction, loser);
-    u64 depth = depth_of(auction, bidder_at(auction, node->bidder));
-    if (depth > DEPTH_MAX)
-        level -= (depth - DEPTH_MAX) >> (tables()->temperature_log2 & 7);
-    struct u128 won = subtract128(*key, auction->now), lost = subtract128(node->key, auction->now);
+    struct u128 won = subtract128(auction->heap[0].key, auction->now);
+    struct u128 lost = subtract128(node->key, auction->now);
+    if (node->far_delay) {
+        s64 excess_bits = (node->far_delay >> FAR_MANTISSA_BITS) - DELAY_BITS_MAX;
+        lost = (struct u128){node->far_delay << (64 - FAR_MANTISSA_BITS) >> 2, 0};
+        level -= excess_bits << ((6 - tables()->temperature_log2) & 63);
+    }
     auction->operations++;
     return critical_price(&won, &lost, level);
 }
@@ -263,7 +280,6 @@ GLOBAL int auction_commit(struct auction *auction)
     u64 index = auction->heap[0].bidder;
     struct bidder *winner = bidder_at(auction, index);
     auction->now = auction->heap[0].key;
-    auction->clamped -= depth_of(auction, winner) > DEPTH_MAX;
     auction_draw(auction, index, winner->account, winner->wins + 1);
     start_clock(auction, 0);
     return sift_down(auction, 0);

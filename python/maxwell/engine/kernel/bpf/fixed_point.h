@@ -39,18 +39,16 @@ INLINE struct u128 subtract128(struct u128 a, struct u128 b)
     return (struct u128){a.high - b.high - (a.low < b.low), a.low - b.low};
 }
 
-INLINE struct u128 shift_right128(struct u128 a, u64 bits)
-{
-    if (bits >= 64)
-        return (struct u128){0, a.high >> (bits & 63)};
-    return (struct u128){a.high >> bits, a.low >> bits | a.high << 1 << (63 - bits)};
-}
-
-INLINE struct u128 shift_left128(struct u128 a, u64 bits)
+/* Returns a * 2^bits, rounded down, for `bits` between -127 and 127. */
+INLINE struct u128 shift128(struct u128 a, s64 bits)
 {
     if (bits >= 64)
         return (struct u128){a.low << (bits & 63), 0};
-    return (struct u128){a.high << bits | a.low >> 1 >> (63 - bits), a.low << bits};
+    if (bits >= 0)
+        return (struct u128){a.high << bits | a.low >> 1 >> (63 - bits), a.low << bits};
+    if (bits > -64)
+        return (struct u128){a.high >> -bits, a.low >> -bits | a.high << (64 + bits)};
+    return (struct u128){0, a.high >> (-bits & 63)};
 }
 
 GLOBAL u64 mul_high(u64 a, u64 b)
@@ -135,8 +133,8 @@ GLOBAL u64 critical_price(const struct u128 *won, const struct u128 *lost, s64 l
     if (!won || !lost || !(won->high | won->low))
         return 0;
     u64 won_zeros = leading_zeros128(*won), lost_zeros = leading_zeros128(*lost);
-    u64 divisor = max(shift_left128(*lost, lost_zeros).high >> 32, 1);
-    u64 quotient = shift_left128(*won, won_zeros).high / divisor, carry = quotient >> 32;
+    u64 divisor = max(shift128(*lost, lost_zeros).high >> 32, 1);
+    u64 quotient = shift128(*won, won_zeros).high / divisor, carry = quotient >> 32;
     level -= (won_zeros - lost_zeros + 1 - carry) << ((6 - tables()->temperature_log2) & 63);
     if (level < -2 * LEVELS_PER_OCTAVE)
         return 0;

@@ -135,7 +135,8 @@ GLOBAL int mark_overdue(struct core *core, u64 slot, u32 count)
         return 0;
     struct ring_entry *entry = entry_at(core, slot);
     entry->overdue_tasks = count;
-    entry->advance_ns = max(min(ADVANCES_PER_SWEEP * ADVANCE_NS / count, ADVANCE_NS), ADVANCE_NS_MIN);
+    entry->advance_ns = max(ADVANCES_PER_SWEEP * ADVANCE_NS / max(count, ADVANCES_PER_SWEEP),
+                            ADVANCE_NS_MIN);
     return slot_set_add(&core->overdue, slot);
 }
 
@@ -220,7 +221,7 @@ GLOBAL int decide(struct core *core, u64 cpu)
     struct job *job = job_at(slot);
     if (!job)
         return 0;
-    u64 price_ppm = auction_price(auction, &auction->heap[0].key, job->level, runner_up);
+    u64 price_ppm = auction_price(auction, job->level, runner_up);
     core->price_ppm = account->price_ppm = clamp_price(job, price_ppm);
     core->decisions++;
     __sync_fetch_and_add(&job->wins, 1);

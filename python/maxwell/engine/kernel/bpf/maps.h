@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: MIT OR GPL-2.0-only */
-/* The scheduler's state. crates/kernel/src/bpf_maps.rs accesses the shared fields by word offset. */
+/* The scheduler's state. crates/kernel/src/bpf_maps.rs accesses shared fields by word offset. */
 #pragma once
 #include "auction.h"
 #include "linux.h"
@@ -138,7 +138,11 @@ struct {
 INLINE const struct tables *tables(void) { return &settings.tables; }
 INLINE struct core *core_of(u32 cpu) { return bpf_map_lookup_elem(&cores, &cpu); }
 INLINE struct job *job_at(u32 slot) { return bpf_map_lookup_elem(&jobs, &slot); }
-INLINE struct task *state_of(struct task_struct *p) { return bpf_task_storage_get(&tasks, p, 0, 0); }
+
+INLINE struct task *state_of(struct task_struct *p)
+{
+    return bpf_task_storage_get(&tasks, p, 0, 0);
+}
 
 INLINE u64 *waiting_at(struct core *core, u64 slot)
 {
