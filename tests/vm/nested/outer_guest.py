@@ -139,8 +139,11 @@ def boot(
     build_root_disk(disk, extra_paths, [] if has_kvm else [libbpf_path()])
     clock_options, tsc_khz = _clock(guest_type)
     channel, guest_end = socket.socketpair()
+    # With a thread per CPU, QEMU 7.2 can execute a stale translation of code that another CPU has
+    # patched. Linux then panics with "Oops: int3", for example when it enables sched_ext.
     options = f"""
-        -M microvm,acpi=on,rtc=on -bios qboot.rom -accel tcg,tb-size=512 {clock_options}
+        -M microvm,acpi=on,rtc=on -bios qboot.rom
+        -accel tcg,tb-size=512,thread=single {clock_options}
         -cpu {guest_type.cpu_model} -smp {guest_type.cpus} -m 4096
         -rtc clock=vm -nodefaults -no-user-config -display none
         -no-reboot -nic none -global virtio-mmio.force-legacy=false
