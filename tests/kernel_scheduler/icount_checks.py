@@ -1,0 +1,90 @@
+"""Runs inside the outer guest with one CPU, whose clock advances 1 ns per instruction.
+
+Durations here are instruction counts, so they do not depend on the host's speed or load.
+"""
+
+import re
+import time
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from kernel_scheduler.guard import require_outer_guest
+from kernel_scheduler.testbed import Testbed, cpu_stat_ns
+
+require_outer_guest()
+
+MS = 1_000_000
+TICK_NS = 4 * MS
+
+
+def bpf_run_time_ns():
+    """Returns Linux's measurement of the time spent in the programs that this process loaded."""
+    total = 0
+    for path in Path("/proc/self/fdinfo").iterdir():
+        with suppress(FileNotFoundError):
+            total += sum(
+                map(int, re.findall(r"^run_time_ns:\s*(\d+)", path.read_text(), re.MULTILINE))
+            )
+    return total
+
+
+def cost_per_decision(cgroups):
+    """Returns the scheduler's own count of operations, and Linux's count of instructions."""
+    with Testbed() as bed:
+        jobs = [bed.job(2 + index % 10 / 10) for index in range(cgroups)]
+        bed.spawn("yield_cpu", *(job.cgroup for job in jobs))
+        bed.start()
+        bed.wait_for_decisions(10 * cgroups)
+        first = (*bed.maps.counters(0), bpf_run_time_ns())
+        bed.wait_for_decisions(10_000)
+        last = (*bed.maps.counters(0), bpf_run_time_ns())
+        assert all(bed.usage(job).wins for job in jobs)
+    decisions, operations, instructions = (b - a for a, b in zip(first, last, strict=True))
+    return operations / decisions, instructions / decisions
+
+
+def test_decision_at_1000_cgroups_costs_at_most_three_times_that_at_10():
+    switch = Path("/proc/sys/kernel/bpf_stats_enabled")
+    switch.write_text("1")
+    try:
+        few, many = cost_per_decision(10), cost_per_decision(1_000)
+    finally:
+        switch.write_text("0")
+    for unit, at_10, at_1000 in zip(("operations", "instructions"), few, many, strict=True):
+        print(f"{unit} per decision: {at_10:.1f} at 10 cgroups, {at_1000:.1f} at 1,000")
+    for at_10, at_1000 in zip(few, many, strict=True):
+        assert 0 < at_10 < at_1000 <= 3 * at_10
+
+
+@pytest.mark.parametrize(
+    ("behaviour", "jobs"), [("spin", 1), ("spin", 50), ("nap", 10), ("yield_cpu", 10), ("fork", 4)]
+)
+def test_system_task_gets_half_of_a_cpu_against_the_highest_bids(behaviour, jobs):
+    with Testbed() as bed:
+        system, cgroups = bed.cgroup(), [bed.job(256).cgroup for _ in range(jobs)]
+        bed.spawn("spin", system)
+        bed.spawn(behaviour, *cgroups)
+        before = [cpu_stat_ns(x) for x in (system, *cgroups)]
+        bed.start()
+        time.sleep(1)
+        used = [cpu_stat_ns(x) - y for x, y in zip((system, *cgroups), before, strict=True)]
+    share = used[0] / sum(used)
+    print(f"the system task had {share:.1%}")
+    assert 0.47 <= share < 1
+
+
+@pytest.mark.parametrize(("behaviour", "copies"), [("spin", 1), ("spin", 8), ("fork", 2)])
+def test_job_overdraws_its_allowance_by_at_most_one_tick(behaviour, copies):
+    with Testbed() as bed:
+        job = bed.job(2)
+        bed.spawn(behaviour, job.cgroup, copies=copies)
+        # A job without competitors pays the reserve price: one unit per nanosecond.
+        bed.maps.set_allowance(job.slot, bed.usage(job).cost + 50 * MS)
+        before = cpu_stat_ns(job.cgroup)
+        bed.start()
+        time.sleep(0.5)
+        used_ns = cpu_stat_ns(job.cgroup) - before
+    print(f"an allowance of 50 ms bought {used_ns / MS:.2f} ms")
+    assert 49 * MS <= used_ns <= 51 * MS + TICK_NS
