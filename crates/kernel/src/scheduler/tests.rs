@@ -100,6 +100,7 @@ impl Fixture {
             quality_ppm: 1_000_000,
             questions: Vec::new(),
             tree: Some(ProcessTreeConfig {
+                kernel_slot: None,
                 hold,
                 core_pj_per_ns: CORE_PJ_PER_NS,
                 group: None,
