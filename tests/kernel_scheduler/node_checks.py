@@ -160,17 +160,21 @@ def test_smoke_node_schedules_and_bills_a_command(tmp_path: Path) -> None:
         assert node.client.info().scheduler == "kernel"
 
 
-class TestRunningNode:
-    @pytest.fixture(scope="class")
-    def shared_node(self, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-        with audited_node(tmp_path_factory.mktemp("shared")) as node:
-            yield node
+@pytest.fixture(scope="class")
+def shared_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    with audited_node(tmp_path_factory.mktemp("shared")) as node:
+        yield node
 
-    @pytest.fixture
-    def node(self, shared_node: Node) -> Iterator[Node]:
-        yield shared_node
-        shared_node.reset()
-        assert shared_node.client.info().scheduler_ejection is None
+
+@pytest.fixture
+def node(shared_node: Node) -> Iterator[Node]:
+    yield shared_node
+    shared_node.reset()
+    assert shared_node.client.info().scheduler_ejection is None
+
+
+class TestRunningNode:
+    """These checks share a node, which stops before the later checks load their own scheduler."""
 
     def test_bids_decide_shares_and_can_change(self, node: Node) -> None:
         forking = Job(node, "forking", f"for n in 1 2 3; do ({SPIN}) & done; {SPIN}", bid=4)
