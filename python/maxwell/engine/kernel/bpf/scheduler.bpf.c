@@ -15,6 +15,7 @@
 #define WORKER_TURN_NS 10000000
 /* A slice normally ends at a scheduler tick. A timer ends it if the job can pay for less. */
 #define TICK_NS_MAX 10000000
+#define SWITCH_NS_MAX 50000000
 #define PERIOD_NS 100000000
 #define WATCHDOG_MS 30000
 /* Jobs' own cgroups are at most this deep. Their descendants may be at any depth. */
@@ -113,6 +114,7 @@ GLOBAL int end_turn(struct core *core, struct task *task, u64 total_ns, u32 weig
     u64 ns = total_ns - task->charged_ns;
     u32 slot = task->running_slot;
     struct job *job = job_at(slot);
+    task->charged_ns = total_ns;
     task->is_running = false;
     core->deadline_ns = 0;
     if (!job)
@@ -139,7 +141,10 @@ GLOBAL int end_turn(struct core *core, struct task *task, u64 total_ns, u32 weig
 
 INLINE void start_running(struct task_struct *p, struct task *task, struct core *core, u32 slot)
 {
-    task->charged_ns = p->se.sum_exec_runtime;
+    /* Linux adds the context switch to a task's time after its turn has ended, so the next turn
+     * pays for that. Anything longer was spent outside this scheduler, and the cell bills it. */
+    if (p->se.sum_exec_runtime - task->charged_ns > SWITCH_NS_MAX)
+        task->charged_ns = p->se.sum_exec_runtime;
     p->scx.slice = begin_turn(core, scx_bpf_task_cpu(p), task, slot, p->nr_cpus_allowed);
 }
 
