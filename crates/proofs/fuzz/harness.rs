@@ -10,7 +10,7 @@ pub(crate) mod transformers;
 
 pub(crate) use rng::Rng;
 
-/// What a proof claims.
+/// A proof's public statement.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Claim {
     Network { batch: usize, x: Vec<i16>, y: Vec<i16> },

@@ -30,7 +30,7 @@ pub(super) const TILE: usize = 64;
 pub(super) const ACTIVATION_LOG_STEPS: RangeInclusive<i32> = -24..=0;
 const JSON_BYTES_MAX: usize = 1 << 18;
 
-/// What a model computes from its last layer.
+/// The output that is computed from a model's last layer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Output {

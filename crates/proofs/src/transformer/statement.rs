@@ -1,4 +1,4 @@
-//! What a transformer proof establishes.
+//! The public statement of a transformer proof.
 
 use super::architecture::{Architecture, TILE};
 use crate::error::{ProofError, Result};
