@@ -60,6 +60,9 @@ def qemu_command(
         # Timer calibration hangs on a loaded host, and an emulated CPU does not speculate.
         arguments += ["no_timer_check", "tsc=reliable", f"tsc_early_khz={backend.tsc_khz}"]
         arguments += ["mitigations=off"]
+    if isolated:
+        # Its DNS retries are expensive under emulation, and QEMU provides the time.
+        arguments += ["systemd.mask=systemd-timesyncd.service"]
     network = ["user", "id=net", f"restrict={'on' if isolated else 'off'}", *netdev_options]
     network += [f"hostfwd=tcp:127.0.0.1:{host}-:{guest}" for host, guest in (ports or {}).items()]
     extra = _escape(f"io.systemd.boot.kernel-cmdline-extra={' '.join(arguments)}")
@@ -68,7 +71,8 @@ def qemu_command(
         "-nodefaults", "-no-user-config",
         "-display", "none",
         "-M", "q35",
-        "-accel", backend.accelerator,
+        # With a thread per CPU, QEMU 7.2 can crash a guest that loads a sched_ext scheduler.
+        "-accel", "tcg,thread=single" if backend.is_emulated else "kvm",
         "-cpu", cpu or (EMULATED_CPU if backend.is_emulated else "host"),
         "-smp", str(cpus),
         "-m", str(memory_mib),
