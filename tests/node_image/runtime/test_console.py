@@ -87,6 +87,26 @@ def test_unreachable_cluster_is_reported_and_retried(layout: Layout, tmp_path: P
             await_true("the console reports the loss", lambda: "MX2223" in text_of(poller))
 
 
+@pytest.mark.extended
+def test_node_starts_after_jobs_used_every_inode(layout: Layout) -> None:
+    mount = ["mount", "-t", "tmpfs", "-o", "size=64m,nr_inodes=400", "tmpfs"]
+    if subprocess.run([*mount, layout.state_partition], check=False).returncode:
+        pytest.skip("mounting is not permitted")
+    try:
+        layout.state.mkdir(mode=0o700, parents=True)
+        poller = StatusPoller(layout)
+        with daemon(layout, ""):
+            await_true("the node is ready", lambda: poller.poll().state == "ready")
+        for number in range(os.statvfs(layout.state).f_favail):
+            (layout.state_partition / str(number)).touch()
+        with daemon(layout, ""):
+            await_true("the start ends", lambda: poller.poll().state in ("ready", "failed"))
+            assert "Status:      ready" in text_of(poller)
+            assert "MX2222: the state partition is full" in text_of(poller)
+    finally:
+        subprocess.run(["umount", "--lazy", layout.state_partition], check=True)
+
+
 def test_configuration_error_is_shown(layout: Layout) -> None:
     layout.config.write_text("[node]\npower = “65W”\x1b[2J")
     with pytest.raises(ConfigError) as caught:

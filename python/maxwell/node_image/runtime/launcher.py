@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.api.auth_token import TOKEN_FILE
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.node_image.runtime.layout import Failure, Settings, read_record, write_record
+from maxwell.node_image.runtime.storage import maintain_spare_inodes
 from maxwell.util.durability import sync_path
 from maxwell.util.user_file_io import put_file
 
@@ -43,6 +44,7 @@ def launch(layout: Layout, up: Callable[[Sequence[str]], object]) -> None:
         settings = read_record(layout.settings, Settings)
         if settings is None:
             raise NodeError(f"failed to read {layout.settings}", hint="restart the machine")
+        maintain_spare_inodes(layout.state / "spare-inodes")
         install_token(layout.state, settings.token)
         os.environ.update(settings.environment)
         may_fall_back = settings.scheduler == "auto" and not layout.scheduler_failure.exists()
