@@ -116,12 +116,14 @@ def _install(archives: Sequence[Path], result: Path, progress: Progress) -> None
     root = f"{_BUILD_MOUNT}/root"
     options: list[str | Path] = ["--cap-add", "CAP_SYS_CHROOT", "--tmpfs", "/tmp"]  # noqa: S108
     options += ["--ro-bind", archives[0].parent, _REPOSITORY_MOUNT, "--bind", result, _BUILD_MOUNT]
-    # mmdebstrap cannot mount anything in the sandbox.
-    options += ["--proc", f"{root}/proc"]
+    # mmdebstrap cannot mount anything in the sandbox. Extracting base-files changes the mode of
+    # /proc, which fails on a mount point, so /proc becomes a link afterwards.
+    options += ["--proc", f"{root}/.proc"]
     for device in ("/dev/null", "/dev/zero", "/dev/random", "/dev/urandom"):
         options += ["--dev-bind", device, root + device]
     argv = ["mmdebstrap", "--verbose", "--mode=root", "--format=directory", "--variant=essential"]
     argv += ["--skip=check/empty,chroot/mount,setup/mknod", "--aptopt=APT::Sandbox::User root"]
+    argv += ['--extract-hook=rmdir "$1/proc" && ln -s .proc "$1/proc"']
     argv += [f"--dpkgopt={option}" for option in DPKG_OPTIONS]
     argv += [f"--include={','.join(names)}", SUITE, root]
     argv += [f"deb [trusted=yes] copy://{_REPOSITORY_MOUNT} ./"]
@@ -147,6 +149,8 @@ def _install(archives: Sequence[Path], result: Path, progress: Progress) -> None
         on_line=report,
     )
     grant_owner_access(result)
+    (result / "root/proc").unlink()
+    (result / "root/.proc").rename(result / "root/proc")
     (result / "root/opt/maxwell").mkdir()
     # pip's sandbox mounts the host's file here, which fails on systemd-resolved's link.
     (result / "root/etc/resolv.conf").unlink(missing_ok=True)
