@@ -31,13 +31,17 @@ SETTINGS = (
 )
 
 
-def spawn(*arguments: object, environ: dict[str, str] | None = None, **options) -> subprocess.Popen:
+def clean_environment(extra: dict[str, str] | None) -> dict[str, str]:
     clean = {name: value for name, value in environment().items() if name in INHERITED + SETTINGS}
     clean |= {"MAXWELL_TARIFF": str(Path(__file__).with_name("tariff.toml")), "LC_ALL": "C.UTF-8"}
     clean["COLUMNS"] = "1000"  # Scenarios match whole lines.
+    return clean | (extra or {})
+
+
+def spawn(*arguments: object, environ: dict[str, str] | None = None, **options) -> subprocess.Popen:
     command = [sys.executable, "-m", "maxwell", *map(str, arguments)]
     return subprocess.Popen(
-        command, env=clean | (environ or {}), stdin=subprocess.DEVNULL, **options
+        command, env=clean_environment(environ), stdin=subprocess.DEVNULL, **options
     )
 
 
@@ -100,11 +104,15 @@ class Daemon:
         config.write_text(toml_table("[node]", node) + tables)
         self._arguments = ("up", config, "--state", state, "--no-page", *options)
 
+    @staticmethod
+    def launch(arguments: list[str], environ: dict[str, str], log: Path) -> subprocess.Popen:
+        """Starts the process. In the node image, `systemd_plugin` replaces this method."""
+        with log.open("ab") as file:
+            return spawn(*arguments, stdout=file, stderr=file, process_group=0, environ=environ)
+
     def start(self) -> None:
-        with self.log.open("ab") as log:
-            self.process = spawn(
-                *self._arguments, stdout=log, stderr=log, process_group=0, environ=self.environ
-            )
+        arguments = list(map(str, self._arguments))
+        self.process = self.launch(arguments, clean_environment(self.environ), self.log)
 
     def await_ready(self) -> None:
         def is_ready() -> bool:

@@ -84,6 +84,7 @@ class Machine:
     def start(
         self,
         *,
+        cpus: int = 2,
         icount: bool = False,
         slowdown: int = 1,
         cpu: str | None = None,
@@ -114,7 +115,7 @@ class Machine:
             self.disk,
             self.directory,
             ports={self._port: _API_PORT},
-            cpus=1 if icount else 2,
+            cpus=1 if icount else cpus,
             cpu=cpu,
             kernel_arguments=kernel_arguments,
             netdev_options=netdev_options,
@@ -151,7 +152,8 @@ class Machine:
         assert self._qemu is not None
         deadline = time.monotonic() + WAIT_S
         while not check():
-            assert self._qemu.poll() is None and time.monotonic() < deadline, (
+            can_wait = self._qemu.poll() is None and time.monotonic() < deadline
+            assert can_wait, (
                 f"gave up waiting until {what}; QEMU's exit status: {self._qemu.poll()}\n"
                 f"{(self.directory / LOG_NAME).read_text()}\nconsole:\n{self.console()[-4_000:]}"
             )
