@@ -244,12 +244,19 @@ test-frameworks: $(DEV_STAMP) build $(FRAMEWORKS_STAMP) $(FRAMEWORKS)/model.gguf
 		unshare --net $$([ "$$UID" = 0 ] || echo --map-root-user) sh -c 'ip link set lo up && exec "$$@"' sh \
 		$(PY) -m pytest -m slow tests/frameworks $(PYTEST_ARGS)
 
+.PHONY: test-node-image
+test-node-image: $(DEV_STAMP) build test-vm-setup node-image-tools ## Boots the node image in QEMU and tests it: more than an hour. PYTEST_ARGS='-k boot' selects tests.
+	@.ci/system-packages faketime busybox mkfs.ext4
+	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' PYTHONPATH=tests $(PY) -m node_image.conformance_disk
+	$(PY) -m pytest -m slow -o faulthandler_timeout=0 tests/node_image $(PYTEST_ARGS)
+
 test-slow: $(DEV_STAMP) build guests fleet test-vm-setup ## Runs the slow tests. One takes an hour; MAXWELL_HOSTILE_S=60 shortens it.
 	@.ci/system-packages chromium ip faketime busybox mkfs.ext4
 	@PYTHONPATH=tests $(PY) -m vm.images.prepare_mirror
 	@$(PY) tests/vm/nested/prepare.py
 	@PYTHONPATH=python:tests $(PY) -m support.published_models
-	$(PY) -m pytest -m slow --timeout 1800 -o faulthandler_timeout=1800 --ignore tests/frameworks
+	$(PY) -m pytest -m slow --timeout 1800 -o faulthandler_timeout=1800 --ignore tests/frameworks --ignore tests/node_image
+	@$(MAKE) --no-print-directory test-node-image
 	@$(MAKE) --no-print-directory test-frameworks
 	cargo test -p maxwell-proofs --release --locked --quiet --lib --test hostile -- --ignored
 	cargo test -p maxwell-proofs --locked --quiet --lib --features scalar
