@@ -707,9 +707,9 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "a running VM continues but cannot be suspended, and a suspended VM cannot resume."
     ),
     "MX2200": (
-        "`--scheduler kernel` requires sched_ext, which this kernel lacks. Boot Linux 6.12 or "
-        "later with `CONFIG_SCHED_CLASS_EXT=y`, or use the freezer. `maxwell doctor` lists every "
-        "unmet requirement of the kernel scheduler."
+        "`--scheduler kernel` requires sched_ext, which is missing or too old. Boot Linux 6.13 "
+        "or later with `CONFIG_SCHED_CLASS_EXT=y`, or use the freezer. `maxwell doctor` lists "
+        "every unmet requirement of the kernel scheduler."
     ),
     "MX2201": (
         "The kernel has no BTF type information, which libbpf needs to load the kernel scheduler. "

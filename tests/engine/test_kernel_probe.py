@@ -17,6 +17,7 @@ from support.program import assert_refused, maxwell
 STATE = "sys/kernel/sched_ext/state"
 BTF = "sys/kernel/btf/vmlinux"
 CONTROLLERS = "sys/fs/cgroup/cgroup.controllers"
+RELEASE = "proc/sys/kernel/osrelease"
 STATUS = "proc/self/status"
 NAMESPACE = "proc/self/ns/pid"
 SUPPORTED: dict[str, str | None] = {
@@ -25,7 +26,7 @@ SUPPORTED: dict[str, str | None] = {
     CONTROLLERS: "cpu memory pids\n",
     STATUS: "CapInh:\t0000000000000000\nCapEff:\t000001ffffffffff\n",
     NAMESPACE: "pid:[4026531836]",
-    "proc/sys/kernel/osrelease": "6.1.0\n",
+    RELEASE: "6.13.0-1-amd64\n",
 }
 
 
@@ -47,7 +48,8 @@ def test_supported_host_passes(tmp_path: Path, capabilities: str) -> None:
 
 ATTACHED = {STATE: "enabled\n", "sys/kernel/sched_ext/root/ops": "lavd\n"}
 UNMET: dict[str, tuple[dict[str, str | None], dict[str, object], str, str]] = {
-    "no-sched-ext": ({STATE: None}, {}, "MX2200", "Linux 6.1.0 has no sched_ext"),
+    "no-sched-ext": ({STATE: None}, {}, "MX2200", "has no sched_ext"),
+    "old-kernel": ({RELEASE: "6.12.43+deb13\n"}, {}, "MX2200", "Linux 6.12.43.* outdated"),
     "no-btf": ({BTF: None}, {}, "MX2201", "BTF"),
     "unprivileged": ({STATUS: "CapEff:\t0000000000000000\n"}, {}, "MX2202", "root"),
     "only-cap-bpf": ({STATUS: "CapEff:\t0000008000000000\n"}, {}, "MX2202", "CAP_PERFMON"),

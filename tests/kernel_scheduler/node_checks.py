@@ -6,12 +6,14 @@ progress in CPU time instead of wall time.
 
 from __future__ import annotations
 
+import ctypes
 import json
 import os
 import signal
 import time
 from collections.abc import Generator, Iterator
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -19,9 +21,12 @@ import pytest
 
 from daemon.daemon_process import DaemonProcess
 from kernel_scheduler.guard import require_outer_guest
+from maxwell._native import Slots
 from maxwell.audit.run import audit_folder
 from maxwell.cli.doctor_checks import check_kernel_scheduler
+from maxwell.daemon.storage.shared_memory_counters import MeterFiles
 from maxwell.energy import HostPaths
+from maxwell.engine.kernel.capabilities import CAP_BPF, CAP_PERFMON, PR_CAP_AMBIENT
 from maxwell.executor.process_tree import parent_pid
 from support.program import await_true, cells_of, children_of, maxwell
 
@@ -66,6 +71,14 @@ class Job:
         target_us = self.used_us() + cpu_us
         wait_until("the job has run", lambda: self.used_us() >= target_us)
 
+    def assert_stopped(self, witness: Job) -> None:
+        """Checks that the job gets no CPU time while another job runs for a second."""
+        wait_until("the job is frozen", self.is_frozen)
+        witness.await_progress()
+        before_us = self.used_us()
+        witness.await_progress(1_000_000)
+        assert self.used_us() == before_us
+
     def assert_billed_accurately(self) -> None:
         """Stops the job's processes, and compares its bill with `cpu.stat`."""
         for pid in self.pids():
@@ -81,9 +94,9 @@ class Job:
 class Node(DaemonProcess):
     """A daemon with the kernel scheduler."""
 
-    def __init__(self, directory: Path, cells: int = 1) -> None:
+    def __init__(self, directory: Path, cells: int = 1, tables: str = "") -> None:
         config = directory / "node.toml"
-        config.write_text('[node]\ncore_power = "1 W"\n')
+        config.write_text(f'[node]\ncore_power = "1 W"\n{tables}')
         options = (str(config), "--scheduler", "kernel", "--cells", str(cells))
         super().__init__(directory / "node", *options)
 
@@ -118,9 +131,9 @@ def is_attached() -> bool:
 
 
 @contextmanager
-def audited_node(directory: Path, cells: int = 1) -> Generator[Node]:
+def audited_node(directory: Path, cells: int = 1, tables: str = "") -> Generator[Node]:
     """Runs a node, then checks that it unloads the scheduler and leaves exact records."""
-    with Node(directory, cells) as node:
+    with Node(directory, cells, tables) as node:
         assert is_attached()
         yield node
         node.reset()
@@ -227,12 +240,21 @@ class TestRunningNode:
     def test_bid_below_the_floor_does_not_run(self, node: Node) -> None:
         job, witness = Job(node, "cheap", SPIN, bid=2), Job(node, "clock", SPIN, bid=1)
         job.process.bid(0.5)
-        witness.await_progress(500_000)
-        before_us = job.used_us()
-        witness.await_progress(1_000_000)
-        assert job.used_us() - before_us < 2_000
+        job.assert_stopped(witness)
         job.process.bid(2)
         job.await_progress()
+
+    def test_cluster_job_stops_while_its_lease_is_expired(self, node: Node) -> None:
+        job, witness = Job(node, "leased", SPIN, bid=2), Job(node, "local", SPIN, bid=2)
+        job.await_progress()
+        slots, pid = Slots.open(MeterFiles(node.state).path(1)), job.process.info().pid
+        index = next(index for index in range(slots.capacity) if slots.read(index).pid == pid)
+        slots.set_lease(1, 1)
+        slots.set_epoch(index, 1)
+        job.assert_stopped(witness)
+        slots.set_lease(1, time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1_000_000 + 3_600_000)
+        job.await_progress()
+        slots.set_epoch(index, 0)
 
     def test_outbid_job_can_be_killed(self, node: Node) -> None:
         loser = Job(node, "loser", f"{IGNORE_TERM} ({SPIN}) & {SPIN}", bid=1)
@@ -261,6 +283,51 @@ class TestRunningNode:
 
 def test_doctor_reports_support() -> None:
     assert check_kernel_scheduler(HostPaths()).status == "ok"
+
+
+def test_heat_stops_low_bids_and_throttles_automatic_ones(tmp_path: Path) -> None:
+    sensor = tmp_path / "temperature"
+    sensor.write_text("50000")
+    with audited_node(tmp_path, tables=f'[heat]\nsensor = "{sensor}"\ntrip = 90\n') as node:
+        low = Job(node, "low", SPIN, bid=1.1)
+        low.await_progress()
+        automatic = Job(node, "automatic", SPIN)
+        sensor.write_text("88000")
+        wait_until("the low bidder is priced out", lambda: low.process.info().state == "broke")
+        wait_until("the automatic bidder has used its quota", automatic.is_frozen)
+        automatic.await_progress()
+        assert low.is_frozen()
+        automatic.process.kill()
+        sensor.write_text("50000")
+        low.await_progress()
+
+
+def keep_only_bpf_capabilities() -> None:
+    """Gives the programs that this thread starts only CAP_BPF and CAP_PERFMON, as ambient ones."""
+    libc, set_securebits, noroot, ambient_raise = ctypes.CDLL(None), 28, 1, 2
+    header = (ctypes.c_uint32 * 2)(0x2008_0522, 0)
+    sets = (ctypes.c_uint32 * 6)()  # Effective, permitted and inheritable: low words, then high.
+    assert libc.capget(header, sets) == 0
+    sets[5] = 1 << (CAP_BPF - 32) | 1 << (CAP_PERFMON - 32)
+    assert libc.capset(header, sets) == 0
+    for capability in (CAP_BPF, CAP_PERFMON):
+        arguments = map(ctypes.c_ulong, (ambient_raise, capability, 0, 0))
+        assert libc.prctl(PR_CAP_AMBIENT, *arguments) == 0
+    assert libc.prctl(set_securebits, ctypes.c_ulong(noroot)) == 0
+
+
+def test_two_capabilities_suffice_and_jobs_get_neither(tmp_path: Path) -> None:
+    with (
+        ExitStack() as stack,
+        ThreadPoolExecutor(1, initializer=keep_only_bpf_capabilities) as pool,
+    ):
+        node = pool.submit(stack.enter_context, audited_node(tmp_path)).result()
+        assert "CapEff:\t000000c000000000" in Path(f"/proc/{node.pid}/status").read_text()
+        job = Job(node, "job", SPIN, bid=2)
+        job.await_progress()
+        assert "CapPrm:\t0000000000000000" in Path(f"/proc/{job.pids()[0]}/status").read_text()
+        job.assert_billed_accurately()
+        assert node.client.info().scheduler == "kernel"
 
 
 def test_ejection_falls_back_to_the_freezer(tmp_path: Path) -> None:

@@ -104,10 +104,12 @@ class Daemon:
         cluster: Mapping[str, object] | None = None,
     ) -> None:
         if config.scheduler == "kernel":
+            from maxwell.engine.kernel.capabilities import withhold_from_children
             from maxwell.engine.kernel.probe import Host, require_support
 
             # Fail before calibration, and before recovery changes the state directory.
             require_support(Host.current(), config.cells)
+            withhold_from_children()
         self._state = state
         self._file_config = file_config
         self._listeners = listeners

@@ -8,6 +8,7 @@ import time
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from maxwell.energy import HostPaths
+from maxwell.engine.kernel.capabilities import may_load_bpf
 from maxwell.engine.kernel.libbpf import library_version
 from maxwell.errors import NodeError
 
@@ -15,12 +16,11 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
+LINUX_VERSION_MIN: Final = (6, 13)
+"""Linux 6.13 renamed the sched_ext functions that the program calls."""
 LIBBPF_VERSION_MIN: Final = (1, 4)
 DETACH_TIMEOUT_S: Final = 5.0
 """How long to wait while Linux unloads another scheduler, such as that of a crashed daemon."""
-_CAP_SYS_ADMIN: Final = 1 << 21
-_CAP_PERFMON: Final = 1 << 38
-_CAP_BPF: Final = 1 << 39
 _INITIAL_PID_NAMESPACE: Final = "pid:[4026531836]"
 """Linux gives the initial PID namespace a fixed inode number, `PROC_PID_INIT_INO`."""
 
@@ -94,12 +94,15 @@ def unmet_requirements(host: Host, cells: int) -> Iterator[NodeError]:
 
 def _check_kernel(host: Host) -> Iterator[NodeError]:
     sysfs = host.paths.sysfs
-    if host.sched_ext_state is None:
-        release = _read(host.paths.procfs / "sys/kernel/osrelease")
+    release = _read(host.paths.procfs / "sys/kernel/osrelease") or ""
+    version = tuple(map(int, re.findall(r"[0-9]+", release)[:2]))
+    is_missing = host.sched_ext_state is None
+    if is_missing or (version and version < LINUX_VERSION_MIN):
+        kernel = f"Linux {release}" if release else "this kernel"
         yield NodeError(
-            f"{f'Linux {release}' if release else 'this kernel'} has no sched_ext support",
+            f"{kernel} has {'no' if is_missing else 'outdated'} sched_ext support",
             code="MX2200",
-            hint="boot Linux 6.12 or later with CONFIG_SCHED_CLASS_EXT=y, such as a Debian "
+            hint="boot Linux 6.13 or later with CONFIG_SCHED_CLASS_EXT=y, such as a Debian "
             "backports kernel",
         )
     if not os.path.exists(sysfs / "kernel/btf/vmlinux"):
@@ -117,7 +120,7 @@ def _check_kernel(host: Host) -> Iterator[NodeError]:
 
 
 def _check_process(host: Host) -> Iterator[NodeError]:
-    if not _may_load_bpf(host.paths.procfs):
+    if not may_load_bpf(_read(host.paths.procfs / "self/status") or ""):
         yield NodeError(
             "loading a scheduler requires root, or CAP_BPF and CAP_PERFMON",
             code="MX2202",
@@ -139,12 +142,6 @@ def _check_process(host: Host) -> Iterator[NodeError]:
             code="MX2204",
             hint="unset MAXWELL_METER",
         )
-
-
-def _may_load_bpf(procfs: Path) -> bool:
-    match = re.search(r"^CapEff:\s*([0-9a-f]+)$", _read(procfs / "self/status") or "", re.MULTILINE)
-    held = int(match[1], 16) if match else 0
-    return any(held & needed == needed for needed in (_CAP_SYS_ADMIN, _CAP_BPF | _CAP_PERFMON))
 
 
 def _read(path: Path) -> str | None:

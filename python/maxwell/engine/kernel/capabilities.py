@@ -1,0 +1,31 @@
+"""The Linux capabilities that loading the kernel scheduler requires."""
+
+from __future__ import annotations
+
+import ctypes
+import re
+from typing import Final
+
+CAP_SYS_ADMIN: Final = 21
+CAP_PERFMON: Final = 38
+CAP_BPF: Final = 39
+PR_CAP_AMBIENT: Final = 47
+_PR_CAP_AMBIENT_LOWER: Final = 3
+
+
+def may_load_bpf(status: str) -> bool:
+    """Returns whether a process can load the scheduler, given its `/proc/PID/status`."""
+    match = re.search(r"^CapEff:\s*([0-9a-f]+)$", status, re.MULTILINE)
+    held = int(match[1], 16) if match else 0
+    masks = (1 << CAP_SYS_ADMIN, (1 << CAP_BPF) | (1 << CAP_PERFMON))
+    return any(held & mask == mask for mask in masks)
+
+
+def withhold_from_children() -> None:
+    """Removes CAP_BPF and CAP_PERFMON from the ambient set, which jobs would inherit.
+
+    The calling thread keeps both capabilities. Call this before starting other threads.
+    """
+    for capability in (CAP_BPF, CAP_PERFMON):
+        arguments = map(ctypes.c_ulong, (_PR_CAP_AMBIENT_LOWER, capability, 0, 0))
+        ctypes.CDLL(None).prctl(PR_CAP_AMBIENT, *arguments)
