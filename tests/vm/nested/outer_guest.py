@@ -59,9 +59,11 @@ class GuestType:
     """
 
 
+# Without ARAT, Linux has no high-resolution timers here, and every timer waits for a 4 ms tick.
+_SCHED_EXT_CPU: Final = "Nehalem,+rdrand,+arat"
 KVM_HOST: Final = GuestType(KVM_KERNEL, "EPYC,+svm,+npt")
-SCHED_EXT_HOST: Final = GuestType(SCHED_EXT_KERNEL, "Nehalem,+rdrand", cpus=2, icount_shift=None)
-SCHED_EXT_ICOUNT_HOST: Final = GuestType(SCHED_EXT_KERNEL, "Nehalem,+rdrand")
+SCHED_EXT_HOST: Final = GuestType(SCHED_EXT_KERNEL, _SCHED_EXT_CPU, cpus=2, icount_shift=None)
+SCHED_EXT_ICOUNT_HOST: Final = GuestType(SCHED_EXT_KERNEL, _SCHED_EXT_CPU)
 
 
 class Completed(NamedTuple):
