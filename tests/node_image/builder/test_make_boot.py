@@ -35,6 +35,7 @@ def test_waits_for_a_ready_node_with_an_address(
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(boot_node.BOOT_TIMEOUT_S + 3 * TIMEOUT_S)
 @pytest.mark.usefixtures("vm_environment")
 def test_printed_command_reaches_the_node(tmp_path: Path) -> None:
     image = tmp_path / "boot, dir/node.img"
@@ -54,3 +55,19 @@ def test_printed_command_reaches_the_node(tmp_path: Path) -> None:
             tool.kill()
     with locked_image(image):  # QEMU has exited
         image.unlink()
+
+
+def test_child_does_not_outlive_a_killed_launcher(tmp_path: Path) -> None:
+    # The shell stands in for QEMU: it kills the launcher, and holds the pipe while it runs.
+    script = """
+import pathlib, sys
+from maxwell.node_image.build.qemu import running_qemu
+directory = pathlib.Path(sys.argv[1])
+command = ["/bin/sh", "-c", 'exec 3>"$0"; kill -KILL $PPID; exec sleep 600', f"{directory}/pipe"]
+with running_qemu(command, directory) as process:
+    process.wait()
+"""
+    os.mkfifo(tmp_path / "pipe")
+    with subprocess.Popen([sys.executable, "-c", script, tmp_path]) as launcher:
+        assert (tmp_path / "pipe").read_bytes() == b""
+    assert launcher.returncode == -signal.SIGKILL

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 TOOLS: Final = ("mmdebstrap", "mkfs.vfat", "mcopy")
 """Needed in addition to the tools that build a microVM image."""
 _FREE_BYTES_MIN: Final = disk.GIB
-"""About the size of the smallest root. A build with less space fails before it downloads anything."""
+"""About the size of the smallest root. With less space, a build fails before any download."""
 
 
 class Contents(msgspec.Struct, frozen=True, kw_only=True):
