@@ -190,6 +190,11 @@ test-vm-setup: build test-system ## Installs QEMU and the image tools, and build
 	@.ci/docker-registry
 	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' $(BIN)/maxwell image build --if-missing >/dev/null
 
+.PHONY: test-scheduler-setup
+test-scheduler-setup: test-vm-setup ## Downloads a sched_ext kernel and libbpf for the guest that tests the kernel scheduler.
+	@.ci/system-packages busybox mkfs.ext4 libelf
+	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' $(PY) tests/vm/nested/prepare.py sched_ext
+
 # Published models go to the standard Hugging Face cache. `make test` does not need them.
 .PHONY: test-model-setup
 test-model-setup: $(VENV_STAMP) ## Downloads MiniLM (90 MB) for the transformer proof tests.
@@ -210,7 +215,7 @@ test-python: $(DEV_STAMP) build guests fleet test-system
 	$(PY) -m pytest -m "alone and not slow" $(ALONE_FILES)
 
 .PHONY: test-extended
-test-extended: $(DEV_STAMP) build guests fleet test-vm-setup test-model-setup ## Runs the expensive end-to-end tests that CI adds to `make test`.
+test-extended: $(DEV_STAMP) build guests fleet test-vm-setup test-scheduler-setup test-model-setup ## Runs the expensive end-to-end tests that CI adds to `make test`.
 	$(PY) -m pytest -m "(extended and not slow and not alone) or whole" $(PARALLEL) --durations 20
 
 .PHONY: test-install
@@ -250,10 +255,10 @@ test-node-image: $(DEV_STAMP) build test-vm-setup node-image-tools ## Boots the 
 	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' PYTHONPATH=tests $(PY) -m node_image.conformance_disk
 	$(PY) -m pytest -m slow -o faulthandler_timeout=0 tests/node_image $(PYTEST_ARGS)
 
-test-slow: $(DEV_STAMP) build guests fleet test-vm-setup ## Runs the slow tests. One takes an hour; MAXWELL_HOSTILE_S=60 shortens it.
-	@.ci/system-packages chromium ip faketime busybox mkfs.ext4
+test-slow: $(DEV_STAMP) build guests fleet test-vm-setup test-scheduler-setup ## Runs the slow tests. One takes an hour; MAXWELL_HOSTILE_S=60 shortens it.
+	@.ci/system-packages chromium ip faketime
 	@PYTHONPATH=tests $(PY) -m vm.images.prepare_mirror
-	@$(PY) tests/vm/nested/prepare.py
+	@$(PY) tests/vm/nested/prepare.py kvm
 	@PYTHONPATH=python:tests $(PY) -m support.published_models
 	$(PY) -m pytest -m slow --timeout 1800 -o faulthandler_timeout=1800 --ignore tests/frameworks --ignore tests/node_image
 	@$(MAKE) --no-print-directory test-node-image
@@ -275,6 +280,7 @@ $(CURDIR)/$(TORCH):
 
 BENCH ?=
 .PHONY: bench
+bench: $(if $(filter schedulers,$(BENCH)),test-scheduler-setup)
 bench: $(if $(filter transformer_accuracy,$(BENCH)),$(MAXWELL_BENCH_TORCH_PYTHON))
 bench: $(DEV_STAMP) build guests fleet lua test-vm-setup ## Updates docs/measurements.md (15 minutes). Select benchmarks with BENCH='gateway market/decision'.
 	@.ci/system-packages parallel

@@ -13,11 +13,12 @@ MS = 1_000_000
 
 
 def assert_billed_like_cpu_stat(bed, jobs, used_ns):
-    """Starts the workloads, and compares the accounts after the first job has used `used_ns`."""
+    """Starts the workloads, and compares the accounts after each job has used `used_ns`."""
     time.sleep(0.1)  # Lets the workloads reach their gate. The result does not depend on it.
     before = [(bed.usage(job), cpu_stat_ns(job.cgroup)) for job in jobs]
     bed.start()
-    bed.wait_until(lambda: cpu_stat_ns(jobs[0].cgroup) - before[0][1] >= used_ns)
+    ends = {job: first_ns + used_ns for job, (_, first_ns) in zip(jobs, before, strict=True)}
+    bed.wait_until(lambda: all(cpu_stat_ns(job.cgroup) >= end for job, end in ends.items()))
     bed.freeze()
     for job, (first, first_ns) in zip(jobs, before, strict=True):
         last = bed.usage(job)
@@ -37,10 +38,10 @@ def test_smoke_billed_time_matches_cpu_stat():
 @pytest.mark.parametrize("behaviour", ["spin", "yield_cpu", "nap", "fork", "migrate", "threads"])
 def test_billed_time_matches_cpu_stat_on_two_cpus(behaviour):
     with Testbed(cpus=[0, 1]) as bed:
-        job, rival = bed.job(3), bed.job(2)
-        bed.spawn(behaviour, job.cgroup, copies=1 if behaviour == "threads" else 3, cpus=[0, 1])
-        bed.spawn("spin", rival.cgroup, copies=2, cpus=[0, 1])
-        assert_billed_like_cpu_stat(bed, [job, rival], 1_500 * MS)
+        jobs, copies = [bed.job(2), bed.job(2)], 1 if behaviour == "threads" else 3
+        bed.spawn(behaviour, *(job.cgroup for job in jobs), copies=copies, cpus=[0, 1])
+        # Long enough to absorb a stall of the emulator in the last, unbilled context switch.
+        assert_billed_like_cpu_stat(bed, jobs, 8_000 * MS)
 
 
 def test_descendant_cgroups_pay_from_their_ancestor():

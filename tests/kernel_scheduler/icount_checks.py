@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from kernel_scheduler.guard import require_outer_guest
-from kernel_scheduler.testbed import Testbed, cpu_stat_ns
+from kernel_scheduler.testbed import RESERVE_PPM, Testbed, cpu_stat_ns
 
 require_outer_guest()
 
@@ -88,3 +88,19 @@ def test_job_overdraws_its_allowance_by_at_most_one_tick(behaviour, copies):
         used_ns = cpu_stat_ns(job.cgroup) - before
     print(f"an allowance of 50 ms bought {used_ns / MS:.2f} ms")
     assert 49 * MS <= used_ns <= 51 * MS + TICK_NS
+
+
+def test_hundreds_of_waiting_threads_get_little_cpu_time():
+    """Each thread gets short turns, to keep Linux's watchdog from ejecting the scheduler."""
+    with Testbed() as bed:
+        jobs = _high, low, broke = bed.job(256), bed.job(256), bed.job(256)
+        bed.spawn("threads", *(job.cgroup for job in jobs))
+        bed.maps.set_bid(low.slot, RESERVE_PPM, RESERVE_PPM)
+        bed.maps.set_allowance(broke.slot, 0)
+        before = [cpu_stat_ns(job.cgroup) for job in jobs]
+        bed.start()
+        time.sleep(7)
+        used = [cpu_stat_ns(job.cgroup) - x for job, x in zip(jobs, before, strict=True)]
+    shares = [x / sum(used) for x in used[1:]]
+    print("the low bidder had {:.2%}, the bankrupt job {:.2%}".format(*shares))
+    assert all(0 < share < 0.02 for share in shares)

@@ -6,12 +6,13 @@ Starts COPIES processes in each cgroup, restricted to the comma-separated CPUS. 
 to stdout when it is ready, and begins when stdin is closed.
 """
 
-import _thread
 import os
+import select
 import sys
 import time
 
 THREADS = 300
+_MAPPED = []
 
 
 def spin() -> None:
@@ -53,36 +54,35 @@ def migrate() -> None:
             work(0.001)
 
 
-def threads() -> None:
-    """Keeps many threads runnable: zlib releases the GIL."""
-    import zlib
+def start_threads() -> None:
+    """Starts threads that wait for stdin and then spin. Python threads would queue for the GIL."""
+    import ctypes
+    import mmap
 
-    data = bytes(1 << 22)
-
-    def checksum() -> None:
-        gate.acquire()
-        gate.release()
-        while True:
-            zlib.crc32(data)
-
-    gate = _thread.allocate_lock()
-    _thread.stack_size(1 << 16)
-    with gate:
-        for _ in range(THREADS - 1):
-            _thread.start_new_thread(checksum, ())
-    checksum()
+    # poll({0, 0}, 1, -1), then `jmp .`. Readers would queue for the pipe's mutex.
+    code = bytes.fromhex("6a00 4889e7 be01000000 baffffffff b807000000 0f05 ebfe")
+    page = mmap.mmap(-1, len(code), prot=mmap.PROT_READ | mmap.PROT_WRITE | mmap.PROT_EXEC)
+    page.write(code)
+    routine, thread = ctypes.byref(ctypes.c_char.from_buffer(page)), ctypes.c_ulong()
+    _MAPPED.append(page)
+    create = ctypes.CDLL(None).pthread_create
+    for _ in range(THREADS - 1):
+        assert create(ctypes.byref(thread), None, routine, None) == 0
 
 
 def main() -> None:
     behaviour, copies, cpus, *cgroups = sys.argv[1:]
-    run = {x.__name__: x for x in (spin, yield_cpu, nap, fork, migrate, threads)}[behaviour]
+    behaviours = {x.__name__: x for x in (spin, yield_cpu, nap, fork, migrate)} | {"threads": spin}
+    run = behaviours[behaviour]
     os.sched_setaffinity(0, map(int, cpus.split(",")))
     for cgroup in cgroups * int(copies):
         if os.fork() == 0:
             os.write(os.open(f"{cgroup}/cgroup.procs", os.O_WRONLY), b"0")
+            if behaviour == "threads":
+                start_threads()
             os.write(1, b".")
             os.close(1)
-            os.read(0, 1)
+            select.select([0], [], [])
             run()
 
 

@@ -1,0 +1,53 @@
+"""Runs the `*_checks.py` modules in emulated guests that have sched_ext.
+
+Checks whose name contains `smoke` also run in CI. Those with `two_cpus` need the guest that has two
+CPUs. Pass `-s` to follow the progress inside the guest and to see the measured figures.
+"""
+
+import pytest
+
+from kernel_scheduler.replay import build_object
+from vm.nested.outer_guest import SCHED_EXT_HOST, SCHED_EXT_ICOUNT_HOST, boot
+
+# The environment is that of tests/conftest.py, whose imports take too long under emulation.
+ENVIRONMENT = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "MAXWELL_CORE_POWER": "5 W"}
+OPTIONS = ("--noconftest", "-p", "pytest_timeout", "--timeout=1200", "-rP")
+
+
+@pytest.fixture
+def run_checks(tmp_path):
+    """Boots a guest for each test, so that one failure cannot leave a scheduler to the next."""
+
+    def run(guest_type, modules, selection=""):
+        paths = [f"tests/kernel_scheduler/{name}_checks.py" for name in modules]
+        if "vector" in modules:
+            build_object()
+        with boot(tmp_path, guest_type=guest_type) as guest:
+            guest.assert_tests_pass(*OPTIONS, *paths, "-k", selection, environ=ENVIRONMENT)
+
+    return run
+
+
+@pytest.mark.extended
+@pytest.mark.timeout(1_200)
+def test_vectors_race_billing_and_node(run_checks):
+    modules = ["vector", "auction", "billing", "node"]
+    run_checks(SCHED_EXT_ICOUNT_HOST, modules, "vector_checks or smoke")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(3_600)
+@pytest.mark.parametrize(
+    ("module", "selection"),
+    [("auction", ""), ("billing", "two_cpus or exhausted"), ("watchdog", ""), ("node", "two_cpus")],
+    ids=["auction", "billing", "watchdog", "node"],
+)
+def test_with_two_cpus(run_checks, module, selection):
+    run_checks(SCHED_EXT_HOST, [module], selection)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(3_600)
+@pytest.mark.parametrize("module", ["billing", "icount", "node"])
+def test_with_instruction_clock(run_checks, module):
+    run_checks(SCHED_EXT_ICOUNT_HOST, [module], "not two_cpus")
