@@ -1,8 +1,10 @@
 """Runs the BPF scheduler's auction code as a native library. Nothing is loaded into the kernel."""
 
 import ctypes
+import functools
 import math
 import random
+import re
 import struct
 import subprocess
 
@@ -87,3 +89,21 @@ def test_operations_grow_logarithmically(program):
             auction.decide()
         per_decision.append((auction.call(INSPECT)[2] - before) / 2000)
     assert per_decision[1] <= 3 * per_decision[0]
+
+
+def test_call_depth_fits_older_kernels():
+    """Linux 6.x allows eight stack frames. The test guest's kernel allows more."""
+    source = "".join(path.read_text() for path in sorted(SOURCES.glob("*.[ch]")))
+    source = re.sub(r"/\*.*?\*/", "", source, flags=re.DOTALL)
+    definition = (
+        r"^(?:SEC\(\S+\) |GLOBAL |static (?:\S+\)\) )?|(INLINE) )[\w *]+?(\w+)\([^{;]*\n\{(.*?)^\}"
+    )
+    found = re.findall(definition, source, flags=re.DOTALL | re.MULTILINE)
+    functions = {name: (not inline, re.findall(r"(\w+)\(", body)) for inline, name, body in found}
+
+    @functools.cache
+    def frames(name):
+        has_frame, calls = functions.get(name, (False, []))
+        return has_frame + max(map(frames, calls), default=0)
+
+    assert 4 <= max(map(frames, functions)) <= 8

@@ -76,7 +76,7 @@ GLOBAL u64 earlier_position(struct auction *auction, u64 first, u64 second)
 }
 
 /* Returns the position of the earliest child, which is past the end if there is none. */
-GLOBAL u64 earliest_child(struct auction *auction, u64 position)
+INLINE u64 earliest_child(struct auction *auction, u64 position)
 {
     u64 first = HEAP_ARITY * position + 1, earliest = first;
     for (int i = 1; i < HEAP_ARITY; i++)

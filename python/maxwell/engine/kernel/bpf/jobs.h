@@ -75,10 +75,8 @@ GLOBAL int withdraw_offers(struct task *task)
 /* --- bidding -------------------------------------------------------------------------------- */
 
 /* Submits the bid of an account's next job, or withdraws the account if it has none. */
-GLOBAL int submit_bid(struct core *core, u64 bidder)
+INLINE int submit_bid(struct core *core, u64 bidder)
 {
-    if (!core)
-        return 0;
     u32 head = account_at(core, bidder)->head;
     struct job *job = head ? job_at(head) : 0;
     if (!job)

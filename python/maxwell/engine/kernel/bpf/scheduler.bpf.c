@@ -212,10 +212,8 @@ GLOBAL u32 choose_winner(struct core *core, u32 cpu)
     return NOTHING;
 }
 
-GLOBAL u32 choose(struct core *core, u32 cpu, u32 is_system_task_runnable)
+INLINE u32 choose(struct core *core, u32 cpu, bool is_system_task_runnable)
 {
-    if (!core)
-        return NOTHING;
     u64 now = bpf_ktime_get_ns(), worker = core->worker_slot;
     u32 choice = NOTHING;
     if (now >= core->next_sweep_ns) {

@@ -12,7 +12,8 @@ typedef _Bool bool;
 
 #define INLINE static inline __attribute__((always_inline))
 /* The verifier checks a global function once, instead of on every path that calls it. In return
- * it assumes nothing about the arguments, so each function checks its pointers and indexes. */
+ * it assumes nothing about the arguments, so each function checks its pointers and indexes.
+ * Linux 6.x limits calls to a depth of eight. */
 #define GLOBAL __attribute__((noinline))
 #define READ_ONCE(x) (*(volatile typeof(x) *)&(x))
 
