@@ -29,6 +29,7 @@ BENCHES: Final = (
     "command",
     "node",
     "multicore",
+    "schedulers",
     "microvm",
     "batch",
     "books",
@@ -63,6 +64,7 @@ BY_NAME_ONLY: Final = {
     "heat_scenarios",
     "metering",
     "microvm",
+    "schedulers",
     "transformer_accuracy",
     "transformer_proofs",
 }

@@ -37,15 +37,15 @@ SAMPLES: Final = REPOSITORY / "python" / "maxwell" / "samples"
 os.environ["MAXWELL_CORE_POWER"] = "5 W"
 
 
-def parse_options(description: str, *, long: str | None = None) -> argparse.Namespace:
+def parse_options(description: str, **flags: str) -> argparse.Namespace:
     """Parses a benchmark's options and prints the machine record.
 
-    `--smoke` selects the shortest run. Passing `long` adds a `--long` flag with that help text.
+    `--smoke` selects the shortest run. Each keyword adds a flag, and gives its help text.
     """
     parser = argparse.ArgumentParser(description=description.partition("\n")[0])
     parser.add_argument("--smoke", action="store_true", help="run briefly, as a smoke test")
-    if long is not None:
-        parser.add_argument("--long", action="store_true", help=long)
+    for name, text in flags.items():
+        parser.add_argument(f"--{name.replace('_', '-')}", action="store_true", help=text)
     options = parser.parse_args()
     emit_machine()
     return options

@@ -33,7 +33,8 @@ EXTENDED = {
     "wakeup",
 }
 """Benchmarks whose smoke runs are too slow for `make test`."""
-MARKS = {name: [pytest.mark.extended] for name in EXTENDED} | {"microvm": [pytest.mark.slow]}
+MARKS = {name: [pytest.mark.extended] for name in EXTENDED}
+MARKS |= {"microvm": [pytest.mark.slow], "schedulers": [pytest.mark.slow]}
 BENCHES_MARKED = [pytest.param(path, marks=MARKS.get(path.stem, [])) for path in BENCHES]
 
 TIME_UNITS = {"ns", "us", "ms", "s"}
@@ -45,7 +46,8 @@ def test_expected_benchmarks_exist() -> None:
     names += ["books", "cluster", "command", "erasure", "gateway", "grants", "heat_cost"]
     names += ["heat_scenarios"]
     names += ["information", "market_cost", "metering", "microvm", "multicore", "node"]
-    names += ["onnx_agreement", "proofs", "proofs_vs_ezkl", "receipts", "scientist_vs_leech"]
+    names += ["onnx_agreement", "proofs", "proofs_vs_ezkl", "receipts", "schedulers"]
+    names += ["scientist_vs_leech"]
     names += ["secret_vectors", "startup", "streams", "transformer_accuracy"]
     names += ["transformer_proofs", "wakeup"]
     assert [path.stem for path in BENCHES] == names
@@ -54,8 +56,9 @@ def test_expected_benchmarks_exist() -> None:
 @pytest.mark.native
 @pytest.mark.parametrize("path", BENCHES_MARKED, ids=lambda path: path.stem)
 def test_bench_runs_and_prints_result_lines(path: Path) -> None:
+    timeout_s = 5 * HANG_S if path.stem == "schedulers" else HANG_S  # It emulates whole nodes.
     done = subprocess.run(
-        [sys.executable, str(path), "--smoke"], capture_output=True, text=True, timeout=HANG_S
+        [sys.executable, str(path), "--smoke"], capture_output=True, text=True, timeout=timeout_s
     )
     assert done.returncode == 0, done.stderr
     machine, *results = [json.loads(line) for line in done.stdout.splitlines()]

@@ -1,0 +1,104 @@
+"""Runs the same commands on one CPU under the default scheduler, the freezer or the BPF one."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from maxwell.client.temporary_node import LocalNode
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator, Sequence
+
+CGROUP_ROOT: Final = Path("/sys/fs/cgroup")
+TIMEOUT_S: Final = 300
+_WRAPPER: Final = 'echo >>ready; : <gate; "$@" >"$0.out"; echo $? >"$0.fifo"'
+"""Waits at a FIFO until all jobs have started, and reports its exit status through another."""
+
+
+class Job(NamedTuple):
+    """A command with its priority: a bid under Maxwell, and a `cpu.weight` without it."""
+
+    argv: Sequence[str]
+    bid: float = 2
+    weight: int = 100
+
+
+def run_jobs(scheduler: str, jobs: Sequence[Job], background: Sequence[Job] = ()) -> list[bytes]:
+    """Starts all jobs at once, and returns the output of `jobs`. Then kills `background`.
+
+    The file `started_at` in the jobs' directory holds the monotonic time of their start.
+    """
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="maxwell-bench-")))
+        everything = [*jobs, *background]
+        for name in ("gate", *(f"{index}.fifo" for index in range(len(everything)))):
+            os.mkfifo(directory / name)
+        (directory / "ready").touch()
+        launch = stack.enter_context(
+            _cgroups(directory) if scheduler == "default" else _node(directory, scheduler)
+        )
+        for index, job in enumerate(everything):
+            launch(job._replace(argv=["sh", "-c", _WRAPPER, str(index), *job.argv]))
+        _wait_until(lambda: (directory / "ready").stat().st_size == len(everything))
+        (directory / "started_at").write_text(str(time.monotonic()))
+        stack.callback(os.close, os.open(directory / "gate", os.O_RDWR))
+        for index in range(len(jobs)):
+            # Blocks instead of polling, which would disturb the measurement.
+            status = subprocess.check_output(
+                ["cat", directory / f"{index}.fifo"], timeout=TIMEOUT_S
+            )
+            assert int(status) == 0, f"{jobs[index].argv[0]} failed"
+        return [(directory / f"{index}.out").read_bytes() for index in range(len(jobs))]
+
+
+@contextmanager
+def _node(directory: Path, scheduler: str) -> Generator[Callable[[Job], object]]:
+    with LocalNode(["--scheduler", scheduler, "--cells", "1", "--budget", "10 MJ"]) as node:
+        yield lambda job: node.submit(job.argv, cwd=directory, funds="50 kJ", bid=job.bid)
+        # After an ejection, the figures would be the freezer's.
+        if scheduler == "kernel":
+            state = Path("/sys/kernel/sched_ext/state").read_text()
+            assert state == "enabled\n", "Linux ejected the scheduler"
+
+
+@contextmanager
+def _cgroups(directory: Path) -> Generator[Callable[[Job], object]]:
+    controllers = CGROUP_ROOT / "cgroup.subtree_control"
+    if not os.access(controllers, os.W_OK) or "cpu" not in controllers.read_text().split():
+        sys.exit(f"bench: this benchmark needs root, and the cpu controller in {controllers}")
+    parent = CGROUP_ROOT / directory.name
+    parent.mkdir()
+    children: list[subprocess.Popen[bytes]] = []
+
+    def launch(job: Job) -> None:
+        cgroup = parent / f"job-{len(children)}"
+        cgroup.mkdir()
+        (cgroup / "cpu.weight").write_text(str(job.weight))
+        children.append(subprocess.Popen(job.argv, cwd=directory))
+        (cgroup / "cgroup.procs").write_text(str(children[-1].pid))
+        os.sched_setaffinity(children[-1].pid, {min(os.sched_getaffinity(0))})
+
+    try:
+        (parent / "cgroup.subtree_control").write_text("+cpu")
+        yield launch
+    finally:
+        (parent / "cgroup.kill").write_text("1")
+        for child in children:
+            child.wait()
+        _wait_until(lambda: "populated 0" in (parent / "cgroup.events").read_text())
+        for cgroup in (*parent.glob("job-*"), parent):
+            cgroup.rmdir()
+
+
+def _wait_until(condition: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline, "timed out while waiting for the jobs"
+        time.sleep(0.05)
