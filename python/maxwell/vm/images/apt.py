@@ -94,8 +94,10 @@ class Apt:
     def mirrors(self, label: str) -> list[str]:
         """Returns the URLs of the sources that mirror a Debian archive. Call `update` first."""
         filters = ["Origin: Debian", f"Label: {label}", "Identifier: Packages"]
-        argv = ["apt-get", "indextargets", "--format", "$(REPO_URI)", *filters]
-        return self._run(argv, "list the package sources")
+        argv = ["apt-get", "indextargets", "--format", "URI=$(REPO_URI)", *filters]
+        lines = self._run(argv, "list the package sources")  # includes apt's warnings
+        urls = [line.removeprefix("URI=") for line in lines if line.startswith("URI=")]
+        return [url for url in urls if not url.startswith("cdrom:")]
 
     def debian_mirror(self) -> str:
         """Returns the URL of Debian's main archive among the sources. Call `update` first."""
