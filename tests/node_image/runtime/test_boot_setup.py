@@ -98,6 +98,13 @@ def test_invalid_credential_file_names_its_line(
     assert not layout.last_boot.exists()
 
 
+def test_syntax_error_in_daemon_config_hides_secrets(layout: Layout) -> None:
+    layout.config.with_name("node.toml").write_text("[node]\nseed = hunter2")
+    with pytest.raises(ConfigError, match=r"node\.toml:2: invalid TOML") as caught:
+        boot(layout, '[node]\ndaemon_config = "node.toml"')
+    assert "hunter2" not in f"{caught.value.message} {caught.value.hint}"
+
+
 def test_daemon_config_cannot_set_the_cap(layout: Layout) -> None:
     text = '[node]\ndaemon_config = "node.toml"'
     layout.config.with_name("node.toml").write_text('[node]\ncore_power = "5W"')

@@ -92,6 +92,13 @@ MISTAKES = {
     "bad url": ("tls://", "https://", ":9: [cluster]: join: invalid NATS server URL"),
     "path": ("[cluster]", "[cluster]\nca_file = 'E:\\ca.pem'", ":9: [cluster]: ca_file: invalid"),
     "no url": ("join =", "ca_file = 'ca.pem' #", ":8: [cluster]: 'join' is missing"),
+    "token as port": ("token =", "port =", ":6: [access]: port: expected an integer"),
+    "token as flag": ("token =", "show_token =", ":6: [access]: show_token: expected true"),
+    "token as key": (f'token = "{SECRET}"', f"{SECRET} = 1", ":6: [access]: unknown key"),
+    "token in name": ('-1"\n\n[access]\ntoken = "', "\\n", ":3: [node]: name: invalid node"),
+    "token in header": (f']\ntoken = "{SECRET}"', f":{SECRET[:9]}", ":5: invalid TOML"),
+    "slash in password": ("box-1:", "box-1:/", ":9: [cluster]: join: invalid NATS server URL"),
+    "pasted seed": ("[cluster]", f"[cluster]\ncreds_file = 'SU{'A' * 56}'", "invalid file name"),
     "identity": ("OPENAI_API_KEY", "MAXWELL_DATA_DIR", "the node sets this variable"),
 }
 

@@ -9,7 +9,12 @@ from typing import TYPE_CHECKING, Final
 from maxwell.cluster.transport.credentials import CREDS_VARIABLE, parse_credentials
 from maxwell.config.text_file import read_text
 from maxwell.errors import ConfigError
-from maxwell.node_image.runtime.config_file import REFERENCE_HINT, as_config_error, check_file_name
+from maxwell.node_image.runtime.config_file import (
+    REFERENCE_HINT,
+    as_config_error,
+    check_file_name,
+    read_config_file,
+)
 from maxwell.util.user_file_io import put_file
 
 if TYPE_CHECKING:
@@ -49,6 +54,7 @@ def copy_files(config: ImageConfig, directory: Path) -> dict[str, Path]:
 def _check_daemon_config(path: Path) -> None:
     from maxwell.config.parse import load_fleet
 
+    read_config_file(path)  # Reports a syntax error without quoting a secret.
     node = load_fleet(path, use="node").node
     if node.power_mw is not None or node.budget_uj is not None:
         raise ConfigError(f"{path} sets power or budget", hint="move that line to maxwell.toml")

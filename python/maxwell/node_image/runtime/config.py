@@ -15,7 +15,12 @@ from maxwell.config.error_collector import ErrorCollector
 from maxwell.config.node import CELLS_MAX
 from maxwell.config.table_reader import Source, Table
 from maxwell.errors import ConfigError, choices_hint
-from maxwell.node_image.runtime.config_file import INVALID_CONFIG, as_config_error, read_config_file
+from maxwell.node_image.runtime.config_file import (
+    INVALID_CONFIG,
+    as_config_error,
+    hide_random_strings,
+    read_config_file,
+)
 from maxwell.node_image.runtime.layout import SchedulerChoice
 
 if TYPE_CHECKING:
@@ -43,7 +48,10 @@ _RESERVED_VARIABLES: Final = {JOIN_VARIABLE, "MAXWELL_DATA_DIR", *CREDENTIAL_VAR
 """Variables that determine the node's identity or that `[cluster]` sets."""
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
 """Valid as both a cluster node name and a Linux host name."""
-_FILE_NAME: Final = re.compile(r"[^/\\\x00-\x1f]*[^/\\\x00-\x1f.]")
+_FILE_NAME: Final = re.compile(r"(?!SU[A-Z2-7]{56})[^/\\\x00-\x1f]*[^/\\\x00-\x1f.]")
+"""Excludes a pasted NKey seed, which the error about the missing file would quote."""
+_CUT_PASSWORD: Final = re.compile(r"://[^,]*[/?#][^,]*@")
+"""Matches a URL whose password contains a delimiter, so that its start is parsed as the host."""
 
 
 class FileReference(NamedTuple):
@@ -83,9 +91,12 @@ def load_config(path: Path) -> ImageConfig:
     """
     try:
         data, text = read_config_file(path)
-        return _parse(data, Source(str(path), text), path.parent)
     except ConfigError as error:
         raise as_config_error(error) from None
+    try:
+        return _parse(data, Source(str(path), text), path.parent)
+    except ConfigError as error:
+        raise as_config_error(hide_random_strings(error, path, text)) from None
 
 
 def _parse(data: Mapping[str, object], source: Source, directory: Path) -> ImageConfig:
@@ -198,14 +209,19 @@ def _read_join(cluster: Table) -> str:
     if not cluster.has("join"):
         return ""
     url = cluster.raw("join")
-    if isinstance(url, str) and url.isprintable() and is_join_url(url):
+    if (
+        isinstance(url, str)
+        and url.isprintable()
+        and is_join_url(url)
+        and not _CUT_PASSWORD.search(url)
+    ):
         return url.strip()
     cluster.report_error(
         "join",
         "join: invalid NATS server URL",
         code=INVALID_CONFIG,
         hint='use "tls://USER:PASSWORD@HOST:4222" or "nats://HOST:4222", with commas between '
-        f'servers, or "{NO_CLUSTER}"',
+        f'servers, or "{NO_CLUSTER}"; a password cannot contain a comma or any of /?#',
     )
     return ""
 

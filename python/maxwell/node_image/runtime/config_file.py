@@ -23,6 +23,9 @@ _PUBLIC_LINE: Final = re.compile(
 _POSSIBLE_SECRET: Final = re.compile(r"@|token\W*[\"'“”‘’]|[\w.~+/-]{16}")
 """Matches the remains of a URL or token that an editing mistake moved to such a line."""
 _KEY: Final = re.compile(r"\s*([A-Za-z_]+)\s*=")
+_LONG_WORD: Final = re.compile(r"[\w~+/-]{8,}")
+_PLAIN_WORD: Final = re.compile(r"[A-Z]?[a-z]{0,12}|[A-Z]{1,12}")
+"""Matches each part of a name such as `show_token` or `OPENAI_API_KEY`, but no random string."""
 _WHAT: Final = "configuration file"
 
 
@@ -39,7 +42,7 @@ def read_config_file(path: Path) -> tuple[dict[str, object], str]:
             path, what=_WHAT, such_as=path.name, too_long=REFERENCE_HINT, form=REFERENCE_HINT
         )
     except ConfigError as error:
-        raise _hide_secrets(error, path, text) from None
+        raise hide_random_strings(_hide_quoted_line(error, path, text), path, text) from None
 
 
 def check_file_name(path: Path) -> None:
@@ -60,7 +63,8 @@ def check_file_name(path: Path) -> None:
             "extensions unless you enable them in the View menu",
         )
     if not exists:
-        raise ConfigError(f"{path} does not exist", hint="create it on the boot partition")
+        hint = "maxwell.toml and the files that it names belong together on the boot partition"
+        raise ConfigError(f"{path} does not exist", hint=hint)
 
 
 def as_config_error(error: ConfigError) -> ConfigError:
@@ -76,7 +80,26 @@ def as_config_error(error: ConfigError) -> ConfigError:
     return first.with_more(others)
 
 
-def _hide_secrets(error: ConfigError, path: Path, text: str) -> ConfigError:
+def hide_random_strings(error: ConfigError, path: Path, text: str) -> ConfigError:
+    """Hides the file's random-looking strings in errors, which may quote a misplaced secret."""
+
+    def hide_word(match: re.Match[str]) -> str:
+        word = match[0]
+        is_plain = all(map(_PLAIN_WORD.fullmatch, re.split(r"[_/-]", word)))
+        # The first character may be the end of an escape sequence.
+        return word if is_plain or word[1:] not in text else "(hidden)"
+
+    def hide(message: str) -> str:
+        return str(path).join(_LONG_WORD.sub(hide_word, part) for part in message.split(str(path)))
+
+    first, *others = (
+        ConfigError(hide(each.message), code=each.code, hint=each.hint and hide(each.hint))
+        for each in (error, *error.more)
+    )
+    return first.with_more(others)
+
+
+def _hide_quoted_line(error: ConfigError, path: Path, text: str) -> ConfigError:
     """Removes the quoted line from a syntax error, unless it is known to contain no secret."""
     found = re.match(rf"{re.escape(str(path))}:(\d+): invalid TOML: ", error.message)
     if found is None:
