@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.cli.ui.console import print_maxwell_error
 from maxwell.errors import MaxwellError, VmError
 from maxwell.node_image.build.builder import build_node_image
-from maxwell.node_image.build.config_files import CONFIG_NAME, TEMPLATE
+from maxwell.node_image.build.config_files import TEMPLATE
 from maxwell.node_image.build.qemu import (
     CONSOLE_NAME,
     LOG_NAME,
@@ -27,6 +27,7 @@ from maxwell.node_image.build.qemu import (
     running_qemu,
 )
 from maxwell.node_image.runtime.config import load_config
+from maxwell.node_image.runtime.layout import CONFIG_FILE
 from maxwell.vm.monitors.selection import MONITOR_VARIABLE, select_backend
 
 if TYPE_CHECKING:
@@ -59,7 +60,7 @@ def main() -> int:
 
 def boot(options: argparse.Namespace) -> None:
     directory: Path = options.directory
-    image, config_path = directory / "node.img", directory / CONFIG_NAME
+    image, config_path = directory / "node.img", directory / CONFIG_FILE
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     if not config_path.exists():
         access = f'\n[access]\ntoken = "{secrets.token_hex(24)}"\n'

@@ -63,12 +63,21 @@ def test_overlay_does_not_write_through_hard_links(tmp_path: Path) -> None:
 
 
 def test_configuration_includes_the_files_that_it_names(tmp_path: Path) -> None:
-    text = b'[cluster]\njoin = "tls://nats.example:4222"\nca_file = "ca.pem"\n'
+    text = b'[node]\ndaemon_config = "node.toml"\n'
     (tmp_path / "box.toml").write_bytes(text)
-    with pytest.raises(ConfigError, match=r"box\.toml:3.*cannot read .*ca\.pem"):
+    with pytest.raises(ConfigError, match=r"box\.toml:2.*node\.toml does not exist"):
         read_config_files(tmp_path / "box.toml")
-    (tmp_path / "ca.pem").write_bytes(b"ca")
-    assert read_config_files(tmp_path / "box.toml") == {"maxwell.toml": text, "ca.pem": b"ca"}
+    (tmp_path / "node.toml").write_bytes(b"[node]")
+    expected = {"maxwell.toml": text, "node.toml": b"[node]"}
+    assert read_config_files(tmp_path / "box.toml") == expected
+
+
+def test_rejects_a_named_file_that_would_stop_the_boot(tmp_path: Path) -> None:
+    text = '[cluster]\njoin = "tls://nats.example:4222"\nca_file = "ca.pem"\n'
+    (tmp_path / "box.toml").write_text(text)
+    (tmp_path / "ca.pem").write_text("ca")
+    with pytest.raises(ConfigError, match=r"box\.toml:3.*no valid PEM certificate"):
+        read_config_files(tmp_path / "box.toml")
 
 
 def test_new_root_changes_the_default_microvm_image_and_keeps_the_old_one(tmp_path: Path) -> None:

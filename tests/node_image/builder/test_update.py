@@ -184,5 +184,15 @@ def test_export_has_no_configuration_file(tmp_path: Path, files: RootFiles) -> N
     assert found == {"root.erofs": b"new root", "vmlinuz": b"new kernel"}
 
 
+def test_export_replaces_only_an_earlier_export(tmp_path: Path, files: RootFiles) -> None:
+    contents = Contents(packages=("--purge",))  # Stops the build after the output is accepted.
+    (tmp_path / "host/boot/loader").mkdir(parents=True)
+    with pytest.raises(VmError, match="is not from an earlier export"):
+        export_node_root(tmp_path / "host", contents)
+    disk.export_root(tmp_path / "out", files)
+    with pytest.raises(VmError, match="invalid package name"):
+        export_node_root(tmp_path / "out", contents)
+
+
 def test_root_partition_has_room_for_twice_the_root() -> None:
     assert disk.plan_sizes(GIB + 1, 32 * GIB) == (32 * GIB, 3 * GIB)

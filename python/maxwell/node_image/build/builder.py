@@ -91,16 +91,23 @@ def build_node_image(
 
 
 def export_node_root(directory: Path, contents: Contents, progress: Progress = no_progress) -> None:
-    """Writes the files that replace the root of a real disk."""
+    """Writes the files that replace the root of a real disk. Overwrites only an earlier export."""
     if directory.is_dir():
         parent = resolve_output(directory / ROOT_NAME).parent
+        # In the root of a system, the export would replace that system's boot loader.
+        if (directory / "boot").exists() and not (directory / ROOT_NAME).exists():
+            raise VmError(
+                f"cannot export to {directory}: {directory / 'boot'} is not from an earlier export",
+                code="MX2211",
+                hint="give a new or empty directory",
+            )
     else:
         parent = resolve_output(directory).parent
         if directory.exists():
             raise VmError(
                 f"cannot export to {directory}: it is not a directory",
                 code="MX2210",
-                hint="give a new or existing directory",
+                hint="give a new or empty directory",
             )
     with _built_root(parent, contents, progress) as (files, _):
         progress(f"writing {directory}")

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import tempfile
 from pathlib import Path
 from typing import Final, TypeAlias
 
 from maxwell.errors import ConfigError
+from maxwell.node_image.runtime.boot_files import copy_files
 from maxwell.node_image.runtime.config import load_config
+from maxwell.node_image.runtime.layout import CONFIG_FILE
 
-CONFIG_NAME: Final = "maxwell.toml"
-TEMPLATE: Final = Path(__file__).parents[1] / "rootfs/boot" / CONFIG_NAME
+TEMPLATE: Final = Path(__file__).parents[1] / "rootfs/boot" / CONFIG_FILE
 
 ConfigFiles: TypeAlias = dict[str, bytes]
 """The content of each file, by its name on the boot partition."""
@@ -19,12 +21,13 @@ def read_config_files(path: Path) -> ConfigFiles:
     """Returns a configuration file and the files that it names.
 
     Raises:
-        ConfigError: MX2220 if the file is invalid, or a file is unreadable.
+        ConfigError: MX2220 if any of the files is invalid or unreadable.
     """
-    references = load_config(path).files.values()
-    sources = {x.path.name: (x.path, x.where) for x in references} | {
-        CONFIG_NAME: (path, "--config")
-    }
+    config = load_config(path)
+    sources = {file.path.name: (file.path, file.where) for file in config.files.values()}
+    sources[CONFIG_FILE] = (path, "--config")
+    with tempfile.TemporaryDirectory() as directory:
+        copy_files(config, Path(directory))  # The node runs the same checks at boot.
     files: ConfigFiles = {}
     for name, (source, where) in sources.items():
         try:

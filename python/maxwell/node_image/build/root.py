@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.node_image.build.config_files import CONFIG_NAME
 from maxwell.node_image.build.kernel import kernel_files
 from maxwell.node_image.build.packages import package_tree
 from maxwell.node_image.build.python_environment import (
@@ -19,6 +18,7 @@ from maxwell.node_image.build.python_environment import (
     dependency_environment,
     install_maxwell,
 )
+from maxwell.node_image.runtime.layout import CONFIG_FILE
 from maxwell.util.archive.directory_walk import remove_tree
 from maxwell.vm.images.chroot import run_in_tree
 from maxwell.vm.images.erofs import write_erofs
@@ -159,7 +159,7 @@ def _configure(tree: Path) -> None:
     # Services with a private /var/tmp start before the state partition is mounted.
     (tree / "var/tmp").mkdir()
     units = [unit for overlay in _OVERLAYS for unit in copy_overlay(overlay, tree)]
-    (tree / "boot" / CONFIG_NAME).unlink()
+    (tree / "boot" / CONFIG_FILE).unlink()
     (tree / "etc/resolv.conf").unlink(missing_ok=True)
     (tree / "etc/resolv.conf").symlink_to("../run/systemd/resolve/stub-resolv.conf")
     # systemd mounts a random ID over the empty file.
