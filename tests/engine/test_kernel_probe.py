@@ -10,6 +10,8 @@ from maxwell.cli.doctor_checks import check_kernel_scheduler
 from maxwell.config import parse_node
 from maxwell.config.table_reader import Source
 from maxwell.energy import HostPaths
+from maxwell.engine.kernel.libbpf import BpfError
+from maxwell.engine.kernel.pool import load_error
 from maxwell.engine.kernel.probe import Host, require_support, unmet_requirements
 from maxwell.errors import ConfigError, NodeError
 from support.program import assert_refused, maxwell
@@ -80,6 +82,13 @@ def test_doctor_lists_every_unmet_requirement(tmp_path: Path) -> None:
     assert "[MX2200]" in check.detail
     assert "[MX2201]" in check.detail
     assert "CONFIG_SCHED_CLASS_EXT" in str(check.hint)
+
+
+def test_load_error_includes_the_end_of_the_verifier_log() -> None:
+    log = "0: r1 = 0\n" * 1_000 + "R1 invalid mem access\n-- END PROG LOAD LOG --\n"
+    message = load_error(BpfError("failed to load the BPF program: Permission denied", log)).message
+    assert "R1 invalid mem access" in message
+    assert len(message) < 1_000
 
 
 def test_unknown_scheduler_is_rejected() -> None:

@@ -27,7 +27,20 @@ if TYPE_CHECKING:
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.engine.workers.handle import Cell
 
+_LOG_LINES: Final = 8
+"""The verifier's reason is near the end of libbpf's log, before a few lines of summary."""
+
 _log = logging.getLogger(__name__)
+
+
+def load_error(error: BpfError) -> NodeError:
+    """Returns MX2208 with the end of libbpf's log, which Linux does not copy to `dmesg`."""
+    details = "".join(f"\n  {line}" for line in error.log.splitlines()[-_LOG_LINES:])
+    return NodeError(
+        f"failed to load the kernel scheduler: {error}{details}",
+        code="MX2208",
+        hint="check `dmesg` for a security policy that denies BPF, or use --scheduler freezer",
+    )
 
 
 class _Job(NamedTuple):
@@ -55,11 +68,7 @@ class KernelCellPool(CellPool):
                 temperature_log2=config.temperature_log2,
             )
         except BpfError as error:
-            raise NodeError(
-                f"failed to load the kernel scheduler: {error}",
-                code="MX2208",
-                hint="check `dmesg` for the kernel's reason, or use --scheduler freezer",
-            ) from error
+            raise load_error(error) from error
         super().__init__(
             clock, energy, settings={"kernel": self._bpf.cell_config}, fds=self._bpf.descriptors
         )

@@ -102,7 +102,7 @@ def _check_kernel(host: Host) -> Iterator[NodeError]:
         yield NodeError(
             f"{kernel} has {'no' if is_missing else 'outdated'} sched_ext support",
             code="MX2200",
-            hint="boot Linux 6.13 or later with CONFIG_SCHED_CLASS_EXT=y, such as a Debian "
+            hint="boot Linux 6.13 or later with CONFIG_SCHED_CLASS_EXT=y, such as Debian 13's "
             "backports kernel",
         )
     if not os.path.exists(sysfs / "kernel/btf/vmlinux"):
