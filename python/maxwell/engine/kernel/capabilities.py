@@ -11,6 +11,7 @@ CAP_PERFMON: Final = 38
 CAP_BPF: Final = 39
 PR_CAP_AMBIENT: Final = 47
 _PR_CAP_AMBIENT_LOWER: Final = 3
+_PR_CAP_AMBIENT_CLEAR_ALL: Final = 4
 
 
 def may_load_bpf(status: str) -> bool:
@@ -27,5 +28,15 @@ def withhold_from_children() -> None:
     The calling thread keeps both capabilities. Call this before starting other threads.
     """
     for capability in (CAP_BPF, CAP_PERFMON):
-        arguments = map(ctypes.c_ulong, (_PR_CAP_AMBIENT_LOWER, capability, 0, 0))
-        ctypes.CDLL(None).prctl(PR_CAP_AMBIENT, *arguments)
+        _change_ambient_set(_PR_CAP_AMBIENT_LOWER, capability)
+
+
+def withhold_all_from_children() -> None:
+    """Like `withhold_from_children`, but for every capability."""
+    _change_ambient_set(_PR_CAP_AMBIENT_CLEAR_ALL, 0)
+
+
+def _change_ambient_set(operation: int, capability: int) -> None:
+    arguments = map(ctypes.c_ulong, (operation, capability, 0, 0))
+    if ctypes.CDLL(None, use_errno=True).prctl(PR_CAP_AMBIENT, *arguments):
+        raise OSError(ctypes.get_errno(), "failed to change the ambient capabilities")

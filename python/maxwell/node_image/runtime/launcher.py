@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import ctypes
 import os
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from maxwell.api.auth_token import TOKEN_FILE
+from maxwell.engine.kernel.capabilities import withhold_all_from_children
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.node_image.runtime.layout import Failure, Settings, read_record, write_record
 from maxwell.node_image.runtime.storage import maintain_spare_inodes
@@ -24,8 +24,6 @@ CONFIGURED_TOKEN_MARKER: Final = "token.configured"  # noqa: S105 - a file name
 """Exists in the state directory while the API token comes from `maxwell.toml`."""
 _SCHEDULER_ERRORS: Final = "MX220"
 """The prefix of the codes that mean that the kernel scheduler cannot load."""
-_PR_CAP_AMBIENT: Final = 47
-_PR_CAP_AMBIENT_CLEAR_ALL: Final = 4
 
 
 def launch(layout: Layout, up: Callable[[Sequence[str]], object]) -> None:
@@ -40,7 +38,7 @@ def launch(layout: Layout, up: Callable[[Sequence[str]], object]) -> None:
     """
     may_fall_back = False
     try:
-        _clear_ambient_capabilities()
+        withhold_all_from_children()
         settings = read_record(layout.settings, Settings)
         if settings is None:
             raise NodeError(f"failed to read {layout.settings}", hint="restart the machine")
@@ -82,10 +80,3 @@ def install_token(state: Path, token: str) -> None:
     except OSError as error:
         message = f"failed to store the API token in {state}: {error.strerror}"
         raise NodeError(message, code="MX2224") from error
-
-
-def _clear_ambient_capabilities() -> None:
-    """Keeps this process's capabilities, but withholds them from every program that it starts."""
-    arguments = map(ctypes.c_ulong, (_PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0))
-    if ctypes.CDLL(None, use_errno=True).prctl(_PR_CAP_AMBIENT, *arguments):
-        raise OSError(ctypes.get_errno(), "failed to clear the ambient capabilities")
