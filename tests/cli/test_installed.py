@@ -30,6 +30,12 @@ PACKAGED_FILES = (
     "maxwell/executor/confine/bin/maxwell",
     "maxwell/prepare/guests.txt",
     *(
+        file.relative_to(REPOSITORY / "python").as_posix()
+        for directory in ("engine/kernel/bpf", "node_image")
+        for file in sorted((REPOSITORY / "python/maxwell" / directory).rglob("*"))
+        if file.is_file() and file.suffix != ".pyc"
+    ),
+    *(
         f"maxwell/{folder}/{file.relative_to(REPOSITORY / source)}"
         for folder, source in (("docs", "docs"), ("sdk", "guests/sdk"), ("examples", "examples"))
         for file in sorted((REPOSITORY / source).rglob("*"))
@@ -38,7 +44,8 @@ PACKAGED_FILES = (
         and not {"_build", "runs"} & set(file.parts)
     ),
 )
-"""Data files that the package must include: stubs, the manual, C headers and examples."""
+"""Data files that the package must include: stubs, the manual, C headers, examples, the kernel
+scheduler and the node image's files."""
 AGENT = "maxwell/vm/bin/maxwell-vm-agent"
 IS_X86_64 = platform.machine() == "x86_64"
 
@@ -115,7 +122,8 @@ def test_wheel_is_abi3_and_includes_data_files(wheel: Path) -> None:
     samples = {f"maxwell/samples/{name}.wasm" for name in ("hello", "scientist", "leech", "hog")}
     assert {"maxwell/_native.abi3.so", *samples, *PACKAGED_FILES} - names == set()
     assert (AGENT in names) == IS_X86_64
-    assert not [name for name in names if "test_" in name or name.endswith((".rs", ".c"))]
+    unwanted = {name for name in names if "test_" in name or name.endswith((".rs", ".c"))}
+    assert unwanted == {"maxwell/engine/kernel/bpf/scheduler.bpf.c"}  # The object's GPL source.
 
 
 def test_sdist_has_all_sources_and_no_build_output(repository: Path, tmp_path: Path) -> None:
@@ -133,6 +141,7 @@ def test_sdist_has_all_sources_and_no_build_output(repository: Path, tmp_path: P
     assert f"python/{AGENT}" not in names
     needed = {f"python/{name}" for name in PACKAGED_FILES}
     needed |= {"tools/build_backend.py", "guests/build.py", "guests/hello.c", "Cargo.lock"}
+    needed.add("tools/build_bpf.py")
     # The samples are prebuilt, so that building the package needs no C compiler.
     samples = "python/maxwell/samples/"
     needed |= {f"{samples}hello.wasm", f"{samples}samples.sums"}
