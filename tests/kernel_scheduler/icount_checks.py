@@ -104,3 +104,29 @@ def test_hundreds_of_waiting_threads_get_little_cpu_time():
     shares = [x / sum(used) for x in used[1:]]
     print("the low bidder had {:.2%}, the bankrupt job {:.2%}".format(*shares))
     assert all(0 < share < 0.02 for share in shares)
+
+
+def test_waking_threads_do_not_shorten_a_rivals_slices():
+    """A higher bidder that has lost an auction cannot force another by waking more threads."""
+    with Testbed() as bed:
+        plain, waking = bed.job(2), bed.job(2.1)
+        bed.spawn("spin", plain.cgroup, waking.cgroup)
+        bed.spawn("timer", waking.cgroup, copies=20)
+        bed.start()
+        bed.wait_until(lambda: bed.usage(plain).wins >= 100)
+        usage = bed.usage(plain)
+    print(f"the rival's slices lasted {usage.used_ns / usage.wins / MS:.2f} ms")
+    assert usage.used_ns / usage.wins >= 2.9 * MS
+
+
+def test_changing_the_policy_does_not_extend_a_turn():
+    with Testbed() as bed:
+        job = bed.job(2)
+        bed.spawn("toggle_policy", job.cgroup)
+        bed.maps.set_allowance(job.slot, bed.usage(job).cost + 20 * MS)
+        before = cpu_stat_ns(job.cgroup)
+        bed.start()
+        time.sleep(0.5)
+        used_ns = cpu_stat_ns(job.cgroup) - before
+    print(f"an allowance of 20 ms bought {used_ns / MS:.2f} ms")
+    assert used_ns <= 21 * MS + TICK_NS

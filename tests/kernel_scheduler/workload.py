@@ -47,6 +47,19 @@ def fork() -> None:
             os._exit(0)
 
 
+def timer() -> None:
+    """Sleeps for a few slices, each copy for a different time, and does almost nothing."""
+    while True:
+        time.sleep(0.005 + os.getpid() % 20 * 0.000_7)
+
+
+def toggle_policy() -> None:
+    """Makes Linux stop and resume the task without asking the scheduler for another."""
+    while True:
+        for policy in (os.SCHED_BATCH, os.SCHED_OTHER):
+            os.sched_setscheduler(0, policy, os.sched_param(0))
+
+
 def migrate() -> None:
     while True:
         for cpus in ({0}, {1}, {0, 1}):
@@ -72,7 +85,8 @@ def start_threads() -> None:
 
 def main() -> None:
     behaviour, copies, cpus, *cgroups = sys.argv[1:]
-    behaviours = {x.__name__: x for x in (spin, yield_cpu, nap, fork, migrate)} | {"threads": spin}
+    functions = (spin, yield_cpu, nap, fork, timer, toggle_policy, migrate)
+    behaviours = {x.__name__: x for x in functions} | {"threads": spin}
     run = behaviours[behaviour]
     os.sched_setaffinity(0, map(int, cpus.split(",")))
     for cgroup in cgroups * int(copies):

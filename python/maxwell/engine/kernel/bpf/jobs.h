@@ -152,7 +152,8 @@ GLOBAL int refresh_job(struct core *core, u64 slot)
         return leave_ring(core, slot);
     }
     bool can_pay = slot == core->worker_slot || unspent_cost(job) > 0;
-    if (!can_pay || !job->bid_ppm || !(waiting || slot == core->previous_job))
+    bool is_expired = job->expiry_ns && bpf_ktime_get_boot_ns() >= job->expiry_ns;
+    if (!can_pay || is_expired || !job->bid_ppm || !(waiting || slot == core->previous_job))
         return leave_ring(core, slot);
     if (entry_at(core, slot)->bidder != bidder) {
         leave_ring(core, slot);

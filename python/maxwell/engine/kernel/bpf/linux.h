@@ -19,7 +19,7 @@ struct cpumask { unsigned long bits[1]; } RELOCATABLE;
 struct sched_entity { u64 sum_exec_runtime; } RELOCATABLE;
 struct sched_ext_entity { u32 flags, weight; u64 slice; } RELOCATABLE;
 struct task_struct {
-    unsigned int __state;
+    unsigned int __state, flags;
     int pid, nr_cpus_allowed;
     const struct cpumask *cpus_ptr;
     struct sched_entity se;
@@ -47,8 +47,10 @@ struct sched_ext_ops {
 #define CLOCK_MONOTONIC 1
 #define ENOMEM 12
 #define TASK_UNINTERRUPTIBLE 2
+#define PF_EXITING 4
 #define SCX_TASK_QUEUED 1
 #define SCX_OPS_ENQ_LAST 2
+#define SCX_OPS_ENQ_EXITING 4
 #define SCX_ENQ_WAKEUP 1
 #define SCX_DEQ_SLEEP 1
 #define SCX_KICK_IDLE 1
@@ -58,6 +60,7 @@ struct sched_ext_ops {
 static void *(*const bpf_map_lookup_elem)(void *map, const void *key) = (void *)1;
 static u64 (*const bpf_ktime_get_ns)(void) = (void *)5;
 static long (*const bpf_probe_read_kernel_str)(void *to, u32 size, const void *from) = (void *)115;
+static u64 (*const bpf_ktime_get_boot_ns)(void) = (void *)125;
 static void *(*const bpf_task_storage_get)(void *map, struct task_struct *, void *initial,
                                            u64 flags) = (void *)156;
 static long (*const bpf_timer_init)(struct bpf_timer *, void *map, u64 clock) = (void *)169;

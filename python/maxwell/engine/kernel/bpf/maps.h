@@ -33,7 +33,9 @@ struct job {
     u64 allowance; /* the job runs while its cumulative cost is lower */
     /* Written by this program. `cost` is consistent with `used_ns` if `pending_ns` equals it. */
     u64 pending_ns, cost, used_ns, wins, queued_tasks;
-    u64 unused[2];
+    /* Written by the job's cell: when its cluster lease ends on CLOCK_BOOTTIME, or zero. */
+    u64 expiry_ns;
+    u64 unused;
 };
 _Static_assert(sizeof(struct job) == 16 * 8, "see bpf_maps.rs");
 
@@ -73,7 +75,7 @@ struct core {
 
     u32 winner;       /* the job that holds the current slice */
     u32 previous_job; /* the job of the descheduled task, while it is still runnable */
-    u32 turn, advance_ns, sweep_count;
+    u32 turn, advance_ns, has_pending_advance, sweep_count;
     s64 remaining_ns, system_ns;
     u64 deadline_ns, next_sweep_ns, next_worker_turn_ns;
     struct slot_set overdue;
@@ -88,10 +90,11 @@ _Static_assert(WORD_OFFSET(core, auction) == 70 + JOBS_MAX, "see bpf_maps.rs");
 struct task {
     u64 cgroup_id, generation; /* the inputs for which `cgroup_slot` is cached */
     u64 charged_ns;            /* the task's total CPU time when it was last charged */
-    u64 price_ppm, vtime;
-    u32 cgroup_slot, running_slot, queued_slot;
+    u64 vtime;
+    u64 deadline_ns; /* of its interrupted turn */
+    u32 cgroup_slot, running_slot, queued_slot, exiting_slot;
     u32 offers[OFFERS_MAX]; /* 2 (cpu + 1) + sweep parity; zero if unused */
-    bool is_running, slept_in_kernel;
+    bool is_running, is_interrupted, slept_uninterruptibly;
 };
 
 struct decision { u64 cpu, winner, runner_up, bidders, price_ppm; };

@@ -2,7 +2,8 @@
 /* Maxwell's sched_ext scheduler; see docs/design/kernel-scheduler.md.
  *
  * Linux calls every operation except `select_cpu` with the run queue of the task's CPU locked,
- * so each CPU's auction needs no lock of its own. Rebuild with `python tools/build_bpf.py`.
+ * so each CPU's auction needs no lock of its own. Moving a task from another CPU drops that lock
+ * briefly, but never during a heap operation. Rebuild with `python tools/build_bpf.py`.
  */
 #include "jobs.h"
 
@@ -42,7 +43,7 @@ INLINE u32 lookup_cgroup(struct cgroup *cgroup)
     return SYSTEM;
 }
 
-/* Returns the slot of the job that pays for a task, or SYSTEM. */
+/* Returns the slot of the job for which a task bids, or SYSTEM. */
 static __attribute__((noinline)) u32 slot_of(struct task_struct *p, struct task *task,
                                              struct core *core)
 {
@@ -55,19 +56,31 @@ static __attribute__((noinline)) u32 slot_of(struct task_struct *p, struct task 
     }
     u32 slot = (u64)p->pid == core->worker_pid ? core->worker_slot : task->cgroup_slot;
     struct job *job = job_at(slot);
-    return job && is_managed(job) ? slot : SYSTEM;
+    if (!job || !is_managed(job))
+        slot = SYSTEM;
+    /* A killed task must be able to free its memory, so it runs as a system task and still pays. */
+    task->exiting_slot = p->flags & PF_EXITING ? slot : SYSTEM;
+    return task->exiting_slot ? SYSTEM : slot;
 }
 
 /* --- turns ---------------------------------------------------------------------------------- */
 
-GLOBAL int set_deadline(struct core *core, u32 cpu, u64 ns)
+GLOBAL int end_turn_at(struct core *core, u32 cpu, u64 deadline_ns)
 {
     struct timer *timer = bpf_map_lookup_elem(&timers, &cpu);
+    u64 now = bpf_ktime_get_ns();
     if (!core || !timer)
         return 0;
-    ns = max(ns, ADVANCE_NS_MIN);
-    core->deadline_ns = bpf_ktime_get_ns() + ns;
-    return bpf_timer_start(&timer->timer, ns, 0);
+    core->deadline_ns = deadline_ns;
+    if (deadline_ns > now)
+        return bpf_timer_start(&timer->timer, deadline_ns - now, 0);
+    scx_bpf_kick_cpu(cpu, SCX_KICK_PREEMPT);
+    return 0;
+}
+
+INLINE void set_deadline(struct core *core, u32 cpu, u64 ns)
+{
+    end_turn_at(core, cpu, bpf_ktime_get_ns() + max(ns, ADVANCE_NS_MIN));
 }
 
 /* Starts billing a task that is about to run. Returns the length of its turn, in ns. */
@@ -84,7 +97,6 @@ GLOBAL u64 begin_turn(struct core *core, u32 cpu, struct task *task, u32 slot, u
     task->running_slot = slot;
     if (has_won) {
         core->turn = TURN_WON;
-        task->price_ppm = core->price_ppm;
         u64 cost = unspent_cost(job) > 0 ? min(unspent_cost(job), ~0ull / PPM) : 0;
         /* Other CPUs may be spending the same allowance. */
         u64 affordable_ns = cost * PPM / max(core->price_ppm, 1) / max(cpus_allowed, 1);
@@ -101,9 +113,20 @@ GLOBAL u64 begin_turn(struct core *core, u32 cpu, struct task *task, u32 slot, u
         return settings.slice_ns;
     }
     core->turn = TURN_ADVANCE;
-    task->price_ppm = clamp_price(job, account_at(core, job->bidder)->price_ppm);
     set_deadline(core, cpu, advance_ns ?: ADVANCE_NS);
     return ADVANCE_NS;
+}
+
+/* Charges a job for time that it has not won, at its account's last price. */
+GLOBAL int charge_advance(struct core *core, u32 slot, u64 ns)
+{
+    struct job *job = slot ? job_at(slot) : 0;
+    if (!core || !job)
+        return 0;
+    struct account *account = account_at(core, job->bidder);
+    charge_job(job, ns, clamp_price(job, account->price_ppm));
+    account->debt_ns = min(account->debt_ns + ns, DEBT_SLICES_MAX * settings.slice_ns);
+    return 0;
 }
 
 /* Charges a task, whose total CPU time is now `total_ns`, for its turn. */
@@ -124,18 +147,16 @@ GLOBAL int end_turn(struct core *core, struct task *task, u64 total_ns, u32 weig
     if (slot && slot == core->worker_slot)
         core->next_worker_turn_ns = bpf_ktime_get_ns() + WORKER_TURN_NS;
     if (core->turn == TURN_SYSTEM) {
-        task->vtime += ns * 100 / max(min(weight, WEIGHT_MAX), WEIGHT_MIN);
+        if (slot == SYSTEM)
+            task->vtime += ns * 100 / max(min(weight, WEIGHT_MAX), WEIGHT_MIN);
         core->system_ns = core->auction.racing ? min(core->system_ns + ns, 2 * SYSTEM_LEAD_NS) : 0;
-        return 0;
+        return charge_advance(core, task->exiting_slot, ns);
     }
-    charge_job(job, ns, task->price_ppm);
     core->system_ns -= min(core->system_ns, ns);
-    if (core->turn == TURN_WON) {
-        core->remaining_ns -= ns;
-    } else {
-        struct account *account = account_at(core, job->bidder);
-        account->debt_ns = min(account->debt_ns + ns, DEBT_SLICES_MAX * settings.slice_ns);
-    }
+    if (core->turn == TURN_ADVANCE)
+        return charge_advance(core, slot, ns);
+    charge_job(job, ns, core->price_ppm);
+    core->remaining_ns -= ns;
     return 0;
 }
 
@@ -245,6 +266,9 @@ GLOBAL u32 preempt_lower_bid(struct core *core, u32 cpu, u32 slot)
         return false;
     if (!core->winner || winner->bidder == job->bidder || job->log_rate <= winner->log_rate)
         return false;
+    /* An account that is already racing has lost this slice, however many threads it wakes. */
+    if (bidder_at(&core->auction, job->bidder)->position)
+        return false;
     core->winner = SYSTEM;
     if (core->turn != TURN_SYSTEM)
         scx_bpf_kick_cpu(cpu, SCX_KICK_PREEMPT);
@@ -282,7 +306,8 @@ INLINE void offer_task(struct task_struct *p, struct task *task, u32 slot)
     s32 idle = scx_bpf_pick_idle_cpu(p->cpus_ptr, 0);
     for (int i = 1; i < OFFERS_MAX; i++) {
         s32 cpu = i == 1 && idle >= 0 ? idle : (s32)bpf_cpumask_any_distribute(p->cpus_ptr);
-        if (cpu != home)
+        u32 value = cpu + 1;
+        if (cpu != home && task->offers[1] / 2 != value && task->offers[2] / 2 != value)
             task->offers[i] = add_offer(cpu, slot);
     }
 }
@@ -307,8 +332,8 @@ SEC("struct_ops/enqueue") int on_enqueue(u64 *args)
         return 0;
     }
     withdraw_offers(task);
-    bool may_hold_lock = task->slept_in_kernel;
-    task->slept_in_kernel = false;
+    bool may_hold_lock = task->slept_uninterruptibly;
+    task->slept_uninterruptibly = task->is_interrupted = false;
     u32 slot = slot_of(p, task, core);
     struct job *job = job_at(slot);
     if (slot == SYSTEM || !job) {
@@ -318,7 +343,9 @@ SEC("struct_ops/enqueue") int on_enqueue(u64 *args)
     bool preempts = flags & SCX_ENQ_WAKEUP && preempt_lower_bid(core, cpu, slot);
     /* System tasks may be waiting for a lock that was just handed to this task. */
     if (may_hold_lock && !preempts && core->winner && core->winner != slot &&
-        unspent_cost(job) > 0 && account_at(core, job->bidder)->debt_ns < settings.slice_ns) {
+        !core->has_pending_advance && unspent_cost(job) > 0 &&
+        account_at(core, job->bidder)->debt_ns < settings.slice_ns) {
+        core->has_pending_advance = true;
         scx_bpf_dsq_insert(p, SCX_DSQ_LOCAL, ADVANCE_NS, flags);
         return 0;
     }
@@ -336,6 +363,7 @@ SEC("struct_ops/dispatch") int on_dispatch(u64 *args)
     struct task *task = 0;
     if (!core)
         return 0;
+    core->has_pending_advance = false;
     /* A task whose turn has ended is not queued until after this call, but it bids too. */
     if (previous && previous->scx.flags & SCX_TASK_QUEUED && (task = state_of(previous))) {
         end_turn(core, task, previous->se.sum_exec_runtime, previous->scx.weight);
@@ -354,11 +382,20 @@ SEC("struct_ops/dispatch") int on_dispatch(u64 *args)
 SEC("struct_ops/running") int on_running(u64 *args)
 {
     struct task_struct *p = (void *)args[0];
+    u32 cpu = scx_bpf_task_cpu(p);
     struct task *task = state_of(p);
-    struct core *core = core_of(scx_bpf_task_cpu(p));
-    if (task && core) {
-        withdraw_offers(task);
-        start_running(p, task, core, slot_of(p, task, core));
+    struct core *core = core_of(cpu);
+    if (!task || !core)
+        return 0;
+    u64 slice_left_ns = p->scx.slice;
+    withdraw_offers(task);
+    start_running(p, task, core, slot_of(p, task, core));
+    /* Linux resumes a task without queueing it after a real-time task has run, or after a change
+     * of its priority or affinity. That must not extend its turn. */
+    if (task->is_interrupted) {
+        p->scx.slice = min(p->scx.slice, slice_left_ns);
+        if (task->deadline_ns)
+            end_turn_at(core, cpu, task->deadline_ns);
     }
     return 0;
 }
@@ -366,8 +403,13 @@ SEC("struct_ops/running") int on_running(u64 *args)
 SEC("struct_ops/stopping") int on_stopping(u64 *args)
 {
     struct task_struct *p = (void *)args[0];
-    return end_turn(core_of(scx_bpf_task_cpu(p)), state_of(p), p->se.sum_exec_runtime,
-                    p->scx.weight);
+    struct task *task = state_of(p);
+    struct core *core = core_of(scx_bpf_task_cpu(p));
+    if (!task || !core)
+        return 0;
+    task->is_interrupted = task->is_running;
+    task->deadline_ns = core->deadline_ns;
+    return end_turn(core, task, p->se.sum_exec_runtime, p->scx.weight);
 }
 
 SEC("struct_ops/quiescent") int on_quiescent(u64 *args)
@@ -376,7 +418,9 @@ SEC("struct_ops/quiescent") int on_quiescent(u64 *args)
     struct task *task = state_of(p);
     if (task) {
         withdraw_offers(task);
-        task->slept_in_kernel = args[1] & SCX_DEQ_SLEEP && p->__state & TASK_UNINTERRUPTIBLE;
+        bool sleeps = args[1] & SCX_DEQ_SLEEP;
+        task->is_interrupted &= !sleeps;
+        task->slept_uninterruptibly = sleeps && p->__state & TASK_UNINTERRUPTIBLE;
     }
     return 0;
 }
@@ -467,8 +511,9 @@ SEC(".struct_ops.link") struct sched_ext_ops maxwell = {
     .init_task = (operation)on_init_task,
     .init = (operation)on_init,
     .exit = (operation)on_exit,
-    /* Without this flag, Linux keeps running a job that cannot pay if nothing else is runnable. */
-    .flags = SCX_OPS_ENQ_LAST,
+    /* Without these flags, Linux keeps running a job that cannot pay if nothing else is runnable,
+     * and runs exiting tasks ahead of all others. */
+    .flags = SCX_OPS_ENQ_LAST | SCX_OPS_ENQ_EXITING,
     .timeout_ms = WATCHDOG_MS,
     .name = "maxwell",
 };
