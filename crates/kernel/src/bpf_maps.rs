@@ -1,7 +1,7 @@
 //! User-space access to the maps of the BPF scheduler.
 //!
-//! Word offsets follow `python/maxwell/engine/kernel/bpf/maps.h`. Each word has one writer: the
-//! loader, the job's cell or the BPF program.
+//! Word offsets follow `python/maxwell/engine/kernel/bpf/maps.h`. That file names the writer
+//! of each word: the loader, the job's cell or the BPF program.
 
 use std::os::fd::RawFd;
 use std::sync::atomic::AtomicU64;
@@ -50,6 +50,7 @@ mod job {
     pub(super) const USED_NS: usize = 11;
     pub(super) const WINS: usize = 12;
     pub(super) const QUEUED_TASKS: usize = 13;
+    pub(super) const EXPIRY_NS: usize = 14;
     pub(super) const WORDS: usize = 16;
 }
 
@@ -159,6 +160,7 @@ impl SchedulerMaps {
         // `QUEUED_TASKS` is left alone: tasks of the previous job may still decrement it.
         (job::IS_MANAGED..job::QUEUED_TASKS)
             .for_each(|field| self.job(slot, field).store(0, SeqCst));
+        self.job(slot, job::EXPIRY_NS).store(0, SeqCst);
         self.job(slot, job::BIDDER).store(bidder, SeqCst);
         self.job(slot, job::ACCOUNT).store(account, SeqCst);
         self.job(slot, job::IS_REGISTERED).store(1, SeqCst);
@@ -191,6 +193,14 @@ impl SchedulerMaps {
         let spent = self.job(slot, job::COST).load(SeqCst);
         let is_solvent = |allowance: u64| allowance.wrapping_sub(spent).cast_signed() > 0;
         if !is_solvent(previous) || !is_solvent(cost) {
+            self.notify(slot);
+        }
+    }
+
+    /// Stops a job when `CLOCK_BOOTTIME` reaches `expiry_ms`, even if its cell is not running.
+    pub fn set_expiry(&self, slot: usize, expiry_ms: Option<u64>) {
+        let expiry_ns = expiry_ms.map_or(0, |ms| ms.saturating_mul(1_000_000).max(1));
+        if self.job(slot, job::EXPIRY_NS).swap(expiry_ns, SeqCst) != expiry_ns {
             self.notify(slot);
         }
     }

@@ -31,18 +31,18 @@ impl Cell {
         Ok(())
     }
 
-    /// Bills every job and updates its terms. Returns whether any job is active.
+    /// Bills every job and updates its terms.
     pub(super) fn poll_kernel_jobs(
         &mut self,
         jobs: &[usize],
         now: u64,
         interval_ns: u64,
-    ) -> Result<bool> {
+    ) -> Result<()> {
         let reconcile_ns = RECONCILE_NS.max(jobs.len() as u64 * RECONCILE_NS_PER_JOB);
         for &index in jobs {
             self.accounts[self.processes[index].account].kernel_credits = 0;
         }
-        let (mut is_active, mut automatic_ns) = (false, 0);
+        let mut automatic_ns = 0;
         for &index in jobs {
             let used_ns = self.read_kernel_usage(index);
             let floor_ppm = self.with_surcharge(index, self.config.reserve_ppm);
@@ -59,10 +59,10 @@ impl Cell {
                 && used_ns <= interval_ns / IDLE_USAGE_DIVISOR
                 && !kernel.maps.has_queued_task(job.slot);
             let is_bidding = !job.is_idle && job.quote.is_some();
-            is_active |= is_bidding;
             let billed_ns = self.bill_kernel_job(index, true);
             if !self.has_explicit_bid(index) {
-                automatic_ns += billed_ns;
+                // The quota is a share of one core's time, and a multi-core job uses several.
+                automatic_ns += billed_ns.min(interval_ns);
             }
             let process = &self.processes[index];
             if is_bidding {
@@ -71,8 +71,7 @@ impl Cell {
             }
         }
         self.use_thermal_quota(automatic_ns)?;
-        jobs.iter().try_for_each(|&index| self.update_kernel_job(index, now))?;
-        Ok(is_active)
+        jobs.iter().try_for_each(|&index| self.update_kernel_job(index, now))
     }
 
     /// Reads a job's counters. Returns the CPU time since the last reading, in ns.
@@ -87,14 +86,14 @@ impl Cell {
         ns
     }
 
-    /// Bills a job's recorded usage and returns it, in ns. With `defers`, the part that the
+    /// Bills a job's recorded usage and returns it, in ns. With `defer_unpaid`, the part that the
     /// spendable balance does not cover is left for later.
-    fn bill_kernel_job(&mut self, index: usize, defers: bool) -> u64 {
+    fn bill_kernel_job(&mut self, index: usize, defer_unpaid: bool) -> u64 {
         let process = &mut self.processes[index];
         let Some(tree) = &mut process.tree else { return 0 };
         let spendable = process.shared.billing().spendable();
         let budget =
-            if defers { credits_to_cost(spendable, tree.core_pj_per_ns()) } else { u64::MAX };
+            if defer_unpaid { credits_to_cost(spendable, tree.core_pj_per_ns()) } else { u64::MAX };
         let charge = tree.kernel_job.as_mut().map(|job| job.take_charge(budget));
         let Some(charge) = charge.filter(|charge| charge.ns > 0) else { return 0 };
         tree.mark_charged(charge.ns);
@@ -112,7 +111,8 @@ impl Cell {
     pub(super) fn update_kernel_job(&mut self, index: usize, now: u64) -> Result<()> {
         let floor_ppm = self.with_surcharge(index, self.config.reserve_ppm);
         let quantum_uj = self.quantum_uj(index);
-        let is_lease_expired = self.is_lease_expired(index);
+        let (is_lease_expired, expiry_ms) =
+            (self.is_lease_expired(index), self.lease_expiry_ms(index));
         let process = &mut self.processes[index];
         let Some(tree) = &process.tree else { return Ok(()) };
         let Some(job) = &tree.kernel_job else { return Ok(()) };
@@ -150,6 +150,7 @@ impl Cell {
         };
         if let Some(kernel) = &self.kernel {
             kernel.maps.set_allowance(job.slot, job.allowance(budget));
+            kernel.maps.set_expiry(job.slot, expiry_ms);
         }
         if is_funded {
             process.bid_ppm = quote.bid_ppm;
@@ -191,6 +192,7 @@ impl Cell {
         self.set_kernel_quote(index, None, 0);
         self.read_kernel_usage(index);
         self.bill_kernel_job(index, false);
+        self.accounts[self.processes[index].account].kernel_credits = 0;
         if let (Some(kernel), Some(tree)) = (&mut self.kernel, &mut self.processes[index].tree) {
             kernel.jobs.retain(|&other| other != index);
             tree.kernel_job = None;

@@ -19,6 +19,9 @@ const POLL_COST_RATIO: u64 = 200;
 /// Minimum interval at which the thread's combined bid is recomputed, in ns.
 const COMBINED_BID_NS: u64 = 1_000_000;
 
+/// Longest Wasm slice, in ns. The cell notices that it has lost the core only between slices.
+pub(super) const WASM_SLICE_NS_MAX: u64 = 2_000_000;
+
 /// State that exists while the BPF scheduler is attached.
 pub(super) struct KernelScheduler {
     pub(super) maps: SchedulerMaps,
@@ -113,7 +116,8 @@ impl Cell {
         }
         let interval_ns = now.saturating_sub(std::mem::replace(&mut kernel.polled_ns, now));
         let (jobs, start_ns) = (kernel.jobs.clone(), thread_cpu_ns());
-        let is_active = self.poll_kernel_jobs(&jobs, now, interval_ns)?;
+        self.poll_kernel_jobs(&jobs, now, interval_ns)?;
+        let is_active = self.kernel_load().0 > 0;
         let pause_ns = POLL_NS.max((thread_cpu_ns() - start_ns) * POLL_COST_RATIO);
         if let Some(kernel) = &mut self.kernel {
             kernel.next_poll_ns = if is_active { now + pause_ns } else { u64::MAX };

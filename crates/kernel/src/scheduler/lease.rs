@@ -25,9 +25,14 @@ impl Cell {
 
     /// Returns whether a process is a cluster job with an expired lease.
     pub(super) fn is_lease_expired(&self, index: usize) -> bool {
-        let Some(lease) = self.slots.lease() else { return false };
+        self.lease_expiry_ms(index).is_some_and(|until_ms| boottime_ms() >= until_ms)
+    }
+
+    /// Returns when a cluster job's lease expires on `CLOCK_BOOTTIME`; `None` for other processes.
+    pub(super) fn lease_expiry_ms(&self, index: usize) -> Option<u64> {
+        let lease = self.slots.lease()?;
         let epoch = self.slots.epoch(self.processes[index].slot);
-        epoch != 0 && (epoch != lease.epoch || boottime_ms() >= lease.until_ms)
+        (epoch != 0).then_some(if epoch == lease.epoch { lease.until_ms } else { 0 })
     }
 
     /// Pauses a job with an expired lease and schedules a recheck.

@@ -4,6 +4,7 @@ use std::task::Poll;
 
 use maxwell_market::Decision;
 
+use super::kernel_scheduler::WASM_SLICE_NS_MAX;
 use super::slice::{STEAL_CHECK_NS_MIN, Slice, SliceEnd};
 use super::{CONTROL_POLL_NS, Cell};
 use crate::clock::thread_cpu_ns;
@@ -109,6 +110,7 @@ impl Cell {
         }
         // End the slice at the next timer so that sleeping processes wake on time.
         let next_ns = self.wheel.next_ns().min(self.next_epoch_ns).saturating_sub(start_ns);
+        let next_ns = if self.kernel.is_some() { next_ns.min(WASM_SLICE_NS_MAX) } else { next_ns };
         let until_next_ns = wanted_ns.min(next_ns.max(SLICE_NS_MIN));
         let paid_ns = self.prepay_slice(index, decision.price_ppm, until_next_ns);
         self.record_overhead(start_ns);
