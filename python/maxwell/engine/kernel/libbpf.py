@@ -18,7 +18,7 @@ LIBRARY: Final = "libbpf.so.1"
 _MESSAGE_BYTES_MAX: Final = 1 << 20
 _WARNING: Final = 0
 _PRINT_FUNCTION: Final = ctypes.CFUNCTYPE(c_int, c_int, c_char_p, c_void_p)
-_SIGNATURES: Final = {
+_SIGNATURES: Final[dict[str, tuple[type | None, list[type]]]] = {
     "libbpf_set_print": (c_void_p, [_PRINT_FUNCTION]),
     "libbpf_num_possible_cpus": (c_int, []),
     "bpf_object__open_file": (c_void_p, [c_char_p, c_void_p]),
