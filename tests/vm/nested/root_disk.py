@@ -63,7 +63,8 @@ def build_root_disk(disk: Path, extra_paths: Sequence[Path], libraries: Sequence
     for library in libraries:
         shutil.copy2(library, root / "usr/lib/x86_64-linux-gnu")
     options = ("-q", "-O", "^has_journal", "-E", "lazy_itable_init=1", "-d", root)
-    subprocess.run([find_program("mkfs.ext4"), *options, disk, _DISK_SIZE], check=True)
+    mkfs = [find_program("mkfs.ext4"), *options, disk, _DISK_SIZE]
+    subprocess.run(mkfs, stdout=subprocess.DEVNULL, check=True)  # It prints a line despite -q.
     shutil.rmtree(root)
 
 
