@@ -130,3 +130,22 @@ def test_changing_the_policy_does_not_extend_a_turn():
         used_ns = cpu_stat_ns(job.cgroup) - before
     print(f"an allowance of 20 ms bought {used_ns / MS:.2f} ms")
     assert used_ns <= 21 * MS + TICK_NS
+
+
+def test_waking_high_bidder_overtakes_system_tasks_without_starving_them():
+    with Testbed() as bed:
+        system, low, high, greedy = bed.cgroup(), bed.job(1), bed.job(256), bed.job(16)
+        bed.spawn("spin", system, low.cgroup)
+        bed.spawn("nap", greedy.cgroup)
+        bed.spawn("timer", high.cgroup)
+        schedstat = Path("/proc", (high.cgroup / "cgroup.procs").read_text().strip(), "schedstat")
+        bed.start()
+        time.sleep(0.2)
+        cgroups = (system, low.cgroup, high.cgroup, greedy.cgroup)
+        before = [*map(cpu_stat_ns, cgroups), *map(int, schedstat.read_text().split())]
+        time.sleep(1)
+        after = [*map(cpu_stat_ns, cgroups), *map(int, schedstat.read_text().split())]
+    *used, _, waited_ns, turns = (b - a for a, b in zip(before, after, strict=True))
+    print(f"the high bidder waited {waited_ns / turns / MS:.2f} ms per turn")
+    assert waited_ns / turns < 0.5 * MS
+    assert used[0] / sum(used) >= 0.47

@@ -76,7 +76,11 @@ struct core {
     u32 winner;       /* the job that holds the current slice */
     u32 previous_job; /* the job of the descheduled task, while it is still runnable */
     u32 turn, advance_ns, has_pending_advance, sweep_count;
-    s64 remaining_ns, system_ns;
+    u32 has_urgent_waker; /* a waking job has asked for an auction ahead of system tasks */
+    u32 is_urgent_turn;
+    s64 remaining_ns;
+    s64 system_ns;        /* how far system tasks are ahead of jobs */
+    s64 urgent_credit_ns; /* earned while system tasks run, and spent by urgent turns */
     u64 deadline_ns, next_sweep_ns, next_worker_turn_ns;
     struct slot_set overdue;
     struct ring_entry entries[JOBS_MAX];

@@ -9,6 +9,8 @@
 
 /* System tasks have priority until they are this far ahead of jobs; then the two alternate. */
 #define SYSTEM_LEAD_NS 20000000
+/* A waking high bidder overtakes system tasks for at most as long as they have recently run. */
+#define URGENT_CREDIT_NS_MAX 8000000
 /* Limits on a system task's weight, where 100 is nice 0. Wider ones could starve a task. */
 #define WEIGHT_MIN 25
 #define WEIGHT_MAX 400
@@ -150,8 +152,13 @@ GLOBAL int end_turn(struct core *core, struct task *task, u64 total_ns, u32 weig
         if (slot == SYSTEM)
             task->vtime += ns * 100 / max(min(weight, WEIGHT_MAX), WEIGHT_MIN);
         core->system_ns = core->auction.racing ? min(core->system_ns + ns, 2 * SYSTEM_LEAD_NS) : 0;
+        core->urgent_credit_ns += ns;
+        if (core->urgent_credit_ns > URGENT_CREDIT_NS_MAX)
+            core->urgent_credit_ns = URGENT_CREDIT_NS_MAX;
         return charge_advance(core, task->exiting_slot, ns);
     }
+    if (core->is_urgent_turn)
+        core->urgent_credit_ns -= ns;
     core->system_ns -= min(core->system_ns, ns);
     if (core->turn == TURN_ADVANCE)
         return charge_advance(core, slot, ns);
@@ -242,7 +249,11 @@ INLINE u32 choose(struct core *core, u32 cpu, bool is_system_task_runnable)
         sweep(core);
     }
     refresh_changed_jobs(core);
-    if (core->system_ns < SYSTEM_LEAD_NS)
+    if (core->has_urgent_waker && core->urgent_credit_ns > 0)
+        choice = choose_winner(core, cpu);
+    core->has_urgent_waker = false;
+    core->is_urgent_turn = choice != NOTHING;
+    if (choice == NOTHING && core->system_ns < SYSTEM_LEAD_NS)
         choice = choose_system_task(is_system_task_runnable);
     if (choice == NOTHING && worker && now >= core->next_worker_turn_ns &&
         READ_ONCE(*waiting_at(core, worker)) && scx_bpf_dsq_move_to_local(worker))
@@ -258,19 +269,26 @@ INLINE u32 choose(struct core *core, u32 cpu, bool is_system_task_runnable)
     return choice;
 }
 
-/* Ends the current slice if a waking job outbids its winner, which forces a new auction. */
+/* Forces an auction if a waking job outbids the current winner or, between slices, the leader. */
 GLOBAL u32 preempt_lower_bid(struct core *core, u32 cpu, u32 slot)
 {
     struct job *job = job_at(slot), *winner = core ? job_at(core->winner) : 0;
     if (!core || !job || !winner || !job->bid_ppm || unspent_cost(job) <= 0)
         return false;
-    if (!core->winner || winner->bidder == job->bidder || job->log_rate <= winner->log_rate)
-        return false;
+    struct auction *auction = &core->auction;
     /* An account that is already racing has lost this slice, however many threads it wakes. */
-    if (bidder_at(&core->auction, job->bidder)->position)
+    if (bidder_at(auction, job->bidder)->position)
         return false;
+    if (core->winner) {
+        if (winner->bidder == job->bidder || job->log_rate <= winner->log_rate)
+            return false;
+    } else if (core->turn != TURN_SYSTEM || !auction->racing ||
+               job->log_rate <= bidder_at(auction, auction->heap[0].bidder)->log_rate) {
+        return false;
+    }
     core->winner = SYSTEM;
-    if (core->turn != TURN_SYSTEM)
+    core->has_urgent_waker = true;
+    if (core->turn != TURN_SYSTEM || core->urgent_credit_ns >= 0)
         scx_bpf_kick_cpu(cpu, SCX_KICK_PREEMPT);
     return true;
 }
