@@ -35,13 +35,24 @@ def test_smoke_billed_time_matches_cpu_stat():
         assert_billed_like_cpu_stat(bed, jobs, 300 * MS)
 
 
-@pytest.mark.parametrize("behaviour", ["spin", "yield_cpu", "nap", "fork", "migrate", "threads"])
+@pytest.mark.parametrize("behaviour", ["spin", "nap", "fork", "migrate", "threads"])
 def test_billed_time_matches_cpu_stat_on_two_cpus(behaviour):
     with Testbed(cpus=[0, 1]) as bed:
         jobs, copies = [bed.job(2), bed.job(2)], 1 if behaviour == "threads" else 3
         bed.spawn(behaviour, *(job.cgroup for job in jobs), copies=copies, cpus=[0, 1])
         # Long enough to absorb a stall of the emulator in the last, unbilled context switch.
         assert_billed_like_cpu_stat(bed, jobs, 8_000 * MS)
+
+
+def test_billed_time_includes_context_switches():
+    """Needs the instruction clock: the scheduler leaves switches over 50 ms for the cell to bill.
+
+    These jobs spend most of their time in switches, which a loaded host can stall for that long.
+    """
+    with Testbed() as bed:
+        jobs = [bed.job(2), bed.job(2)]
+        bed.spawn("yield_cpu", *(job.cgroup for job in jobs), copies=3)
+        assert_billed_like_cpu_stat(bed, jobs, 200 * MS)
 
 
 def test_descendant_cgroups_pay_from_their_ancestor():
