@@ -130,6 +130,15 @@ def test_key_is_generated_and_printed(maxwell: Maxwell, here: Path) -> None:
     assert "hint: chmod 600 " in result.err
 
 
+def test_key_warns_that_it_ignores_a_remote_node(maxwell, here, monkeypatch):
+    local = maxwell("key")
+    monkeypatch.setenv("MAXWELL_NODE", "https://127.0.0.1:1/?token=secret")
+    result = maxwell("key")
+    assert (result.code, result.out) == (0, local.out)
+    assert "this machine's key" in result.err
+    assert "secret" not in result.err
+
+
 @pytest.mark.native
 def test_a_run_without_a_usable_key_does_not_start(tmp_path: Path) -> None:
     env = {"MAXWELL_DATA_DIR": "/proc/nowhere"}

@@ -145,7 +145,8 @@ def unreachable_error(address: Address, reason: str | None) -> NodeError:
     hint = "start a node with `maxwell up`, or set --node or MAXWELL_NODE to its directory or URL"
     if address.is_remote:
         hint = (
-            "check the port, and enable remote access on that machine with `maxwell up --http 7654`"
+            "check the port, wait if the machine is still booting, or enable remote access on it "
+            "with `maxwell up --http 7654`"
         )
     return NodeError(f"no node is running at {address}{why}", code="MX2001", hint=hint)
 

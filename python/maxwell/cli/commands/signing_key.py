@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 import click
 
 from maxwell.cli.options.output_flags import Settings, common_options
@@ -17,9 +19,16 @@ def command(settings: Settings, *, json: bool) -> int:
     Generates a key pair if none exists. Send the public key to auditors over a trusted channel, so
     that they can run `maxwell audit DIR --key KEY`.
     """
+    from maxwell.api.state_dir import NODE_VARIABLE
+    from maxwell.cli.ui.console import print_warning
     from maxwell.receipts.key import format_public_key, key_path, node_signer
 
     del settings
+    if os.environ.get(NODE_VARIABLE, "").startswith("https://"):
+        print_warning(
+            f"this is this machine's key, not that of the node in {NODE_VARIABLE}; "
+            "run `maxwell key` on that node, for example with `maxwell submit`"
+        )
     path = key_path()
     public_key = format_public_key(node_signer(path).public_key)
     if json:

@@ -140,7 +140,7 @@ def _unauthorized_error(text: str) -> NodeError:
         text,
         code="MX2004",
         hint="open the address that `maxwell up` printed, with `?token=`, or send "
-        "`Authorization: Bearer TOKEN`",
+        "`Authorization: Bearer TOKEN`; a node image takes its token from maxwell.toml",
     )
 
 
