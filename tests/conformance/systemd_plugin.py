@@ -3,6 +3,7 @@
 Each daemon is an instance of the image's systemd unit. Only one sched_ext scheduler can be loaded,
 so a daemon replaces those of earlier scenarios, and a scenario's second daemon uses the freezer.
 tests/node_image/test_conformance.py loads this plugin and reads the results that it prints.
+Client commands run in `cli_fork_server`.
 """
 
 from __future__ import annotations
@@ -24,10 +25,13 @@ from conformance.cli_fork_server import CLIENT_COMMANDS, CliForkServer
 RESULT_PREFIX = "conformance-result: "
 SCRIPTS = Path("/run/conformance")
 SYSTEMCTL = "/mnt/systemctl"
-DAEMON = (
-    "import ctypes; ctypes.CDLL(None).prctl(47, *map(ctypes.c_ulong, (4, 0, 0, 0))); "
-    "from maxwell.cli import main; raise SystemExit(main())"
-)
+DAEMON = """
+from maxwell.cli import main
+from maxwell.engine.kernel.capabilities import withhold_all_from_children
+
+withhold_all_from_children()
+raise SystemExit(main())
+"""
 """Like the image's launcher, clears the ambient capabilities so that jobs do not inherit them."""
 NODE_SCENARIOS_WITHOUT_A_MODE = (
     "test_cores.py::TestOnNode::",
