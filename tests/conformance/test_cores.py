@@ -7,6 +7,7 @@ import sys
 import time
 from contextlib import ExitStack
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -18,7 +19,7 @@ from conformance.modes import DAEMON_MODES
 from conformance.result import METERING_TOLERANCE, PREEMPTION_CPU_NS, UNJOURNALED_CPU_NS
 from maxwell.cluster.transport.local_nats_server import LocalServer
 from maxwell.errors import ConfigError
-from support.program import await_true, report_of
+from support.program import await_true, cells_of, report_of
 
 CPUS = len(os.sched_getaffinity(0))
 needs_two_cores = pytest.mark.skipif(CPUS < 2, reason="requires two CPU cores")
@@ -199,7 +200,9 @@ class TestOnNode:
 
     def test_expired_lease_stops_both_cores(self, node, tmp_path):
         run = EndlessJob(node, tmp_path, funds="1 kJ")
-        slots, pid = open_slots(node.process), run.status().pid
+        # A daemon that has capabilities hides its memory map, but its cells share the slots.
+        cell = SimpleNamespace(pid=cells_of(node.process.pid)[0])
+        slots, pid = open_slots(cell), run.status().pid
         index = next(index for index in range(1, 64) if slots.read(index).pid == pid)
         slots.set_epoch(index, 1)
         slots.set_lease(1, 1)
