@@ -96,9 +96,10 @@ struct task {
     u64 charged_ns;            /* the task's total CPU time when it was last charged */
     u64 vtime;
     u64 deadline_ns; /* of its interrupted turn */
+    u64 queued_ns;   /* when it was first queued since it last ran, or zero */
     u32 cgroup_slot, running_slot, queued_slot, exiting_slot;
     u32 offers[OFFERS_MAX]; /* 2 (cpu + 1) + sweep parity; zero if unused */
-    bool is_running, is_interrupted, slept_uninterruptibly;
+    bool is_running, is_interrupted, is_overdue, slept_uninterruptibly;
 };
 
 struct decision { u64 cpu, winner, runner_up, bidders, price_ppm; };

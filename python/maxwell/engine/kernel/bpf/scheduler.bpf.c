@@ -358,6 +358,16 @@ SEC("struct_ops/enqueue") int on_enqueue(u64 *args)
         enqueue_system_task(p, task, core, flags);
         return 0;
     }
+    /* Each change of affinity or priority queues a waiting task again, which hides it from the
+     * sweep but does not reset Linux's watchdog. */
+    u64 now = bpf_ktime_get_ns();
+    task->queued_ns = task->queued_ns ?: now;
+    if (now > task->queued_ns + 2 * SWEEP_NS) {
+        task->is_overdue = true;
+        scx_bpf_dsq_insert(p, SCX_DSQ_LOCAL, ADVANCE_NS, flags);
+        scx_bpf_kick_cpu(cpu, SCX_KICK_IDLE);
+        return 0;
+    }
     bool preempts = flags & SCX_ENQ_WAKEUP && preempt_lower_bid(core, cpu, slot);
     /* System tasks may be waiting for a lock that was just handed to this task. */
     if (may_hold_lock && !preempts && core->winner && core->winner != slot &&
@@ -407,6 +417,10 @@ SEC("struct_ops/running") int on_running(u64 *args)
         return 0;
     u64 slice_left_ns = p->scx.slice;
     withdraw_offers(task);
+    if (task->is_overdue)
+        core->advance_ns = ADVANCE_NS_MIN;
+    task->is_overdue = false;
+    task->queued_ns = 0;
     start_running(p, task, core, slot_of(p, task, core));
     /* Linux resumes a task without queueing it after a real-time task has run, or after a change
      * of its priority or affinity. That must not extend its turn. */
