@@ -28,6 +28,10 @@ if TYPE_CHECKING:
     from maxwell.vm.images.store import Image
 
 json_option = click.option("--json", is_flag=True, help="Print as JSON.")
+package_option = click.option(
+    "-p", "--package", "packages", multiple=True, metavar="PACKAGE",
+    help="Install a Debian package. Can be repeated.",
+)  # fmt: skip
 
 
 @click.group(subcommand_metavar="build|import|ls|node|rm ...")
@@ -45,10 +49,7 @@ def command() -> None:
     "-t", "--tag", "names", multiple=True, metavar="NAME[:TAG]",
     help="Name of the image. Can be repeated. Default: `default`, the image that --vm uses.",
 )  # fmt: skip
-@click.option(
-    "-p", "--package", "packages", multiple=True, metavar="PACKAGE",
-    help="Install a Debian package. Can be repeated.",
-)  # fmt: skip
+@package_option
 @click.option(
     "--pip", "pip_packages", multiple=True, metavar="REQUIREMENT",
     help="Install a Python package with pip. Can be repeated.",
@@ -177,10 +178,7 @@ def ls(settings: Settings, *, verify: bool, json: bool) -> int:
     "--export-root", metavar="DIR", type=click.Path(readable=False, path_type=Path),
     help="Instead of an image, write the files that update a node's disk.",
 )  # fmt: skip
-@click.option(
-    "-p", "--package", "packages", multiple=True, metavar="PACKAGE",
-    help="Install a Debian package. Can be repeated.",
-)  # fmt: skip
+@package_option
 @click.option(
     "--extra", "extras", multiple=True, metavar="NAME",
     help="Install an extra of Maxwell, such as proofs. `cluster` is included. Can be repeated.",

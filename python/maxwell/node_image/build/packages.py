@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import VmError
 from maxwell.node_image.build.cache import cached_stage
 from maxwell.vm.images.apt import SOURCES_VARIABLE, Apt
-from maxwell.vm.images.build import DEFAULT_PACKAGES, DPKG_OPTIONS, ESSENTIAL_PACKAGES
+from maxwell.vm.images.build import (
+    DEFAULT_PACKAGES,
+    DPKG_OPTIONS,
+    ESSENTIAL_PACKAGES,
+    dpkg_progress,
+)
 from maxwell.vm.images.chroot import run_in_tree
 from maxwell.vm.images.staging import grant_owner_access, staging_directory
 from maxwell.vm.images.tools import run_tool
@@ -127,17 +131,6 @@ def _install(archives: Sequence[Path], result: Path, progress: Progress) -> None
     argv += [f"--dpkgopt={option}" for option in DPKG_OPTIONS]
     argv += [f"--include={','.join(names)}", SUITE, root]
     argv += [f"deb [trusted=yes] copy://{_REPOSITORY_MOUNT} ./"]
-    steps: set[str] = set()
-    reported = -1
-
-    def report(line: str) -> None:
-        nonlocal reported
-        if match := re.match(r"(Unpacking|Setting up) \S+", line):
-            steps.add(match[0])
-        if (percent := min(100, 5 * len(steps) // (2 * len(names)) * 20)) > reported:
-            reported = percent
-            progress(f"installing {len(names)} packages: {percent}%")
-
     run_in_tree(
         Path("/"),
         argv,
@@ -146,7 +139,7 @@ def _install(archives: Sequence[Path], result: Path, progress: Progress) -> None
         options=options,
         environ={"INITRD": "No"},  # the initramfs is a separate stage
         hint="installation needs bubblewrap and user namespaces, which `maxwell doctor` checks",
-        on_line=report,
+        on_line=dpkg_progress(len(names), progress),
     )
     grant_owner_access(result)
     (result / "root/proc").unlink()

@@ -27,7 +27,7 @@ from maxwell.vm.images.tools import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
     from pathlib import Path
 
     from maxwell.vm.spec import Progress
@@ -119,6 +119,22 @@ def check_build(packages: Sequence[str], extra_tools: Sequence[str] = ()) -> Non
     require_tools(tools, "build an image")
 
 
+def dpkg_progress(package_count: int, progress: Progress) -> Callable[[str], None]:
+    """Returns a handler for dpkg's output lines that reports progress in steps of 20%."""
+    steps: set[str] = set()
+    reported = -1
+
+    def report(line: str) -> None:
+        nonlocal reported
+        if match := re.match(r"(Unpacking|Setting up) \S+", line):
+            steps.add(match[0])
+        if (percent := min(100, 5 * len(steps) // (2 * package_count) * 20)) > reported:
+            reported = percent
+            progress(f"installing {package_count} packages: {percent}%")
+
+    return report
+
+
 def _install_packages(
     staging: Path, root: Path, packages: Sequence[str], progress: Progress
 ) -> None:
@@ -129,16 +145,7 @@ def _install_packages(
     essential = apt.download_with_dependencies(ESSENTIAL_PACKAGES)
     archives = apt.download_with_dependencies([*ESSENTIAL_PACKAGES, *packages])
     _bootstrap(root, essential, progress)
-    steps: set[str] = set()
-    reported = -1
-
-    def report(line: str) -> None:
-        nonlocal reported
-        if match := re.match(r"(Unpacking|Setting up) \S+", line):
-            steps.add(match[0])
-        if (percent := min(100, 5 * len(steps) // (2 * len(archives)) * 20)) > reported:
-            reported = percent
-            progress(f"installing {len(archives)} packages: {percent}%")
+    report = dpkg_progress(len(archives), progress)
 
     def run_dpkg(commands: Sequence[Sequence[str]]) -> None:
         script = "\n".join([*(shlex.join(["dpkg", *x]) for x in commands), _CLEAN_UP])
