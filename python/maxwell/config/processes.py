@@ -24,6 +24,7 @@ from maxwell.config.schema import (
     ProcessConfig,
     Restart,
 )
+from maxwell.config.umask import read_umask
 from maxwell.config.vm_options import VM_KEYS, read_vm_memory_max, read_vm_options
 
 if TYPE_CHECKING:
@@ -155,9 +156,7 @@ def read_process(
         cores=_read_cores(table),
         on_broke=cast("OnBroke", table.choice("on_broke", get_args(OnBroke), default="kill")),
         pause_reserve_uj=table.energy_uj("pause_reserve", default=None, minimum=1),
-        umask=table.integer("umask", default=0, minimum=0, maximum=0o777)
-        if table.has("umask")
-        else None,
+        umask=read_umask(table),
         allow_hosts=read_allow_hosts(table),
         tty=table.boolean("tty", default=False),
         model_servers=read_model_servers(table),

@@ -13,7 +13,7 @@ from decimal import Decimal
 from functools import cached_property
 from typing import TYPE_CHECKING, NoReturn, cast
 
-from maxwell.config.toml_line_numbers import find_key_lines
+from maxwell.config.toml_line_numbers import find_key_lines, mark_prefixed_integers
 from maxwell.errors import ConfigError, choices_hint, near_miss
 from maxwell.units import (
     format_bytes,
@@ -57,6 +57,20 @@ class Source:
     def _key_lines(self) -> dict[KeyPath, int]:
         """Line number of each key, computed on the first error to avoid rescanning valid files."""
         return {} if self._text is None else find_key_lines(self._text)
+
+    @cached_property
+    def _marked(self) -> dict[str, object]:
+        """The file's tables, in which only integers with a base prefix have changed."""
+        import tomllib
+
+        return {} if self._text is None else tomllib.loads(mark_prefixed_integers(self._text))
+
+    def is_decimal(self, table: str, index: int | None, key: str, value: object) -> bool:
+        """Returns whether the file writes an integer `value` without `0o`, `0x` or `0b`."""
+        found = self._marked.get(table)
+        if isinstance(found, list) and index is not None:
+            found = cast("list[object]", found)[index]
+        return isinstance(found, dict) and cast("dict[str, object]", found).get(key) == value
 
     def locate(self, table: str, index: int | None, key: str | None) -> str:
         """Returns `file:line` of a key, falling back to its table and then to the file name.
@@ -116,7 +130,7 @@ class Table:
                 if key not in known:
                     self.report_error(
                         key,
-                        f"unknown key {_short_repr(key)}",
+                        f"unknown key {short_repr(key)}",
                         code="MX1001",
                         hint=choices_hint(key, known),
                     )
@@ -166,6 +180,10 @@ class Table:
     def raw(self, key: str) -> object:
         """Returns a value without validation."""
         return self._data[key]
+
+    def is_decimal(self, key: str) -> bool:
+        """Returns whether an integer comes from a file that writes it in decimal."""
+        return self._source.is_decimal(self._path, self._index, key, self._data[key])
 
     def rest(self) -> dict[str, object]:
         """Returns the entries whose keys are not in the table's list of known keys."""
@@ -227,7 +245,7 @@ class Table:
             return value
         hint = choices_hint(value, choices)
         self.report_error(
-            key, f"{key}: invalid value {_short_repr(value)}", code="MX1008", hint=hint
+            key, f"{key}: invalid value {short_repr(value)}", code="MX1008", hint=hint
         )
         return default
 
@@ -247,7 +265,7 @@ class Table:
         if not minimum <= value <= maximum:
             self.report_error(
                 key,
-                f"{key}: out of range: {_short_repr(value)}",
+                f"{key}: out of range: {short_repr(value)}",
                 code="MX1006",
                 hint=f"use a value from {minimum} to {maximum}",
             )
@@ -269,7 +287,7 @@ class Table:
         if not exact.is_finite() or not 0 <= exact <= 1:
             self.report_error(
                 key,
-                f"{key}: out of range: {_short_repr(value)}",
+                f"{key}: out of range: {short_repr(value)}",
                 code="MX1006",
                 hint="use a value from 0 to 1",
             )
@@ -278,7 +296,7 @@ class Table:
         if scaled != int(scaled):
             self.report_error(
                 key,
-                f"{key}: too many decimal places: {_short_repr(value)}",
+                f"{key}: too many decimal places: {short_repr(value)}",
                 code="MX1006",
                 hint=f"use a multiple of 1/{scale}",
             )
@@ -312,7 +330,7 @@ class Table:
         if value > maximum:
             self.report_error(
                 key,
-                f"{key}: out of range: {_short_repr(self._data.get(key))}",
+                f"{key}: out of range: {short_repr(self._data.get(key))}",
                 code="MX1006",
                 hint=f'use at most "{format_bytes(maximum, exact=True)}"',
             )
@@ -354,7 +372,7 @@ class Table:
         for name, text in raw.items():
             if not name or "=" in name or "\0" in name:
                 self.report_error(
-                    key, f"{key}: invalid variable name {_short_repr(name)}", code="MX1006"
+                    key, f"{key}: invalid variable name {short_repr(name)}", code="MX1006"
                 )
             if not isinstance(text, str):
                 self._wrong_type(key, text, expected=f"a string for {name[:64]}")
@@ -397,9 +415,9 @@ class Table:
         if value < minimum:
             self.report_error(
                 key,
-                f"{key}: must be above zero: {_short_repr(raw)}"
+                f"{key}: must be above zero: {short_repr(raw)}"
                 if minimum == 1
-                else f"{key}: too small: {_short_repr(raw)}",
+                else f"{key}: too small: {short_repr(raw)}",
                 code="MX1006",
                 hint=f'use at least "{formatter(minimum)}"',
             )
@@ -430,7 +448,7 @@ class Table:
             self.report_error(
                 key,
                 # Show the bytes in shell escape notation.
-                f"{key}: invalid UTF-8: {_short_repr(text)}".replace("\\udc", "\\x"),
+                f"{key}: invalid UTF-8: {short_repr(text)}".replace("\\udc", "\\x"),
                 code="MX1006",
                 hint="convert the value to UTF-8; check the encoding of the terminal or file name",
             )
@@ -438,7 +456,7 @@ class Table:
     def _wrong_type(self, key: str, value: object, *, expected: str) -> None:
         self.report_error(
             key,
-            f"{key}: expected {expected}, got {type(value).__name__}: {_short_repr(value)}",
+            f"{key}: expected {expected}, got {type(value).__name__}: {short_repr(value)}",
             code="MX1004",
             hint="see `maxwell docs fleet-file` for the type of each key",
         )
@@ -461,7 +479,8 @@ def _format_energy_ascii(uj: int) -> str:
     return format_energy(uj).replace("µ", "u")
 
 
-def _short_repr(value: object) -> str:
+def short_repr(value: object) -> str:
+    """Formats a value for an error message, in at most 65 characters."""
     try:
         text = repr(value) if not isinstance(value, Decimal) else str(value)
     except ValueError:  # exceeds Python's int-to-string digit limit

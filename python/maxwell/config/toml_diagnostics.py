@@ -13,6 +13,8 @@ _QUOTES: Final = "“”„‟‘’‚‛«»‹›″′´`"
 _BOOLEAN_WORDS: Final = {"true": "true", "yes": "true", "on": "true"} | dict.fromkeys(
     ("false", "no", "off"), "false"
 )
+_LEADING_ZERO: Final = re.compile(r"(?<![\w-])([\w-]{1,64}+)[\"']?[ \t]*+=[ \t]*+0\Z")
+"""Matches a line up to the first digit of a value, where `tomllib` stops if more digits follow."""
 _SHOWN_MAX: Final = 64
 
 
@@ -79,6 +81,9 @@ def _diagnose_line(line: str, offset: int, parser_message: str) -> tuple[str, st
         return "invalid escape sequence", "use single quotes to preserve backslashes: 'a\\b'"
     if "Invalid value" in parser_message:
         return _invalid_value(key, rest.partition("#")[0].strip())
+    digits = re.match(r"[0-9]{1,20}+(?=\s*+(?:[,}#]|\Z))", line[offset:])
+    if digits and (padded := _LEADING_ZERO.search(line, 0, offset)):
+        return "leading zero in a number", _leading_zero_hint(padded[1], f"0{digits[0]}")
     if "newline or end" in parser_message:
         return _trailing_text(line, offset, key)
     return f"{parser_message} in column {offset + 1}", None
@@ -93,6 +98,14 @@ def _invalid_value(key: str, value: str) -> tuple[str, str | None]:
     if value.lower() in _BOOLEAN_WORDS:
         return "invalid boolean", f"write {key} = {_BOOLEAN_WORDS[value.lower()]}"
     return "unquoted string", f'write {_truncate(key)} = "{_truncate(value)}"'
+
+
+def _leading_zero_hint(key: str, digits: str) -> str:
+    if key == "umask":
+        from maxwell.config.umask import umask_hint
+
+        return umask_hint(digits)
+    return f"write {key} = {int(digits)}"
 
 
 def _trailing_text(line: str, offset: int, key: str) -> tuple[str, str | None]:

@@ -37,6 +37,7 @@ _TOKENS: Final = re.compile(
 """Matches overly deep keys, strings, unterminated strings, comments and bare words, even in invalid
 TOML.
 """
+_BASE_PREFIX: Final = rf"{_STRING}|#[^\n]*+|(=[ \t]*+0[box])"
 
 KeyPath = tuple[str, int, str]
 """Table name, index in its array of tables, and key (empty for the table itself)."""
@@ -52,6 +53,15 @@ def deep_key_line(text: str) -> int | None:
 def unterminated_string_line(text: str) -> int | None:
     """Returns the line where the first unterminated string starts, or None."""
     return _line_of(text, 2)
+
+
+def mark_prefixed_integers(text: str) -> str:
+    """Changes each value with a base prefix, because `tomllib` does not record an integer's base.
+
+    >>> mark_prefixed_integers("a = { b = 0o77, c = 77, d = '= 0o77' }")
+    "a = { b = 0o177, c = 77, d = '= 0o77' }"
+    """
+    return re.sub(_BASE_PREFIX, lambda match: f"{match[0]}1" if match[1] else match[0], text)
 
 
 def _line_of(text: str, group: int) -> int | None:

@@ -14,6 +14,7 @@ from maxwell.api import models as api
 from maxwell.api.daily_usage import read_daily_usage
 from maxwell.api.metrics_snapshot import MetricsSnapshot
 from maxwell.api.state_dir import DATABASE_FILE
+from maxwell.config.umask import umask_hint
 from maxwell.daemon.http.engine_client import EventQueue
 from maxwell.daemon.http.grant_auth import (
     REQUEST_GRANT,
@@ -359,6 +360,13 @@ async def read_submit_body(request: Request) -> api.Submission:
     submission = await read_json_body(request, api.Submission)
     if submission.umask is None and "umask" in request.query_params:
         submission.umask = _query(request, "submit").number("umask")
+        digits = request.query_params["umask"]
+        if digits.startswith("0") and submission.umask > 7:
+            raise ConfigError(
+                f"umask: expected a decimal number without a leading zero, found {digits}",
+                code="MX1006",
+                hint=umask_hint(digits),
+            )
     return submission
 
 

@@ -15,6 +15,7 @@ import msgspec
 
 from maxwell.client.upload_selection import FILE_KEYS, RESOURCE_FILE_KEYS, tables_of
 from maxwell.config.schema import AccountConfig
+from maxwell.config.umask import UMASK_MAX, umask_hint, umask_warnings
 from maxwell.config.vm_options import requests_vm
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.rpc.messages import (
@@ -97,8 +98,12 @@ async def read_submission(body: Submission, uploads: UploadStore) -> Submit:
     """
     if len(body.id) > ID_LENGTH_MAX:
         raise ConfigError(f"id: longer than {ID_LENGTH_MAX} characters", code="MX1006")
-    if body.umask is not None and not 0 <= body.umask <= 0o777:
-        raise ConfigError(f"umask: expected 0 to 511 (0o777), found {body.umask}", code="MX1006")
+    if body.umask is not None and not 0 <= body.umask <= UMASK_MAX:
+        raise ConfigError(
+            f"umask: expected 0 to 511 (0o777), found {body.umask}",
+            code="MX1006",
+            hint=umask_hint(body.umask),
+        )
     if not body.folder.startswith("/"):
         raise ConfigError(
             f"folder: expected an absolute path, found {body.folder[:80]!r}",
@@ -150,7 +155,13 @@ def _read_with_files(body: Submission, uploads: UploadStore) -> Submit:
                 hint="upload the file and add its SHA-256 to `files`",
             )
         directory, _, file = guest.rpartition("/")
-        directories.setdefault(directory or "/", {})[file] = body.files[name]
+        digest = body.files[name]
+        if directories.setdefault(directory or "/", {}).setdefault(file, digest) != digest:
+            raise ConfigError(
+                f"inputs: two different files have the guest path {f'{directory}/{file}'[:80]!r}",
+                code="MX1007",
+                hint="rename one of them; a relative guest path starts at /",
+            )
     if directories and body.process is not None:
         mounts = body.process.get("dirs", [])
         if not isinstance(mounts, list):
@@ -218,9 +229,18 @@ def _read_processes(body: Submission, files: Mapping[str, Path]) -> Submit:
         folder=str(fleet.base_dir),
         attach=body.attach,
         is_named=is_named,
-        warnings=warnings,
+        warnings=(*warnings, *_umask_warnings(body, fleet)),
         models=fleet.models,
     )
+
+
+def _umask_warnings(body: Submission, fleet: FleetConfig) -> tuple[str, ...]:
+    """Warns of a likely decimal umask. Rejecting it would stop jobs that a cluster has stored."""
+    if body.process is not None and "umask" in body.process:
+        return umask_warnings(body.process["umask"])
+    is_used = any(process.command and process.umask is None for process in fleet.processes)
+    # Clients send their own umask, and 0o033 is the only one in real use that looks mistyped.
+    return umask_warnings(body.umask) if is_used and body.umask != 0o033 else ()
 
 
 def _with_umask(process: ProcessConfig, umask: int | None) -> ProcessConfig:
