@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.config.text_file import read_text
 from maxwell.errors import ConfigError
+from maxwell.race.command_file import split_commands
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -69,7 +70,7 @@ def read_commands(file: Path) -> list[str]:
     """Reads one shell command per line, skipping comments. A backslash continues a line.
 
     Raises:
-        ConfigError: MX1002 if the file is unreadable, or MX1070 if it has no commands.
+        ConfigError: MX1002 if the file is unreadable, or MX1070 if it is empty or ambiguous.
     """
     text = read_text(
         file,
@@ -77,9 +78,7 @@ def read_commands(file: Path) -> list[str]:
         such_as="commands.txt",
         too_long=f"list at most {TRIALS_MAX:,} commands in 4 MiB",
     )
-    lines = [line for line in text.split("\n") if not line.lstrip().startswith("#")]
-    joined = re.sub(r"\\[ \t]*(\n|\Z)", "", "\n".join(lines))
-    commands = [line.strip() for line in joined.split("\n") if line.strip()]
+    commands = split_commands(text, name=str(file))
     if not commands:
         raise _error(f"{file} contains no commands", "write one shell command on each line")
     return commands
