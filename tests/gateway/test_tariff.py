@@ -186,3 +186,58 @@ def test_energy_rate_is_required_only_with_energy_limit() -> None:
     TARIFF.check(terms, embeddings, "openai", (False, True), writes=False)
     assert terms.energy_source == ""
     assert terms.prices.cost_microusd({"input_tokens": 1_000_000}, {}, NOW) == 20_000
+
+
+def read_entries(tmp_path: Path, *entries: tuple[str, int | str]) -> Tariff:
+    """Reads a tariff with one line per entry: a name, and a price in USD or the table's keys."""
+    file = tmp_path / "tariff.toml"
+    lines = [
+        f'"{name}" = {{ input = "{keys} USD", output = "0 USD" }}'
+        if isinstance(keys, int)
+        else f'"{name}" = {{ {keys} }}'
+        for name, keys in entries
+    ]
+    file.write_text("\n".join(lines))
+    return Tariff(read_tariff_file(file, wanted=True), str(file))
+
+
+@pytest.mark.parametrize(
+    ("name", "keys", "code", "says"),
+    [
+        ("house", 1, "MX1007", "'house' names the same model as 'House' (FILE:1)"),
+        ("HOUSE@Fast", 1, "MX1007", "same model as 'house@fast' (FILE:2)"),
+        ("house@priority", 1, "MX1007", "same tier as 'house@fast' (FILE:2)"),
+        ("house@prioirty", 1, "MX1008", "did you mean 'priority'?"),
+        ("house@prio", 1, "MX1008", "did you mean 'priority'?"),
+        ("house@Felx", 1, "MX1008", "did you mean 'flex'?"),
+        ("house@ flex", 1, "MX1008", "did you mean 'flex'?"),
+        ("huose@flex", 1, "MX1003", "without a price for 'huose'"),
+        ("house@flex", 'call_energy = "1 J"', "MX1003", "without a price for 'house@flex'"),
+    ],
+)
+def test_entry_that_would_be_ignored_is_rejected(
+    tmp_path: Path, name: str, keys: int | str, code: str, says: str
+) -> None:
+    with pytest.raises(ConfigError, match=r"tariff\.toml:3: ") as caught:
+        read_entries(tmp_path, ("House", 4), ("house@fast", 8), (name, keys))
+    text = f"{caught.value.message} {caught.value.hint}"
+    assert says in text.replace(str(tmp_path / "tariff.toml"), "FILE")
+    assert caught.value.code == code
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["house@20250514", "house@latest", "house@stable", "house@q4_k_m", "@cf/meta/llama", "@flex"],
+)
+def test_model_name_may_contain_an_at_sign(tmp_path: Path, name: str) -> None:
+    prices = read_entries(tmp_path, ("house", 4), (name, 2)).terms(name, "openai", "").prices
+    assert prices.cost_microusd({"input_tokens": 1}, {}, NOW) == 2
+
+
+def test_equal_duplicates_and_a_model_named_like_a_tier_are_accepted(tmp_path: Path) -> None:
+    own = 'model = "x@flux", input = "3 USD", output = "0 USD"'
+    entries = [("m", 1), ("M", 1), ("m@fast", 2), ("m@priority", 2), ("x@flux", own)]
+    tariff = read_entries(tmp_path, *entries)
+    for name, context, cost in [("M", {}, 1), ("m", {"speed": "fast"}, 2), ("x@flux", {}, 3)]:
+        prices = tariff.terms(name, "openai", "").prices
+        assert prices.cost_microusd({"input_tokens": 1}, context, NOW) == cost

@@ -20,7 +20,7 @@ from maxwell.gateway.published_rates import (
     has_ecologits,
     nearest_energy_rates,
 )
-from maxwell.gateway.tariff_file import ENERGY_EXAMPLE, MONEY_EXAMPLE
+from maxwell.gateway.tariff_file import ENERGY_EXAMPLE, MONEY_EXAMPLE, TIERS
 from maxwell.records.model_bill import LOCAL_SERVER_SOURCE
 from maxwell.units import format_energy, format_power
 from maxwell.util.install_hints import extra_command
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
 _CACHED_MODELS: Final = 1_000
 _FIRST_RESERVATION_MS: Final = 100
 """CPU time that a call to a metered server reserves at first: two polls of one busy core."""
-_TIERS: Final = ("priority", "fast", "ultrafast", "flex", "scale")
 _LOCAL: Final = prices_from_tariff("local", TariffEntry(input_microusd=0, source="local model"), {})
 
 
@@ -163,7 +162,7 @@ class Tariff:
     def _apply(self, name: str, terms: ModelRates) -> ModelRates:
         entry = self._entries[name]
         if entry.input_microusd is not None:
-            found = {tier: self._entries.get(f"{name}@{tier}") for tier in _TIERS}
+            found = {tier: self._entries.get(f"{name}@{tier}") for tier in TIERS}
             # OpenAI has two names for this tier.
             found["fast"] = found["priority"] = found["fast"] or found["priority"]
             tiers = {k: v for k, v in found.items() if v and v.input_microusd is not None}

@@ -22,6 +22,10 @@ from maxwell.units import parse_cost_microusd
 
 VARIABLE: Final = "MAXWELL_TARIFF"
 MODELS_MAX: Final = 4_096
+TIERS: Final = ("priority", "fast", "ultrafast", "flex", "scale")
+"""The service tiers that an entry named `MODEL@TIER` can price."""
+_TIER_SIMILARITY_MIN: Final = 0.75
+"""Catches one swap in `fast`, but not the versions `latest` and `stable`."""
 _PRICE_KEYS: Final = ("input", "cached_input", "cache_write", "cache_write_long", "output")
 _KEYS: Final = (
     *_PRICE_KEYS,
@@ -46,7 +50,7 @@ def read_tariff_file(file: Path, *, wanted: bool) -> dict[str, TariffEntry]:
     """Loads tariff entries by lower-case model name. The file must exist if `wanted`.
 
     Raises:
-        ConfigError: MX1001 to MX1006, naming the file, model and key.
+        ConfigError: MX1001 to MX1008, naming the file, model and key.
     """
     if not wanted and not file.exists():
         return {}
@@ -62,6 +66,7 @@ def read_tariff_file(file: Path, *, wanted: bool) -> dict[str, TariffEntry]:
     source = Source(str(file), text)
     errors = ErrorCollector(str(file))
     models: dict[str, TariffEntry] = {}
+    names: dict[str, str] = {}
     for name, value in data.items():
         with errors.collecting():
             if not isinstance(value, Mapping):
@@ -73,9 +78,82 @@ def read_tariff_file(file: Path, *, wanted: bool) -> dict[str, TariffEntry]:
                     f"{ENERGY_EXAMPLE} }}; quote names that contain a dot",
                 )
             raw = cast(Mapping[str, object], value)
-            models[name.lower()] = _read_model(name, raw, source, errors)
+            entry = _read_model(name, raw, source, errors)
+            first = names.setdefault(name.lower(), name)
+            if models.setdefault(name.lower(), entry) != entry:
+                raise _collision(first, name, source, "model", "names are case-insensitive")
+    # After an error, tiers would be checked against incomplete entries.
+    errors.raise_if_any()
+    for name in names.values():
+        with errors.collecting():
+            _check_tier(name, models, names, source)
     errors.raise_if_any()
     return models
+
+
+def _collision(first: str, second: str, source: Source, what: str, reason: str) -> ConfigError:
+    return ConfigError(
+        f"{source.locate(second, None, None)}: {second[:80]!r} names the same {what} as "
+        f"{first[:80]!r} ({source.locate(first, None, None)})",
+        code="MX1007",
+        hint=f"remove one of them; {reason}",
+    )
+
+
+def _check_tier(
+    name: str, models: Mapping[str, TariffEntry], names: Mapping[str, str], source: Source
+) -> None:
+    """Rejects an entry that is meant for a service tier, but would never apply to one.
+
+    Model names also contain `@`, as in `claude-opus-4@20250514`. An entry that sets `model` is
+    always taken for a model.
+    """
+    entry = models[name.lower()]
+    model, _, tier = name.lower().rpartition("@")
+    if not model:
+        return
+    where = f"{source.locate(name, None, None)}: {name[:80]!r}"
+    fast = models.get(f"{model}@fast") if tier == "priority" and model in models else None
+    if fast is not None and _prices(fast) != _prices(entry):
+        reason = "fast and priority are two names for one tier"
+        raise _collision(names[f"{model}@fast"], name, source, "tier", reason)
+    if entry.model:
+        return
+    as_model = f'if this is the name of a model, add model = "{name[:80]}"'
+    if tier not in TIERS:
+        if close := _nearest_tier(tier):
+            raise ConfigError(
+                f"{where}: unknown service tier {tier!r}",
+                code="MX1008",
+                hint=f"did you mean {close!r}? {as_model[0].upper()}{as_model[1:]}",
+            )
+        return
+    for key, shown in ((name.lower(), name), (model, name.rpartition("@")[0])):
+        if key not in models or models[key].input_microusd is None:
+            raise ConfigError(
+                f"{where}: a service tier has no effect without a price for {shown[:80]!r}",
+                code="MX1003",
+                hint=f'write "{shown[:80]}" = {{ {MONEY_EXAMPLE} }}; {as_model}',
+            )
+
+
+def _prices(entry: TariffEntry) -> tuple[int | None, ...]:
+    return (
+        entry.input_microusd,
+        entry.cached_microusd,
+        entry.cache_write_microusd,
+        entry.cache_write_long_microusd,
+        entry.output_microusd,
+    )
+
+
+def _nearest_tier(word: str) -> str | None:
+    """Returns the tier that `word` misspells or abbreviates."""
+    import difflib
+
+    close = difflib.get_close_matches(word, TIERS, n=1, cutoff=_TIER_SIMILARITY_MIN)
+    longer = [tier for tier in TIERS if len(word) >= 4 and tier.startswith(word)]
+    return next(iter(close + longer), None)
 
 
 def _read_model(

@@ -288,7 +288,7 @@ def open_calls(
 
     Raises:
         ConfigError: the command has a limit that could not be enforced. MX1050 for a missing or
-            invalid key, MX1001 to MX1006 for the tariff file, MX1062 for a model server.
+            invalid key, MX1001 to MX1008 for the tariff file, MX1062 for a model server.
     """
     config, calls = entry.config, ModelCalls(context, entry, runs_models=bool(transformers))
     try:
