@@ -10,6 +10,7 @@ import msgspec
 from maxwell.config.reply_reward_options import TOKENS_MAX
 from maxwell.config.text_file import read_text
 from maxwell.errors import ConfigError
+from maxwell.inference.prompt_file_formats import describe_structure
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -19,7 +20,7 @@ PROMPTS_MAX: Final = 16_384
 LINE_LENGTH_MAX: Final = 16 * TOKENS_MAX
 """Four times the characters that typically fill the longest context."""
 _JSON_SUFFIXES: Final = (".jsonl", ".ndjson", ".json")
-_OBJECT_START: Final = re.compile(r'\s*\{\s*"')
+_OBJECT_START: Final = re.compile(r'\s*+\{[^\S\n]*+"')
 _JSON_HINT: Final = (
     'write one JSON object per line: {"prompt": "text"} or '
     '{"messages": [{"role": "user", "content": "text"}]}'
@@ -59,20 +60,24 @@ def read_prompts(path: Path) -> list[Prompt]:
     rule covers uploaded files, which the daemon stores under their hash.
 
     Raises:
-        ConfigError: MX1002 if the file is unreadable or not text; MX1755 if it is invalid.
+        ConfigError: MX1002 if the file is unreadable or not text; MX1755 if it is invalid,
+            or is a table or a JSON document.
     """
     text = read_text(
         path, what="prompt file", such_as="prompts.txt", too_long="split it among several rewards"
     )
     # `splitlines` would also split at characters that a JSON string may contain, such as U+2028.
     lines = [(number, line) for number, line in enumerate(text.split("\n"), 1) if line.strip()]
+    is_json = path.suffix.lower() in _JSON_SUFFIXES or _OBJECT_START.match(text) is not None
+    if lines and not is_json and (structure := describe_structure(text, path.suffix)):
+        reason = f"expected one prompt per line, but the file looks like {structure}"
+        raise line_error(path, lines[0][0], reason, f"keep only the prompts, or {_JSON_HINT}")
     if not 1 <= len(lines) <= PROMPTS_MAX:
         raise ConfigError(
             f"{path} has {len(lines):,} prompts, expected 1 to {PROMPTS_MAX:,}",
             code="MX1755",
             hint="write one prompt per line, and split a long file among several rewards",
         )
-    is_json = path.suffix.lower() in _JSON_SUFFIXES or _OBJECT_START.match(lines[0][1]) is not None
     prompts: list[Prompt] = []
     for number, line in lines:
         if len(line) > LINE_LENGTH_MAX:

@@ -1,0 +1,97 @@
+"""Tables and JSON documents are not read as one prompt per line."""
+
+import csv
+import io
+import json
+import random
+from contextlib import suppress
+
+import pytest
+
+from maxwell.errors import ConfigError
+from maxwell.inference.prompt_file import read_prompts
+
+SENTENCES = ["Hello, world", "Yes, please", "Why?", 'Say "hi", twice', "a; b | c", "[1, 2] + [3]"]
+
+
+@pytest.fixture
+def read(tmp_path):
+    def read(name, text):
+        (tmp_path / name).write_text(text, encoding="utf-8-sig", newline="")
+        return [prompt.text for prompt in read_prompts(tmp_path / name)]
+
+    return read
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "kind"),
+    [
+        ("p.csv", 'id,prompt\n1,"Name a planet,\nplease"\n2,What is entropy?\n', "CSV"),
+        ("p.CSV", "1,Why?\n2,How?", "CSV"),
+        ("p.csv", "text\nWhy?", "CSV"),
+        ("p.csv", '"Name a planet,\nplease"\nWhy?', "CSV"),
+        ("p.csv", "sep=;\nNr;Frage\n1;Warum?", "CSV"),
+        ("p.txt", "Prompt\nWhy?", "CSV"),
+        ("p.txt", "id, prompt\n1, Why?", "CSV"),
+        ("p.txt", "id,prompt\n1,Hello, world", "CSV"),
+        ("p.txt", "Nr;Frage\n1;Warum?", "CSV"),
+        ("p.tsv", "1\tWhy?\n2\tHow?", "TSV"),
+        ("upload", "question\texpected answer\nWhy?\tBecause.", "TSV"),
+        ("p.txt", '[\n  "Why?",\n  "How?",\n]', "JSON array"),
+        ("p.txt", '[{"role": "user", "content": "a"}]\n' * 2, "JSON array"),
+        ("p.txt", '{\n  "prompts": ["Why?"]\n}', "JSON object"),
+    ],
+)
+def test_structured_file_is_rejected_by_name(read, name, text, kind):
+    with pytest.raises(ConfigError, match=f"{name}:1: .* looks like a {kind}") as caught:
+        read(name, text)
+    assert caught.value.code == "MX1755"
+
+
+@pytest.mark.parametrize("name", ["p.txt", "p.csv"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "Hello, world\nGoodbye, world",
+        "Question, if I may: why?\nWell, why?",
+        "Hi\nWhy, though?",
+        "prompt",
+        "What is 1,000 + 1?\nWhy?",
+        "[INST] Why? [/INST]\n[1, 2]",
+        "[1, 2, 3]",
+        '["b", "a"] sorted is',
+        '"To be, or not to be" is from\nWhy?',
+    ],
+)
+def test_plain_prompts_are_kept(read, name, text):
+    assert read(name, text) == text.split("\n")
+
+
+def test_word_lists_and_code_are_prompts(read):
+    for text in ("red,green\none,two", "x = 1;y\nz = 2;w", "\tpass\n\treturn 1", '"Open, a\nb'):
+        assert read("p.txt", text) == text.split("\n")
+
+
+def test_generated_files_are_classified_without_their_suffix(read):
+    generator = random.Random(1)
+    for _ in range(100):
+        prompts = generator.choices(SENTENCES, k=generator.randint(1, 5))
+        assert read("upload", "\n".join(prompts)) == prompts
+        table = io.StringIO()
+        quoting = generator.choice([csv.QUOTE_MINIMAL, csv.QUOTE_ALL])
+        writer = csv.writer(table, delimiter=generator.choice(",;\t|"), quoting=quoting)
+        header = generator.choice([("id", "prompt"), ("", "Text"), ("n", "Frage")])
+        writer.writerows([header, *enumerate(prompts)])
+        items = generator.choice([prompts, [{"prompt": prompt} for prompt in prompts]])
+        for text in (table.getvalue(), json.dumps(items, indent=generator.choice([None, 2]))):
+            with pytest.raises(ConfigError, match="looks like"):
+                read("upload", text)
+
+
+def test_any_text_gives_prompts_or_a_config_error(read):
+    generator = random.Random(2)
+    pieces = ["id", "prompt", "1e999", "\\ud800", *'[]{}",;\t \n\r\x0c']
+    texts = ["".join(generator.choices(pieces, k=8)) for _ in range(500)]
+    for text in [*texts, "[" * 100_000, '"' + "x\n" * 100_000]:
+        with suppress(ConfigError):
+            assert read(generator.choice(["p.txt", "p.csv"]), text)
