@@ -2,11 +2,14 @@
 
 import io
 import os
+import random
+import re
+import subprocess
 from pathlib import Path
 
 import dotenv
 import pytest
-from hypothesis import given, settings
+from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
 from maxwell.config.env_file import ENV_FILE_BYTES_MAX, find_assignments, read_env_file
@@ -129,6 +132,7 @@ LINES = st.tuples(
 @settings(derandomize=True)
 @given(st.lists(LINES, max_size=5).map("\n".join))
 def test_agrees_with_python_dotenv(read, text):
+    assume(not re.search(r"export .*[ \t]x\w*=", text))  # A shell would set a second variable.
     assert read(text) == dotenv.dotenv_values(stream=io.StringIO(text))
 
 
@@ -140,3 +144,58 @@ def test_any_input_gives_a_valid_environment_or_a_config_error(read, content):
     except ConfigError:
         return
     assert all(name and "=" not in name and "\0" not in variables[name] for name in variables)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "export B=s3cret C=s3cret",
+        "export B='s3cret'\tC=\"s3cret\" # comment",
+        "export B= C=s3cret",
+        "export B=${A:-a b} A C=s3cret",
+        "export B=s3cret;export C=s3cret",
+        "B=s3cret && export C=s3cret",
+    ],
+)
+def test_export_of_several_variables_is_rejected(read, line):
+    with pytest.raises(ConfigError, match=r"\.env:2: `export` with several variables") as caught:
+        read(f"A=1\n{line}\n")
+    assert "s3cret" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("line", "value"),
+    [
+        ("A=hello world", "hello world"),
+        ("A=host=db port=5432", "host=db port=5432"),
+        ("export A=hello world", "hello world"),
+        ("export A=-Xmx1g -Dx=1", "-Xmx1g -Dx=1"),
+        ("export A=Server=db;Port=1", "Server=db;Port=1"),
+        ("export A=1 # C=2", "1"),
+        ("export A='1 C=2'", "1 C=2"),
+        ('export A="1\n2 C=3"', "1\n2 C=3"),
+        ("export A=${NOT_SET_ANYWHERE:-1 C=2}", "1 C=2"),
+    ],
+)
+def test_value_with_spaces_is_one_variable(read, line, value):
+    assert read(line) == {"A": value}
+
+
+def test_export_is_rejected_exactly_when_sh_sets_a_second_variable(read):
+    generator = random.Random(1)
+    values = ["", "1", "x=y", "'a C=2'", '"a C=2"', '"\\" C=2"', "${U:-a C=2}", "a\\ C=2", "a#b"]
+    tails = ["", " ", " # C=2", " C=2", "\tC=", " C='a b'", " D C=2", "; export C=2"]
+    lines = [f"export B={generator.choice(values)}{generator.choice(tails)}" for _ in range(200)]
+    script = "".join(f'unset C\n{line}\necho "${{C+set}}"\n' for line in lines)
+    output = subprocess.check_output(["/bin/sh", "-c", script], env={}, text=True)
+    for line, state in zip(lines, output.splitlines(), strict=True):
+        if state:
+            with pytest.raises(ConfigError, match="several variables"):
+                read(line)
+        else:
+            assert list(read(line)) == ["B"]
+
+
+@pytest.mark.parametrize("filler", [" B=1", " ${", " '", "; ", " export"])
+def test_longest_export_does_not_cause_backtracking(filler):
+    assert {x.name for x in find_assignments("export A=1" + filler * 50_000)} <= {"A", "B"}

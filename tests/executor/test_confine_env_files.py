@@ -36,6 +36,8 @@ def workspace(tmp_path):
         ("export OPENAI_API_KEY = '@'  # mine", "export OPENAI_API_KEY = KEY  # mine"),
         ('OPENAI_API_KEY="@"#mine', "OPENAI_API_KEY=KEY #mine"),
         ("OPENAI_BASE_URL=\nOPENAI_API_BASE=x", "OPENAI_BASE_URL=URL\nOPENAI_API_BASE=URL"),
+        ("export A=1 OPENAI_API_KEY='@' B=2", "export A=1 OPENAI_API_KEY=KEY B=2"),
+        ("A=1; export HF_TOKEN=@ # mine", "A=1; export HF_TOKEN= # mine"),
         ("openai_api_key: @", "openai_api_key: KEY"),
         ("# OPENAI_API_KEY=@", "# OPENAI_API_KEY="),
         ('VERTEX_CREDENTIALS="@\nHF_TOKEN=@\n@"', "VERTEX_CREDENTIALS="),

@@ -39,6 +39,18 @@ _ASSIGNMENT: Final = re.compile(
     rf"{_NAME}[=:]{_SPACE}*+(?=(?P<value>(?:{_QUOTED})(?={_LINE_END})|{_UNQUOTED}))",
     re.DOTALL,
 )
+_HEAD: Final = re.compile(_NAME)
+_EXPORT: Final = re.compile(rf"export{_SPACE}++'?\w++'?=")
+_WORD_PART: Final = (
+    r"""\\[^\r\n]?|'[^'\r\n]*+'?|"(?:\\[^\r\n]|[^"\\\r\n])*+"?|`[^`\r\n]*+`?"""
+    r"|\$\{[^}\r\n]*+\}?|\$\([^)\r\n]*+\)?|[^\s;&]"
+)
+_NEXT_WORD: Final = re.compile(
+    rf"(?P<gap>(?:{_SPACE}|[;&])++)(?!#)(?P<export>export{_SPACE}++)?"
+    rf"(?:(?P<name>[A-Za-z_]\w*+)=)?(?P<value>(?:{_WORD_PART})*+)"
+)
+"""A shell word with the separator before it."""
+_FIRST_WORD: Final = re.compile(rf"(?:{_WORD_PART})*+")
 _TOKEN: Final = re.compile(
     r"\$\{(?P<braced>[\w.]++)(?:\}|(?P<operator>:?[-+?]))|\$(?P<bare>\w++)|\$\$|\\.|[^$\\}]++|.",
     re.DOTALL,
@@ -66,8 +78,27 @@ def find_assignments(text: str) -> Iterator[Assignment]:
     This includes malformed lines, commented-out lines and lines inside a multi-line value.
     """
     for match in _ASSIGNMENT.finditer(text):
-        value = match["value"].strip("'\"")
-        yield Assignment(match["name"], value, match.span("value"), "#" in match["indent"])
+        value, is_comment = match["value"].strip("'\""), "#" in match["indent"]
+        yield Assignment(match["name"], value, match.span("value"), is_comment)
+        for word in _further_assignments(text, match.end("indent"), match.end("name")):
+            yield Assignment(
+                word["name"], word["value"].strip("'\""), word.span("value"), is_comment
+            )
+
+
+def _further_assignments(text: str, start: int, name_end: int) -> Iterator[re.Match[str]]:
+    """Yields the assignments after the first that a shell would export from the line at `start`.
+
+    Without `export`, `A=x B=y` is one variable, as in Docker and python-dotenv.
+    """
+    first = _FIRST_WORD.match(text, name_end + 1) if text.startswith("=", name_end) else None
+    is_export = _EXPORT.match(text, start) is not None
+    word = first
+    while word and (word := _NEXT_WORD.match(text, word.end())):
+        is_export |= bool(word["export"] and word["gap"].strip())
+        # `export A=x;B=y` is more likely a connection string than two commands.
+        if word["name"] and is_export and (word["export"] or word["gap"][-1].isspace()):
+            yield word
 
 
 def read_env_file(path: Path) -> dict[str, str]:
@@ -88,6 +119,8 @@ def read_env_file(path: Path) -> dict[str, str]:
         start = ignored.end()
         try:
             statement = _STATEMENT.match(text, start)
+            if statement is None or not (statement["value"] or "").startswith(("'", '"')):
+                _check_single(text, start)
             if statement is None:
                 raise ValueError(_syntax_error(text[start:]))
             position = statement.end()
@@ -131,6 +164,16 @@ def _read(path: Path) -> str:
         # The offending byte may be part of a secret.
         message = re.sub(r"(at byte \d+): b.+$", r"\1", error.message)
         raise ConfigError(message, code=error.code, hint=error.hint) from None
+
+
+def _check_single(text: str, start: int) -> None:
+    """Rejects a line that sets several variables in a shell, but only one in python-dotenv."""
+    head = _HEAD.match(text, start)
+    if head and any(_further_assignments(text, start, head.end("name"))):
+        raise ValueError(
+            "`export` with several variables on one line; put each on its own line, or quote "
+            "the value"
+        )
 
 
 def _syntax_error(text: str) -> str:
