@@ -17,6 +17,7 @@ use wasmtime::{
     InstancePre, Memory, ResourceLimiter, Store, StoreContextMut, Trap,
 };
 
+use crate::address_space;
 use crate::allocator_instrumentation::{FREED_EXPORT, IMAGE_END_EXPORT, IMAGE_START_EXPORT};
 use crate::clock::realtime_ns;
 use crate::error::{KernelError, Result};
@@ -540,6 +541,9 @@ async fn call(
     store: &mut Store<GuestState>,
     pre: &InstancePre<GuestState>,
 ) -> wasmtime::Result<()> {
+    if let Some(why) = address_space::shortage(pre.module().engine().get_memory_reservation()) {
+        return Err(wasmtime::Error::msg(why));
+    }
     let instance = pre.instantiate_async(&mut *store).await?;
     let memory = instance.exports(&mut *store).find_map(|export| match export.into_extern() {
         Extern::Memory(memory) => Some(memory),
@@ -579,8 +583,9 @@ fn classify(error: &wasmtime::Error, state: &GuestState) -> GuestExit {
     if error.is::<Killed>() {
         return GuestExit::Killed;
     }
-    let text =
-        error.downcast_ref::<Trap>().map_or_else(|| format!("{error:#}"), ToString::to_string);
+    let text = error
+        .downcast_ref::<Trap>()
+        .map_or_else(|| address_space::explain(format!("{error:#}")), ToString::to_string);
     // A program aborts when allocation fails, which every known libc implements as `unreachable`.
     let aborted = matches!(error.downcast_ref::<Trap>(), Some(Trap::UnreachableCodeReached) | None);
     match state.growth_denied {

@@ -8,6 +8,7 @@
 #![deny(unsafe_code)]
 
 pub mod accounts;
+mod address_space;
 pub mod allocator_instrumentation;
 pub mod bpf_maps;
 pub mod clock;

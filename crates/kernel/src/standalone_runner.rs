@@ -18,7 +18,7 @@ use crate::purse::Purse;
 use crate::rent::{RentMeter, RentRates};
 use crate::shared_state::{CellShared, GuestShared, OUTPUT_BYTES_MAX};
 use crate::wasi::{OutputQueue, RandomSource, Stream, WasiConfig, WasiContext};
-use crate::wasmtime_config::{EngineOptions, Metering, engine};
+use crate::wasmtime_config::{Metering, measurement_engine};
 
 /// Options for a standalone measurement.
 #[derive(Clone, Debug)]
@@ -93,7 +93,7 @@ pub struct Measurement {
 pub fn compile(wasm: &[u8], metering: Metering, counted: bool) -> Result<(Engine, Module)> {
     let rewritten = if counted { allocator_instrumentation::rewrite(wasm)? } else { None };
     let wasm = rewritten.as_ref().map_or(wasm, |rewritten| &rewritten.wasm);
-    let engine = engine(EngineOptions { metering, guests_max: None, cache: None })?;
+    let engine = measurement_engine(metering)?;
     let module =
         Module::new(&engine, wasm).map_err(|e| KernelError::InvalidModule(e.to_string()))?;
     Ok((engine, module))

@@ -7,6 +7,7 @@ use wasmtime::{
     PoolingAllocationConfig, Strategy,
 };
 
+use crate::address_space;
 use crate::error::{KernelError, Result};
 use crate::fuel_costs::operator_cost;
 use crate::signal_mask;
@@ -25,6 +26,10 @@ pub const TABLES_PER_MODULE_MAX: u32 = 4;
 pub const MEMORIES_PER_MODULE_MAX: u32 = 1;
 /// Maximum size of wasmtime's per-instance metadata (functions, globals, tables), in bytes.
 const INSTANCE_BYTES_MAX: usize = 32 << 20;
+/// Address space that wasmtime reserves for a memory whose accesses need no bounds checks, bytes.
+const UNCHECKED_RESERVATION_BYTES: u64 = 1 << 32;
+/// Address space reserved at a time for a memory with bounds checks, bytes.
+const CHECKED_RESERVATION_BYTES: u64 = 64 << 20;
 
 /// How guest execution is metered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +48,7 @@ pub struct EngineOptions<'a> {
     /// Metering mode.
     pub metering: Metering,
     /// Maximum number of concurrent guests in the instance pool. `None` allocates on demand, for
-    /// compiling and single measurements.
+    /// compiling and single measurements. Under an address-space limit there is no pool.
     pub guests_max: Option<u32>,
     /// Where compiled code is cached.
     pub cache: Option<&'a Cache>,
@@ -56,7 +61,37 @@ pub struct EngineOptions<'a> {
 /// # Errors
 /// [`KernelError::Engine`] when the host cannot reserve the address space or open the cache.
 pub fn engine(options: EngineOptions<'_>) -> Result<Engine> {
+    build(&config(options))
+}
+
+/// Builds an engine for measurements, which compiles its own code and runs up to one guest per core.
+///
+/// If the address-space limit is too small for that, the code checks bounds and reserves little.
+/// Calibration therefore succeeds on a node that has room only for Linux commands.
+///
+/// # Errors
+/// As [`engine`].
+pub(crate) fn measurement_engine(metering: Metering) -> Result<Engine> {
+    let mut config = config(EngineOptions { metering, guests_max: None, cache: None });
+    let is_short = address_space::limit_bytes().is_some_and(|limit| {
+        let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get) as u64;
+        limit / address_space::guest_bytes(UNCHECKED_RESERVATION_BYTES) <= cores
+    });
+    if is_short {
+        config
+            .memory_reservation(CHECKED_RESERVATION_BYTES)
+            .memory_reservation_for_growth(CHECKED_RESERVATION_BYTES)
+            .memory_guard_size(64 << 10);
+    }
+    build(&config)
+}
+
+fn build(config: &Config) -> Result<Engine> {
     signal_mask::unblock(&signal_mask::TRAPS);
+    Engine::new(config).map_err(KernelError::engine)
+}
+
+fn config(options: EngineOptions<'_>) -> Config {
     let mut config = Config::new();
     config
         .strategy(Strategy::Cranelift)
@@ -85,10 +120,11 @@ pub fn engine(options: EngineOptions<'_>) -> Result<Engine> {
     if let Some(cache) = options.cache {
         config.cache(Some(cache.clone()));
     }
-    if let Some(guests_max) = options.guests_max {
+    // A pool reserves address space for all its guests at once, which is terabytes.
+    if let (Some(guests_max), None) = (options.guests_max, address_space::limit_bytes()) {
         config.allocation_strategy(InstanceAllocationStrategy::Pooling(pool(guests_max)));
     }
-    Engine::new(&config).map_err(KernelError::engine)
+    config
 }
 
 /// Opens or creates the compilation cache in `directory`.

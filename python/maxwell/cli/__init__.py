@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 __all__ = ["main"]
 
+EXIT_INTERNAL: Final = 125
 EXIT_INTERRUPTED: Final = 130
 
 
@@ -36,6 +37,21 @@ def main(arguments: Sequence[str] | None = None) -> int:
             sys.stdout.write(f"maxwell {__version__}\n")
             sys.stdout.flush()
             return 0
+    from maxwell.util.address_space import limit_hint
+
+    # Prepared in advance: a tight limit can leave no room to import the usual error reporting.
+    hint = limit_hint()
+    try:
+        return _run(argv)
+    except Exception as error:
+        if hint is None:
+            raise
+        cause = f"{type(error).__name__}: {error}".removesuffix(": ")
+        sys.stderr.write(f"error: system resources exhausted: {cause} [MX1901]\n\nhint: {hint}\n")
+        return EXIT_INTERNAL
+
+
+def _run(argv: list[str]) -> int:
     try:
         from maxwell.cli.app import run_command_line
         from maxwell.util.reset_signals import reset_inherited_signals

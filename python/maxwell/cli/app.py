@@ -14,6 +14,7 @@ from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import configure_encoding
 from maxwell.cli.ui.stdio_errors import drop_output
 from maxwell.errors import MaxwellError, near_miss
+from maxwell.util.address_space import with_limit_hint
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
@@ -29,6 +30,8 @@ EXIT_PIPE: Final = 141
 
 EXHAUSTED: Final = frozenset({errno.EAGAIN, errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOSPC})
 """The errno values that indicate resource exhaustion."""
+ADDRESS_SPACE_CODES: Final = frozenset({"MX1401", "MX1901"})
+"""Errors that an address-space limit can cause: a failed calibration and a missing resource."""
 
 
 class Subcommand(NamedTuple):
@@ -311,6 +314,8 @@ def _report_error(error: MaxwellError, settings: Settings) -> int:
 
     if error.code == "MX1903":
         drop_output()
+    if error.code in ADDRESS_SPACE_CODES:
+        error.hint = with_limit_hint(error.hint)
     if settings.debug:
         _print_traceback()
     print_maxwell_error(error)
@@ -337,7 +342,7 @@ def _report_resource_error(error: Exception, settings: Settings) -> int | None:
     ):
         code, exit_code = "MX1901", EXIT_INTERNAL
         text = f"system resources exhausted: {message or 'out of memory'}"
-        hint = "stop other programs, or raise the limits shown by `ulimit -a`"
+        hint = with_limit_hint("stop other programs, or raise the limits shown by `ulimit -a`")
     else:
         return None
     if settings.debug:
@@ -363,7 +368,7 @@ def _report_bug(error: Exception, settings: Settings) -> int:
         _print_traceback()
     print_error(
         f"BUG: {type(error).__name__}: {error}",
-        "please report this bug; rerun with `--debug` to get a traceback",
+        with_limit_hint("please report this bug; rerun with `--debug` to get a traceback"),
         code="MX1900",
     )
     return EXIT_INTERNAL

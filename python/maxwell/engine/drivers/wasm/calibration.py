@@ -26,6 +26,7 @@ from maxwell.energy.model import INTERVAL_PPM_MIN
 from maxwell.energy.sources.rapl_zones import find_zones
 from maxwell.measurement_cache import clear_measurements, load_measurement, store_measurement
 from maxwell.units import format_power
+from maxwell.util.address_space import limit_bytes
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
@@ -174,9 +175,13 @@ def select_energy_model(config: NodeConfig, journal: Journal) -> tuple[EnergyMod
 
 
 def _cache_key(*, counters: bool) -> str:
-    """Returns a cache key naming the readable energy counters, which affect the result."""
+    """Returns a cache key naming the readable energy counters, which affect the result.
+
+    So does an address-space limit, under which the benchmarks may run with bounds checks.
+    """
     zones = find_zones(HostPaths()) if counters else ()
-    return " ".join(("counters", *(zone.domain for zone in zones)))
+    key = " ".join(("counters", *(zone.domain for zone in zones)))
+    return key if (limit := limit_bytes()) is None else f"{key} within {limit}"
 
 
 class _LoadMonitor:

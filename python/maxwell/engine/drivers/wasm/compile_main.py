@@ -17,6 +17,7 @@ import msgspec
 
 from maxwell.engine.core.prepared_workload import ModuleInfo
 from maxwell.engine.drivers.wasm.module_compiler import AdmissionReply
+from maxwell.util.address_space import limit_bytes
 from maxwell.util.parent_death import die_with_parent
 
 ADDRESS_SPACE_BYTES_MAX: Final = 24 << 30
@@ -29,7 +30,8 @@ def main(arguments: list[str]) -> int:
     """Validates and compiles one module. Returns the exit code, 0 even for a rejected module."""
     if not die_with_parent(int(arguments[0])):
         return 1
-    resource.setrlimit(resource.RLIMIT_AS, (ADDRESS_SPACE_BYTES_MAX, ADDRESS_SPACE_BYTES_MAX))
+    address_space = min(ADDRESS_SPACE_BYTES_MAX, limit_bytes() or ADDRESS_SPACE_BYTES_MAX)
+    resource.setrlimit(resource.RLIMIT_AS, (address_space, address_space))
     resource.setrlimit(resource.RLIMIT_CPU, (CPU_S_MAX, CPU_S_MAX))
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     from maxwell._native import KernelError, admit

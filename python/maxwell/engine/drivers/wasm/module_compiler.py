@@ -20,6 +20,7 @@ import msgspec
 from maxwell.engine.core.prepared_workload import Admitted, Compiling, ModuleInfo
 from maxwell.engine.drivers.wasm.code_cache import CodeCache
 from maxwell.errors import ConfigError, GuestError, ModuleError
+from maxwell.util.address_space import with_limit_hint
 from maxwell.util.cache_dir import CACHE_VARIABLE, make_cache
 from maxwell.util.user_file_io import size_text
 
@@ -252,18 +253,21 @@ def _read_reply(name: str, path: Path, status: int, stdout: bytes, stderr: bytes
             f"process {name!r}: {path}: the compiler "
             f"{exit_reason}{': ' + last_line if last_line else ''}",
             code="MX1206",
-            hint="reduce the module's size; compilation may have exceeded its memory or CPU "
-            "time limit",
+            hint=with_limit_hint(
+                "reduce the module's size; compilation may have exceeded its memory or CPU "
+                "time limit"
+            ),
         )
     kind, message = reply.error
     # The message can contain names from the module, so escape control characters.
     message = "".join(
         c if c.isprintable() else c.encode("unicode_escape").decode() for c in message
     )
+    hint = HINTS.get(kind)
     raise GuestError(
         f"process {name!r}: {path}: {message}",
         code=KIND_CODES.get(kind, "MX1207"),
-        hint=HINTS.get(kind),
+        hint=with_limit_hint(hint) if kind in {"engine", "bug"} else hint,
     )
 
 
