@@ -16,6 +16,7 @@ import msgspec
 
 from maxwell.energy import EnergyModel, HostPaths
 from maxwell.units import format_bytes
+from maxwell.util.address_space import limit_bytes, limit_hint, with_limit_hint
 from maxwell.version import __version__
 
 if TYPE_CHECKING:
@@ -34,6 +35,9 @@ SHARED_MEMORY_BYTES_MIN: Final = 16 << 20
 CACHE_BYTES_MIN: Final = 512 << 20
 """Minimum free space for the cache. A large module compiles to about 200 MiB."""
 
+GUEST_ADDRESS_SPACE_BYTES: Final = 17 << 28
+"""Address space that a cell needs per Wasm module; see `crates/kernel/src/address_space.rs`."""
+
 CLOCK_READS: Final = 10_000
 CLOCK_NS_MAX: Final = 1_000
 """Clock read latency above which a read costs more than a scheduling decision."""
@@ -50,11 +54,14 @@ class Check(msgspec.Struct, frozen=True, kw_only=True):
 
 def run_checks(host: HostPaths | None = None) -> Iterator[Check]:
     """Runs all checks in display order."""
+    from maxwell.cli.doctor_run_checks import check_cell, check_command
     from maxwell.cli.doctor_vm_checks import check_images, check_monitor
 
     paths = HostPaths() if host is None else host
     checks: tuple[Callable[[], Check], ...] = (
         check_engine,
+        check_command,
+        check_cell,
         check_cores,
         lambda: check_rapl(paths),
         lambda: check_hwmon(paths),
@@ -63,6 +70,7 @@ def run_checks(host: HostPaths | None = None) -> Iterator[Check]:
         lambda: check_kvm(Path("/dev/kvm")),
         lambda: check_clock(paths),
         check_open_files,
+        check_address_space,
         lambda: check_shared_memory(Path("/dev/shm")),  # noqa: S108
         lambda: check_cgroup(paths),
         lambda: check_kernel_scheduler(paths),
@@ -86,7 +94,7 @@ def check_engine() -> Check:
             name="engine",
             status="failed",
             detail=f"maxwell {__version__}, {python}, no native module: {error}",
-            hint="reinstall Maxwell, or run `make build` in a checkout",
+            hint=with_limit_hint("reinstall Maxwell, or run `make build` in a checkout"),
         )
     engine = getattr(native, "ENGINE_VERSION", None)
     parts = [f"maxwell {__version__}", python, *([str(engine)] if engine else [])]
@@ -171,12 +179,20 @@ def check_temperature(host: HostPaths) -> Check:
 
 def check_model() -> Check:
     """Reports the energy model, its uncertainty and its calibration time."""
+    from maxwell.errors import EnergyError
+
     try:
         from maxwell.engine.drivers.wasm.calibration import calibration
     except ImportError:
         model = EnergyModel.modelled(cells=len(os.sched_getaffinity(0)))
         return Check(name="energy model", status="ok", detail=f"{model.source}; not measured")
-    found = calibration()
+    try:
+        found = calibration()
+    except ImportError as error:
+        return Check(name="energy model", status="failed", detail=f"not measured: {error}")
+    except EnergyError as error:
+        hint = with_limit_hint(error.hint)
+        return Check(name="energy model", status="failed", detail=error.message, hint=hint)
     return Check(
         name="energy model",
         status="ok",
@@ -248,6 +264,17 @@ def check_open_files() -> Check:
         hint = f"raise it with `ulimit -n {OPEN_FILES_MIN}`"
         return Check(name="open files", status="warning", detail=detail, hint=hint)
     return Check(name="open files", status="ok", detail=detail)
+
+
+def check_address_space() -> Check:
+    """Reports the address-space limit, which bounds the number of Wasm modules in a cell."""
+    limit = limit_bytes()
+    if limit is None:
+        return Check(name="address space", status="ok", detail="no limit")
+    modules = limit // GUEST_ADDRESS_SPACE_BYTES
+    effect = f"at most {modules} Wasm modules per cell" if modules else "no Wasm module can start"
+    detail = f"limited to {format_bytes(limit)}: {effect}"
+    return Check(name="address space", status="warning", detail=detail, hint=limit_hint())
 
 
 def check_shared_memory(directory: Path) -> Check:

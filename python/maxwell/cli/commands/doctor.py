@@ -21,8 +21,8 @@ STYLES: Final = {"ok": "green", "note": "cyan", "warning": "yellow", "failed": "
 def command(settings: Settings, *, json: bool) -> int:
     """Check this machine's cores, sensors, clock, limits and energy model.
 
-    Does not change any settings. Exits with code 125 if a requirement for running workloads is
-    missing.
+    Also runs a Linux command and a sample module. Does not change any settings. Exits with code
+    125 if either fails, or if a requirement for running workloads is missing.
     """
     from maxwell.cli.doctor_checks import run_checks
 
