@@ -1,6 +1,6 @@
 """Compares the energy use of two example programs under counted and timed metering.
 
-Usage: `python tools/compare_metering.py`. `make run` calls it after the fleet finishes.
+Usage: `python tools/compare_metering.py`. `make run` calls it after `examples/fleet.toml`.
 
 Both place-and-route jobs run to completion once per `metering` mode, so the totals cover the same
 work. They share one core as they do in the fleet, where other processes also affect their usage.

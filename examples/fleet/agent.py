@@ -1,4 +1,4 @@
-"""A delivery route planner, run as the CPython guest of the example fleet.
+"""A delivery route planner, which the example fleets run as a command or as a CPython guest.
 
 Plans one round trip over STOPS stops by simulated annealing with 2-opt moves. Each
 time the best plan is at least half a per cent shorter than the last one announced, it prints

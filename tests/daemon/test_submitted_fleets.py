@@ -29,6 +29,7 @@ EXAMPLES = REPOSITORY / "examples"
 NODE = 'node = { budget = "100 kJ" }'
 EARNERS = {
     "erasure": None,
+    "first-run": "planner",
     "fleet": "scientist",
     "inferences": "thinker",
     "information": "learner",

@@ -159,7 +159,7 @@ def test_sampled_energy_is_monotonic(fleet: Run) -> None:
 
 @pytest.mark.slow
 def test_the_example_fleet(tmp_path: Path) -> None:
-    """Runs the fleet of `make run` through the CLI; `make fleet` prepares its inputs."""
+    """Runs the largest example through the CLI; `make fleet` prepares its inputs."""
     if not (REPOSITORY / ".cache/maxwell/fleet/design").is_dir():
         pytest.skip("`make fleet` has not prepared its inputs")
     result = maxwell(
