@@ -35,9 +35,10 @@ def main() -> int:
     if (reason := unsupported_reason()) is not None:
         print(f"warning: building without VM support: {reason}", file=sys.stderr)
         return 0
-    argv = ["cargo", "rustc", "--package", PACKAGE, "--bin", PACKAGE, "--profile", "agent"]
+    argv = ["cargo", "rustc", "--package", PACKAGE, "--bin", PACKAGE, "--release"]
     argv += ["--locked", "--quiet", "--message-format=json-render-diagnostics"]
-    argv += ["--", "-C", "target-feature=+crt-static"]
+    # A profile of its own would compile the dependencies again. Every guest holds a copy in memory.
+    argv += ["--", "-Ctarget-feature=+crt-static", "-Cpanic=abort", "-Cstrip=symbols"]
     # Flags such as `-C target-cpu=native` would produce code that the guest's processor lacks.
     environ = {**os.environ, "CARGO_ENCODED_RUSTFLAGS": ""}
     cargo = subprocess.run(argv, cwd=REPOSITORY, env=environ, stdout=subprocess.PIPE, check=False)

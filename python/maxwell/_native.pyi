@@ -19,6 +19,7 @@ __all__ = [
     "HOST_BYTE_FUEL",
     "HOST_CALL_FUEL",
     "PRICE_TABLE_VERSION",
+    "Biscuit",
     "KernelError",
     "Measurement",
     "ModuleInfo",
@@ -412,6 +413,33 @@ class ProofModel:
             ProofFailure: `invalid_model` if the models differ or do not hide their weights;
                 `budget_spent` if no openings remain.
         """
+
+@final
+class Biscuit:
+    """A Biscuit token whose signatures have been verified. Every failure is a `ValueError`."""
+
+    def __new__(cls, text: str, public_key: bytes) -> Biscuit:
+        """Decodes a base64 token and verifies it against the issuer's Ed25519 key."""
+
+    @staticmethod
+    def sign(code: str, private_key: bytes) -> str:
+        """Returns a new token whose authority block is the Datalog source `code`."""
+
+    @staticmethod
+    def check_encoding(text: str) -> None:
+        """Checks that a token can be decoded, without verifying its signatures."""
+
+    def signatures(self) -> list[bytes]:
+        """Returns the signature (revocation ID) of each block."""
+
+    def block_source(self, index: int) -> str:
+        """Renders a block as Datalog source."""
+
+    def append(self, code: str) -> str:
+        """Returns the encoded token with one more block."""
+
+    def denial(self, code: str, facts_max: int, iterations_max: int) -> str | None:
+        """Runs the authorizer `code`, and returns the reason if it rejects the token."""
 
 @final
 class SecretVector:

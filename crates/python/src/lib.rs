@@ -4,6 +4,7 @@
 mod bpf_maps;
 mod errors;
 mod freivalds;
+mod grants;
 mod guest_benchmark;
 mod hidden_input;
 mod module_validation;
@@ -27,6 +28,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<bpf_maps::SchedulerMaps>()?;
     module.add("BPF_JOB_SLOTS", maxwell_kernel::bpf_maps::JOB_SLOTS)?;
     module.add_class::<guest_benchmark::Measurement>()?;
+    module.add_class::<grants::Biscuit>()?;
     module.add_function(wrap_pyfunction!(module_validation::inspect, module)?)?;
     module.add_function(wrap_pyfunction!(module_validation::admit, module)?)?;
     module.add_function(wrap_pyfunction!(scheduler::run_cell, module)?)?;

@@ -17,9 +17,9 @@ from __future__ import annotations
 import re
 from base64 import urlsafe_b64decode
 from contextlib import contextmanager
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -28,8 +28,7 @@ from maxwell.errors import ConfigError, GrantError
 if TYPE_CHECKING:
     from collections.abc import Generator, Sequence
 
-    import biscuit_auth
-
+    from maxwell._native import Biscuit
     from maxwell.grants.datalog.decode import Program
     from maxwell.grants.datalog.expiry import Period
 
@@ -46,7 +45,6 @@ _SHORT_BYTES_MAX: Final = 2 << 10
 Repeated references to a shared string can expand to megabytes.
 """
 _AMOUNTS: Final = ("energy_uj", "spend_microusd")
-_TIME_MAX: Final = timedelta(hours=1)
 _INFO: Final = b"maxwell grants 1"
 _IDENTITY_FACT: Final = re.compile(r'(mint|holder)\("([\w.:-]{1,80})"\);')
 _MINT_SYMBOLS: Final = re.compile(rb"\x0a\x04mint\x0a\x40([0-9a-f]{64})")
@@ -151,23 +149,22 @@ class GrantIssuer:
     """
 
     def __init__(self, secret: bytes) -> None:
-        from biscuit_auth import KeyPair, PrivateKey
+        from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
         from cryptography.hazmat.primitives.hashes import SHA256
         from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-        derived_key = HKDF(algorithm=SHA256(), length=32, salt=None, info=_INFO).derive(secret)
-        self._key = PrivateKey(f"ed25519-private/{derived_key.hex()}")
-        public = KeyPair.from_private_key(self._key).public_key
-        self.name: Final = bytes(public.to_bytes()).hex()
+        self._key = HKDF(algorithm=SHA256(), length=32, salt=None, info=_INFO).derive(secret)
+        public = Ed25519PrivateKey.from_private_bytes(self._key).public_key()
+        self.name: Final = public.public_bytes_raw().hex()
 
     def sign(self, holder: str, terms: Terms) -> str:
         """Issues a token. The caller must reserve its energy before handing it out."""
-        from biscuit_auth import BiscuitBuilder
+        from maxwell._native import Biscuit
 
         assert terms.energy_uj is not None, "a grant requires an energy limit"
         assert terms.expires_s is not None, "a grant requires an expiry time"
         code = f'mint("{self.name}");\nholder("{holder}");\n{terms.code}'
-        return BiscuitBuilder(code).build(self._key).to_base64()
+        return Biscuit.sign(code, self._key)
 
 
 def grant_of(account: str) -> str:
@@ -210,8 +207,6 @@ def narrow(text: str, terms: Terms) -> str:
         GrantError: MX1620 if the token is invalid or already has `BLOCKS_MAX` blocks.
         ConfigError: MX1003 if `terms` sets no limit.
     """
-    from biscuit_auth import BlockBuilder
-
     read_grant(text)
     token = _load(text, None)
     if not terms.code:
@@ -220,12 +215,12 @@ def narrow(text: str, terms: Terms) -> str:
             code="MX1003",
             hint="add a limit such as --energy 5J or --expires 1h",
         )
-    if token.block_count() >= BLOCKS_MAX:
+    if len(token.signatures()) >= BLOCKS_MAX:
         raise GrantError(
             f"grant has already been narrowed the maximum of {BLOCKS_MAX - 1} times",
             hint="narrow one of its parent grants instead",
         )
-    return token.append(BlockBuilder(terms.code)).to_base64()
+    return token.append(terms.code)
 
 
 def check_use(text: str, mint: str, *, now_s: float, module: str | None) -> None:
@@ -253,7 +248,7 @@ class Token:
         self._facts_max = 0
         with _rejecting_malformed():
             programs = _decode(text) if len(text) > _SHORT_BYTES_MAX else None
-            ids = [sha256(bytes.fromhex(s)).hexdigest()[:16] for s in self._token.revocation_ids]
+            ids = [sha256(signature).hexdigest()[:16] for signature in self._token.signatures()]
             self._sources = [self._token.block_source(index) for index in range(len(ids))]
             plain = list(map(_plain_block, ids, self._sources))
             blocks = [block for block in plain if block is not None]
@@ -309,25 +304,16 @@ class Token:
                 if block.modules and module not in block.modules:
                     raise _condition_error(Terms(modules=block.modules).code, module)
             return
-        from biscuit_auth import AuthorizationError, AuthorizerBuilder
-
         from maxwell.grants.datalog.complexity_limits import ITERATIONS_MAX
 
         facts = f"time({_date(now_s)});\n"
         if module is not None:
             facts += f'module("{module}");\n'
-        # The `biscuit_auth` type stubs omit the limits API.
-        builder: Any = AuthorizerBuilder(f"{facts}allow if true;")
-        limits = builder.limits()
-        limits.max_facts, limits.max_iterations = self._facts_max, ITERATIONS_MAX
-        limits.max_time = _TIME_MAX
-        builder.set_limits(limits)
         with _rejecting_malformed():
-            try:
-                builder.build(self._token).authorize()
-            except AuthorizationError as error:
-                failed = re.search(r"block n°\d+: (.+?)(?:, Check n°|\n|$)", str(error))
-                raise _condition_error(failed[1] if failed else str(error), module) from error
+            denial = self._token.denial(f"{facts}allow if true;", self._facts_max, ITERATIONS_MAX)
+        if denial is not None:
+            failed = re.search(r"block n°\d+: (.+?)(?:, Check n°|\n|$)", denial)
+            raise _condition_error(failed[1] if failed else denial, module)
 
 
 def _decode(text: str) -> list[Program]:
@@ -341,9 +327,9 @@ def _rejecting_malformed() -> Generator[None]:
     """Turns failures to decode, analyse or evaluate a token into `GrantError`."""
     try:
         yield
-    except (GrantError, KeyboardInterrupt, SystemExit):
+    except GrantError:
         raise
-    except BaseException as error:  # A panic in the library is not an `Exception`.
+    except Exception as error:
         from maxwell.grants.datalog.decode import TooComplexError
 
         if isinstance(error, TooComplexError):
@@ -367,15 +353,15 @@ def _condition_error(reason: str, module: str | None) -> GrantError:
     return GrantError(f"grant condition failed: {reason}")
 
 
-def _load(text: str, mint: str | None) -> biscuit_auth.Biscuit:
-    from biscuit_auth import Biscuit, PublicKey
+def _load(text: str, mint: str | None) -> Biscuit:
+    from maxwell._native import Biscuit
 
     if len(text) > BYTES_MAX:
         raise _invalid_token_error(f"longer than {BYTES_MAX:,} characters")
     issuer = _issuer_of(text) if mint is None else mint
     try:
-        token = Biscuit.from_base64(text, PublicKey(f"ed25519/{issuer}"))
-    except Exception as error:  # the library's exceptions have no common base class
+        token = Biscuit(text, bytes.fromhex(issuer))
+    except ValueError as error:
         if _issuer_of(text) != issuer:
             raise GrantError(
                 "grant was issued by another node",
@@ -385,19 +371,19 @@ def _load(text: str, mint: str | None) -> biscuit_auth.Biscuit:
             "invalid grant signature: the token was modified or forged",
             hint="check that the complete token was copied",
         ) from error
-    if token.block_count() > BLOCKS_MAX:
+    if len(token.signatures()) > BLOCKS_MAX:
         raise GrantError(f"grant was narrowed more than {BLOCKS_MAX - 1} times")
     return token
 
 
 def _issuer_of(text: str) -> str:
     """Returns the issuer's public key from an unverified token, without rendering its Datalog."""
-    from biscuit_auth import UnverifiedBiscuit
+    from maxwell._native import Biscuit
 
     try:
-        UnverifiedBiscuit.from_base64(text)
+        Biscuit.check_encoding(text)
         return str(_MINT_SYMBOLS.findall(urlsafe_b64decode(text + "=="))[0], "ascii")
-    except Exception as error:
+    except (ValueError, IndexError) as error:
         raise _invalid_token_error("the token is malformed or truncated") from error
 
 
