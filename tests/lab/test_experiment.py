@@ -105,13 +105,17 @@ def test_results_match_schema(found: Experiment) -> None:
 
 
 def test_all_schedulers_find_same_primes(model: EnergyModel, pays_credits: int) -> None:
-    """Compares both engines, metered and unmetered, against a Python oracle."""
+    """Compares both engines, metered and unmetered, against a Python oracle.
+
+    Each run lasts until it has enough primes. The reward is generous, so that the prime search
+    stays solvent even if the host is now slower than during calibration.
+    """
     plan = Plan(leeches=1, seed=5, kind="spin", cores=1, joules_per_core=1.2)
     primes: dict[str, list[int]] = {}
     sides: tuple[SideName, ...] = ("market", "metered", "unmetered", "stride", "quota")
     for side in sides:
         kept: dict[str, list[int]] = {}
-        run_side(side, plan, model, pays_credits=pays_credits, keep=kept)
+        run_side(side, plan, model, pays_credits=4 * pays_credits, keep=kept, results_min=21)
         assert set(kept) == {"scientist-1"}
         primes[side] = kept["scientist-1"]
     longest = max(primes.values(), key=len)

@@ -202,7 +202,7 @@ class BaselineRunner:
             if not self._scheduler.tick(now):
                 return
             burned_uj = self._energy_uj(sum(worker.cpu_ns() for worker in self._workers))
-            if burned_uj >= self._plan.target_uj:
+            if burned_uj >= self._plan.target_uj and self._sponsor.has_enough_results:
                 return
             if burned_uj > best_uj:
                 best_uj, moved_s = burned_uj, time.monotonic()

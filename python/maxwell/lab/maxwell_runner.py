@@ -68,7 +68,7 @@ def run_market(
 
     def is_done(view: NodeView) -> bool:
         on_joules(view.energy.processes)
-        return view.energy.processes >= plan.target_uj
+        return view.energy.processes >= plan.target_uj and sponsor.has_enough_results
 
     start_ns = _own_cpu_ns()
     report = run_fleet(fleet, resolvers={REWARD: sponsor}, until=is_done)

@@ -33,15 +33,22 @@ class Sponsor:
         plan: defines the range of rewarded numbers.
         directory: directory in which paid results are published for guests that copy answers.
         wrong_answers_max: allowed excess of wrong over correct answers; None for no limit.
+        results_min: the number of results that a run must produce before it may end.
     """
 
     def __init__(
-        self, plan: Plan, directory: Path, *, wrong_answers_max: int | None = WRONG_ANSWERS_MAX
+        self,
+        plan: Plan,
+        directory: Path,
+        *,
+        wrong_answers_max: int | None = WRONG_ANSWERS_MAX,
+        results_min: int = 0,
     ) -> None:
         options = {"from": plan.first, "to": plan.last}
         self._primes = PrimeResolver(options, what="lab: reward 'primes'")
         self.streams = self._primes.streams
         self._wrong_answers_max = wrong_answers_max
+        self._results_min = results_min
         self.paid: dict[int | str, list[int]] = {}
         """Paid primes by process, in the order of payment."""
         self.wrong: Counter[int | str] = Counter()
@@ -53,6 +60,11 @@ class Sponsor:
     def results(self) -> int:
         """The number of distinct verified results."""
         return sum(len(primes) for primes in self.paid.values())
+
+    @property
+    def has_enough_results(self) -> bool:
+        """Whether the run may end once it reaches its energy target."""
+        return self.results >= self._results_min
 
     def judge(self, process: int | str, line: str) -> Verdict:
         """Verifies a result line, unless the process has exceeded its wrong-answer limit."""

@@ -125,6 +125,7 @@ def run_side(
     on_joules: Callable[[str, int, int], None] | None = None,
     wrong_answers_max: int | None = -1,
     keep: dict[str, list[int]] | None = None,
+    results_min: int = 0,
 ) -> Side:
     """Runs the plan under one scheduler.
 
@@ -133,6 +134,7 @@ def run_side(
         on_joules: progress callback; see `scientist_vs_leech`.
         wrong_answers_max: wrong-answer limit per guest; -1 for the default, None for no limit.
         keep: if given, receives the paid primes by guest name.
+        results_min: the run continues past its energy target until it has this many results.
     """
     from maxwell.engine.core.temp_dirs import WorkDir
     from maxwell.lab.result_verifier import WRONG_ANSWERS_MAX, Sponsor
@@ -145,7 +147,7 @@ def run_side(
     with WorkDir() as work_dir:
         directory = work_dir.directory / "published"
         directory.mkdir()
-        with Sponsor(plan, directory, wrong_answers_max=limit) as sponsor:
+        with Sponsor(plan, directory, wrong_answers_max=limit, results_min=results_min) as sponsor:
             if side in ("market", "equal-bids"):
                 from maxwell.lab.maxwell_runner import run_market
 
