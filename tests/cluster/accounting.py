@@ -20,6 +20,7 @@ def check_accounting(
     directory: Path,
     homes: Mapping[str, Collection[str]],
     discounts_ppm: Mapping[str, int] = MappingProxyType({}),
+    full_price: Collection[str] = (),
 ) -> None:
     """Stops all nodes and reconciles their signed receipts. All jobs must have ended.
 
@@ -28,6 +29,7 @@ def check_accounting(
         directory: any working directory.
         homes: the names of the jobs submitted to each node, by node name.
         discounts_ppm: the evacuation discount of the remote jobs on each node, by node name.
+        full_price: the names of the jobs that were not evacuated, and so get no discount.
     """
     supplies = {member.name: _settled(member) for member in members}
     receipts: dict[str, list[Receipt]] = {}
@@ -43,7 +45,9 @@ def check_accounting(
         ]
         assert sum(used) == burned, f"{name} has burned other credits than its jobs joules"
         remote_costs = [
-            _paid(receipt) - receipt.energy("energy_uj") * discounts_ppm.get(other, 0) // 1_000_000
+            _paid(
+                receipt, 0 if receipt.identity.name in full_price else discounts_ppm.get(other, 0)
+            )
             for other, found in receipts.items()
             if other != name
             for receipt in found
@@ -72,5 +76,6 @@ def _final_receipts(state: Path) -> Iterator[Receipt]:
                 yield placed.receipt
 
 
-def _paid(receipt: Receipt) -> int:
-    return receipt.credits("leased") - receipt.credits("returned") - receipt.credits("balance")
+def _paid(receipt: Receipt, discount_ppm: int) -> int:
+    charged = receipt.credits("leased") - receipt.credits("returned") - receipt.credits("balance")
+    return charged - receipt.energy("energy_uj") * discount_ppm // 1_000_000

@@ -6,24 +6,30 @@ have their own namespace and no route to the outside.
 
 from __future__ import annotations
 
+import ctypes
 import json
 import os
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import count
 from pathlib import Path
+from types import MappingProxyType
 from typing import Final, Literal
 
 import pytest
 
 from cluster.nodes import Member, cluster
+from cluster.replicated_cluster import await_replicated
 from maxwell.cluster.transport.local_nats_server import find_server
+from support.program import HANG_S
 
 NETWORK: Final = "192.0.2"
 """Reserved for documentation by RFC 5737."""
 PORT: Final = 4222
 ROUTE_PORT: Final = 6222
+CLONE_NEWNET: Final = 0x4000_0000
 _numbers: Final = count()
 
 Link = Literal["engine", "nodes"]
@@ -89,6 +95,17 @@ class Hosts:
         """Returns the command prefix that runs a program on a host."""
         return ("nsenter", f"--net=/run/netns/{self.namespace(name)}", "--")
 
+    def call(self, name: str, function: Callable[[], object]) -> None:
+        """Calls a function on a thread that is in a host's network namespace."""
+
+        def enter_and_call() -> None:
+            with Path("/run/netns", self.namespace(name)).open("rb") as namespace:
+                assert ctypes.CDLL(None).setns(namespace.fileno(), CLONE_NEWNET) == 0
+            function()
+
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(enter_and_call).result()
+
     def remove(self) -> None:
         """Deletes all of the namespaces."""
         for namespace in (*map(self.namespace, self.addresses), self._bridge_namespace):
@@ -132,7 +149,7 @@ class Server:
     def kill(self) -> None:
         """Kills the server to simulate a crash."""
         self.process.kill()
-        self.process.wait(60)
+        self.process.wait(HANG_S)
 
 
 class NamespacedCluster:
@@ -141,9 +158,16 @@ class NamespacedCluster:
     def __init__(self, hosts: Hosts, servers: list[Server], members: list[Member]) -> None:
         self.hosts, self.servers, self.members = hosts, servers, members
 
+    def await_replicated(self) -> None:
+        """Waits until every server has caught up."""
+        url = ",".join(server.url for server in self.servers)
+        self.hosts.call("a", lambda: await_replicated(url))
+
 
 @contextmanager
-def namespaced_cluster(directory: Path, *options: str) -> Iterator[NamespacedCluster]:
+def namespaced_cluster(
+    directory: Path, options_of: Mapping[str, tuple[str, ...]] = MappingProxyType({})
+) -> Iterator[NamespacedCluster]:
     """Runs servers `s1` to `s3` and nodes `a`, `b` and `c`, and cleans up on exit."""
     hosts = Hosts()
     with ExitStack() as stack:
@@ -161,6 +185,6 @@ def namespaced_cluster(directory: Path, *options: str) -> Iterator[NamespacedClu
         url = ",".join(server.url for server in servers)
         inside = {name: hosts.command_prefix(name) for name in nodes}
         members = stack.enter_context(
-            cluster(directory, *nodes, options=options, url=url, inside=inside)
+            cluster(directory, *nodes, options_of=options_of, url=url, inside=inside)
         )
         yield NamespacedCluster(hosts, servers, members)

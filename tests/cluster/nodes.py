@@ -13,9 +13,9 @@ from types import MappingProxyType
 
 from maxwell.api.state_dir import read_connection_info
 from maxwell.client.sync import SyncNode, connect_sync
-from maxwell.cluster.node_api_models import ClusterNode, nodes
+from maxwell.cluster.node_api_models import ClusterNode, drain, nodes
 from maxwell.cluster.transport.local_nats_server import LocalServer
-from support.program import await_true
+from support.program import HANG_S, await_true
 
 
 class Member:
@@ -66,6 +66,9 @@ class Member:
     def nodes(self) -> dict[str, ClusterNode]:
         return {node.name: node for node in self.client.ask(nodes())}
 
+    def has_lease(self) -> bool:
+        return bool(self.nodes()[self.name].has_lease)
+
     def signal_all(self, number: int) -> None:
         """Sends a signal to the node and all of its descendants."""
         for pid in reversed(tree(self.process.pid)):
@@ -74,13 +77,32 @@ class Member:
     def kill(self) -> None:
         self.client.close()
         self.process.kill()
-        self.process.wait(60)
+        self.process.wait(HANG_S)
 
     def stop(self) -> None:
         self.client.close()
         if self.process.poll() is None:
             self.process.send_signal(signal.SIGTERM)
-            self.process.wait(60)
+            self.process.wait(HANG_S)
+
+
+@contextmanager
+def placing_on(target: Member, members: list[Member]) -> Iterator[None]:
+    """Sends new jobs to one node by draining the others, which must have no jobs yet."""
+
+    def set_draining(*, on: bool) -> None:
+        others = [member.name for member in members if member is not target]
+        for name in others:
+            target.client.ask(drain(name, on=on))
+        state = "draining" if on else "up"
+        await_true(
+            f"the other nodes are {state}",
+            lambda: all(m.nodes()[name].state == state for m in members for name in others),
+        )
+
+    set_draining(on=True)
+    yield
+    set_draining(on=False)
 
 
 def tree(pid: int) -> list[int]:

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from types import MappingProxyType
 
 from nats.errors import Error as NatsError
 
 from cluster.nodes import Member, cluster
-from maxwell.cluster.transport.jetstream import STREAM, connect
+from maxwell.cluster.transport.jetstream import REPLICAS, STREAM, connect
 from maxwell.cluster.transport.local_nats_server import LocalServer, local_servers
 from maxwell.errors import MaxwellError
+from support.program import HANG_S
 
 
 class ReplicatedCluster:
@@ -33,30 +35,39 @@ class ReplicatedCluster:
             server.close()
 
     def leader(self) -> LocalServer:
-        """Returns the current stream leader."""
-        return self.servers[int(asyncio.run(self._leader()).removeprefix("s"))]
+        """Returns the stream leader, once both followers have caught up."""
+        return self.servers[int(await_replicated(self.url).removeprefix("s"))]
 
-    async def _leader(self) -> str:
-        client = await connect(self.url, "looker")
+
+def await_replicated(url: str) -> str:
+    """Waits until the stream can survive the loss of any server; returns its leader's name."""
+
+    async def leader() -> str:
+        client = await connect(url, "observer")
         try:
             while True:
                 with suppress(TimeoutError, NatsError):
-                    info = await client.jetstream(timeout=5).stream_info(STREAM)
-                    if info.cluster.leader:
-                        return info.cluster.leader
+                    group = (await client.jetstream(timeout=1).stream_info(STREAM)).cluster
+                    followers = [replica for replica in group.replicas or () if replica.current]
+                    if group.leader and len(followers) == REPLICAS - 1:
+                        return group.leader
                 await asyncio.sleep(0.1)
         finally:
             await client.close()
 
+    return asyncio.run(asyncio.wait_for(leader(), HANG_S))
+
 
 @contextmanager
-def replicated_cluster(directory: Path, *options: str) -> Iterator[ReplicatedCluster]:
+def replicated_cluster(
+    directory: Path, options_of: Mapping[str, tuple[str, ...]] = MappingProxyType({})
+) -> Iterator[ReplicatedCluster]:
     """Starts the servers and nodes `a`, `b` and `c`, and stops them on exit."""
     replicated = ReplicatedCluster(directory)
     try:
         replicated.start()
         with cluster(
-            directory, "a", "b", "c", url=replicated.url, options=options
+            directory, "a", "b", "c", url=replicated.url, options_of=options_of
         ) as replicated.members:
             yield replicated
     finally:

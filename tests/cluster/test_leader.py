@@ -10,15 +10,15 @@ from pathlib import Path
 import pytest
 
 from cluster.accounting import check_accounting
-from cluster.nodes import Member
+from cluster.nodes import Member, placing_on
 from cluster.probe_job import ProbeJob
 from cluster.replicated_cluster import ReplicatedCluster, replicated_cluster
-from maxwell.cluster.demo import NODE_CONFIG
-from maxwell.cluster.node_api_models import drain, fail_fan
+from cluster.sensors import DISCOUNT_PPM, Sensors
+from maxwell.cluster.node_api_models import drain
 from maxwell.errors import MaxwellError
 from support.program import await_true
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 @pytest.fixture
@@ -89,23 +89,24 @@ def await_progress(generators: list[LoadGenerator]) -> None:
 
 @pytest.mark.parametrize("is_hot", [False, True])
 def test_leader_crash_during_migration(tmp_path: Path, *, is_hot: bool) -> None:
-    """Migration is triggered by a drain or by a fan failure."""
-    file = tmp_path / "node.toml"
-    file.write_text(NODE_CONFIG)
-    with replicated_cluster(tmp_path, str(file)) as replicated:
+    """Migration is triggered by a drain or by overheating."""
+    sensors = Sensors(tmp_path)
+    with replicated_cluster(tmp_path, sensors.options_of) as replicated:
         a, b, _ = replicated.members
-        jobs: dict[str, ProbeJob] = {}
-        busy: list[str] = []
-        while len(jobs) < 6 or len(jobs_on_b(a, busy)) < 2:
-            assert len(jobs) < 40
-            name = f"job-{len(jobs)}"
-            jobs[name] = ProbeJob(a, tmp_path, name, restart="lost")
-            busy.append(a.client.submit("samples:spin.wasm", funds="1 kJ", restart="lost").name)
+        with placing_on(b, replicated.members):
+            busy = [
+                a.client.submit("samples:spin.wasm", funds="1 kJ", restart="lost").name
+                for _ in range(2)
+            ]
+            jobs = {name: ProbeJob(a, tmp_path, name, restart="lost") for name in ("b1", "b2")}
+            names = [*busy, *jobs]
+            await_true("b runs the jobs", lambda: jobs_on_b(a, names) == names)
+        jobs |= {f"job-{n}": ProbeJob(a, tmp_path, f"job-{n}", restart="lost") for n in range(4)}
         await_true("all jobs have started", lambda: all(job.length for job in jobs.values()))
+        elsewhere = jobs.keys() - jobs_on_b(a, list(jobs))
         leader = replicated.leader()
         if is_hot:
-            b.client.ask(fail_fan("b"))
-            await_true("node b overheats", lambda: b.nodes()["b"].heat in ("distress", "asleep"))
+            sensors.overheat("b", seen_by=b)
         else:
             a.client.ask(drain("b", on=True))
         leader.kill()
@@ -124,9 +125,11 @@ def test_leader_crash_during_migration(tmp_path: Path, *, is_hot: bool) -> None:
             a.client.process(name).kill()
         for job in jobs.values():
             job.check()
-        check_accounting(replicated.members, tmp_path, {"a": [*jobs, *busy]})
+        discounts_ppm = {"c": DISCOUNT_PPM} if is_hot else {}
+        homes = {"a": [*jobs, *busy]}
+        check_accounting(replicated.members, tmp_path, homes, discounts_ppm, elsewhere)
 
 
 def jobs_on_b(member: Member, names: list[str]) -> list[str]:
-    found = {process.name for process in member.client.processes() if process.node == "b"}
+    found = {p.name for p in member.client.processes() if p.node == "b" and p.pid}
     return [name for name in names if name in found]

@@ -13,16 +13,20 @@ import pytest
 
 from cluster.accounting import check_accounting
 from cluster.hosts import Link, NamespacedCluster, namespaced_cluster
-from cluster.nodes import Member
+from cluster.nodes import Member, placing_on
 from cluster.probe_job import ProbeJob
+from cluster.sensors import DISCOUNT_PPM, Sensors
 from maxwell.api.models import Process
-from maxwell.cluster.demo import NODE_CONFIG
-from maxwell.cluster.node_api_models import fail_fan
+from maxwell.cluster.core.assignment import COORDINATOR_DELAY_MS, OFFER_TIMEOUT_MS, REOFFER_DELAY_MS
+from maxwell.cluster.core.state_schema import LEASE_MS, MARGIN_MS
 from support.program import await_true
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
-LEASE_S = 20
+TAKEOVER_S = (LEASE_MS + MARGIN_MS) / 1_000
+"""After this long, a node without a new heartbeat has lost its lease and peers take its jobs."""
+RETRY_S = (COORDINATOR_DELAY_MS + OFFER_TIMEOUT_MS + REOFFER_DELAY_MS) / 1_000
+"""Covers a complete attempt to assign a job, and the delay before the next one."""
 
 
 @pytest.fixture
@@ -51,6 +55,20 @@ def submit_probes(member: Member, directory: Path, restart: str) -> dict[str, Pr
     return found
 
 
+def assert_leases_are_renewed(members: list[Member]) -> None:
+    """Outlasts the current leases, and checks that no node is declared dead before it renews."""
+    end = time.monotonic() + TAKEOVER_S
+
+    def are_renewed() -> bool:
+        time.sleep(0.5)
+        is_late = time.monotonic() > end
+        for member in members:
+            assert {node.state for node in member.nodes().values()} == {"up"}, member.name
+        return is_late and all(member.has_lease() for member in members)
+
+    await_true("all nodes renew their leases", are_renewed)
+
+
 def stop_and_verify(members: list[Member], jobs: dict[str, ProbeJob], directory: Path) -> None:
     for name, job in jobs.items():
         members[0].client.process(name).kill()
@@ -74,7 +92,7 @@ def test_partition_from_nats_pauses_jobs(
         lambda: all(len(jobs[name].attempts) == 2 for name in moved),
     )
     lengths = {name: jobs[name].length for name in paused}
-    time.sleep(LEASE_S)
+    time.sleep(RETRY_S)
     assert {name: jobs[name].length for name in paused} == lengths
     assert all(a.client.process(name).info().state == "unknown" for name in paused)
     hosts.hosts.reconnect("b", *links)
@@ -93,7 +111,7 @@ def test_partition_from_peers_keeps_jobs_running(hosts: NamespacedCluster, tmp_p
     jobs = submit_probes(a, tmp_path, "lost")
     before = placements(a)
     hosts.hosts.disconnect("b", "nodes")
-    time.sleep(2 * LEASE_S)
+    assert_leases_are_renewed(hosts.members)
     lengths = {name: job.length for name, job in jobs.items()}
     await_true("the jobs resume", lambda: all(job.length > lengths[n] for n, job in jobs.items()))
     late = submit_probes(a, tmp_path, "never")
@@ -108,37 +126,42 @@ def test_failover_from_unresponsive_server(hosts: NamespacedCluster, tmp_path: P
     jobs = submit_probes(a, tmp_path, "lost")
     before = placements(a)
     for server in hosts.servers:
+        hosts.await_replicated()
         hosts.hosts.disconnect(server.name, "engine")
-        time.sleep(2 * LEASE_S)
+        assert_leases_are_renewed(hosts.members)
         assert placements(a) == before
         hosts.hosts.reconnect(server.name, "engine")
-        time.sleep(LEASE_S)  # Let the server catch up before the next one fails.
+    hosts.await_replicated()
     assert all(len(job.attempts) == 1 for job in jobs.values())
     stop_and_verify(hosts.members, jobs, tmp_path)
 
 
 def test_isolated_hot_node_pauses_jobs(tmp_path: Path) -> None:
-    file = tmp_path / "node.toml"
-    file.write_text(NODE_CONFIG)
-    with namespaced_cluster(tmp_path, str(file)) as found:
+    sensors = Sensors(tmp_path)
+    with namespaced_cluster(tmp_path, sensors.options_of) as found:
         a, b, _ = found.members
-        names: list[str] = []
-        while len(names) < 6 or len(jobs_on_b(a)) < 2:
-            names.append(a.client.submit("samples:spin.wasm", funds="1 kJ", restart="lost").name)
+        with placing_on(b, found.members):
+            # The bid exceeds any heat surcharge. Throttled jobs could draw so little power that the
+            # node would move them through NATS without an offer from a peer.
+            names = [
+                a.client.submit("samples:spin.wasm", funds="1 MJ", bid=256, restart="lost").name
+                for _ in range(2)
+            ]
+            await_true(
+                "b runs the jobs", lambda: all(b.client.process(n).info().energy_uj for n in names)
+            )
         found.hosts.disconnect("b", "nodes")
-        b.client.ask(fail_fan("b"))
-        hot = jobs_on_b(a)
-        await_true("node b overheats", lambda: a.nodes()["b"].heat in ("distress", "asleep"))
+        sensors.overheat("b", seen_by=a)
         await_true(
             "the jobs pause",
             lambda: all(p.state == "broke" for p in b.client.processes() if p.node == "b"),
         )
-        assert jobs_on_b(a) == hot
+        assert jobs_on_b(a) == set(names)
         found.hosts.reconnect("b", "nodes")
         await_true("peers take over the jobs", lambda: not jobs_on_b(a))
         for name in names:
             a.client.process(name).kill()
-        check_accounting(found.members, tmp_path, {"a": names})
+        check_accounting(found.members, tmp_path, {"a": names}, {"c": DISCOUNT_PPM})
 
 
 def jobs_on_b(member: Member) -> set[str]:

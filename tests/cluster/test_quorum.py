@@ -10,12 +10,15 @@ import pytest
 from cluster.accounting import check_accounting
 from cluster.probe_job import ProbeJob
 from cluster.replicated_cluster import accepts_job, replicated_cluster
+from maxwell.cluster.core.state_schema import HEARTBEAT_MS, LEASE_MS, MARGIN_MS
 from maxwell.errors import MaxwellError
 from support.program import await_true
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
-OUTAGE_S = 60
+OUTAGE_S = (LEASE_MS + MARGIN_MS + 2 * HEARTBEAT_MS) / 1_000
+"""Outlasts the point at which a node with a lease would take over a silent peer's jobs."""
+PAUSE_S = HEARTBEAT_MS / 1_000
 
 
 def test_jobs_pause_until_quorum_recovers(tmp_path: Path) -> None:
@@ -33,8 +36,10 @@ def test_jobs_pause_until_quorum_recovers(tmp_path: Path) -> None:
         deadline = time.monotonic() + OUTAGE_S
         with pytest.raises(MaxwellError):
             c.client.submit("samples:leech.wasm", name="refused", funds="0.02 J")
-        time.sleep(max(0, deadline - time.monotonic()))
+        await_true("all leases expire", lambda: not any(m.has_lease() for m in (a, b, c)))
+        time.sleep(max(0, deadline - PAUSE_S - time.monotonic()))
         lengths = {name: job.length for name, job in jobs.items()}
+        time.sleep(PAUSE_S)
         assert all(member.client.info().uptime_ms for member in replicated.members)
         assert {name: job.length for name, job in jobs.items()} == lengths
         for server in replicated.servers[:2]:
