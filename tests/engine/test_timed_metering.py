@@ -17,7 +17,7 @@ import pytest
 
 from maxwell.config import load_fleet
 from maxwell.module_resolver import resolve_module
-from support.fleets import process, run
+from support.fleets import consumed, process, run
 from support.guests import (
     REPOSITORY,
     SAMPLES,
@@ -44,7 +44,7 @@ def test_timed_modules_are_billed_for_cpu_time_and_terminated(tmp_path: Path) ->
     result = run(
         [
             process("hello", "samples:hello.wasm"),
-            process("sieve", "samples:sieve.wasm", args=["2000000", "5"]),
+            process("sieve", "samples:sieve.wasm", args=["2000000", "5"], funds="90 J"),
             process("broke", "samples:spin.wasm", funds="200 mJ"),
             process("late", "samples:spin.wasm", funds="90 J", deadline="300 ms"),
             process("sleeper", "samples:sleeper.wasm", deadline="400 ms"),
@@ -142,7 +142,7 @@ def test_slice_shares_are_proportional_to_bids(seconds: int) -> None:
         metering="timed",
         slice="50 us",
         temperature_log2=0,
-        duration=f"{seconds} s",
+        until=consumed(2.5 * seconds),
     )
     assert set(result.outcomes.values()) == {"deadline"}
     assert chi_square([result[name].slices for name in bids], list(bids.values())) < 30.7
@@ -160,15 +160,15 @@ WAKER = """(module
             (br 0))))"""
 
 
+@pytest.mark.alone
 def test_frequent_wakeups_shorten_slices(tmp_path: Path) -> None:
     """Context switches evict CPU caches, so slices grow unless a guest wakes often."""
     means: list[float] = []
     waker = process("waker", write(tmp_path, "waker", wasm(WAKER)), funds="900 J")
     for others in ([], [waker]):
         spins = [process(name, "samples:spin.wasm", funds="900 J") for name in ("a", "b")]
-        result = run([*spins, *others], deterministic=False, metering="timed", duration="1 s")
-        if not others and result["a"].cpu_ns + result["b"].cpu_ns < 400_000_000:
-            pytest.skip("slices grow with recent CPU time, and the host gave the cell too little")
+        until = consumed(2 if others else 5)
+        result = run([*spins, *others], deterministic=False, metering="timed", until=until)
         means.append(sum(result[name].cpu_ns / result[name].slices for name in ("a", "b")))
     assert means[0] > 3 * means[1]
 
@@ -186,7 +186,7 @@ def test_guest_that_delays_preemption_gains_no_share(tmp_path: Path) -> None:
         ],
         deterministic=False,
         metering="timed",
-        duration="1 s",
+        until=consumed(2.5),
     )
     assert result["silent"].cpu_ns < 3 * result["loop"].cpu_ns
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from maxwell.records.status_snapshot import NodeView
 from support.fleets import Run, exited, process, run
 from support.guests import SLEEP_FOREVER, SPIN_FOREVER, program, write
 
@@ -29,10 +30,12 @@ def sender(to: int, credits: int, *, wait_ms: int = 0, after: str = SLEEP_FOREVE
     )
 
 
-def balance_reporter(wait_ms: int) -> bytes:
-    """Builds a guest that sleeps, then exits with its balance in thousands of credits."""
+def balance_reporter(above: int) -> bytes:
+    """Builds a guest that awaits a higher balance, then exits with it in thousands of credits."""
     return program(
-        f"""(drop (call $sleep (i64.const {wait_ms * MILLISECONDS})))
+        f"""(loop $on
+          (drop (call $sleep (i64.const {100 * MILLISECONDS})))
+          (br_if $on (i64.le_u (call $balance) (i64.const {above}))))
         (call $exit (i32.wrap_i64 (i64.div_u (call $balance) (i64.const 1000))))"""
     )
 
@@ -49,7 +52,7 @@ def test_transfer_credits_the_recipient(tmp_path: Path, cells: int, deterministi
     result = run(
         [
             process("giver", write(tmp_path, "giver", sender(2, 40_000)), funds="100 mJ"),
-            process("taker", write(tmp_path, "taker", balance_reporter(500)), funds="20 mJ"),
+            process("taker", write(tmp_path, "taker", balance_reporter(21_000)), funds="20 mJ"),
         ],
         cells=cells,
         deterministic=deterministic,
@@ -277,6 +280,11 @@ def test_transfer_reaches_migrated_process(tmp_path: Path) -> None:
     """
     spin = write(tmp_path, "spin", program(SPIN_FOREVER))
     giver = write(tmp_path, "giver", sender(2, 40_000, wait_ms=700))
+
+    def has_arrived(view: NodeView) -> bool:
+        shown = {one.name: one for one in view.processes}
+        return shown["taker"].balance_credits > 90_000 or shown["taker"].outcome is not None
+
     result = run(
         [
             process("giver", giver, funds="200 J"),
@@ -286,7 +294,8 @@ def test_transfer_reaches_migrated_process(tmp_path: Path) -> None:
         ],
         cells=2,
         deterministic=False,
-        duration="1200 ms",
+        duration="200 s",
+        until=has_arrived,
     )
     assert result["taker"].cell == result["giver"].cell, "it was taken, or this shows nothing"
     assert net_received(result, "taker", 90_000) == 40_000

@@ -12,7 +12,9 @@ from typing import cast
 
 import pytest
 
+from maxwell.engine.core.clock import EPOCH_NS
 from maxwell.records.events import read_events
+from maxwell.records.run_metrics import ProcessRecord
 from maxwell.records.status_snapshot import NodeView
 from support.fleets import Run, exited, process, run
 from support.guests import REPOSITORY, SLEEP_FOREVER, hostile_set, program, write
@@ -50,30 +52,29 @@ funds = "300 J"
 
 
 class CellKiller:
-    """Kills a cell of this process's run at given epochs."""
+    """Kills a cell of this process's run, at the first view that is not before a given epoch."""
 
-    def __init__(self, *epochs: int) -> None:
-        self.epochs = set(epochs)
-        self.count = 0
+    def __init__(self, epoch: int) -> None:
+        self.at_ns = epoch * EPOCH_NS
         self.killed: list[int] = []
 
     def __call__(self, view: NodeView) -> None:
-        self.count += 1
-        if self.count in self.epochs:
+        if not self.killed and view.elapsed_ns >= self.at_ns:
             pid = cells_of(os.getpid())[0]
             self.killed.append(pid)
             kill(pid)
+            await_true("the cell has exited", lambda: not is_running(pid))
 
 
 def run_with_cell_killer(tmp_path: Path, killer: CellKiller, *, deterministic: bool) -> Run:
     sleeper = write(tmp_path, "sleepy", program(SLEEP_FOREVER))
     return run(
         [
-            process("a", "samples:spin.wasm", funds="9 J"),
-            process("b", "samples:leech.wasm", funds="9 J"),
-            process("c", sleeper, funds="9 J"),
-            process("d", sleeper, funds="9 J"),
-            process("late", "samples:hello.wasm", funds="1 J", start_after="700 ms"),
+            process("a", "samples:spin.wasm", funds="90 J"),
+            process("b", "samples:leech.wasm", funds="90 J"),
+            process("c", sleeper, funds="90 J"),
+            process("d", sleeper, funds="90 J"),
+            process("late", "samples:hello.wasm", funds="10 J", start_after="700 ms"),
         ],
         cells=2,
         deterministic=deterministic,
@@ -102,7 +103,7 @@ def test_killed_cell_loses_only_its_own_processes(tmp_path: Path, deterministic:
         if name in lost:
             assert "SIGKILL" in record.reason
             # Its unspent credits are refunded to its account.
-            assert record.paid_credits + record.returned_credits == 9_000_000
+            assert record.paid_credits + record.returned_credits == 90_000_000
         else:
             assert record.cell != cell
             assert record.outcome == "deadline"
@@ -163,7 +164,7 @@ def test_killed_cell_conserves_staked_credits(tmp_path: Path, deterministic: boo
             }
         ],
         deterministic=deterministic,
-        duration="1 s",
+        duration="200 s",
         on_view=killer,
         out=tmp_path / "run",
     )
@@ -185,14 +186,17 @@ def test_the_only_cell_is_killed(tmp_path: Path) -> None:
     )
     record = result["a"]
     assert record.outcome == "lost"
-    assert record.paid_credits + record.returned_credits == 9_000_000
+    assert record.paid_credits + record.returned_credits == 90_000_000
     assert record.energy_uj > 0
 
 
 def test_a_killed_cell_accounts_for_all_but_its_last_slice(tmp_path: Path) -> None:
     """Shared-memory slots outlive the cell, so the energy used so far is still billed."""
     result = run(
-        [process("a", "samples:spin.wasm", funds="90 J"), process("b", "samples:leech.wasm")],
+        [
+            process("a", "samples:spin.wasm", funds="90 J"),
+            process("b", "samples:leech.wasm", funds="90 J"),
+        ],
         deterministic=False,
         on_view=CellKiller(5),
         duration="60 s",
@@ -394,47 +398,59 @@ def slow_module() -> bytes:
 
 def test_unresponsive_cell_does_not_block_others(tmp_path: Path) -> None:
     """Sampling continues while one cell is stopped, and the run settles normally."""
-    (tmp_path / "f.toml").write_text(ENDLESS.replace("[node]", '[node]\nduration = "1500 ms"'))
-    with started("run", "f.toml", "--out", "run", cwd=tmp_path) as child:
-        await_true(
-            "both started", lambda: count_events(tmp_path / "run", "started") == 2, while_runs=child
-        )
-        cell = cells_of(child.pid)[0]
-        os.kill(cell, signal.SIGSTOP)
-        try:
-            await_true(
-                "views go on",
-                lambda: count_events(tmp_path / "run", "sample") >= 5,
-                while_runs=child,
-            )
-        finally:
-            os.kill(cell, signal.SIGCONT)
-        assert child.wait(HANG_S) == 0
-    assert report_of(tmp_path / "run")["conservation_ok"] is True
+    stopped: list[int] = []
+    samples_before = 0
+
+    def stop_for_five_samples(view: NodeView) -> bool:
+        nonlocal samples_before
+        samples = count_events(tmp_path / "run", "sample")
+        if not stopped and all(shown.energy_uj for shown in view.processes):
+            stopped.append(cells_of(os.getpid())[0])
+            os.kill(stopped[0], signal.SIGSTOP)
+            samples_before = samples
+        if not stopped or samples < samples_before + 5:
+            return False
+        os.kill(stopped[0], signal.SIGCONT)
+        return True
+
+    result = run(
+        [process(name, f"samples:{name}.wasm", funds="900 J") for name in ("spin", "leech")],
+        cells=2,
+        deterministic=False,
+        duration="200 s",
+        until=stop_for_five_samples,
+        out=tmp_path / "run",
+    )
+    assert count_events(tmp_path / "run", "sample") >= samples_before + 5
+    assert result.outcomes == {"spin": "deadline", "leech": "deadline"}
+    assert not result.events("cell_lost")
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("deterministic", [True, False])
 def test_restarted_cell_continues_run_clock(tmp_path: Path, deterministic: bool) -> None:
     """A restarted cell continues the run's clock, so timestamps stay ordered."""
+    start_ms = 300 if deterministic else 1_500  # Leaves a loaded host time to restart the cell.
+    late = {"start_after": f"{start_ms} ms", "deadline": "400 ms"}
     result = run(
         [
-            process("a", "samples:spin.wasm", funds="9 J"),
-            process("b", "samples:spin.wasm", funds="9 J"),
-            process("c", "samples:spin.wasm", funds="9 J", start_after="300 ms", deadline="400 ms"),
+            process("a", "samples:spin.wasm", funds="900 J"),
+            process("b", "samples:spin.wasm", funds="900 J"),
+            process("c", "samples:spin.wasm", funds="900 J", **late),
         ],
         cells=2,
         deterministic=deterministic,
-        duration="1 s",
+        duration="200 s",
+        until=exited("c"),
         on_view=CellKiller(1),
         out=tmp_path / "run",
     )
     a, c = result["a"], result["c"]
     assert (a.outcome, c.outcome, c.cell) == ("lost", "deadline", a.cell)
-    assert a.born_ns <= a.died_ns <= 300e6
+    assert a.born_ns <= a.died_ns <= start_ms * 1e6
     # The clocks of cells and parent begin within an epoch of each other.
-    assert c.born_ns >= 200e6
-    assert c.died_ns - c.born_ns == pytest.approx(400e6, abs=50e6)
+    assert c.born_ns >= start_ms * 1e6 - EPOCH_NS
+    assert_ended_between(c, 350e6, 450e6, deterministic=deterministic)
 
 
 @pytest.mark.parametrize("deterministic", [True, False])
@@ -443,8 +459,17 @@ def test_a_deadline_counts_from_the_start(tmp_path: Path, deterministic: bool) -
     result = run(
         [process("a", "samples:spin.wasm", start_after="150 ms", deadline="250 ms")],
         deterministic=deterministic,
-        duration="2 s",
+        duration="200 s",
     )
     a = result["a"]
     assert a.outcome == "deadline"
-    assert 249e6 <= a.died_ns - a.born_ns <= 400e6
+    assert_ended_between(a, 249e6, 400e6, deterministic=deterministic)
+
+
+def assert_ended_between(
+    spinner: ProcessRecord, low_ns: float, high_ns: float, *, deterministic: bool
+) -> None:
+    """A loaded host can delay the end, but the process must not get CPU time meanwhile."""
+    lifetime_ns = spinner.died_ns - spinner.born_ns
+    assert lifetime_ns >= low_ns
+    assert (lifetime_ns if deterministic else spinner.cpu_ns) <= high_ns

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from maxwell.errors import GuestError
-from support.fleets import Run, process, run
+from support.fleets import Run, consumed, process, run
 from support.guests import hostile, hostile_expected, hostile_names, write
 
 pytestmark = pytest.mark.native
@@ -122,7 +122,8 @@ def test_an_attack_on_the_real_clock(tmp_path: Path, attack: str) -> None:
         deterministic=False,
         # Prices are randomised, so use many short slices to make their averages converge.
         slice="100 us",
-        duration="1 s",
+        duration="200 s",
+        until=consumed(4.5),
         sponsors=[{"name": "academy", "escrow": "1 J"}],
         rewards=[{"name": "primes", "sponsor": "academy", "resolver": "prime", "pays": "1 mJ"}],
         out=tmp_path / "run",
@@ -130,7 +131,7 @@ def test_an_attack_on_the_real_clock(tmp_path: Path, attack: str) -> None:
     assert_defended(result, attack)
     assert result.report.credits.escrowed == 1_000_000
     # The node stayed responsive: at least half of its ten updates per second arrived.
-    assert len(result.views) >= 5
+    assert len(result.views) >= result.views[-1].elapsed_ns // 200_000_000
     assert sum(f.stat().st_size for f in (tmp_path / "run").rglob("*") if f.is_file()) < 64 << 20
     # CPU time is billed to processes, so the attacker cannot shift its cost to the system.
     model, cells = result.report.record.model, result.report.record.cells

@@ -51,6 +51,11 @@ def exited(name: str) -> Callable[[NodeView], bool]:
     return lambda view: any(p.name == name and p.outcome is not None for p in view.processes)
 
 
+def consumed(joules: float) -> Callable[[NodeView], bool]:
+    """Returns an `until` condition that gives the processes the same CPU time on any host."""
+    return lambda view: view.energy.processes >= joules * 1_000_000
+
+
 def run(
     processes: Sequence[Table],
     *,
