@@ -10,6 +10,7 @@ import base64
 import os
 import signal
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import pytest
@@ -26,6 +27,9 @@ from inference.fleet_helpers import (
     network,
     run_inference_fleet,
 )
+from maxwell.engine.core.process_state import ProcessEntry
+from maxwell.engine.placement import Placement
+from maxwell.inference.prover_client import Prover
 from maxwell.observe.interrupted_run import unfinished_process
 from maxwell.proofs import Model, semantics
 from maxwell.proofs.freivalds_check import sums_of
@@ -340,10 +344,21 @@ def provers() -> list[int]:
 
 
 @pytest.mark.alone
-def test_nothing_is_paid_twice_after_a_cell_was_killed(tmp_path: Path) -> None:
+def test_nothing_is_paid_twice_after_a_cell_was_killed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     killer = Killer("cell")
+    place = Placement.place
+    entries: dict[str, ProcessEntry] = {}
+
+    def place_second_after_first_is_lost(placement: Placement, entry: ProcessEntry) -> None:
+        entries[entry.config.name] = entry
+        if entry.config.name == "first" or entries["first"].exit_status is not None:
+            place(placement, entry)
+
+    monkeypatch.setattr(Placement, "place", place_second_after_first_is_lost)
     result = run_inference_fleet(
-        [inference_process("first"), inference_process("second", start_after="2 s")],
+        [inference_process("first"), inference_process("second")],
         tier="T3",
         rows=16,
         directory=tmp_path,
@@ -430,24 +445,27 @@ def test_the_example_runs_audits_and_explains(tmp_path: Path) -> None:
 
 
 @pytest.mark.alone
-def test_abandoned_job_is_billed_at_estimate(tmp_path: Path) -> None:
+def test_abandoned_job_is_billed_at_estimate(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The node enforces the deadline without waiting for the paused prover."""
     stopped: list[int] = []
+    submit = Prover.submit
 
-    def stop(view: NodeView) -> None:
-        del view
+    def stop_and_submit(prover: Prover, *args: Any, **kwargs: Any) -> None:
         if not stopped:
             stopped.extend(provers())
             os.kill(stopped[0], signal.SIGSTOP)
+        submit(prover, *args, **kwargs)
 
+    monkeypatch.setattr(Prover, "submit", stop_and_submit)
     result = run_inference_fleet(
         [inference_process("t", deadline="2 s")],
         tier="T3",
         directory=tmp_path,
         deterministic=False,
         cells=1,
-        duration="10 s",
-        on_view=stop,
+        duration="200 s",
     )
     record = result["t"]
     assert record.outcome == "deadline"

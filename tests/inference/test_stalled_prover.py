@@ -164,6 +164,7 @@ def test_timely_delivery_is_paid_despite_slow_verification(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, tier: str
 ) -> None:
     kind = "audit" if tier == "T1" else "check"
+    start_with_ready_prover(monkeypatch)
     holder = ProverPauser(monkeypatch, kind, 4_000_000_000)
     module = "samples:thinker.wasm"
     if tier == "T1":
@@ -184,6 +185,18 @@ def test_timely_delivery_is_paid_despite_slow_verification(
     assert (record.claims_paid, record.claims_refused) == (1, 0)
     assert record.earned_credits == price(4)
     assert len(result.events("order")) == 1, "the order must not be reassigned"
+
+
+def start_with_ready_prover(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Delays the run until the prover has loaded, so that loading cannot make an order expire."""
+    start = Prover.__init__
+
+    def start_and_wait(prover: Prover, *args: Any, **kwargs: Any) -> None:
+        start(prover, *args, **kwargs)
+        await_true("the prover has started", provers)
+        await_true("the prover is idle", IdleDetector(provers()[0]))
+
+    monkeypatch.setattr(Prover, "__init__", start_and_wait)
 
 
 def correct_sums() -> bytes:
