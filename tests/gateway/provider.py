@@ -12,10 +12,14 @@ import re
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Self
 from urllib.parse import urlsplit
+
+from maxwell.gateway.handle import Gateway
+from support.program import HANG_S, await_true
 
 OPENAI_KEY = "sk-the-callers-own"
 ANTHROPIC_KEY = "sk-ant-the-callers-own"
@@ -79,10 +83,9 @@ class Handler(BaseHTTPRequestHandler):
             elif "break" in text:
                 self.close_connection = True
                 self.connection.close()
-            elif "hold" in text:
-                self.server.released.wait(20)
-                self._answer(path, body, text)
             else:
+                if "hold" in text:
+                    self.server.released.wait(HANG_S)
                 if "slow" in text:
                     time.sleep(0.05)
                 self._answer(path, body, text)
@@ -128,7 +131,7 @@ class Handler(BaseHTTPRequestHandler):
             for event in events[: int(cut[1])] if cut else events:
                 self.wfile.write(f"{len(event.encode()):x}\r\n{event}\r\n".encode())
                 if "step" in text:
-                    self.server.steps.acquire(timeout=20)
+                    self.server.steps.acquire(timeout=HANG_S)
             if cut:
                 self.close_connection = True
             else:
@@ -163,6 +166,14 @@ class Provider(ThreadingHTTPServer):
             "ANTHROPIC_API_KEY": ANTHROPIC_KEY,
             "MAXWELL_TARIFF": "/nonexistent/tariff.toml",
         }
+
+    def abandon_call(self, gateway: Gateway, body: dict[str, object]) -> None:
+        """Sends a chat request through a gateway, and disconnects once it has arrived here."""
+        count = len(self.seen)
+        headers = {"Authorization": f"Bearer {gateway.key}", "Content-Type": "application/json"}
+        with closing(HTTPConnection("127.0.0.1", gateway.port)) as connection:
+            connection.request("POST", "/openai/v1/chat/completions", json.dumps(body), headers)
+            await_true("the request has arrived", lambda: len(self.seen) > count)
 
     def counted(self) -> Provider:
         return self

@@ -43,7 +43,6 @@ class Session:
         self.run = GatewayHarness(ThreadGateway(purse, on_step=self.steps.append), environ)
         self.http = self.run.http()
         self.http.headers["anthropic-version"] = "2023-06-01"
-        self.http.timeout = 50
 
     def call(self, api, text="hi", maximum=None, *, model=None, stream=False, **more):
         variable, path, default_model, limit_key = APIS[api]

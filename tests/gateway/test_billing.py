@@ -28,14 +28,17 @@ def test_concurrent_calls_stay_within_spend_limit(provider: Provider, start: Sta
         def call(_: int) -> int:
             try:
                 client.chat.completions.create(
-                    model=MINI, messages=user_messages("slow"), max_completion_tokens=500
+                    model=MINI, messages=user_messages("hold slow"), max_completion_tokens=500
                 )
             except openai.APIStatusError as error:
                 return error.status_code
             return 200
 
         with ThreadPoolExecutor(50) as pool:
-            codes = list(pool.map(call, range(50)))
+            answers = pool.map(call, range(50))
+            wait_until(lambda: provider.peak_concurrency > 1)
+            provider.released.set()
+            codes = list(answers)
         (bill,) = run.close()
     assert set(codes) == {200, 402}
     succeeded = codes.count(200)
@@ -50,7 +53,6 @@ def test_concurrent_calls_stay_within_spend_limit(provider: Provider, start: Sta
         <= SPEND_LIMIT_MICROUSD
     )
     assert purse.reserved == NOTHING
-    assert provider.peak_concurrency > 1
 
 
 def test_parallel_calls_without_token_limit_share_the_budget(start: StartRun) -> None:
@@ -136,13 +138,16 @@ def test_provider_timeout_or_disconnect_is_charged_its_reservation(
             run.openai(max_retries=0).chat.completions.create(
                 model=MINI, messages=user_messages("hold"), max_tokens=1_000
             )
+        (timed_out,) = run.close()
+    with start(purse) as run:
         with pytest.raises(openai.InternalServerError, match="was interrupted"):
             run.openai(max_retries=0).chat.completions.create(
                 model=MINI, messages=user_messages("break"), max_tokens=1_000
             )
-        (bill,) = run.close()
-    assert (bill.calls, bill.failed, bill.reserve_charged) == (2, 2, 2)
-    assert bill.cost_microusd == purse.spent.cost_microusd > 1_200
+        (interrupted,) = run.close()
+    for bill in (timed_out, interrupted):
+        assert (bill.calls, bill.failed, bill.reserve_charged) == (1, 1, 1)
+    assert timed_out.cost_microusd + interrupted.cost_microusd == purse.spent.cost_microusd > 1_200
 
 
 def test_unreachable_provider_is_not_billed(provider: Provider, start: StartRun) -> None:
@@ -166,10 +171,7 @@ def test_call_is_settled_after_client_disconnects(provider: Provider, start: Sta
         next(iter(stream))
         stream.close()
         provider.steps.release(100)
-        with pytest.raises(openai.APITimeoutError):
-            client.with_options(timeout=0.1).chat.completions.create(
-                model=MINI, messages=user_messages("hold")
-            )
+        provider.abandon_call(run.gateway, {"model": MINI, "messages": user_messages("hold")})
         provider.released.set()
         wait_until(lambda: purse.reserved == NOTHING)
         (bill,) = run.close()

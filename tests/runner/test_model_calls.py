@@ -210,15 +210,15 @@ def test_truncated_stream_is_charged_its_reservation(provider: Provider) -> None
 
 def test_command_killed_during_call_is_charged_its_reservation(provider: Provider) -> None:
     code = OPENAI + dedent("""
-        import os, signal, threading
-        threading.Thread(target=ask, args=("step",), kwargs={"stream": True}).start()
-        next(iter(ask("step", stream=True)))
+        import os, signal
+        streams = [ask("step", stream=True) for _ in range(2)]
+        next(streams[1])
         os.kill(os.getpid(), signal.SIGKILL)
     """)
     done = run(provider, code, budget="100 kJ", spend_max="1 USD")
     (bill,) = done.bill.models
     assert done.returncode == -signal.SIGKILL
-    assert bill.calls == len(provider.seen)
+    assert bill.calls == len(provider.seen) == 2
     assert bill.reserve_charged == bill.calls
     assert done.bill.request_credits == bill.energy_uj > 0
     assert done.report.conservation_ok
