@@ -63,7 +63,7 @@ async def check_permissions(address: str) -> None:
         await json_response({"path": scope["path"]})(scope, receive, send)
 
     await Relay(two).serve("box-2", app)
-    await asyncio.sleep(0.1)
+    await store.open()  # A round trip, after which the server has the subscription.
     assert (await Relay(one).request("box-2", "GET", "/v1/node")).body == b'{"path":"/v1/node"}'
     head, chunks = await Relay(one).stream("box-2", "/v1/node")
     assert (head.status, b"".join([chunk async for chunk in chunks])) == (200, head.body)

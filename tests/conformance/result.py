@@ -43,7 +43,7 @@ class Run:
         return [json.loads(line) for line in lines if kind is None or f'"event": "{kind}"' in line]
 
     def await_pause(self, count: int = 1) -> None:
-        await_true(f"pause {count}", lambda: len(self.events("pause")) >= count, within_s=120)
+        await_true(f"pause {count}", lambda: len(self.events("pause")) >= count)
 
     def resume(self) -> None:
         in_directory = Path(self.events("start")[-1]["cwd"], "resume")

@@ -74,7 +74,7 @@ def verify_overrun(mode, model, **limit):
         assert "overrun" in text.replace(str(mode.root), "")
     # A running daemon signs its records in batches, and its audit also lists other jobs.
     listed = re.compile(rf"^(?=.*overrun).*\b{result.run.name}\b", re.MULTILINE)
-    await_true("the audit lists it", lambda: listed.search(mode.audit(result.run)), within_s=60)
+    await_true("the audit lists it", lambda: listed.search(mode.audit(result.run)))
     return result
 
 

@@ -27,7 +27,6 @@ def test_pinned_process_supersedes_a_finished_job(shared_deployment, tmp_path):
                         ("reused", code)
                         in {(p.name, p.exit_code) for p in node.processes(ended=True)}
                     ),
-                    within_s=20,
                 )
                 assert node.process("reused").wait().exit_code == code
                 assert node.process("reused").info().exit_code == code

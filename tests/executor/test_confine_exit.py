@@ -19,7 +19,7 @@ signal.signal(signal.SIGTERM, lambda *_: received.append("SIGTERM"))
 while not received:
     pass
 time.sleep(0.3)
-print(*received)
+print(*received, flush=True)
 """
 ALLOCATE_MEMORY = "import time; held = bytearray(b'x' * 400_000_000); time.sleep(1000)"
 

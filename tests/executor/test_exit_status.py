@@ -53,10 +53,10 @@ def test_fatal_signal_is_reported(number: signal.Signals, outcome: str) -> None:
 
 
 HANDLES_SIGTERM = """
-import signal, sys
+import os, signal
 def end(number, frame):
     print("saved", flush=True)
-    sys.exit(0)
+    os._exit(0)  # Interpreter shutdown could use up the reserve on a slow processor.
 signal.signal(signal.SIGTERM, end)
 while True: pass
 """

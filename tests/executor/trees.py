@@ -82,7 +82,10 @@ say(counted())
 THREADS = """
 import hashlib, threading
 data = bytes(1 << 22)
-threads = [threading.Thread(target=lambda: [hashlib.sha256(data) for _ in range(10)]) for _ in "ab"]
+def work():
+    while time.thread_time() < 0.15:
+        hashlib.sha256(data)
+threads = [threading.Thread(target=work) for _ in "ab"]
 for thread in threads: thread.start()
 for thread in threads: thread.join()
 say(counted())
