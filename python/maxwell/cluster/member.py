@@ -40,7 +40,6 @@ from maxwell.daemon.storage.uploads import CLUSTER_KEY_FILE
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.gateway.environment import configured_providers
 from maxwell.util.user_file_io import put_file
-from maxwell.version import __version__
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -437,7 +436,6 @@ def _with_metrics(before: NodeRow, node: api.Node, full_mw: int) -> NodeRow:
         price_ppm=max(1_000_000, node.price_ppm),
         headroom_mw=max(0, capacity_mw - node.power_mw),
         power_mw=node.power_mw,
-        version=__version__,
         runs_vms=before.runs_vms or has_vm_programs(),
     )
 

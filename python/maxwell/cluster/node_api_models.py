@@ -32,11 +32,25 @@ class ClusterNode(msgspec.Struct, kw_only=True, frozen=True):
     """The thermal state, such as `ok`, `warm` or `distress`; empty without a sensor."""
     temperature_c: float | None
     version: str
+    """The node's Maxwell version. A node older than 0.2.0 may omit it just after it starts."""
     evacuation_price_ppm: int | None = None
     """The lowered price for jobs from an overheated peer, while the node offers or charges it."""
     runs_vms: bool = False
     has_lease: bool | None = None
     """Whether the node that served the request is in contact with the cluster; None for others."""
+
+
+class StandaloneNode(msgspec.Struct, kw_only=True, frozen=True):
+    """The fields of `ClusterNode` that `maxwell node ls` prints for a node outside a cluster."""
+
+    name: str = "standalone"
+    state: Literal["up"] = "up"
+    is_here: bool = True
+    cells: int
+    price_ppm: int
+    power_mw: int
+    jobs: int
+    version: str
 
 
 class Drain(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):

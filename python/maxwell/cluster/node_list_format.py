@@ -10,7 +10,7 @@ from maxwell.observe.number_format import price, watts
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from maxwell.cluster.node_api_models import ClusterNode
+    from maxwell.cluster.node_api_models import ClusterNode, StandaloneNode
 
 
 def node_lines(nodes: Sequence[ClusterNode], width: int | None) -> list[str]:
@@ -29,11 +29,26 @@ def node_lines(nodes: Sequence[ClusterNode], width: int | None) -> list[str]:
         Column(title="headroom", cells=if_up([watts(node.headroom_mw) for node in nodes]), rank=1),
         Column(title="heat", cells=if_up([_heat(node) for node in nodes]), rank=2),
         Column(title="jobs", cells=if_up([f"{node.jobs:,}" for node in nodes]), rank=0),
+        Column(title="version", cells=[node.version or "–" for node in nodes], rank=1),
     ]
     lowered = [node.evacuation_price_ppm for node in nodes]
     if any(ppm is not None for ppm in lowered):
         cells = ["–" if ppm is None else price(ppm) for ppm in lowered]
         columns.insert(4, Column(title="evacuation price", cells=cells, rank=1))
+    return plain_lines(columns, width)
+
+
+def standalone_lines(node: StandaloneNode, width: int | None) -> list[str]:
+    """Returns a header and one line for a node outside a cluster."""
+    columns = [
+        Column(title="name", cells=[node.name], rank=0, justify="left"),
+        Column(title="state", cells=[node.state], rank=0, justify="left"),
+        Column(title="cores", cells=[f"{node.cells:,}"], rank=3),
+        Column(title="price", cells=[price(node.price_ppm)], rank=1),
+        Column(title="power", cells=[watts(node.power_mw)], rank=1),
+        Column(title="jobs", cells=[f"{node.jobs:,}"], rank=0),
+        Column(title="version", cells=[node.version], rank=1),
+    ]
     return plain_lines(columns, width)
 
 

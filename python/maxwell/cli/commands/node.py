@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import click
 
@@ -14,8 +14,11 @@ from maxwell.errors import MaxwellError, NodeError
 
 if TYPE_CHECKING:
     from maxwell.client.requests import ApiRequest
+    from maxwell.cluster.node_api_models import ClusterNode, StandaloneNode
 
 T = TypeVar("T")
+_UNKNOWN_ROUTE: Final = "MX1001"
+"""The error with which a standalone node answers a cluster request."""
 
 
 @click.group(subcommand_metavar="ls|drain|rm ...")
@@ -32,16 +35,16 @@ def command() -> None:
 @node_option
 @common_options
 def ls(*, json: bool, node: str | None) -> int:
-    """List nodes with their price, spare capacity and job count."""
-    from maxwell.cluster.node_api_models import nodes
-
-    found = _cluster_request(node, nodes())
+    """List nodes with their price, spare capacity, job count and version."""
+    found = _list_nodes(node)
     if json:
-        print_json(found)
-    else:
-        from maxwell.cluster.node_list_format import node_lines
+        print_json(found if isinstance(found, list) else [found])
+        return 0
+    from maxwell.cluster.node_list_format import node_lines, standalone_lines
 
-        sys.stdout.writelines(f"{line}\n" for line in node_lines(found, terminal_width(sys.stdout)))
+    width = terminal_width(sys.stdout)
+    lines = node_lines(found, width) if isinstance(found, list) else standalone_lines(found, width)
+    sys.stdout.writelines(f"{line}\n" for line in lines)
     return 0
 
 
@@ -87,13 +90,33 @@ def rm(*, name: str, json: bool, node: str | None) -> int:
     return 0
 
 
+def _list_nodes(node: str | None) -> list[ClusterNode] | StandaloneNode:
+    """Returns the cluster's nodes, or the node itself if it is standalone."""
+    from maxwell.cluster.node_api_models import StandaloneNode, nodes
+
+    with connect(node) as client:
+        try:
+            return client.ask(nodes())
+        except MaxwellError as error:
+            if error.code != _UNKNOWN_ROUTE:
+                raise
+        status = client.info()
+    return StandaloneNode(
+        cells=status.cells,
+        price_ppm=status.price_ppm,
+        power_mw=status.power_mw,
+        jobs=status.processes,
+        version=status.version,
+    )
+
+
 def _cluster_request(node: str | None, call: ApiRequest[T]) -> T:
     """Sends a cluster request; raises `NodeError` if the node is standalone."""
     with connect(node) as client:
         try:
             return client.ask(call)
         except MaxwellError as error:
-            if error.code != "MX1001":
+            if error.code != _UNKNOWN_ROUTE:
                 raise
             raise NodeError(
                 "this node is not part of a cluster",

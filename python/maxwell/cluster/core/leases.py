@@ -16,6 +16,7 @@ from maxwell.cluster.core.state_schema import (
     SCHEMA_VERSION,
     NodeRow,
 )
+from maxwell.version import __version__
 
 
 class LeaseManager(ClusterState):
@@ -35,7 +36,9 @@ class LeaseManager(ClusterState):
         self._id: Final = node_id
         self.epoch = 0
         self.has_name_conflict = False
-        self.metrics = NodeRow(name=name, id=node_id, epoch=0, schema_max=SCHEMA_VERSION)
+        self.metrics = NodeRow(
+            name=name, id=node_id, epoch=0, schema_max=SCHEMA_VERSION, version=__version__
+        )
         """The node metrics published with each heartbeat."""
         self.is_draining = False
         self.is_shutting_down = False
