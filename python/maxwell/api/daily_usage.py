@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from maxwell.api.database_version import check_database_version
 from maxwell.errors import NodeError
 
 if TYPE_CHECKING:
@@ -102,7 +103,7 @@ def read_daily_usage(
     `since` and `until` are optional inclusive bounds. A missing database has no rows.
 
     Raises:
-        NodeError: MX2008 if the database cannot be read.
+        NodeError: MX2008 if the database cannot be read, MX2009 if a newer release wrote it.
     """
     import sqlite3
 
@@ -114,6 +115,8 @@ def read_daily_usage(
     try:
         connection = sqlite3.connect(f"{database.absolute().as_uri()}?mode=ro", uri=True)
         try:
+            (version,) = connection.execute("PRAGMA user_version").fetchone()
+            check_database_version(database, version)
             has_table = connection.execute(
                 "SELECT 1 FROM sqlite_schema WHERE name = ?", (TABLE,)
             ).fetchone()

@@ -103,12 +103,15 @@ class RollbackFence:
 def back_up(directory: Path, target: Path) -> bytes:
     """Copies the state database of a node, which may be running, to a new file with mode 0600.
 
+    The copy keeps the database's schema version, so the release that wrote it can restore it.
+
     Returns:
         The public half of the signing key that `restore` requires.
 
     Raises:
         ConfigError: MX1000 if the directory has no database or the target exists.
-        NodeError: MX2008 if the database cannot be read or the backup cannot be written.
+        NodeError: MX2008 if the database cannot be read or the backup cannot be written, MX2009 if
+            a newer release wrote it.
     """
     if not (directory / DATABASE_FILE).is_file():
         raise ConfigError(
@@ -120,7 +123,7 @@ def back_up(directory: Path, target: Path) -> bytes:
                 f"{target} already exists", hint="choose another path, or delete the file"
             )
         with _temporary_copy(directory / DATABASE_FILE, target.parent) as temp_path:
-            with closing(Store(temp_path)) as copy:
+            with closing(Store(temp_path, keeps_version=True)) as copy:
                 rows = copy.table(_TABLE, DatabaseVersion)
                 rows[_BACKUP_KEY] = rows.load().get(_ROW, DatabaseVersion())
                 copy.commit()
@@ -154,7 +157,8 @@ def restore(
 
     Raises:
         ConfigError: MX1000 if there is no backup, MX2011 or MX1601 if its key is unavailable.
-        NodeError: MX2003 if the node is running, MX2008 if the backup cannot be read or copied.
+        NodeError: MX2003 if the node is running, MX2008 if the backup cannot be read or copied,
+            MX2009 if a newer release wrote it.
     """
     origin = directory / DATABASE_FILE if source is None else source
     try:
@@ -251,7 +255,7 @@ def _checkpoint_wal(database: Path) -> None:
     """Checkpoints the write-ahead log into the database file and removes the log."""
     if database.exists():
         with suppress(NodeError):
-            Store(database).close()
+            Store(database, keeps_version=True).close()
     for end in ("wal", "shm"):
         database.with_name(f"{database.name}-{end}").unlink(missing_ok=True)
 

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 import msgspec
 
+from maxwell.api.database_version import DATABASE_VERSION, check_database_version
 from maxwell.errors import NodeError
 
 if TYPE_CHECKING:
@@ -50,8 +51,21 @@ def _migrate_to_v1(connection: sqlite3.Connection) -> None:
     del connection
 
 
-MIGRATIONS: Final[tuple[Callable[[sqlite3.Connection], None], ...]] = (_migrate_to_v1,)
-"""Schema migrations; entry N upgrades version N to N + 1."""
+def _migrate_to_v2(connection: sqlite3.Connection) -> None:
+    """Migrates to version 2. Does nothing, because every added field has a default.
+
+    Version 2 covers batches, retries, VM checkpoints, model sets and cluster rewards. A version 1
+    database may already hold them. The new version stops a release that would ignore them.
+    """
+    del connection
+
+
+MIGRATIONS: Final[tuple[Callable[[sqlite3.Connection], None], ...]] = (
+    _migrate_to_v1,
+    _migrate_to_v2,
+)
+"""Schema migrations; entry N upgrades version N to N + 1. They run in one transaction."""
+assert len(MIGRATIONS) == DATABASE_VERSION, "BUG: each schema version needs a migration"
 
 
 class CommitStats(msgspec.Struct):
@@ -145,6 +159,8 @@ class Store:
         path: the database file. The caller must lock its directory.
         migrations: overrides the schema migrations, for tests.
         is_read: whether the database is only read, in which case a daemon may be using it.
+        keeps_version: whether to leave an older database unmigrated, so that the release that
+            wrote it can still read it.
 
     Attributes:
         written_s: Unix time of the last write before the database was opened.
@@ -160,6 +176,7 @@ class Store:
         *,
         migrations: Sequence[Callable[[sqlite3.Connection], None]] = MIGRATIONS,
         is_read: bool = False,
+        keeps_version: bool = False,
     ) -> None:
         self.path: Final = path
         self.stats: Final = CommitStats()
@@ -174,7 +191,7 @@ class Store:
                     path.chmod(path.stat().st_mode & 0o600)
             self._connection = sqlite3.connect(path, isolation_level=None, timeout=0)
             try:
-                self._open(migrations, is_read=is_read)
+                self._open(migrations, is_read=is_read, keeps_version=keeps_version)
             except BaseException:
                 self._connection.close()
                 raise
@@ -184,7 +201,11 @@ class Store:
             raise self._startup_error(str(error)) from error
 
     def _open(
-        self, migrations: Sequence[Callable[[sqlite3.Connection], None]], *, is_read: bool
+        self,
+        migrations: Sequence[Callable[[sqlite3.Connection], None]],
+        *,
+        is_read: bool,
+        keeps_version: bool,
     ) -> None:
         execute = self._connection.execute
         application_id, version = (
@@ -197,20 +218,14 @@ class Store:
                 code="MX2008",
                 hint="choose another directory with --state",
             )
-        if version > len(migrations):
-            raise NodeError(
-                f"the state database was written by a newer Maxwell: schema version {version} "
-                f"(maximum supported: {len(migrations)})",
-                code="MX2009",
-                hint="upgrade Maxwell, or choose another directory with --state",
-            )
+        check_database_version(self.path, version, len(migrations))
         if is_read:
             return
         execute("PRAGMA journal_mode = WAL")
         execute("PRAGMA synchronous = FULL")
         execute(f"PRAGMA cache_size = -{CACHE_KIB}")
         execute(f"PRAGMA journal_size_limit = {JOURNAL_BYTES_KEPT}")
-        if version < len(migrations):
+        if version < len(migrations) and (is_new or not keeps_version):
             execute("BEGIN IMMEDIATE")
             for number, migrate in enumerate(migrations[version:], start=version + 1):
                 migrate(self._connection)
