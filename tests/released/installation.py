@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import lzma
 import os
 import shutil
 import socket
@@ -32,11 +33,18 @@ class Installation:
     def __init__(self, release, directory, cache):
         self.directory = directory
         shutil.copytree(
-            HERE / release, directory, copy_function=shutil.copyfile, dirs_exist_ok=True
+            HERE / release,
+            directory,
+            symlinks=True,
+            copy_function=shutil.copyfile,
+            dirs_exist_ok=True,
         )
+        for packed in list(directory.rglob("*.xz")):
+            packed.with_suffix("").write_bytes(lzma.decompress(packed.read_bytes()))
+            packed.unlink()
         shutil.copy(REPOSITORY / "examples/models/digits_mlp.onnx", directory)
         key = Ed25519PrivateKey.from_private_bytes(bytes(range(32)))
-        (directory / "data").mkdir()
+        (directory / "data").mkdir(exist_ok=True)
         (directory / "data/node.key").write_bytes(
             key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
         )
@@ -52,6 +60,9 @@ class Installation:
             "MAXWELL_CORE_POWER": os.environ["MAXWELL_CORE_POWER"],
             "MAXWELL_DATA_DIR": str(directory / "data"),
             "MAXWELL_NODE": str(directory / "state"),
+            "MAXWELL_VM_DIR": str(directory / "vm"),
+            "MAXWELL_VM_MONITOR": "emulation",
+            "HF_HUB_OFFLINE": "1",
         }
         if (directory / "tariff.toml").exists():
             self.env["MAXWELL_TARIFF"] = str(directory / "tariff.toml")
@@ -72,15 +83,15 @@ class Installation:
     def run(self, *arguments, **options):
         return self.python("-c", CODE, *arguments, **options)
 
-    def json(self, *arguments):
-        return json.loads(self.run(*arguments, "--json"))
+    def json(self, *arguments, **options):
+        return json.loads(self.run(*arguments, "--json", **options))
 
-    def http(self, path, body=None, *, token=None):
+    def http(self, path, body=None, *, token=None, state="state"):
         """Sends a request to the daemon's Unix socket; returns the status and the body."""
         with closing(http.client.HTTPConnection("localhost")) as connection:
             connection.sock = socket.socket(socket.AF_UNIX)
             connection.sock.settimeout(HANG_S)
-            connection.sock.connect(str(self.directory / "state/node.sock"))
+            connection.sock.connect(str(self.directory / state / "node.sock"))
             headers = {"Content-Type": "application/json"}
             if token:
                 headers["Authorization"] = f"Bearer {token}"
@@ -91,14 +102,14 @@ class Installation:
             return response.status, json.loads(text) if is_json else text
 
     @contextmanager
-    def daemon(self, now_s):
+    def daemon(self, now_s, *options, state="state", config="node.toml"):
         """Runs `maxwell up` with its wall clock set back to `now_s`."""
         code = SET_CLOCK_BACK.format(now_s=now_s) + CODE
-        arguments = ["up", "--state", self.directory / "state", "--no-page", "node.toml"]
+        arguments = ["up", "--state", self.directory / state, "--no-page", *options, config]
 
         def is_ready():
             with suppress(OSError):
-                return self.http("/v1/node")[0] == 200
+                return self.http("/v1/node", state=state)[0] == 200
 
         with subprocess.Popen(
             [sys.executable, "-c", code, *arguments],

@@ -5,11 +5,14 @@ import enum
 import inspect
 import io
 import pkgutil
+import re
 from unittest import mock
 
 import click
 
 from maxwell.cli import main
+
+QUANTITY = re.compile(r"\d+(?:\.\d+)? ?(?:[kM]?J|[KMG]i?B|min|s|%)?(?!\w)")
 
 
 def root_command():
@@ -44,16 +47,20 @@ def describe_command(command):
     }
 
 
+def find_command(root, name):
+    """Returns the command, even if it is hidden, or None."""
+    command = root
+    for word in name.split()[1:]:
+        if not isinstance(command, click.Group):
+            return None
+        command = command.get_command(click.Context(command), word)
+    return command
+
+
 def cli_losses(old):
     root = root_command()
     for name, was in old.items():
-        command = root
-        for word in name.split()[1:]:  # Hidden commands and flags count as present.
-            command = (
-                command.get_command(click.Context(command), word)
-                if isinstance(command, click.Group)
-                else None
-            )
+        command = find_command(root, name)
         if command is None:
             yield name
             continue
@@ -75,6 +82,41 @@ def cli_losses(old):
         )
         if after < before or now["required"] > was["required"]:
             yield f"{name}: arguments"
+
+
+def option_changes(option, was):
+    """Yields the properties of an option that changed in a way that can break a command line."""
+    stated = re.search(r"default: (.*)", option.help or "", re.IGNORECASE | re.DOTALL)
+    text = option.show_default if isinstance(option.show_default, str) else stated and stated[1]
+    shown = {quantity.replace(" ", "") for quantity in QUANTITY.findall(text or "")}
+    if was.get("default", option.default) != option.default:
+        yield "default"
+    if not set(was.get("stated", ())) <= {*shown, str(option.default)}:
+        yield "documented default"
+    low, high = (getattr(option.type, bound, None) for bound in ("min", "max"))
+    if low is not None and low > was.get("min", low):
+        yield "minimum"
+    if high is not None and high < was.get("max", high):
+        yield "maximum"
+    if was.get("repeats") and not option.multiple:
+        yield "repeats"
+
+
+def option_losses(old):
+    """Compares defaults, ranges and repeatability. `cli_losses` reports missing options."""
+    root = root_command()
+    for name, options in old.items():
+        for option in getattr(find_command(root, name), "params", ()):
+            for flag in options.keys() & set(option.opts):
+                yield from (f"{name} {flag}: {c}" for c in option_changes(option, options[flag]))
+
+
+def describe_metrics(text):
+    """Returns `NAME TYPE` for each metric, and `NAME{LABEL}` for each label."""
+    found = set(re.findall(r"^# TYPE (\S+ \S+)", text, re.MULTILINE))
+    for name, labels in re.findall(r"^(\w+)\{(.*)\} ", text, re.MULTILINE):
+        found |= {f"{name}{{{label}}}" for label in re.findall(r'(\w+)="(?:\\.|[^"\\])*"', labels)}
+    return found
 
 
 def describe_http(document):
