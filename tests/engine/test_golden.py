@@ -25,6 +25,8 @@ pytestmark = pytest.mark.native
 
 GOLDEN = Path(__file__).with_name("golden.json")
 FILES = ("report.json", "events.jsonl", "receipts.cbor", "summary.cbor")
+RECORDED_VERSION = "0.1.0"
+"""Reports and receipts name the Maxwell version. It is fixed so that a release keeps the hashes."""
 EXAMPLES = REPOSITORY / "examples"
 PRIMES = {"name": "primes", "sponsor": "theory", "resolver": "prime", "pays": "5 mJ"}
 
@@ -162,6 +164,8 @@ def test_deterministic_output_matches_golden_hashes(
     (tmp_path / "node.key").write_bytes(pem)
     (tmp_path / "node.key").chmod(0o600)
     monkeypatch.setenv("MAXWELL_DATA_DIR", str(tmp_path))
+    for module in ("runner.run_record", "engine.subsystems.receipts"):
+        monkeypatch.setattr(f"maxwell.{module}.__version__", RECORDED_VERSION)
     out = tmp_path / "run"
     run(**fleet(tmp_path), out=out)
     found = {name: sha256((out / name).read_bytes()).hexdigest() for name in FILES}
