@@ -50,7 +50,7 @@ def test_jobs_are_spread_and_can_be_killed_from_any_node(members: Members) -> No
 
 def test_duplicate_name_is_rejected(members: Members) -> None:
     a, b, _ = (member.client for member in members)
-    first = a.submit("samples:leech.wasm", name="only")
+    first = a.submit("samples:sleeper.wasm", args=["1000"], name="only")
     await_true("node b sees the process", lambda: "only" in {p.name for p in b.processes()})
     with pytest.raises(MaxwellError, match="name 'only' is already in use"):
         b.submit("samples:leech.wasm", name="only")
@@ -128,7 +128,8 @@ def test_job_can_be_funded_from_any_node(members: Members) -> None:
     a, b, c = (member.client for member in members)
     a.ask(drain("a", on=True))  # Force remote placement.
     before = a.supply()
-    job = a.submit("samples:spin.wasm", funds="2 J")
+    # A bid below cost keeps the job from spending its funds before the test has added more.
+    job = a.submit("samples:spin.wasm", funds="2 J", bid=0.5)
     placement = job.info().node
     a.ask(drain("a", on=False))
     assert placement in ("b", "c")
@@ -138,6 +139,7 @@ def test_job_can_be_funded_from_any_node(members: Members) -> None:
     with pytest.raises(MaxwellError, match=r"account '.+' has ") as raised:
         job.fund("1 GJ")
     assert raised.value.code == "MX1301"
+    job.bid(1.0)
     status = job.wait()
     assert 4_000_000 < status.paid_credits <= 5_000_000
     await_true("all bills are paid", lambda: a.supply().granted_credits == 0)

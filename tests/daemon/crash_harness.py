@@ -28,6 +28,7 @@ from maxwell.proofs import Model
 from maxwell.proofs.model_store import ModelStore
 from maxwell.records.segments import list_segments
 from support.guests import program, wasm, write
+from support.program import HANG_S, await_true, events_so_far
 
 PRIME_REWARD = 1_000
 INFERENCE_REWARD = 20_000_000
@@ -153,7 +154,7 @@ class CrashHarness:
 
     def await_ready(self) -> None:
         assert self._process is not None
-        end = time.monotonic() + 120
+        end = time.monotonic() + HANG_S
         while (info := read_connection_info(self.state)) is None or info.pid != self._process.pid:
             assert self._process.poll() is None, f"{self._process.returncode}: {self.log[-9_000:]}"
             assert time.monotonic() < end, self.log
@@ -199,6 +200,21 @@ class CrashHarness:
                 holder.submit(agent, name=name, env=self._environ, **again)
                 holder.submit("samples:spin.wasm", name=f"{name}-spin", **again)
 
+    def await_activity(self) -> None:
+        """Waits for each kind of payment that `verify` expects; later boots may be too short."""
+
+        def has_all() -> bool:
+            events = [e for path in self.state.glob("records/*") for e in events_so_far(path)]
+            callers = {event["process"] for event in events if event["event"] == "inference"}
+            paths = {seen.path for seen in self._provider.seen}
+            return (
+                {event["event"] for event in events} >= {"result", "inference_paid"}
+                and callers >= {"thinker", "pupil"}
+                and paths >= {"/v1/models", "/v1/chat/completions"}
+            )
+
+        await_true("every kind of job has been billed", has_all, while_runs=self._process)
+
     def kill(self, *, in_recovery: bool) -> None:
         """Sends SIGKILL at a random time during startup or normal operation."""
         assert self._process is not None
@@ -226,7 +242,7 @@ class CrashHarness:
     def stop(self) -> None:
         assert self._process is not None
         self._process.terminate()
-        assert self._process.wait(60) == 0, self.log
+        assert self._process.wait(HANG_S) == 0, self.log
         self._collect_exits()
 
     def _collect_exits(self) -> None:

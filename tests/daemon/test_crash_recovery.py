@@ -15,7 +15,6 @@ import pytest
 
 from daemon.crash_harness import CrashHarness
 from gateway.provider import Provider, serving
-from support.program import await_true
 
 
 @pytest.fixture
@@ -36,7 +35,7 @@ def test_crashes_never_lose_or_duplicate_credits(
         node.start()
         node.await_ready()
         node.load()
-        await_true("a model is called", lambda: provider.seen)
+        node.await_activity()
         node.kill(in_recovery=False)
         for number in range(1, kills):
             node.start()

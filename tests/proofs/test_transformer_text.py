@@ -131,7 +131,8 @@ def slower(template: str, reason: str, name: str) -> object:
 def test_template_is_sandboxed_and_bounded(
     template: str, reason: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(chat_template, "CPU_S", 1)
+    if reason == "CPU time":  # The others could reach this limit first on a slow processor.
+        monkeypatch.setattr(chat_template, "CPU_S", 1)
     with pytest.raises(ProofError, match=reason) as caught:
         make_codec(template).encode_chat(HELLO)
     assert caught.value.code == "MX1747"
