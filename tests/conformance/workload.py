@@ -185,7 +185,9 @@ class Workload:
         )
 
     def fill_memfd(self, mebibytes):
-        descriptor = os.memfd_create("data")
+        import ctypes
+
+        descriptor = ctypes.CDLL(None).memfd_create(b"data", 0)
         for _ in range(mebibytes):
             os.write(descriptor, bytes(1 << 20))
 

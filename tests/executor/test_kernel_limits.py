@@ -11,8 +11,8 @@ from maxwell.executor import handle
 
 MIB = 1 << 20
 FILL_MEMFD = """
-import os
-descriptor = os.memfd_create("data")
+import ctypes, os
+descriptor = ctypes.CDLL(None).memfd_create(b"data", 0)
 for _ in range(100):
     os.write(descriptor, bytes(1 << 20))
 """

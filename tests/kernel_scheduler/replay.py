@@ -9,6 +9,7 @@ import pytest
 
 from build_bpf import compile_bpf
 from maxwell._native import BPF_JOB_SLOTS, SchedulerMaps
+from maxwell.util.syscalls import memfd_create
 from support.guests import REPOSITORY
 from support.siphash import cell_key
 
@@ -32,7 +33,7 @@ class CAuction:
     def __init__(self, memory, step, *, temperature_log2, seed=bytes(16), cell=0):
         self._memory, self._step = memory, step
         # Tables and quotes come from the production code, on files in place of BPF maps.
-        self._files = tuple(os.memfd_create("map") for _ in range(4))
+        self._files = tuple(memfd_create("map") for _ in range(4))
         for file in self._files:
             os.ftruncate(file, BPF_JOB_SLOTS * 128)
         self._maps = SchedulerMaps(self._files, 1, 1 << 16, 0)

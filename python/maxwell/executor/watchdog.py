@@ -19,6 +19,7 @@ from maxwell.executor.kill import kill_all
 from maxwell.executor.process_tree import ProcessTree, own_cpu_ns, stat_fields
 from maxwell.executor.supervisor_priority import lower_oom_score
 from maxwell.executor.supervisor_protocol import send
+from maxwell.util.syscalls import close_all_except, pidfd_open
 
 if TYPE_CHECKING:
     import resource
@@ -143,7 +144,7 @@ def cpu_ns_of(usage: resource.struct_rusage) -> int:
 def open_pidfd(pid: int) -> int:
     """Opens a pidfd, which is readable on exit; returns -1 on an old kernel."""
     try:
-        return os.pidfd_open(pid)
+        return pidfd_open(pid)
     except OSError:
         return -1
 
@@ -159,9 +160,4 @@ def close_files_except(keep_open: set[int]) -> None:
 
 def close_descriptors_except(keep_open: set[int]) -> None:
     """Closes all descriptors except the standard streams and `keep_open`."""
-    first = 3
-    for descriptor in sorted(keep_open):
-        if first < descriptor:
-            os.closerange(first, descriptor)
-        first = max(first, descriptor + 1)
-    os.closerange(first, os.sysconf("SC_OPEN_MAX"))
+    close_all_except({0, 1, 2, *keep_open})

@@ -11,6 +11,7 @@ import select
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from _typeshed import FileDescriptorLike
     from typing_extensions import Buffer
 
 
@@ -44,3 +45,15 @@ def wait(descriptor: int, event: int, *, timeout_ms: int | None = None) -> None:
     poll = select.poll()
     poll.register(descriptor, event)
     poll.poll(timeout_ms)
+
+
+def wait_readable(*sources: FileDescriptorLike, timeout_s: float | None = None) -> set[int]:
+    """Waits until a source has data, is at EOF or has failed, and returns those descriptors.
+
+    Unlike `select.select`, it accepts descriptors above 1,023. The result is empty on a timeout.
+    """
+    poll = select.poll()
+    for source in sources:
+        poll.register(source, select.POLLIN)
+    timeout_ms = None if timeout_s is None else max(0.0, timeout_s) * 1_000
+    return {descriptor for descriptor, _ in poll.poll(timeout_ms)}

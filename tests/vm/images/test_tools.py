@@ -17,8 +17,9 @@ pytestmark = pytest.mark.usefixtures("store")
 def test_descriptor_3_reaches_the_tool() -> None:
     code = """
 import os
+from maxwell.util.syscalls import memfd_create
 from maxwell.vm.images.tools import run_tool
-assert os.memfd_create("input") == 3
+assert memfd_create("input") == 3
 os.pwrite(3, b"data", 0)
 assert run_tool(["cat", "-", "/proc/self/fd/3"], "read", pass_fds=[3]) == ["data"]
 """

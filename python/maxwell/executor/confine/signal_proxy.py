@@ -17,6 +17,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NoReturn
 
 from maxwell.executor.confine.seccomp import seccomp_filter
+from maxwell.util.syscalls import close_all_except, memfd_create
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -72,7 +73,7 @@ def run_signal_proxy(argv: Sequence[str], environ: Mapping[str, str], error_fd: 
     sandbox_pid = os.fork()
     if sandbox_pid == 0:
         _exec_bubblewrap(argv, environ, (sandbox_control.fileno(), 0, 1, 2), stderr_fd, handled)
-    _close_all_but(0, 1, 2, control.fileno(), stderr_reader, error_fd)
+    close_all_except({0, 1, 2, control.fileno(), stderr_reader, error_fd})
     sandbox_control.detach()
     control.send(bytes([0, *ignored]))
     listeners = _receive_listeners(control) if http_proxy else []
@@ -85,7 +86,7 @@ def run_signal_proxy(argv: Sequence[str], environ: Mapping[str, str], error_fd: 
         if _handle_events(control, error_fd) and not has_started:
             has_started = True
             # Unblock the supervisor, and let readers see EOF when the command closes its output.
-            _close_all_but(control.fileno(), *listeners)
+            close_all_except({control.fileno(), *listeners})
             if http_proxy:
                 for _ in range(3):  # Keep connections off the standard descriptors.
                     os.open(os.devnull, os.O_RDWR)
@@ -144,7 +145,7 @@ def _exec_bubblewrap(
         ]
         for descriptor, source in enumerate(duplicates):
             os.dup2(source, descriptor)
-        _close_all_but(*range(len(duplicates)))
+        close_all_except(range(len(duplicates)))
         os.execve(argv[0], list(argv), environ)  # noqa: S606 - runs bubblewrap
     finally:
         os._exit(126)
@@ -152,19 +153,9 @@ def _exec_bubblewrap(
 
 def memory_file(content: bytes) -> int:
     """Returns the descriptor of an unnamed file with the given content."""
-    if hasattr(os, "memfd_create"):
-        descriptor = os.memfd_create("maxwell-file")
-    else:  # Python built against glibc before 2.27
-        descriptor = os.open("/dev/shm", os.O_TMPFILE | os.O_RDWR, 0o600)  # noqa: S108 - unnamed
+    descriptor = memfd_create("maxwell-file")
     os.pwrite(descriptor, content, 0)
     return descriptor
-
-
-def _close_all_but(*kept: int) -> None:
-    for name in os.listdir("/proc/self/fd"):
-        if int(name) not in kept:
-            with suppress(OSError):
-                os.close(int(name))
 
 
 def _handle_events(control: socket.socket, error_fd: int) -> bool:

@@ -7,6 +7,7 @@ import struct
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from maxwell.util.syscalls import memfd_create
 from maxwell.vm.images.tools import run_tool
 
 if TYPE_CHECKING:
@@ -53,7 +54,7 @@ def run_in_tree(
         "DEBIAN_FRONTEND": "noninteractive",
         **(environ or {}),
     }
-    with os.fdopen(os.memfd_create("seccomp"), "w+b") as seccomp:
+    with os.fdopen(memfd_create("seccomp"), "w+b") as seccomp:
         seccomp.write(_seccomp_filter())
         seccomp.seek(0)
         command: list[str | Path] = ["bwrap", "--unshare-all", "--unshare-user"]

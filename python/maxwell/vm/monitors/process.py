@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import VmError
 from maxwell.executor.confine.seccomp import seccomp_filter
+from maxwell.util.syscalls import pidfd_open, pidfd_send_signal
 from maxwell.vm.protocol import printable
 from maxwell.vm.timeout import STEP_S
 
@@ -93,7 +94,7 @@ class MonitorProcess:
                 os.close(info_writer)
             with suppress(OSError, ValueError):  # The console explains a failure.
                 self.pid = int(json.load(info)["child-pid"])
-                self._pidfd = os.pidfd_open(self.pid)
+                self._pidfd = pidfd_open(self.pid)
         assert self._process.stdout is not None
         self._console = self._process.stdout
         self.console_fd: Final = self._console.fileno()
@@ -163,7 +164,7 @@ class MonitorProcess:
             self._process.kill()
         else:
             with suppress(ProcessLookupError):
-                signal.pidfd_send_signal(self._pidfd, signal.SIGKILL)
+                pidfd_send_signal(self._pidfd, signal.SIGKILL)
         self._process.wait()
 
     def close(self) -> None:
