@@ -10,6 +10,8 @@ import errno
 import os
 import random
 import shutil
+import subprocess
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
@@ -23,6 +25,7 @@ from maxwell.records.segments import DAY_NS, LogChunk, RetentionPolicy, SegmentF
 from receipts.reference_auditor import verify_records
 from receipts.reference_verifier import Rejected
 from receipts.simulated_node import SimulatedNode
+from support.program import HANG_S, environment
 
 
 def audit(node: SimulatedNode) -> Audit:
@@ -43,6 +46,22 @@ def test_records_verify_serially_and_in_parallel(
     names = [check.name for check in result.checks]
     assert names == ["key", "receipts", "segments", "books", "events"]
     assert not node.warnings
+
+
+def test_parallel_audit_does_not_run_the_calling_script_again(tmp_path: Path) -> None:
+    node = SimulatedNode(tmp_path)
+    node.run_random_workload(random.Random(1), 60)
+    node.stop()
+    script = tmp_path / "script.py"
+    script.write_text(
+        "import multiprocessing, pathlib, sys\n"
+        "multiprocessing.set_start_method('forkserver')  # The default since Python 3.14.\n"
+        "from maxwell.audit import node, run\n"
+        "node.SHARED_BYTES = 0\n"
+        "print(run.audit_folder(pathlib.Path(sys.argv[1])).violation)\n"
+    )
+    argv = [sys.executable, script, node.state]
+    assert subprocess.check_output(argv, env=environment(), timeout=HANG_S) == b"None\n"
 
 
 @pytest.mark.parametrize("seed", range(6))

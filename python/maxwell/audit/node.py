@@ -13,6 +13,7 @@ from collections import deque
 from concurrent.futures import ProcessPoolExecutor
 from datetime import UTC, datetime
 from functools import partial
+from multiprocessing import get_context
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -130,7 +131,9 @@ def _read_all(
     if cores == 1 or len(numbers) == 1 or size < SHARED_BYTES:
         yield from filter(None, map(read, numbers))
         return
-    with ProcessPoolExecutor(min(cores, len(numbers))) as pool:
+    # Python 3.14's default method runs the caller's main module again, and imports modules from
+    # the working directory.
+    with ProcessPoolExecutor(min(cores, len(numbers)), get_context("fork")) as pool:
         pending: deque[Future[SegmentResult | None]] = deque()
         try:
             for number in numbers:

@@ -12,6 +12,7 @@ import ssl
 from typing import TYPE_CHECKING, Final, cast
 
 from maxwell.errors import NodeError
+from maxwell.util.tls_context import verifying_context
 
 if TYPE_CHECKING:
     from maxwell.api.node_address import Address
@@ -62,7 +63,7 @@ class _PinnedSslObject(ssl.SSLObject):
 def context_for(address: Address) -> ssl.SSLContext:
     """Returns a TLS context that verifies the node's certificate."""
     if not address.fingerprint:
-        return ssl.create_default_context()
+        return verifying_context()
     context = _PinnedContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

@@ -5,12 +5,15 @@ from __future__ import annotations
 import base64
 import os
 import re
-import ssl
 from binascii import crc_hqx
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.errors import ConfigError
+from maxwell.util.tls_context import verifying_context
+
+if TYPE_CHECKING:
+    import ssl
 
 CREDS_VARIABLE: Final = "MAXWELL_NATS_CREDS"
 CERT_VARIABLE: Final = "MAXWELL_NATS_CERT"
@@ -77,7 +80,7 @@ def tls_context(url: str) -> ssl.SSLContext | None:
         ConfigError: MX1000 if the certificate cannot be used.
     """
     cert, key = os.environ.get(CERT_VARIABLE), os.environ.get(KEY_VARIABLE)
-    context = ssl.create_default_context() if url.strip().startswith("tls:") else None
+    context = verifying_context() if url.strip().startswith("tls:") else None
     if key and not cert:
         raise ConfigError(f"{KEY_VARIABLE} requires {CERT_VARIABLE}")
     if cert:
