@@ -7,6 +7,7 @@ against the real program; see tests/vm/nested.
 
 import json
 import os
+import re
 import socket
 import struct
 import sys
@@ -23,6 +24,7 @@ MARKER_OFFSET = 3 << 20
 # The required and optional fields of each request.
 REQUESTS = {
     "PUT /machine-config": ({"vcpu_count": int, "mem_size_mib": int}, {}),
+    "PUT /cpu-config": ({}, {"cpuid_modifiers": list}),
     "PUT /boot-source": ({"kernel_image_path": str}, {"initrd_path": str, "boot_args": str}),
     "PUT /drives/root": (
         {"drive_id": str, "is_root_device": bool},
@@ -84,6 +86,15 @@ class FakeVm:
 
     def machine_config(self, vcpu_count, **_):
         require(1 <= vcpu_count <= 32, "The number of vCPUs must be greater than 0")
+
+    def cpu_config(self, cpuid_modifiers=()):
+        for entry in cpuid_modifiers:
+            for name, kind in (("leaf", str), ("subleaf", str), ("flags", int)):
+                require(name in entry, f"missing field `{name}`")
+                require(type(entry[name]) is kind, "invalid type")
+            for modifier in entry["modifiers"]:
+                require(re.fullmatch("e[a-d]x", modifier["register"]), "Invalid CPUID register")
+                require(re.fullmatch("0b[01x]{,32}", modifier["bitmap"]), "Failed to parse string")
 
     def boot_source(self, kernel_image_path, initrd_path=None, **_):
         for path in filter(None, (kernel_image_path, initrd_path)):

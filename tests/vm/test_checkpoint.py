@@ -9,7 +9,9 @@ from msgspec.structs import replace
 
 from maxwell.errors import VmError
 from maxwell.vm.checkpoint import MANIFEST, incompatibility, verify_snapshot, write_manifest
+from maxwell.vm.monitors.qemu import machine_arguments
 from maxwell.vm.spec import Backend, GuestCommand, Machine
+from maxwell.vm.templates import template_path
 
 BACKEND = Backend(
     monitor="qemu", accelerator="kvm", executable="/q", version="7.2.1", cpu="a", tsc_khz=3_000_000
@@ -37,6 +39,17 @@ def snapshot(tmp_path):
 def edit_manifest(snapshot, **fields):
     path = snapshot / MANIFEST
     path.write_text(json.dumps(json.loads(path.read_text()) | fields))
+
+
+@pytest.mark.parametrize("accelerator", ["kvm", "tcg"])
+def test_qemu_offers_no_nested_virtualisation(accelerator):
+    machine = replace(MACHINE, backend=replace(BACKEND, accelerator=accelerator))
+    arguments = machine_arguments(machine, "")
+    assert arguments[arguments.index("-cpu") + 1].split(",")[-2:] == ["vmx=off", "svm=off"]
+
+
+def test_template_that_booted_with_nested_virtualisation_is_not_used():
+    assert template_path(MACHINE).name != "01-1445dc42ce4d4c10"  # Its name in version 0.1.0.
 
 
 def test_manifest_keeps_arguments_that_are_not_utf8(snapshot):

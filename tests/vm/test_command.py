@@ -78,12 +78,14 @@ def test_each_start_has_fresh_randomness_and_the_current_time(tmp_path):
     assert len(samples) == 2
 
 
-def test_guest_has_no_network_device_and_none_of_the_hosts_variables(tmp_path):
-    script = "ls /sys/class/net; echo ${SECRET-unset} $MODE; pwd; maxwell guest status --json"
+def test_guest_has_no_network_device_no_nesting_and_none_of_the_hosts_variables(tmp_path):
+    script = "grep -m1 ^flags /proc/cpuinfo; ls /sys/class/net; echo ${SECRET-unset} $MODE; pwd; "
+    script += "maxwell guest status --json"
     result = maxwell(
         *RUN, "--env", "MODE=a b", "--", "sh", "-c", script, cwd=tmp_path, env={"SECRET": "1"}
     )
-    devices, variables, cwd, status = result.out.decode().split("\n", 3)
+    flags, devices, variables, cwd, status = result.out.decode().split("\n", 4)
+    assert {"sse2", "svm", "vmx"} & set(flags.split()) == {"sse2"}
     assert (devices, variables, cwd) == ("lo", "unset a b", str(tmp_path))
     assert json.loads(status)["remaining_uj"] > 0
 

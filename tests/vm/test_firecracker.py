@@ -4,11 +4,13 @@ The tests use a fake program. tests/vm/nested also runs them with the real one, 
 fake; it sets MAXWELL_VM_MONITOR=firecracker.
 """
 
+import json
 import os
 import resource
 import shutil
 import signal
 import sys
+import zlib
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -114,6 +116,19 @@ def test_template_memory_is_sparse(template):
     status = (template / "memory").stat()
     assert status.st_size == MEMORY_MIB << 20
     assert status.st_blocks * 512 < status.st_size * 3 / 4
+
+
+@pytest.mark.skipif(IS_REAL, reason="reads the fake's state; kvm_checks.py asks a real guest")
+def test_only_the_nested_virtualisation_bits_are_cleared(template):
+    config = json.loads(zlib.decompress((template / "state").read_bytes()))
+    changes = {
+        (entry["leaf"], entry["subleaf"], entry["flags"], change["register"], bit, value)
+        for entry in config["cpu_config"]["cpuid_modifiers"]
+        for change in entry["modifiers"]
+        for bit, value in enumerate(reversed(change["bitmap"].removeprefix("0b")))
+        if value != "x"
+    }
+    assert changes == {("0x1", "0x0", 0, "ecx", 5, "0"), ("0x80000001", "0x0", 0, "ecx", 2, "0")}
 
 
 def test_checkpoint_is_packed_and_can_be_deleted_after_a_restore(restore, template, tmp_path):

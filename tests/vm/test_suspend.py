@@ -12,8 +12,12 @@ from maxwell.config import ProcessConfig
 from maxwell.executor.confine.bubblewrap_sandbox import Confinement
 from maxwell.executor.handle import SupervisorHandle
 from maxwell.executor.memory_usage import resident_bytes
+from maxwell.vm import templates
+from maxwell.vm.channel import AgentChannel
 from maxwell.vm.launch import prepare_restore, prepare_vm, wrap
-from support.program import await_true, children_of
+from maxwell.vm.monitors.factory import create_monitor
+from maxwell.vm.timeout import ActiveTimeout
+from support.program import HANG_S, await_true, children_of
 
 pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("vm_environment")]
 ECHO = 'while read line; do n=$((n + 1)); echo "$n $line"; echo $n > count; done'
@@ -102,6 +106,24 @@ def test_vm_resumes_in_place_and_then_in_another_directory(tmp_path):
         vm.supervisor.process.stdin.close()
         assert vm.wait_for("gone")[0] == 0
     assert (tmp_path / "second/count").read_text() == "3\n"
+
+
+def test_snapshot_taken_with_nested_virtualisation_resumes_without_it(tmp_path, monkeypatch):
+    spec = ProcessConfig(name="vm", account="vm", command=("true",), confine=True, vm=True)
+    prepared = prepare_vm(spec, vcpus=1, cwd=str(tmp_path))
+    old = tmp_path / "templates/old"
+    old.parent.mkdir()
+    with monkeypatch.context() as patch:
+        patch.setattr("maxwell.vm.monitors.qemu._NO_NESTING", "svm=on")
+        templates._build(old, prepared.machine, prepared.sandbox)
+    # Checkpoints of version 0.1.0 have this name for their processor.
+    assert prepared.machine.backend.cpu == "qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+rdrand"
+    with create_monitor(prepared.machine, prepared.sandbox) as monitor:
+        timeout = ActiveTimeout(HANG_S, "resume")
+        monitor.start(old, timeout)
+        channel = AgentChannel(monitor)
+        channel.wake(timeout)
+        channel.wait_until_awake(timeout)
 
 
 def test_failed_snapshot_leaves_the_vm_running_and_a_corrupt_one_is_rejected(tmp_path):

@@ -31,12 +31,15 @@ if TYPE_CHECKING:
 
 TEMPLATES_MAX: Final = 16
 """The least recently used templates beyond this number are deleted. Each takes about 100 MiB."""
+_REVISION: Final = 2
+"""Raise this to replace all templates after a change that leaves checkpoints usable. A template
+keeps the processor features with which it booted."""
 _NO_COMMAND: Final = GuestCommand(argv=(), environ={}, cwd="/", memory_max_bytes=0)
 
 
 def template_path(machine: Machine) -> Path:
     identity = msgspec.structs.replace(machine, kernel="", initramfs="", root="")
-    key = hashlib.sha256(encode_json([VERSION, identity])).hexdigest()[:16]
+    key = hashlib.sha256(encode_json([VERSION, _REVISION, identity])).hexdigest()[:16]
     return vm_directory() / "templates" / f"{machine.image_digest.partition(':')[2]}-{key}"
 
 

@@ -15,7 +15,7 @@ def test_probe_selects_kvm_and_streams_and_files_make_a_round_trip(tmp_path):
     name = "Firecracker" if os.environ["MAXWELL_VM_MONITOR"] == "firecracker" else "QEMU"
     data = random.Random(31).randbytes(1 << 20)
     (tmp_path / "input").write_text("from the host\n")
-    script = "tee output; cat input >&2; exit 7"
+    script = "tee output; cat input >&2; grep -m1 ^flags /proc/cpuinfo >flags; exit 7"
     result = subprocess.run(
         [sys.executable, "-c", CODE, *RUN, "--budget", "1kJ", "--", "sh", "-c", script],
         cwd=tmp_path,
@@ -32,6 +32,7 @@ def test_probe_selects_kvm_and_streams_and_files_make_a_round_trip(tmp_path):
     assert "with emulation" not in messages
     assert "from the host\n" in messages
     assert result.stdout == (tmp_path / "output").read_bytes() == data
+    assert {"sse2", "svm", "vmx"} & set((tmp_path / "flags").read_text().split()) == {"sse2"}
 
 
 def test_each_start_from_the_template_has_fresh_randomness_and_the_current_time(tmp_path):

@@ -31,6 +31,9 @@ AGENT_PORT: Final = 52
 VERSION_MIN: Final = (1, 8)
 """The first version with ACPI, which the guest kernel needs to find its devices."""
 _FREE_PAGE_REPORTING_VERSION: Final = (1, 14)
+_NESTING_BITS: Final = {0x1: 5, 0x8000_0001: 2}
+"""The CPUID leaves and ECX bits of VMX and SVM, without which KVM refuses nested virtualisation.
+Firecracker rejects a leaf that the host lacks, but both vendors have both of these."""
 _STATE: Final = "state"
 _STATE_BYTES_MAX: Final = 10_000_000
 """Firecracker's own limit when it loads a snapshot."""
@@ -111,6 +114,9 @@ class Firecracker(Monitor):
     def _boot(self, timeout: ActiveTimeout) -> None:
         machine, put = self._machine, self.api.put
         put("/machine-config", timeout, vcpu_count=machine.vcpus, mem_size_mib=machine.memory_mib)
+        # A snapshot stores the resulting CPUID, and a restore accepts no CPU template.
+        modifiers = [_clear_ecx_bit(leaf, bit) for leaf, bit in _NESTING_BITS.items()]
+        put("/cpu-config", timeout, cpuid_modifiers=modifiers)
         put(
             "/boot-source",
             timeout,
@@ -168,6 +174,13 @@ class Firecracker(Monitor):
         if self._is_paused:
             self._is_paused = False
             self.api.request("PATCH", "/vm", timeout, {"state": "Resumed"})
+
+
+def _clear_ecx_bit(leaf: int, bit: int) -> dict[str, object]:
+    """Returns a CPU template's modifier for a leaf that has no subleaves, and so no KVM flags."""
+    bitmap = "0b" + ("0" + "x" * bit).rjust(32, "x")
+    modifiers = [{"register": "ecx", "bitmap": bitmap}]
+    return {"leaf": hex(leaf), "subleaf": "0x0", "flags": 0, "modifiers": modifiers}
 
 
 def _inherited_path(file: BinaryIO) -> str:

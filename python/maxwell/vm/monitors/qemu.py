@@ -24,6 +24,9 @@ if TYPE_CHECKING:
 
 EMULATED_CPU: Final = "qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+rdrand"
 """The x86-64-v2 level, which current NumPy wheels require. Emulated AVX is slower than SSE."""
+_NO_NESTING: Final = "vmx=off,svm=off"
+"""Both models offer nested virtualisation, whose host code is a large target for a guest. This is
+not part of `Backend.cpu`, because a snapshot that was taken with nesting can resume without it."""
 _STATE: Final = "state"
 _REPLY_BYTES_MAX: Final = 1 << 20
 _PIPE_BYTES: Final = 1 << 20
@@ -34,6 +37,7 @@ _DEVICE_STATE_BYTES_MAX: Final = 64 << 20
 def machine_arguments(machine: Machine, kernel_arguments: str) -> list[str]:
     """Returns the options that define the hardware. Changing them invalidates snapshots."""
     backend = machine.backend
+    cpu = EMULATED_CPU if backend.is_emulated else "host"
     kernel_arguments += " reboot=t"
     if backend.is_emulated:
         # Timer calibration hangs on a loaded host, and an emulated CPU does not speculate.
@@ -45,7 +49,7 @@ def machine_arguments(machine: Machine, kernel_arguments: str) -> list[str]:
         # With the default firmware, QEMU 10 loads the initramfs over the ACPI tables.
         "-bios", "qboot.rom",
         "-accel", "tcg,tb-size=64" if backend.is_emulated else "kvm",
-        "-cpu", EMULATED_CPU if backend.is_emulated else "host",
+        "-cpu", f"{cpu},{_NO_NESTING}",
         "-m", str(machine.memory_mib),
         "-smp", str(machine.vcpus),
         "-nodefaults", "-no-user-config", "-no-reboot", "-display", "none", "-nic", "none",
