@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import json
 import multiprocessing
-import select
 import time
 from http.server import BaseHTTPRequestHandler, HTTPServer, ThreadingHTTPServer
 from typing import TYPE_CHECKING
@@ -25,6 +24,7 @@ import httpx2
 from harness import emit, parse_options, percentile
 from maxwell.gateway.budget import Purse
 from maxwell.gateway.handle import Gateway
+from maxwell.util.fdio import wait_readable
 
 if TYPE_CHECKING:
     from multiprocessing.connection import Connection
@@ -133,7 +133,7 @@ def main() -> None:
     client.start()
     warm = (0, 0)
     while not receiver.poll():
-        if select.select([gateway, receiver], [], [])[0]:
+        if wait_readable(gateway, receiver):
             gateway.poll()
             if not warm[0] and gateway.bill() and gateway.bill()[0].calls >= WARM_CALLS:
                 warm = (gateway.bill()[0].calls, gateway.cpu_ns)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import pty
 import re
-import select
 import subprocess
 import sys
 from pathlib import Path
@@ -14,6 +13,7 @@ import pytest
 
 from cli.conftest import REPOSITORY
 from maxwell.cli.ui.console import wrap_text
+from maxwell.util.fdio import wait_readable
 from support.program import HANG_S
 
 CODE = """
@@ -49,7 +49,7 @@ def run_on_a_terminal(cwd: Path, *arguments: str, columns: int = 100) -> tuple[i
     )
     os.close(follower)
     shown = bytearray()
-    while select.select([leader], [], [], HANG_S)[0]:
+    while wait_readable(leader, timeout_s=HANG_S):
         try:
             data = os.read(leader, 65536)
         except OSError:

@@ -8,13 +8,14 @@ from __future__ import annotations
 import gc
 import json
 import os
-import select
 import signal
 import socket
 import subprocess
 import sys
 import traceback
 from contextlib import suppress
+
+from maxwell.util.fdio import wait_readable
 
 CLIENT_COMMANDS = ("submit", "wait", "audit", "why", "kill", "account", "ps", "logs", "fund")
 _MESSAGE_BYTES_MAX = 1 << 17
@@ -29,7 +30,7 @@ class ForkedCli:
         self.returncode: int | None = None
 
     def wait(self, timeout: float | None = None) -> int | None:
-        if self.returncode is None and select.select([self._channel], [], [], timeout)[0]:
+        if self.returncode is None and wait_readable(self._channel, timeout_s=timeout):
             with self._channel:
                 self.returncode = int(self._channel.recv(32) or -signal.SIGKILL)
         return self.returncode

@@ -144,10 +144,12 @@ class FakeEngine:
 
     def _run(self) -> None:
         while self.link.is_open:
-            waits = [self.link] if self.link.wants_write else []
-            readable, _, _ = select.select([self.link, self._wakeup_read], waits, [], 1)
+            poll = select.poll()
+            poll.register(self.link, select.POLLIN | select.POLLOUT * self.link.wants_write)
+            poll.register(self._wakeup_read, select.POLLIN)
+            ready = dict(poll.poll(1_000))
             # Drain before running the calls, or the wakeup of the next call would be lost.
-            if self._wakeup_read in readable:
+            if self._wakeup_read.fileno() in ready:
                 self._wakeup_read.recv(100)
             for request in self.link.read():
                 self.requests.append(request.operation)

@@ -1,12 +1,12 @@
 """An unexpected error or a slow step during admission affects only its own submission."""
 
-import select
 import threading
 from types import SimpleNamespace
 
 import pytest
 
 from maxwell.daemon.services.compile_queue import CompileQueue
+from maxwell.util.fdio import wait_readable
 from support.program import await_true
 
 
@@ -27,7 +27,7 @@ def test_unexpected_error_rejects_the_submission(tmp_path, monkeypatch, target, 
     with CompileQueue(tmp_path, fail) as admitting:
         result = admitting.submit(1, [process], tmp_path)
         if result is None:
-            select.select([admitting], [], [], 60)
+            wait_readable(admitting, timeout_s=60)
             (result,) = admitting.take_results()
     assert b"injected" in result.error.message.encode()
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import fcntl
 import os
-import select
 import struct
 import subprocess
 import sys
@@ -13,6 +12,7 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Self
 
+from maxwell.util.fdio import wait_readable
 from support.program import CODE, HANG_S, environment
 
 if TYPE_CHECKING:
@@ -72,7 +72,7 @@ class Terminal:
         while end not in self._text:
             remaining_s = deadline - time.monotonic()
             assert remaining_s > 0, f"not shown: {end!r} in {self._text!r}"
-            if select.select([self._pty], [], [], remaining_s)[0]:
+            if wait_readable(self._pty, timeout_s=remaining_s):
                 with suppress(OSError):
                     self._text += os.read(self._pty, 65_536).decode()
         output, _, self._text = self._text.partition(end)

@@ -7,7 +7,6 @@ The gateway runs in a thread instead of a subprocess, so its dependencies are im
 from __future__ import annotations
 
 import os
-import select
 import socket
 import threading
 import time
@@ -24,6 +23,7 @@ from maxwell.gateway import handle
 from maxwell.gateway.budget import Purse
 from maxwell.gateway.server import run
 from maxwell.records.model_bill import ModelBill
+from maxwell.util.fdio import wait_readable
 
 from .provider import Provider, serving
 
@@ -66,7 +66,7 @@ class GatewayHarness:
 
     def _poll(self) -> None:
         while not self._ended.is_set():
-            if select.select([self.gateway], [], [], 0.02)[0]:
+            if wait_readable(self.gateway, timeout_s=0.02):
                 self.gateway.poll()
 
     def openai(self, **options: Any) -> openai.OpenAI:

@@ -1,7 +1,6 @@
 """A model call is sent only after its reservation is committed, and is free if it never is."""
 
 import json
-import select
 from contextlib import closing
 from http.client import HTTPConnection
 
@@ -12,6 +11,7 @@ from maxwell.gateway.budget import Purse
 from maxwell.gateway.budget_hooks import PurseOwner
 from maxwell.gateway.handle import Gateway
 from maxwell.records.energy_cost_pair import NOTHING
+from maxwell.util.fdio import wait_readable
 
 CALL = {"model": "gpt-4o-mini", "max_tokens": 500, "messages": [{"role": "user", "content": "hi"}]}
 
@@ -26,7 +26,7 @@ class FullDisk(PurseOwner):
 def poll_until(gateway, condition):
     gateway.poll()
     while not condition():
-        select.select([gateway], [], [])
+        wait_readable(gateway)
         gateway.poll()
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import select
 import signal
 import subprocess
 import sys
@@ -16,6 +15,7 @@ from maxwell.errors import ConfigError
 from maxwell.gateway.budget import Purse
 from maxwell.gateway.environment import without_keys
 from maxwell.gateway.handle import Gateway
+from maxwell.util.fdio import wait_readable
 
 from .conftest import GatewayHarness
 from .provider import OPENAI_KEY, Provider
@@ -116,7 +116,7 @@ def test_close_does_not_wait_for_gateway_startup() -> None:
     gateway = Gateway(Purse(None, 1))
     gateway.start({"OPENAI_API_KEY": "k", "MAXWELL_TARIFF": "/nonexistent"})
     gateway.launch()
-    assert select.select([gateway], [], [], 0)[0] == []
+    assert not wait_readable(gateway, timeout_s=0)
     process = gateway._process
     assert gateway.close() == []
     # The gateway was killed before it finished starting.

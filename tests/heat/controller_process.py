@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import select
 import signal
 import subprocess
 import sys
@@ -19,6 +18,7 @@ from typing import Any
 
 from heat.controller_cluster import PPM, TURN_MS, make_controller, simulate_fan_failure, temperature
 from maxwell.heat.live_node_adapter import Decision, Freeze, Move, ThermalController
+from maxwell.util.fdio import wait_readable
 
 STATUS_TURNS = 5
 
@@ -65,7 +65,7 @@ class Node:
     def run(self) -> None:
         rest, turn = b"", 0
         while True:
-            if select.select([0], [], [], TURN_MS / 1_000)[0]:
+            if wait_readable(0, timeout_s=TURN_MS / 1_000):
                 read = os.read(0, 65_536)
                 if not read:
                     return

@@ -7,7 +7,6 @@ to stdout when it is ready, and begins when stdin is closed.
 """
 
 import os
-import select
 import sys
 import time
 
@@ -96,7 +95,7 @@ def main() -> None:
                 start_threads()
             os.write(1, b".")
             os.close(1)
-            select.select([0], [], [])
+            os.read(0, 1)
             run()
 
 

@@ -6,7 +6,6 @@ The broker connects to scripted loopback servers. DNS is mocked to return only l
 from __future__ import annotations
 
 import datetime
-import select
 import socket
 import ssl
 import threading
@@ -22,6 +21,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from maxwell.config import RequestConfig
 from maxwell.outbound.errors import ECONNREFUSED, EPROTO, ETIMEDOUT
 from maxwell.outbound.request_executor import Broker, RequestResult
+from maxwell.util.fdio import wait_readable
 
 OK = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nhi"
 
@@ -93,7 +93,7 @@ def send_request(
     )
     broker = Broker({})
     broker.submit(1, 1, [rule], "\n".join((f"{method} {url}", *headers)).encode())
-    select.select([broker], [], [], 120)
+    wait_readable(broker, timeout_s=120)
     (response,) = broker.take_results()
     return response
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import select
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -13,6 +12,7 @@ from maxwell.engine.core.worker_protocol import Message, encode_frame
 from maxwell.engine.workers.handle import batches_of
 from maxwell.errors import ConfigError
 from maxwell.outbound.request_executor import Broker, RequestResult
+from maxwell.util.fdio import wait_readable
 from outbound.conftest import Server
 from support.fleets import Run, process, run
 from support.guests import REPOSITORY, wasm, write
@@ -324,5 +324,5 @@ def test_large_responses_are_split_across_frames() -> None:
 
 
 def wait_for(broker: Broker) -> list[RequestResult]:
-    select.select([broker], [], [], 30)
+    wait_readable(broker, timeout_s=30)
     return broker.take_results()

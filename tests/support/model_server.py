@@ -44,7 +44,9 @@ class Handler(BaseHTTPRequestHandler):
             end = time.thread_time() + STEP_S
             while time.thread_time() < end:
                 pass
-            if select.select([self.connection], [], [], 0)[0]:
+            poll = select.poll()
+            poll.register(self.connection, select.POLLIN)
+            if poll.poll(0):
                 return False
             if is_stream:
                 self.wfile.write(b'data: {"choices": [{"delta": {"content": "a"}}]}\n\n')

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import resource
 import signal
 import sys
 from functools import partial
@@ -15,6 +14,7 @@ import msgspec
 from maxwell.api.auth_token import ReloadingToken
 from maxwell.api.state_dir import CLUSTER_VARIABLE, TOKEN_VARIABLE
 from maxwell.daemon.http.app import ApiProcessConfig, serve
+from maxwell.util.descriptor_limit import raise_descriptor_limit
 
 
 def main() -> None:
@@ -22,9 +22,7 @@ def main() -> None:
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
     setup = msgspec.json.decode(sys.argv[1], type=ApiProcessConfig)
-    # Each streaming client holds a connection, so raise the file descriptor limit.
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    raise_descriptor_limit()  # Each streaming client holds a connection.
     token = ReloadingToken(os.environ[TOKEN_VARIABLE], Path(setup.token) if setup.token else None)
     join_cluster = None
     if (cluster_config := os.environ.pop(CLUSTER_VARIABLE, None)) is not None:

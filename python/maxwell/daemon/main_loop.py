@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import logging
 import os
-import resource
 import signal
 import time
 from contextlib import ExitStack, contextmanager, suppress
@@ -208,9 +207,6 @@ class Daemon:
             if self._cluster is not None:
                 dispatcher.rewards.enable_forwarding()
             dispatcher.resume(startup.recovered.waiting, startup.recovered.previous_pids)
-            # Each command and each attached process needs several file descriptors.
-            _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-            resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
             engine.commit = lambda: self._commit(persistent, dispatcher, force=True)
             with _signals(self.stop):
                 self._on_ready(api_process.announce_ready())

@@ -38,6 +38,7 @@ from maxwell.engine.workers.pool import GUESTS_PER_CELL_MAX, CellPool, cell_conf
 from maxwell.engine.workers.shared_memory import create_slots
 from maxwell.errors import InternalError
 from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS
+from maxwell.util.descriptor_limit import raise_descriptor_limit
 
 if TYPE_CHECKING:
     import select
@@ -110,6 +111,8 @@ class AuctionEngine(Engine):
         recovered: RecoveredState | None = None,
     ) -> None:
         super().__init__(fleet, journal, clock, is_run=processes_max is None)
+        # Each cell, command and attached process needs several descriptors.
+        raise_descriptor_limit()
         config = fleet.node
         for process in fleet.processes:
             check_cores(process, config.cells, "this run")

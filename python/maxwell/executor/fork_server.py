@@ -15,7 +15,6 @@ import _socket as socket  # The public module uses more memory.
 import errno
 import gc
 import os
-import resource
 import select
 import signal
 import sys
@@ -30,6 +29,7 @@ from maxwell.executor.supervisor import Supervisor, catch_signals, open_wakeup_p
 from maxwell.executor.supervisor_protocol import MessageReader, send
 from maxwell.executor.usage_file import append_usage, usage_path
 from maxwell.executor.watchdog import close_descriptors_except, open_pidfd
+from maxwell.util.descriptor_limit import raise_descriptor_limit
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -161,9 +161,7 @@ def main() -> NoReturn:
         signal.signal(number, signal.SIG_DFL)
     catch_signals()
     signal.pthread_sigmask(signal.SIG_SETMASK, [])
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with suppress(ValueError):  # The hard limit may exceed `fs.nr_open`.
-        resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    raise_descriptor_limit()
     become_subreaper()
     server = _Server(socket.socket(fileno=int(sys.argv[-2])), sys.argv[-1], sys.argv[-3])
     gc.freeze()  # A collection in a child would copy every page that holds an object.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import resource
 import select
 import signal
 import subprocess
@@ -18,14 +17,13 @@ from maxwell.executor.cgroups import METERS, Cgroup
 from maxwell.executor.kill import kill_all
 from maxwell.executor.process_tree import HAS_CHILDREN, TICK_NS
 from maxwell.executor.supervisor_protocol import MessageReader, send
+from maxwell.util.descriptor_limit import INHERITED_DESCRIPTOR_LIMIT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from maxwell.executor.supervisor_protocol import Message
 
-_FILES_MAX: Final = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-"""The open-file limit for commands, captured before the daemon raises its own."""
 Streams: TypeAlias = "tuple[int | IO[Any] | None, int | IO[Any] | None, int | IO[Any] | None]"
 """Standard input, output and error, as `subprocess.Popen` takes them."""
 PROCESSES_MAX: Final = 4_096
@@ -92,7 +90,7 @@ class SupervisorChannel:
             "is_held": is_held,
             "memory_max": memory_max,
             "processes_max": processes_max,
-            "files_max": _FILES_MAX,
+            "files_max": INHERITED_DESCRIPTOR_LIMIT,
             "meter": meter,
             "umask": umask,
             "erasure_tax": erasure_tax,

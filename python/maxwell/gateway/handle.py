@@ -47,6 +47,7 @@ from maxwell.gateway.providers import OPENAI
 from maxwell.gateway.tariff_file import read_tariff_file, tariff_file
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import Bill, CallRecord, CallStep
+from maxwell.util.fdio import wait_readable
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -248,7 +249,7 @@ class Gateway:
         deadline = time.monotonic() + _CLOSE_S_MAX
         while (control := self._control) is not None:
             left = max(0.0, deadline - time.monotonic()) if self._held else 0.0
-            if not select.select([control], [], [], left)[0]:
+            if not wait_readable(control, timeout_s=left):
                 self._reap_process()
             else:
                 self._read()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import select
 import socket
 import subprocess
 import sys
@@ -22,6 +21,7 @@ from maxwell.node_image.runtime.layout import Failure, Layout, write_record
 from maxwell.node_image.runtime.status import StatusPoller
 from maxwell.node_image.runtime.status_text import status_lines
 from maxwell.node_image.runtime.terminals import Screen, SerialPort
+from maxwell.util.fdio import wait_readable
 from support.program import HANG_S, await_true
 
 TOKEN = "0123456789abcdef0123"
@@ -130,7 +130,7 @@ def pty() -> Iterator[tuple[int, Path]]:
 def read_until(descriptor: int, end: bytes) -> bytes:
     data = b""
     while not data.endswith(end):
-        assert select.select([descriptor], [], [], HANG_S)[0], data
+        assert wait_readable(descriptor, timeout_s=HANG_S), data
         data += os.read(descriptor, 4_096)
     return data
 
@@ -144,7 +144,7 @@ def test_serial_port_prints_only_changes_and_on_enter(pty: tuple[int, Path]) -> 
         output = read_until(controller, b"two\r\n\r\n")
         assert output.split() == b"log: a one log: b two".split()
         os.write(controller, b"\r")
-        assert select.select([port], [], [], HANG_S)[0]
+        assert wait_readable(port, timeout_s=HANG_S)
         port.show(["two"], [])
         assert read_until(controller, b"two\r\n\r\n").split() == [b"two"]
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import select
 import signal
 import sys
 import termios
@@ -21,6 +20,7 @@ from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.ui.console import printable, stdout_console, terminal_width
 from maxwell.cli.ui.terminal_redraw import Screen
 from maxwell.errors import MaxwellError, NodeError
+from maxwell.util.fdio import wait_readable
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
@@ -121,7 +121,7 @@ class Top:
         with self._terminal():
             while True:
                 self._draw()
-                ready, _, _ = select.select([0, self._wakeup_read_fd], [], [])
+                ready = wait_readable(0, self._wakeup_read_fd)
                 if self._wakeup_read_fd in ready:
                     os.read(self._wakeup_read_fd, 1 << 10)
                     while self._samples:
