@@ -24,7 +24,7 @@ def test_daemon_reports_to_systemd_and_prometheus(tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
         manager.settimeout(HANG_S)
-        environ = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "60000000"}
+        environ = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "9000000"}
         options = ("--state", str(folder), "--no-page", "--cells", "1", "--power", "30W")
         with started("up", *options, cwd=tmp_path, env=environ) as node:
             assert manager.recv(4096).startswith(b"EXTEND_TIMEOUT_USEC=600000000\n")
@@ -67,7 +67,7 @@ def read_metrics(folder: Path) -> dict[tuple[str, str], float]:
 def test_watchdog_abort_prints_traceback(tmp_path: Path) -> None:
     """The watchdog's SIGABRT makes the daemon print a traceback of every thread."""
     options = ("up", "--state", str(tmp_path / "node"), "--no-page", "--cells", "1")
-    with started(*options, cwd=tmp_path, env={"WATCHDOG_USEC": "60000000"}) as node:
+    with started(*options, cwd=tmp_path, env={"WATCHDOG_USEC": "9000000"}) as node:
         await_true(
             "the daemon is serving",
             lambda: read_connection_info(tmp_path / "node"),

@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import socket
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -24,6 +23,7 @@ from maxwell.gateway.budget import Purse
 from maxwell.gateway.server import run
 from maxwell.records.model_bill import ModelBill
 from maxwell.util.fdio import wait_readable
+from support.program import HANG_S, await_true
 
 from .provider import Provider, serving
 
@@ -80,7 +80,7 @@ class GatewayHarness:
     def http(self) -> httpx2.Client:
         address = f"http://127.0.0.1:{self.gateway.port}"
         headers = {"Authorization": f"Bearer {self.gateway.key}"}
-        return self._track_client(httpx2.Client(base_url=address, headers=headers))
+        return self._track_client(httpx2.Client(base_url=address, headers=headers, timeout=HANG_S))
 
     def _track_client(self, client: Any) -> Any:
         self._clients.append(client)
@@ -123,8 +123,4 @@ def start(provider: Provider) -> StartRun:
 
 def wait_until(condition: Callable[[], object]) -> None:
     """Polls until the condition holds; raises `AssertionError` on timeout."""
-    for _ in range(2_000):
-        if condition():
-            return
-        time.sleep(0.005)
-    raise AssertionError("it never came true")
+    await_true("the condition holds", condition)

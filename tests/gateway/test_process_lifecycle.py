@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 
 import httpx2
 import pytest
@@ -16,6 +15,7 @@ from maxwell.gateway.budget import Purse
 from maxwell.gateway.environment import without_keys
 from maxwell.gateway.handle import Gateway
 from maxwell.util.fdio import wait_readable
+from support.program import HANG_S, await_true
 
 from .conftest import GatewayHarness
 from .provider import OPENAI_KEY, Provider
@@ -31,7 +31,7 @@ def test_gateway_serves_tcp_and_unix_sockets(provider: Provider) -> None:
     try:
         headers = {"Authorization": f"Bearer {gateway.key}"}
         transport = httpx2.HTTPTransport(uds=str(gateway.socket_path))
-        with httpx2.Client(transport=transport, headers=headers, timeout=50) as client:
+        with httpx2.Client(transport=transport, headers=headers, timeout=HANG_S) as client:
             # Send the request as the forwarder in a sandbox's network namespace would.
             url = f"{run.variables['OPENAI_BASE_URL']}/chat/completions"
             assert client.post(url, json=BODY).status_code == 200
@@ -53,7 +53,6 @@ def test_gateway_starts_on_first_connection() -> None:
     try:
         assert gateway._process is None
         with run.http() as client:
-            client.timeout = 50
             response = client.post("/openai/v1/chat/completions", json=BODY)
         assert response.status_code == 401
         assert "OPENAI_API_KEY" in response.json()["error"]["message"]
@@ -70,7 +69,6 @@ def test_killed_gateway_charges_reservation_and_restarts(
     run = GatewayHarness(gateway, provider.environ)
     try:
         client = run.http()
-        client.timeout = 50
         assert client.post("/openai/v1/chat/completions", json=BODY).status_code == 200
         held = {
             "model": MINI,
@@ -78,11 +76,10 @@ def test_killed_gateway_charges_reservation_and_restarts(
             "max_tokens": 1_000,
             "stream": True,
         }
-        with pytest.raises(httpx2.TimeoutException):
-            client.post("/openai/v1/chat/completions", json=held, timeout=0.5)
+        provider.abandon_call(gateway, held)
         gateway._process.kill()
         provider.released.set()
-        again = client.post("/openai/v1/chat/completions", json=BODY)
+        again = run.http().post("/openai/v1/chat/completions", json=BODY)  # A new connection.
         assert again.status_code == 200
     finally:
         (bill,) = run.close()
@@ -105,11 +102,10 @@ def test_gateway_exits_when_parent_is_killed() -> None:
         assert parent.stdout is not None
         pid, path = parent.stdout.readline().decode().split()
         parent.send_signal(signal.SIGKILL)
-    for _ in range(4_000):
-        if not os.path.exists(f"/proc/{pid}/exe") and not os.path.exists(path):
-            return
-        time.sleep(0.01)
-    raise AssertionError("it still runs")
+    await_true(
+        "the gateway has exited and removed its socket",
+        lambda: not os.path.exists(f"/proc/{pid}/exe") and not os.path.exists(path),
+    )
 
 
 def test_close_does_not_wait_for_gateway_startup() -> None:

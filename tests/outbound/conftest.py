@@ -9,6 +9,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
+DRIP_BYTES = 1_000
+"""The length of a response that takes 50 s."""
+
 
 class _Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
@@ -23,7 +26,8 @@ class _Handler(BaseHTTPRequestHandler):
         _seen(self).append((self.command, self.path, dict(self.headers.items()), body))
         where = self.path.partition("?")[0]
         if where == "/v1/hang":
-            time.sleep(3)
+            assert isinstance(self.server, Server)
+            self.server.stopping.wait()
         elif where == "/v1/drip":
             self.send_response(200)
             self.end_headers()
@@ -47,7 +51,7 @@ class _Handler(BaseHTTPRequestHandler):
             self._send(200, b"echo:" + body)
 
     def _drip(self) -> None:
-        for _ in range(100):
+        for _ in range(DRIP_BYTES):
             try:
                 self.wfile.write(b".")
                 self.wfile.flush()
@@ -82,6 +86,7 @@ class Server(ThreadingHTTPServer):
 
     def __init__(self) -> None:
         self.seen: list[tuple[str, str, dict[str, str], bytes]] = []
+        self.stopping = threading.Event()
         super().__init__(("127.0.0.1", 0), _Handler)
 
     @property
@@ -95,4 +100,5 @@ def server() -> Iterator[Server]:
         thread = threading.Thread(target=running.serve_forever, args=(0.02,), daemon=True)
         thread.start()
         yield running
+        running.stopping.set()
         running.shutdown()

@@ -13,9 +13,10 @@ from maxwell.engine.workers.handle import batches_of
 from maxwell.errors import ConfigError
 from maxwell.outbound.request_executor import Broker, RequestResult
 from maxwell.util.fdio import wait_readable
-from outbound.conftest import Server
+from outbound.conftest import DRIP_BYTES, Server
 from support.fleets import Run, process, run
 from support.guests import REPOSITORY, wasm, write
+from support.program import await_true
 
 pytestmark = pytest.mark.native
 
@@ -107,9 +108,9 @@ def test_response_is_delivered_and_billed(tmp_path: Path, server: Server) -> Non
 @pytest.mark.parametrize(
     ("path", "errno", "reached", "rule"),
     [
-        ("/v1/hang", ETIMEDOUT, True, {"timeout": "300 ms"}),
-        ("/v1/drip", ETIMEDOUT, True, {"timeout": "300 ms"}),
-        ("/v1/drip-and-close", ETIMEDOUT, True, {"timeout": "300 ms"}),
+        ("/v1/hang", ETIMEDOUT, True, {"timeout": "1 s"}),
+        ("/v1/drip", ETIMEDOUT, True, {"timeout": "1 s"}),
+        ("/v1/drip-and-close", ETIMEDOUT, True, {"timeout": "1 s"}),
         ("/v1/long", EFBIG, True, {}),
         ("/v1/garbage", EPROTO, True, {}),
         ("/secret", EACCES, False, {}),
@@ -130,6 +131,7 @@ def test_failures_return_errno(
     )
     agent = result["agent"]
     assert agent.exit_code == errno
+    await_true("the server has read the request", lambda: server.seen or not reached)
     assert bool(server.seen) == reached
     assert agent.request_credits == (1_000 if reached else 0)
     assert agent.paid_credits + agent.returned_credits == FUNDS
@@ -269,12 +271,12 @@ def test_the_sample_program(tmp_path: Path, server: Server) -> None:
 
 def test_slow_response_is_aborted_at_deadline(server: Server) -> None:
     """The deadline applies even after urllib3 drops its socket on `Connection: close`."""
-    rule = RequestConfig(name="api", url=server.url, local=True, timeout_ns=300_000_000)
+    rule = RequestConfig(name="api", url=server.url, local=True, timeout_ns=1_000_000_000)
     broker = Broker({})
     broker.submit(1, 1, [rule], f"GET {server.url}/v1/drip-and-close".encode())
     (answer,) = wait_for(broker)
     assert answer.errno == ETIMEDOUT
-    assert answer.bytes_in < 50, "it was cut long before the server was done"
+    assert answer.bytes_in < DRIP_BYTES / 2, "it was cut long before the server was done"
 
 
 def test_request_that_times_out_in_queue_is_not_sent(
@@ -282,7 +284,7 @@ def test_request_that_times_out_in_queue_is_not_sent(
 ) -> None:
     """The guest has already timed out, so sending its request would only waste credits."""
     monkeypatch.setattr("maxwell.outbound.request_executor.THREADS", 1)
-    slow = RequestConfig(name="slow", url=server.url, local=True, timeout_ns=300_000_000)
+    slow = RequestConfig(name="slow", url=server.url, local=True, timeout_ns=1_000_000_000)
     hasty = RequestConfig(name="hasty", url=server.url, local=True, timeout_ns=1_000_000)
     broker = Broker({})
     broker.submit(1, 1, [slow], f"GET {server.url}/v1/hang".encode())
@@ -292,6 +294,7 @@ def test_request_that_times_out_in_queue_is_not_sent(
         answers += wait_for(broker)
     assert [(answer.pid, answer.errno) for answer in answers] == [(1, ETIMEDOUT), (2, ETIMEDOUT)]
     assert answers[1].credits == 0
+    await_true("the server has read the request", lambda: server.seen)
     assert [path for _, path, _, _ in server.seen] == ["/v1/hang"]
 
 
