@@ -276,7 +276,7 @@ def measure_followers(followers: int, seconds: float) -> None:
             first, second = (
                 now - then for now, then in zip(energies(node, pair), before, strict=True)
             )
-            shares.append(first / (first + second))
+            shares.append(first / max(1, first + second))
             costs.append((cpu_s([pids["web"]]) - cpu) / took)
     emit(
         "node_followers",

@@ -38,10 +38,14 @@ from harness.market import counted_slices
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from maxwell.records.status_snapshot import NodeView
+
 RUNNABLE = 1_000
 NATIVE_BUSY = 100
 SLEEP_NS = 1_000_000
 SECONDS = 6.0
+SAMPLE_WAIT_S = 120
+"""How much longer a run may last until it has its first sample, for smoke runs on a loaded host."""
 SLICE_US = 100
 EQUAL_BID_WAKERS = 20
 HIGH_BID_PPM = 64_000_000
@@ -68,10 +72,13 @@ def guest_latencies(
         if process.startswith("waker") and stream == "stdout":
             output[process] += data
 
+    def is_done(view: NodeView) -> bool:
+        return view.elapsed_ns >= seconds * 1e9 and any(b"\n" in lines for lines in output.values())
+
     node = {
         "cells": 1,
         "budget": f"{2 * runnable + 50 * wakers} J",
-        "duration": f"{seconds} s",
+        "duration": f"{seconds + SAMPLE_WAIT_S} s",
         **slices,
     }
     waker: dict[str, object] = {
@@ -90,7 +97,7 @@ def guest_latencies(
         "count": runnable + 1 - wakers,
         "bid_ppm": 1_000_000,
     }
-    run_processes(node, [waker, loops], on_output=hear)
+    run_processes(node, [waker, loops], on_output=hear, until=is_done)
     return sorted(late for lines in output.values() for late in latencies(lines))
 
 
