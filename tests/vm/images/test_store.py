@@ -55,6 +55,18 @@ def test_name_moves_to_the_new_image_and_the_old_one_is_kept() -> None:
     assert resolve_image(old.digest).names == ()
 
 
+def test_names_survive_a_copy_that_stores_links_as_files(maxwell: Maxwell, store: Path) -> None:
+    """Git with `core.symlinks=false` and some unzip tools write a link's target into a file."""
+    image = stored_image("agent")
+    (link,) = (store / "names").iterdir()
+    target = os.readlink(link)
+    link.unlink()
+    link.write_text(target)
+    assert resolve_image("agent") == image
+    assert maxwell("image", "rm", "--untagged").code == 0
+    assert list_images() == [image]
+
+
 def test_corrupt_image_is_reported_and_can_be_replaced(maxwell: Maxwell) -> None:
     image = stored_image("agent")
     resolve_image("agent")

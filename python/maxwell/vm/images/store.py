@@ -87,7 +87,7 @@ def find_image(reference: str) -> Image | None:
     """Looks up an image without building or verifying it. A name precedes a digest prefix."""
     name = parse_name(reference or DEFAULT_NAME)
     if name is not None and (path := name_link(name)).exists():
-        return _load(path.readlink().stem)
+        return _load(_link_target(path).stem)
     if (prefix := parse_digest_prefix(reference)) is None:
         return None
     matches = sorted(path.stem for path in (vm_directory() / "images").glob(f"{prefix}*.erofs"))
@@ -200,11 +200,16 @@ def _load(hex_digest: str) -> Image | None:
     )
 
 
+def _link_target(link: Path) -> Path:
+    """Reads a name's link, or the file that a copy without symbolic links has in its place."""
+    return link.readlink() if link.is_symlink() else Path(os.fsdecode(link.read_bytes()))
+
+
 def _names_of(image: Path) -> tuple[str, ...]:
     names: list[str] = []
     with suppress(FileNotFoundError), os.scandir(vm_directory() / "names") as links:
         for link in links:
             with suppress(OSError):
-                if os.path.basename(os.readlink(link)) == image.name:
+                if _link_target(Path(link)).name == image.name:
                     names.append(link.name.replace("+", "/"))
     return tuple(sorted(names))
