@@ -144,7 +144,7 @@ class Gateway:
             transformers: registered models to serve at the OpenAI base URL.
 
         Raises:
-            ConfigError: MX1050 for an invalid variable, MX1001 to MX1006 for the tariff file,
+            ConfigError: MX1050 for an invalid variable, MX1001 to MX1008 for the tariff file,
                 MX1062 for a model server.
         """
         path = tariff_file(environ) if self._tariff is None else self._tariff
