@@ -1,7 +1,7 @@
 # Builds, tests and runs Maxwell. Each target installs its own prerequisites.
-#   make run    run the example fleet    make test   run lints and the default tests
-#   make bench  run the benchmarks       make docs   build the HTML documentation
-#   make wheel  build a wheel in dist/   make help   list all targets
+#   make run    run an example fleet     make test   run the default tests
+#   make lint   run lints, check types   make docs   build the HTML documentation
+#   make dist   build packages in dist/  make help   list all targets
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
@@ -13,7 +13,9 @@ VENV := .venv
 BIN := $(VENV)/bin
 PY := $(BIN)/python
 STAMPS := $(VENV)/stamps
-FLEET ?= examples/fleet.toml
+FIRST_FLEET := examples/first-run.toml
+FULL_FLEET := examples/fleet.toml
+FLEET ?= $(FIRST_FLEET)
 RUN_ARGS ?=
 
 # Clones share Cargo's target directory. All other caches are inside the clone.
@@ -60,7 +62,7 @@ $(BASE_STAMP): | check-host
 	@mkdir -p $(@D) && touch $@
 
 # Stamp names include a hash of the pinned requirements, so changing a pin reinstalls them.
-# `make run` needs only run.txt; lints and tests also need dev.txt.
+# `make run` needs only run.txt. Tests add dev.txt, and lints and HTML documentation add lint.txt.
 pins = $(shell cat $(1) 2>/dev/null | sha256sum | cut -c1-12)
 VENV_STAMP := $(STAMPS)/venv-$(call pins,requirements/run.txt)
 $(VENV_STAMP): | $(BASE_STAMP)
@@ -72,8 +74,15 @@ $(VENV_STAMP): | $(BASE_STAMP)
 DEV_STAMP := $(STAMPS)/dev-$(call pins,requirements/run.txt requirements/dev.txt)
 $(DEV_STAMP): $(VENV_STAMP)
 	@rm -f $(STAMPS)/dev-*
-	@echo "Installing development packages: about a minute, 0.6 GB"
+	@echo "Installing test packages"
 	@$(PY) -m pip install --quiet --requirement requirements/run.txt --requirement requirements/dev.txt
+	@touch $@
+
+LINT_STAMP := $(STAMPS)/lint-$(call pins,requirements/run.txt requirements/lint.txt)
+$(LINT_STAMP): $(DEV_STAMP)
+	@rm -f $(STAMPS)/lint-*
+	@echo "Installing linters and documentation tools"
+	@$(PY) -m pip install --quiet --requirement requirements/run.txt --requirement requirements/lint.txt
 	@touch $@
 
 GUEST_STAMP := $(STAMPS)/guest-packages-$(call pins,requirements/guests.txt)
@@ -112,7 +121,7 @@ $(AGENT): $(CRATES_STAMP) tools/build_agent.py
 	@$(PY) tools/build_agent.py
 
 .PHONY: venv native agent samples guests parts build fleet
-venv: $(DEV_STAMP) ## Creates .venv with the pinned packages.
+venv: $(LINT_STAMP) ## Creates .venv with the pinned packages.
 native: $(NATIVE_STAMP) ## Compiles the Rust module into the source tree.
 agent: $(AGENT) ## Compiles the guest agent of VMs into the source tree.
 samples: $(VENV_STAMP) ## Compiles changed sample guests to WebAssembly.
@@ -123,7 +132,7 @@ parts: native agent samples
 build: ## Builds the native module, the VM guest agent and the sample guests.
 	@$(MAKE) --no-print-directory --jobs 2 parts
 	@$(PY) -m compileall -q python/maxwell  # keeps start-up fast under PYTHONDONTWRITEBYTECODE
-fleet: $(GUEST_STAMP) build ## Rebuilds stale inputs of the example fleet.
+fleet: $(GUEST_STAMP) build ## Downloads and builds the inputs of examples/fleet.toml.
 	@$(PY) tools/prepare_fleet.py
 
 LUA := build/lua/lua32
@@ -136,11 +145,15 @@ $(LUA): tools/prepare_lua.py benches/erasure/lua_host.c benches/erasure/counting
 # --- run -----------------------------------------------------------------------------------
 
 .PHONY: run demo
-run: build fleet ## Runs the example fleet and a race: FLEET=file.toml RUN_ARGS='--seed 7'.
-	$(BIN)/maxwell run $(FLEET) $(RUN_ARGS)
-ifeq ($(FLEET),examples/fleet.toml)
+# Only fleets that name `cache:` or `pypi:` inputs need the downloads of `make fleet`.
+run: $(if $(shell grep -lsE '(cache|pypi):' $(FLEET)),fleet)
+run: build ## Runs an example fleet and a race: FLEET=examples/fleet.toml RUN_ARGS='--seed 7'.
+	@PATH="$(CURDIR)/$(BIN):$$PATH" maxwell run $(FLEET) $(RUN_ARGS)
+ifeq ($(FLEET),$(FULL_FLEET))
 	@$(PY) tools/compare_metering.py
-	PATH="$(CURDIR)/$(BIN):$$PATH" examples/race/sweep.sh
+endif
+ifneq ($(filter $(FLEET),$(FIRST_FLEET) $(FULL_FLEET)),)
+	@PATH="$(CURDIR)/$(BIN):$$PATH" examples/race/sweep.sh
 endif
 
 demo: build ## Runs the shipped samples for six seconds.
@@ -156,26 +169,29 @@ boot: build node-image-tools ## Builds the node image and boots it in QEMU: BOOT
 
 # --- checks --------------------------------------------------------------------------------
 
+# Clippy and the tests share the release profile's dependencies with the native module.
+CARGO_CHECKS := --workspace --release --config .cargo/test.toml --locked --quiet
+
 .PHONY: lint lint-python lint-types lint-rust
 lint: lint-python lint-types lint-rust ## Checks formatting, lints and types; warnings are errors.
 
-lint-python: $(DEV_STAMP)
+lint-python: $(LINT_STAMP)
 	$(BIN)/ruff check
 	$(BIN)/ruff format --check
 	PYTHONPATH=python $(BIN)/lint-imports --no-cache --no-logo
 
-lint-types: $(DEV_STAMP) $(NATIVE_STAMP)
+lint-types: $(LINT_STAMP) $(NATIVE_STAMP)
 	$(BIN)/pyright --warnings --pythonpath $(PY)
 	$(BIN)/python -m mypy.stubtest maxwell._native --mypy-config-file pyproject.toml --ignore-disjoint-bases
 
 lint-rust: $(NATIVE_STAMP)
 	$(invalidate_other_clone)
 	cargo fmt --all --check
-	cargo clippy --workspace --all-targets --locked --quiet -- -D warnings
+	cargo clippy $(CARGO_CHECKS) --all-targets -- -D warnings
 
 .PHONY: test test-rust test-python test-slow test-system
-test: build ## Runs lints, Rust tests and the default Python tests.
-	@$(MAKE) --no-print-directory --jobs 2 --output-sync=target lint test-rust
+test: build ## Runs the Rust tests and the default Python tests.
+	@$(MAKE) --no-print-directory --jobs 2 --output-sync=target test-rust $(DEV_STAMP) guests test-system
 	@$(MAKE) --no-print-directory test-python
 
 test-system:
@@ -202,7 +218,7 @@ test-model-setup: $(VENV_STAMP) ## Downloads MiniLM (90 MB) for the transformer 
 
 test-rust: $(NATIVE_STAMP)
 	$(invalidate_other_clone)
-	cargo test --workspace --locked --quiet
+	cargo test $(CARGO_CHECKS)
 
 # Many tests wait for subprocesses and timers, so two workers per core are needed to keep it busy.
 TEST_WORKERS ?= $(shell echo $$((2 * $$(nproc))))
@@ -210,7 +226,7 @@ PARALLEL = --numprocesses $(TEST_WORKERS) --maxprocesses 8 --dist worksteal
 # Naming the files avoids collecting the whole suite for a few tests.
 ALONE_FILES = $(shell grep -rl --include='test_*.py' 'mark\.alone' tests)
 
-test-python: $(DEV_STAMP) build guests fleet test-system
+test-python: $(DEV_STAMP) build guests test-system
 	$(PY) -m pytest -m "not (slow or extended or alone)" $(PARALLEL)
 	$(PY) -m pytest -m "alone and not slow" $(ALONE_FILES)
 
@@ -219,8 +235,9 @@ test-extended: $(DEV_STAMP) build guests fleet test-vm-setup test-scheduler-setu
 	$(PY) -m pytest -m "(extended and not slow and not alone) or whole" $(PARALLEL) --durations 20
 
 .PHONY: test-install
-test-install: $(DEV_STAMP) build test-vm-setup ## Installs the wheel and a git URL into fresh environments and runs them.
-	$(PY) -m pytest -m slow --timeout 1800 -o faulthandler_timeout=1800 tests/cli/test_installed.py
+test-install: $(DEV_STAMP) build dist test-vm-setup ## Installs the wheel and a git URL into fresh environments and runs them; needs micromamba.
+	$(PY) -m pytest -m slow --timeout 1800 -o faulthandler_timeout=1800 --numprocesses 3 --dist loadgroup \
+		tests/cli/test_installed.py
 
 # Agent frameworks have their own environment: their requirements conflict with Maxwell's pins.
 FRAMEWORKS := build/frameworks
@@ -255,7 +272,7 @@ test-node-image: $(DEV_STAMP) build test-vm-setup node-image-tools ## Boots the 
 	@MAXWELL_VM_DIR='$(TEST_VM_DIR)' PYTHONPATH=tests $(PY) -m node_image.conformance_disk
 	$(PY) -m pytest -m slow -o faulthandler_timeout=0 tests/node_image $(PYTEST_ARGS)
 
-test-slow: $(DEV_STAMP) build guests fleet test-vm-setup test-scheduler-setup ## Runs the slow tests. One takes an hour; MAXWELL_HOSTILE_S=60 shortens it.
+test-slow: $(DEV_STAMP) build dist guests fleet test-vm-setup test-scheduler-setup ## Runs the slow tests. One takes an hour; MAXWELL_HOSTILE_S=60 shortens it.
 	@.ci/system-packages chromium ip faketime
 	@PYTHONPATH=tests $(PY) -m vm.images.prepare_mirror
 	@$(PY) tests/vm/nested/prepare.py kvm
@@ -266,7 +283,7 @@ test-slow: $(DEV_STAMP) build guests fleet test-vm-setup test-scheduler-setup ##
 	cargo test -p maxwell-proofs --release --locked --quiet --lib --test hostile -- --ignored
 	cargo test -p maxwell-proofs --locked --quiet --lib --features scalar
 
-# --- benchmarks, documentation, wheel ------------------------------------------------------
+# --- benchmarks, documentation, packages ---------------------------------------------------
 
 DOCGEN := PYTHONPATH=tools:benches $(PY) -m docgen
 
@@ -323,18 +340,22 @@ bench-ezkl: $(DEV_STAMP) build ## Compares proofs with EZKL on the same ONNX fil
 docs-generate: $(DEV_STAMP) $(NATIVE_STAMP) ## Updates the generated tables and references in the manual.
 	@$(DOCGEN)
 
-docs: $(DEV_STAMP) ## Builds the documentation into docs/_build/html; warnings are errors.
+docs: $(LINT_STAMP) ## Builds the documentation into docs/_build/html; warnings are errors.
 	$(BIN)/sphinx-build -W --keep-going -q -b html docs docs/_build/html
 
 .PHONY: picture
 picture: $(NATIVE_STAMP) ## Plots a finished run for the manual: RUN=runs/fleet-1.
 	$(DOCGEN).draw_run $(RUN)
 
-.PHONY: wheel
-wheel: $(VENV_STAMP) samples agent ## Builds the abi3 wheel into dist/.
+.PHONY: dist wheel
+dist: wheel ## Builds the wheel and the source archive into dist/.
+	@PATH="$(CURDIR)/$(BIN):$$PATH" PYTHONPATH=tools $(PY) -Bc 'import build_backend; build_backend.build_sdist("dist")'
+
+wheel: $(VENV_STAMP) samples agent ## Builds only the manylinux_2_28 wheel, for Python 3.11 and later.
+	$(invalidate_other_clone)
 	@rm -rf dist
-	$(BIN)/maturin build --release --locked --out dist
-	@ls dist/*.whl
+	PATH="$(CURDIR)/$(BIN):$$PATH" maturin build --release --locked --compatibility manylinux_2_28 --out dist \
+		-- -C linker='$(CURDIR)/tools/manylinux-cc'
 
 .PHONY: clean
 clean: ## Removes build output, except Cargo's shared target directory.

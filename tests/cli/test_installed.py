@@ -1,17 +1,22 @@
 """Tests installation from a wheel and from a git URL into fresh environments.
 
-The git install uses a temporary repository built from the working tree. Both installs run without
-cargo on PATH and, where supported, without a network.
+The wheel is installed without building anything, under two of conda-forge's Pythons: the oldest
+supported one with the lowest declared dependencies, and the newest with the newest. The git install
+uses a temporary repository built from the working tree. All installs run outside the checkout,
+without cargo on PATH and, where supported, without a network.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import platform
+import re
 import shutil
 import subprocess
 import sys
 import tarfile
+import tomllib
 import zipfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -20,6 +25,7 @@ import pytest
 
 from cli.conftest import REPOSITORY
 from cli.shell import C_PAGE, C_PAGE_FILES, run_page
+from support.program import HANG_S, await_true
 
 pytestmark = [pytest.mark.slow, pytest.mark.native]
 
@@ -48,6 +54,11 @@ PACKAGED_FILES = (
 scheduler and the node image's files."""
 AGENT = "maxwell/vm/bin/maxwell-vm-agent"
 IS_X86_64 = platform.machine() == "x86_64"
+PROJECT = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]
+ALL_EXTRAS = f"[{','.join(PROJECT['optional-dependencies'])}]"
+UV = Path(sys.executable).with_name("uv")
+UV_ENVIRON = {**os.environ, "UV_PYTHON_DOWNLOADS": "never"}
+ONLY_BINARY = ("--only-binary", ":all:")
 
 
 @pytest.fixture(scope="module")
@@ -73,29 +84,58 @@ def repository(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def wheel() -> Path:
-    """The wheel that `make wheel` builds."""
-    subprocess.run(["make", "wheel"], cwd=REPOSITORY, check=True)
-    (built,) = (REPOSITORY / "dist").glob("*.whl")
-    return built
+    """The wheel that `make dist` built."""
+    built = list((REPOSITORY / "dist").glob("*.whl"))
+    assert len(built) == 1, "run `make test-install`"
+    return built[0]
 
 
-@pytest.fixture(scope="module", params=["wheel", "git"])
+def conda_python(version: str, prefix: Path) -> Path:
+    """Installs a conda-forge build of Python, which lacks `os.pidfd_open` and others."""
+    assert shutil.which("micromamba"), "install micromamba: https://mamba.readthedocs.io"
+    # A package cache of its own, because parallel workers would wait for each other's lock.
+    create = ["micromamba", "create", "--quiet", "--yes", "--root-prefix", prefix.parent / "mamba"]
+    channel = ["--override-channels", "--channel", "conda-forge"]
+    subprocess.run([*create, *channel, "--prefix", prefix, f"python={version}", "pip"], check=True)
+    return prefix / "bin/python"
+
+
+def install_lowest(prefix: Path, request: pytest.FixtureRequest) -> None:
+    python = conda_python("3.11", prefix)
+    # uv applies `lowest-direct` only to the requirements that are named here.
+    install = [UV, "pip", "install", "--quiet", "--python", python, "--resolution", "lowest-direct"]
+    requirements = [request.getfixturevalue("wheel"), *PROJECT["dependencies"]]
+    subprocess.run([*install, *ONLY_BINARY, *requirements], env=UV_ENVIRON, check=True)
+
+
+def install_newest(prefix: Path, request: pytest.FixtureRequest) -> None:
+    install = [conda_python("3.14", prefix), "-m", "pip", "install", "--quiet", "--no-compile"]
+    requirement = f"{request.getfixturevalue('wheel')}{ALL_EXTRAS}"
+    subprocess.run([*install, *ONLY_BINARY, requirement], check=True)
+
+
+def install_from_git(prefix: Path, request: pytest.FixtureRequest) -> None:
+    subprocess.run([sys.executable, "-m", "venv", prefix], check=True)
+    install = [prefix / "bin/pip", "install", "--quiet", "--no-compile"]
+    tested_versions = ["--constraint", REPOSITORY / "requirements/run.txt"]
+    requirement = f"git+file://{request.getfixturevalue('repository')}"
+    subprocess.run([*install, *tested_versions, requirement], check=True)
+
+
+INSTALLERS = {"wheel": install_lowest, "newest": install_newest, "git": install_from_git}
+
+
+@pytest.fixture(
+    scope="module",
+    params=[pytest.param(name, marks=pytest.mark.xdist_group(name)) for name in INSTALLERS],
+)
 def environment(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Path]:
-    """A fresh virtual environment with Maxwell in it."""
+    """A fresh Python environment with Maxwell in it."""
     directory = tmp_path_factory.mktemp(request.param)
-    requirement = (
-        str(request.getfixturevalue("wheel"))
-        if request.param == "wheel"
-        else f"git+file://{request.getfixturevalue('repository')}"
-    )
-    subprocess.run([sys.executable, "-m", "venv", directory / "venv"], check=True)
-    # Constrain dependencies to the tested versions.
-    constraints = REPOSITORY / "requirements/run.txt"
-    pip = [directory / "venv/bin/pip", "install", "--quiet", "--constraint", constraints]
-    subprocess.run([*pip, requirement], check=True)
-    yield directory / "venv"
+    INSTALLERS[request.param](directory / "env", request)
+    yield directory / "env"
     shutil.rmtree(directory)
 
 
@@ -117,7 +157,7 @@ def shell_environment(environment: Path, home: Path) -> dict[str, str]:
 
 def test_wheel_is_abi3_and_includes_data_files(wheel: Path) -> None:
     assert wheel.name.startswith("maxwell_hypervisor-")
-    assert "-cp311-abi3-" in wheel.name
+    assert wheel.name.endswith(f"-cp311-abi3-manylinux_2_28_{platform.machine()}.whl")
     names = set(zipfile.ZipFile(wheel).namelist())
     samples = {f"maxwell/samples/{name}.wasm" for name in ("hello", "scientist", "leech", "hog")}
     assert {"maxwell/_native.abi3.so", *samples, *PACKAGED_FILES} - names == set()
@@ -126,11 +166,34 @@ def test_wheel_is_abi3_and_includes_data_files(wheel: Path) -> None:
     assert unwanted == {"maxwell/engine/kernel/bpf/scheduler.bpf.c"}  # The object's GPL source.
 
 
-def test_sdist_has_all_sources_and_no_build_output(repository: Path, tmp_path: Path) -> None:
-    code = "import sys; from tools import build_backend; build_backend.build_sdist(sys.argv[1])"
-    environ = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
-    subprocess.run([sys.executable, "-Bc", code, tmp_path], cwd=repository, env=environ, check=True)
-    (archive,) = tmp_path.glob("*.tar.gz")
+def test_native_module_needs_only_glibc_2_28(wheel: Path, tmp_path: Path) -> None:
+    """A function that glibc 2.28 lacks links without a version, which maturin's audit misses."""
+    module = zipfile.ZipFile(wheel).extract("maxwell/_native.abi3.so", tmp_path)
+    listing = subprocess.check_output(["nm", "--dynamic", "--undefined-only", module], text=True)
+    required = re.findall(r"^\s+U (?!_?Py)(\S+)", listing, re.MULTILINE)
+    assert [name for name in required if "@" not in name] == []
+    assert 2 <= max(map(int, re.findall(r"@GLIBC_2\.(\d+)", listing))) <= 28
+
+
+@pytest.mark.parametrize("version", ["3.11", "3.12", "3.13", "3.14"])
+def test_every_dependency_has_a_wheel(version: str) -> None:
+    target = f"{platform.machine()}-manylinux_2_28"
+    resolve = [UV, "pip", "compile", "--quiet", "--all-extras", *ONLY_BINARY, "pyproject.toml"]
+    resolve += ["--python-version", version, "--python-platform", target]
+    resolved = subprocess.check_output(resolve, cwd=REPOSITORY, env=UV_ENVIRON, text=True)
+    assert "aiohttp==" in resolved
+
+
+def test_uvx_runs_the_wheel(wheel: Path, tmp_path: Path) -> None:
+    uvx = [UV.with_name("uvx"), "--quiet", "--python", sys.executable, wheel]
+    argv = [*uvx, "run", "--budget", "1kJ", "--", "echo", "hello"]
+    assert subprocess.check_output(argv, cwd=tmp_path, env=UV_ENVIRON, text=True) == "hello\n"
+
+
+# It shares Cargo's target directory with the git install.
+@pytest.mark.xdist_group("git")
+def test_sdist_has_all_sources_and_no_build_output(tmp_path: Path) -> None:
+    (archive,) = (REPOSITORY / "dist").glob("*.tar.gz")
     with tarfile.open(archive) as tar:
         names = {name.partition("/")[2] for name in tar.getnames()}
         tar.extractall(tmp_path / "unpacked", filter="data")
@@ -173,6 +236,46 @@ def test_installed_package_runs_main_subcommands(environment: Path, tmp_path: Pa
         assert result.returncode == 0, (arguments, result.stdout, result.stderr)
     assert (tmp_path / "run/report.json").exists()
     assert (tmp_path / "information/report.json").exists()
+
+
+def test_installed_package_runs_a_command_a_node_job_and_a_race(
+    environment: Path, tmp_path: Path
+) -> None:
+    variables = shell_environment(environment, tmp_path)
+
+    def maxwell(*arguments: str) -> str:
+        argv = ["maxwell", *arguments]
+        result = subprocess.run(
+            argv, cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=HANG_S
+        )
+        assert result.returncode == 0, (arguments, result.stdout, result.stderr)
+        assert "Traceback" not in result.stderr
+        assert "Warning" not in result.stderr
+        return result.stdout
+
+    job = ["--", "python", "-c", "print(6 * 7)"]
+    assert maxwell("run", "--budget", "1kJ", *job) == "42\n"
+
+    race = ["race", "--budget", "1kJ", "--minimize", r"loss=(\S+)", "--vary", "n=3,1,2", "--json"]
+    trials = json.loads(maxwell(*race, "--", "echo", "loss={n}"))["trials"]
+    assert [trial["value"] for trial in trials] == [1, 2, 3]
+
+    up = ["maxwell", "up", "--no-page", "--budget", "100kJ"]
+    with subprocess.Popen(up, cwd=tmp_path, env=variables) as node:
+        try:
+            status = ["maxwell", "ps"]
+            await_true(
+                "the node answers",
+                lambda: not subprocess.run(status, env=variables, capture_output=True).returncode,
+                while_runs=node,
+            )
+            maxwell("submit", "--name", "answer", "--funds", "1kJ", "--wait", *job)
+            assert maxwell("logs", "answer") == "42\n"
+            variables["MAXWELL_GRANT"] = maxwell("grant", "new", "2kJ").strip()
+            maxwell("submit", "--funds", "1kJ", "--wait", "samples:hello.wasm")
+        finally:
+            node.terminate()
+    assert node.returncode == 0
 
 
 @pytest.mark.skipif(not IS_X86_64, reason="VMs need x86-64")

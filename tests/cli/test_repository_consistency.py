@@ -19,7 +19,7 @@ def pyproject() -> dict[str, Any]:
 
 
 def pins() -> dict[str, str]:
-    files = (REPOSITORY / f"requirements/{name}.txt" for name in ("run", "dev"))
+    files = (REPOSITORY / f"requirements/{name}.txt" for name in ("run", "dev", "lint"))
     text = "\n".join(file.read_text() for file in files)
     return dict(re.findall(r"^([A-Za-z0-9-]+)(?:\[[a-z]+\])?==(\S+)$", text, re.MULTILINE))
 
@@ -41,7 +41,7 @@ def test_every_run_time_dependency_is_pinned_within_its_range() -> None:
         assert below is None or pinned < [int(part) for part in below.split(".")]
 
 
-@pytest.mark.parametrize("name", ["run", "dev", "guests"])
+@pytest.mark.parametrize("name", ["run", "dev", "lint", "guests"])
 def test_pins_are_exact(name: str) -> None:
     for line in (REPOSITORY / f"requirements/{name}.txt").read_text().splitlines():
         text = line.partition("#")[0].strip()

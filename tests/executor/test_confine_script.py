@@ -62,6 +62,7 @@ def test_script_runs_under_wasm(workspace: Workspace) -> None:
     assert result.stdout == "['agent.py', '-v'] /usr/python text typed\n"
 
 
+@pytest.mark.extended
 @needs_cpython
 def test_wasm_sees_only_read_only_script_directory(workspace: Workspace) -> None:
     (workspace.work / "agent.py").write_text("import os; print(os.listdir('/')); open('new', 'w')")

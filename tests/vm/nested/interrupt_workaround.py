@@ -48,7 +48,7 @@ def main() -> None:
     # O_ASYNC requests a wakeup for each sample. The descriptor has no owner, so no signal is sent.
     fcntl.fcntl(event, fcntl.F_SETFL, os.O_ASYNC)
     if os.fork() == 0:  # The child keeps the event open until the guest stops.
-        os.closerange(0, 3)
+        os.closerange(0, 3)  # noqa: TID251 - runs without Maxwell, on three descriptors
         signal.pause()
 
 

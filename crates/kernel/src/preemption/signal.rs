@@ -48,8 +48,7 @@ impl Timer {
         let mut event: libc::sigevent = unsafe { zeroed() };
         event.sigev_notify = libc::SIGEV_THREAD_ID;
         event.sigev_signo = timer_signal();
-        // SAFETY: `gettid` takes nothing and cannot fail.
-        event.sigev_notify_thread_id = unsafe { libc::gettid() };
+        event.sigev_notify_thread_id = thread_id();
         let mut timer: libc::timer_t = null_mut();
         // SAFETY: both pointers are to locals that outlive the call.
         let status =
@@ -91,12 +90,17 @@ impl Timer {
     }
 }
 
+/// Makes the system call directly, because glibc 2.28 has no `gettid`.
+fn thread_id() -> libc::pid_t {
+    rustix::thread::gettid().as_raw_nonzero().get()
+}
+
 /// Enables `SIGIO` for this thread when `socket` becomes readable. Returns whether it succeeded.
 pub(super) fn enable_sigio(socket: BorrowedFd<'_>) -> bool {
     let fd = socket.as_raw_fd();
     // SAFETY: `fd` is open for all calls, and `owner` outlives the call that reads it.
     unsafe {
-        let owner = [F_OWNER_TID, libc::gettid()];
+        let owner = [F_OWNER_TID, thread_id()];
         let flags = libc::fcntl(fd, libc::F_GETFL);
         libc::fcntl(fd, F_SETOWN_EX, owner.as_ptr()) == 0
             && libc::fcntl(fd, libc::F_SETFL, flags | libc::O_ASYNC) == 0
