@@ -86,23 +86,25 @@ class Member:
             self.process.wait(HANG_S)
 
 
+def set_draining(members: list[Member], *names: str, on: bool) -> None:
+    """Starts or cancels drains, and waits until every node has seen the change."""
+    for member in members:
+        if member.name in names:
+            member.client.ask(drain(member.name, on=on))
+    state = "draining" if on else "up"
+    await_true(
+        f"{names} are {state}",
+        lambda: all(m.nodes()[name].state == state for m in members for name in names),
+    )
+
+
 @contextmanager
 def placing_on(target: Member, members: list[Member]) -> Iterator[None]:
     """Sends new jobs to one node by draining the others, which must have no jobs yet."""
-
-    def set_draining(*, on: bool) -> None:
-        others = [member.name for member in members if member is not target]
-        for name in others:
-            target.client.ask(drain(name, on=on))
-        state = "draining" if on else "up"
-        await_true(
-            f"the other nodes are {state}",
-            lambda: all(m.nodes()[name].state == state for m in members for name in others),
-        )
-
-    set_draining(on=True)
+    others = [member.name for member in members if member is not target]
+    set_draining(members, *others, on=True)
     yield
-    set_draining(on=False)
+    set_draining(members, *others, on=False)
 
 
 def tree(pid: int) -> list[int]:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from cluster.accounting import check_accounting
-from cluster.nodes import Member, placing_on
+from cluster.nodes import Member, placing_on, set_draining
 from cluster.probe_job import ProbeJob
 from cluster.replicated_cluster import ReplicatedCluster, replicated_cluster
 from cluster.sensors import DISCOUNT_PPM, Sensors
@@ -121,6 +121,8 @@ def test_leader_crash_during_migration(tmp_path: Path, *, is_hot: bool) -> None:
         await_true(
             "the jobs resume", lambda: all(job.length > lengths[n] for n, job in jobs.items())
         )
+        # Updates arrive in order, so a node that sees this one has recovered from the crash.
+        set_draining(replicated.members, "b", on=is_hot)
         for name in (*jobs, *busy):
             a.client.process(name).kill()
         for job in jobs.values():

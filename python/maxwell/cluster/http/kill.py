@@ -46,12 +46,17 @@ class JobKiller:
         return await self._kill_between_attempts(row, reason)
 
     async def _kill_between_attempts(self, row: JobRow, reason: str) -> Response:
-        """Kills a movable job whose local process has just exited or has not started yet."""
+        """Kills a movable job whose local process has just exited or has not started yet.
+
+        The job may already run elsewhere, if the request came from a node with an outdated row.
+        """
         member = self._member
 
         def has_moved_on() -> bool:
             current = member.jobs.get(row.name)
-            return current is None or current.state != "running" or current.fence != row.fence
+            if current is None or current.state != "running":
+                return True
+            return (current.node, current.fence) != (member.name, row.fence)
 
         if not await member.wait_until(has_moved_on, timeout_s=KILL_TIMEOUT_S):
             raise cluster_timeout_error(f"{row.name!r} was not killed")
