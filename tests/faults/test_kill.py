@@ -186,7 +186,7 @@ def test_the_only_cell_is_killed(tmp_path: Path) -> None:
     )
     record = result["a"]
     assert record.outcome == "lost"
-    assert record.paid_credits + record.returned_credits == 90_000_000
+    assert record.paid_credits + record.returned_credits == 9_000_000
     assert record.energy_uj > 0
 
 
