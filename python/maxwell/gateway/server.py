@@ -26,6 +26,7 @@ from maxwell.gateway.routes import SERVED, Route, find_route
 from maxwell.gateway.sub_budgets import PATH, Account, SubBudgets
 from maxwell.gateway.upstream import Upstream
 from maxwell.records.model_bill import REGISTERED_PROVIDER, CallRecord
+from maxwell.util.tls_context import verifying_context
 
 if TYPE_CHECKING:
     import socket
@@ -204,7 +205,9 @@ async def _serve(control: socket.socket, listeners: list[socket.socket]) -> None
     timeout = aiohttp.ClientTimeout(
         total=None, sock_connect=_CONNECT_TIMEOUT_S, sock_read=setup.read_timeout_s
     )
-    connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=_KEEPALIVE_S)
+    connector = aiohttp.TCPConnector(
+        limit=0, keepalive_timeout=_KEEPALIVE_S, ssl=verifying_context()
+    )
     async with aiohttp.ClientSession(
         connector=connector, timeout=timeout, cookie_jar=aiohttp.DummyCookieJar()
     ) as session:

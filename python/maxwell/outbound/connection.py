@@ -16,6 +16,8 @@ import aiohappyeyeballs
 import urllib3.connection
 from urllib3.exceptions import ConnectTimeoutError, NewConnectionError
 
+from maxwell.util.tls_context import verifying_context
+
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
@@ -107,6 +109,7 @@ def connection_to(
         connection = _PinnedHTTPSConnection(
             target.host, target.port, timeout=timeout_s, cert_reqs="CERT_REQUIRED",
             server_hostname=target.host, assert_hostname=target.host,
+            ssl_context=verifying_context(),
         )  # fmt: skip
     connection.addresses = addresses
     return connection

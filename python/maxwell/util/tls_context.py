@@ -1,4 +1,4 @@
-"""Creates the TLS context for connections to nodes and to NATS."""
+"""Creates the TLS context for every outgoing connection."""
 
 from __future__ import annotations
 
