@@ -8,7 +8,6 @@ startup time. The first argument only identifies the process in `ps` and `pgrep`
 
 from __future__ import annotations
 
-import resource
 import signal
 import sys
 from importlib.machinery import ExtensionFileLoader, ModuleSpec
@@ -18,8 +17,6 @@ def main(arguments: list[str]) -> int:
     """Runs a worker on the inherited control descriptor and returns the exit code."""
     descriptor, path = int(arguments[1]), arguments[2]
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     loader = ExtensionFileLoader("maxwell._native", path)
     native = loader.create_module(ModuleSpec("maxwell._native", loader, origin=path))
     loader.exec_module(native)
