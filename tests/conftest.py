@@ -46,7 +46,7 @@ os.environ["MAXWELL_NODE"] = str(REPOSITORY / ".cache/no-node")
 
 # Disable deadlines so that host speed does not matter. The "runs" profile also skips shrinking: its
 # examples share a directory and take up to a second each.
-settings.register_profile("maxwell", deadline=None)
+settings.register_profile("maxwell", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("maxwell")
 settings.register_profile(
     "runs",

@@ -17,16 +17,12 @@ from cluster.nodes import Member, placing_on
 from cluster.probe_job import ProbeJob
 from cluster.sensors import DISCOUNT_PPM, Sensors
 from maxwell.api.models import Process
-from maxwell.cluster.core.assignment import COORDINATOR_DELAY_MS, OFFER_TIMEOUT_MS, REOFFER_DELAY_MS
-from maxwell.cluster.core.state_schema import LEASE_MS, MARGIN_MS
+from maxwell.cluster.core.state_schema import LEASE_MS
 from support.program import await_true
 
 pytestmark = pytest.mark.extended
 
-TAKEOVER_S = (LEASE_MS + MARGIN_MS) / 1_000
-"""After this long, a node without a new heartbeat has lost its lease and peers take its jobs."""
-RETRY_S = (COORDINATOR_DELAY_MS + OFFER_TIMEOUT_MS + REOFFER_DELAY_MS) / 1_000
-"""Covers a complete attempt to assign a job, and the delay before the next one."""
+LEASE_S = LEASE_MS / 1_000
 
 
 @pytest.fixture
@@ -56,8 +52,8 @@ def submit_probes(member: Member, directory: Path, restart: str) -> dict[str, Pr
 
 
 def assert_leases_are_renewed(members: list[Member]) -> None:
-    """Outlasts the current leases, and checks that no node is declared dead before it renews."""
-    end = time.monotonic() + TAKEOVER_S
+    """Waits for two leases, and checks that no node is declared dead before it renews."""
+    end = time.monotonic() + 2 * LEASE_S
 
     def are_renewed() -> bool:
         time.sleep(0.5)
@@ -92,7 +88,7 @@ def test_partition_from_nats_pauses_jobs(
         lambda: all(len(jobs[name].attempts) == 2 for name in moved),
     )
     lengths = {name: jobs[name].length for name in paused}
-    time.sleep(RETRY_S)
+    time.sleep(LEASE_S)
     assert {name: jobs[name].length for name in paused} == lengths
     assert all(a.client.process(name).info().state == "unknown" for name in paused)
     hosts.hosts.reconnect("b", *links)

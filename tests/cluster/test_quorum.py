@@ -10,14 +10,13 @@ import pytest
 from cluster.accounting import check_accounting
 from cluster.probe_job import ProbeJob
 from cluster.replicated_cluster import accepts_job, replicated_cluster
-from maxwell.cluster.core.state_schema import HEARTBEAT_MS, LEASE_MS, MARGIN_MS
+from maxwell.cluster.core.state_schema import HEARTBEAT_MS
 from maxwell.errors import MaxwellError
 from support.program import await_true
 
 pytestmark = pytest.mark.extended
 
-OUTAGE_S = (LEASE_MS + MARGIN_MS + 2 * HEARTBEAT_MS) / 1_000
-"""Outlasts the point at which a node with a lease would take over a silent peer's jobs."""
+OUTAGE_S = 60
 PAUSE_S = HEARTBEAT_MS / 1_000
 
 

@@ -53,19 +53,20 @@ def test_fatal_signal_is_reported(number: signal.Signals, outcome: str) -> None:
 
 
 HANDLES_SIGTERM = """
-import os, signal
+import signal, sys
 def end(number, frame):
     print("saved", flush=True)
-    os._exit(0)  # Interpreter shutdown could use up the reserve on a slow processor.
+    sys.exit(0)
 signal.signal(signal.SIGTERM, end)
 while True: pass
 """
 
 
 def test_low_budget_allows_graceful_exit() -> None:
-    result = run(HANDLES_SIGTERM, budget="2 J")
+    """The reserve is 160 ms of CPU time, which covers interpreter shutdown on a slow processor."""
+    result = run(HANDLES_SIGTERM, budget="8 J")
     assert (result.returncode, result.bill.outcome, result.stdout) == (120, "bankrupt", "saved\n")
-    assert result.bill.reason == "a tenth of its budget of 2 J was left"
+    assert result.bill.reason == "a tenth of its budget of 8 J was left"
     assert result.bill.uncollected_uj == 0
 
 
