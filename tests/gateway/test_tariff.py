@@ -188,7 +188,7 @@ def test_energy_rate_is_required_only_with_energy_limit() -> None:
     assert terms.prices.cost_microusd({"input_tokens": 1_000_000}, {}, NOW) == 20_000
 
 
-def read_entries(tmp_path: Path, *entries: tuple[str, int | str]) -> Tariff:
+def read_entries(tmp_path: Path, *entries: tuple[str, int | str]) -> tuple[Tariff, list[str]]:
     """Reads a tariff with one line per entry: a name, and a price in USD or the table's keys."""
     file = tmp_path / "tariff.toml"
     lines = [
@@ -198,31 +198,52 @@ def read_entries(tmp_path: Path, *entries: tuple[str, int | str]) -> Tariff:
         for name, keys in entries
     ]
     file.write_text("\n".join(lines))
-    return Tariff(read_tariff_file(file, wanted=True), str(file))
+    warnings: list[str] = []
+    tariff = Tariff(read_tariff_file(file, wanted=True, warn=warnings.append), str(file))
+    return tariff, [text.replace(str(file), "FILE") for text in warnings]
+
+
+def price(tariff: Tariff, name: str, **context: str) -> int:
+    return tariff.terms(name, "openai", "").prices.cost_microusd({"input_tokens": 1}, context, NOW)
 
 
 @pytest.mark.parametrize(
-    ("name", "keys", "code", "says"),
+    ("name", "keys", "says"),
     [
-        ("house", 1, "MX1007", "'house' names the same model as 'House' (FILE:1)"),
-        ("HOUSE@Fast", 1, "MX1007", "same model as 'house@fast' (FILE:2)"),
-        ("house@priority", 1, "MX1007", "same tier as 'house@fast' (FILE:2)"),
-        ("house@prioirty", 1, "MX1008", "did you mean 'priority'?"),
-        ("house@prio", 1, "MX1008", "did you mean 'priority'?"),
-        ("house@Felx", 1, "MX1008", "did you mean 'flex'?"),
-        ("house@ flex", 1, "MX1008", "did you mean 'flex'?"),
-        ("huose@flex", 1, "MX1003", "without a price for 'huose'"),
-        ("house@flex", 'call_energy = "1 J"', "MX1003", "without a price for 'house@flex'"),
+        ("house", 1, "and 'House' (FILE:1) differ only in case"),
+        ("HOUSE@Fast", 1, "and 'house@fast' (FILE:2) differ only in case"),
+        ("house@priority", 1, "and 'house@fast' (FILE:2) give one tier two prices"),
+        ("house@prioirty", 1, "did you mean 'priority'?"),
+        ("house@prio", 1, "did you mean 'priority'?"),
+        ("house@Felx", 1, "did you mean 'flex'?"),
+        ("house@ flex", 1, "did you mean 'flex'?"),
+        ("m@ultra", 1, "did you mean 'ultrafast'?"),
+        ("house@batch", 1, "'batch' is not a service tier"),
+        ("m@batch", 1, "'batch' is not a service tier"),
+        ("house@turbo", 1, "'turbo' is not a service tier"),
+        ("house ", 1, "spaces"),
+        ("huose@flex", 1, "without a price for 'huose'"),
+        ("house@flex", 'call_energy = "1 J"', "without a price for 'house@flex'"),
     ],
 )
-def test_entry_that_would_be_ignored_is_rejected(
-    tmp_path: Path, name: str, keys: int | str, code: str, says: str
+def test_doubtful_entry_warns_and_the_others_stay(
+    tmp_path: Path, name: str, keys: int | str, says: str
 ) -> None:
-    with pytest.raises(ConfigError, match=r"tariff\.toml:3: ") as caught:
-        read_entries(tmp_path, ("House", 4), ("house@fast", 8), (name, keys))
-    text = f"{caught.value.message} {caught.value.hint}"
-    assert says in text.replace(str(tmp_path / "tariff.toml"), "FILE")
-    assert caught.value.code == code
+    tariff, (warning,) = read_entries(tmp_path, ("House", 4), ("house@fast", 8), (name, keys))
+    assert warning.startswith(f"FILE:3: {name!r} ")
+    assert says in warning
+    assert (price(tariff, "House"), price(tariff, "House", speed="fast")) == (4, 8)
+
+
+@pytest.mark.parametrize("step", [1, -1])
+def test_exact_spelling_is_billed_or_else_the_dearer(tmp_path: Path, step: int) -> None:
+    entries = [("House", 4), ("house", 1), ("hOUSE", 'call_energy = "1 J"')]
+    entries += [("house@fast", 8), ("House@fast", 7), ("house@priority", 9)]
+    tariff, _ = read_entries(tmp_path, *entries[::step])
+    names = ("House", "house", "house:latest", "HOUSE", "hOUSE")
+    assert [price(tariff, name) for name in names] == [4, 1, 1, 4, 4]
+    assert [price(tariff, name, service_tier="fast") for name in names] == [7, 8, 8, 8, 8]
+    assert price(tariff, "house", service_tier="priority") == 9
 
 
 @pytest.mark.parametrize(
@@ -230,14 +251,14 @@ def test_entry_that_would_be_ignored_is_rejected(
     ["house@20250514", "house@latest", "house@stable", "house@q4_k_m", "@cf/meta/llama", "@flex"],
 )
 def test_model_name_may_contain_an_at_sign(tmp_path: Path, name: str) -> None:
-    prices = read_entries(tmp_path, ("house", 4), (name, 2)).terms(name, "openai", "").prices
-    assert prices.cost_microusd({"input_tokens": 1}, {}, NOW) == 2
+    tariff, warnings = read_entries(tmp_path, ("house", 4), (name, 2))
+    assert (price(tariff, name), warnings) == (2, [])
 
 
 def test_equal_duplicates_and_a_model_named_like_a_tier_are_accepted(tmp_path: Path) -> None:
     own = 'model = "x@flux", input = "3 USD", output = "0 USD"'
     entries = [("m", 1), ("M", 1), ("m@fast", 2), ("m@priority", 2), ("x@flux", own)]
-    tariff = read_entries(tmp_path, *entries)
+    tariff, warnings = read_entries(tmp_path, *entries)
+    assert not warnings
     for name, context, cost in [("M", {}, 1), ("m", {"speed": "fast"}, 2), ("x@flux", {}, 3)]:
-        prices = tariff.terms(name, "openai", "").prices
-        assert prices.cost_microusd({"input_tokens": 1}, context, NOW) == cost
+        assert price(tariff, name, **context) == cost

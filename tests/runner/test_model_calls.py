@@ -152,6 +152,15 @@ def test_bill_names_input_tokens_that_the_tariff_leaves_out(
     assert (omission in call_lines(done.bill)[-1]) == (not input_energy)
 
 
+def test_ineffective_tariff_entry_keeps_calls_metered(provider: Provider, tmp_path: Path) -> None:
+    tariff = tmp_path / "tariff.toml"
+    tariff.write_text('"gpt-4o@flex" = { input = "1 USD", output = "1 USD" }')
+    code = "import os; print(os.environ['OPENAI_API_KEY'])"
+    done = run(provider, code, env={"MAXWELL_TARIFF": str(tariff)})
+    assert done.stdout.strip() not in ("", provider.environ["OPENAI_API_KEY"])
+    assert any("'gpt-4o@flex' has no effect" in text for text in done.report.warnings)
+
+
 def test_call_exceeding_default_budget_suggests_option(provider: Provider) -> None:
     # Avoid the client library, whose import would use most of the 10 J budget.
     code = ASK + "print(ask({'messages': [{'role': 'user', 'content': '2+2?'}]}))"

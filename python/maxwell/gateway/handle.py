@@ -85,6 +85,7 @@ class Gateway:
         socket_path: Unix socket for programs without network access.
         key: API key that is valid only for this budget.
         providers: Names of the configured providers.
+        warnings: Tariff entries that conflict or have no effect.
         failure: The error if the process could not be spawned. The listeners are then closed.
     """
 
@@ -124,6 +125,7 @@ class Gateway:
         self._guest_port = guest_port
         self.key = key or new_key()
         self.providers: tuple[str, ...] = ()
+        self.warnings: list[str] = []
         self.failure: OSError | None = None
 
     def start(
@@ -148,7 +150,9 @@ class Gateway:
                 MX1062 for a model server.
         """
         path = tariff_file(environ) if self._tariff is None else self._tariff
-        user_tariff = read_tariff_file(path, wanted=self._tariff is not None)
+        user_tariff = read_tariff_file(
+            path, wanted=self._tariff is not None, warn=self.warnings.append
+        )
         granted = self._purses[0]
         known = providers(environ)
         if model_servers:

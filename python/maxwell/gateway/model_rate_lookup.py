@@ -20,7 +20,7 @@ from maxwell.gateway.published_rates import (
     has_ecologits,
     nearest_energy_rates,
 )
-from maxwell.gateway.tariff_file import ENERGY_EXAMPLE, MONEY_EXAMPLE, TIERS
+from maxwell.gateway.tariff_file import ENERGY_EXAMPLE, MONEY_EXAMPLE, TIERS, dearest_names
 from maxwell.records.model_bill import LOCAL_SERVER_SOURCE
 from maxwell.units import format_energy, format_power
 from maxwell.util.install_hints import extra_command
@@ -73,7 +73,7 @@ class Tariff:
     """Looks up and caches model prices and energy rates.
 
     Args:
-        entries: entries of the user's tariff file, by lower-case model name.
+        entries: entries of the user's tariff file, by model name as written.
         file: the tariff file's path, for error messages.
 
     Attributes:
@@ -83,6 +83,7 @@ class Tariff:
 
     def __init__(self, entries: Mapping[str, TariffEntry], file: str) -> None:
         self._entries = entries
+        self._dearest = dearest_names(entries)
         self._file = file
         self.terms = lru_cache(_CACHED_MODELS)(self._look_up)
 
@@ -135,8 +136,9 @@ class Tariff:
     def _look_up(
         self, model: str, provider: str, address: str, core_power_mw: int | None = None
     ) -> ModelRates:
-        names = [model.lower(), model.lower().removesuffix(":latest")]
-        alias = next((self._entries[name].model for name in names if name in self._entries), "")
+        is_latest = model.lower().endswith(":latest")
+        names = [model, model.rpartition(":")[0] if is_latest else model]
+        alias = next((entry.model for name in names for entry in self._matches(name)), "")
         model = alias or model
         if _is_local(model, provider, address):
             prices, listed_as = _LOCAL, model
@@ -154,20 +156,29 @@ class Tariff:
         if core_power_mw is not None and not (terms.is_published or _is_cloud(model, address)):
             terms = terms._replace(prices=_LOCAL, joules=metered_rates(core_power_mw).joules)
         # More specific entries override less specific ones.
-        for name in reversed([*names, model.lower(), listed_as.lower()]):
-            if name in self._entries:
-                terms = self._apply(name, terms)
+        for name in reversed([*names, model, listed_as]):
+            for entry in reversed(self._matches(name)):
+                terms = self._apply(name, entry, terms)
         return terms
 
-    def _apply(self, name: str, terms: ModelRates) -> ModelRates:
-        entry = self._entries[name]
+    def _matches(self, name: str) -> list[TariffEntry]:
+        """Returns the entry with this exact spelling, then the dearest one in any case."""
+        keys = (name, self._dearest.get(name.lower(), name))
+        return [self._entries[key] for key in keys if key in self._entries]
+
+    def _apply(self, name: str, entry: TariffEntry, terms: ModelRates) -> ModelRates:
         if entry.input_microusd is not None:
-            found = {tier: self._entries.get(f"{name}@{tier}") for tier in TIERS}
-            # OpenAI has two names for this tier.
-            found["fast"] = found["priority"] = found["fast"] or found["priority"]
-            tiers = {k: v for k, v in found.items() if v and v.input_microusd is not None}
+            tiers = {
+                tier: found
+                for tier in TIERS
+                for found in reversed(self._matches(f"{name}@{tier}"))
+                if found.input_microusd is not None
+            }
+            if fast := tiers.get("fast") or tiers.get("priority"):
+                # OpenAI has two names for this tier.
+                tiers = {"fast": fast, "priority": fast} | tiers
             terms = terms._replace(
-                prices=prices_from_tariff(name, entry, tiers), is_user_priced=True
+                prices=prices_from_tariff(name.lower(), entry, tiers), is_user_priced=True
             )
         if entry.input_uj is not None:
             joules = EnergyRates(

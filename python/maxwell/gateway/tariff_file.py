@@ -7,7 +7,7 @@ Prices are per million tokens. Energy is per token or per call.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Final, cast
 
@@ -26,6 +26,7 @@ TIERS: Final = ("priority", "fast", "ultrafast", "flex", "scale")
 """The service tiers that an entry named `MODEL@TIER` can price."""
 _TIER_SIMILARITY_MIN: Final = 0.75
 """Catches one swap in `fast`, but not the versions `latest` and `stable`."""
+_VERSIONS: Final = ("latest", "stable")
 _PRICE_KEYS: Final = ("input", "cached_input", "cache_write", "cache_write_long", "output")
 _KEYS: Final = (
     *_PRICE_KEYS,
@@ -46,11 +47,16 @@ def tariff_file(environ: Mapping[str, str]) -> Path:
     return Path(raw) if raw else Path(platformdirs.user_config_dir("maxwell")) / "tariff.toml"
 
 
-def read_tariff_file(file: Path, *, wanted: bool) -> dict[str, TariffEntry]:
-    """Loads tariff entries by lower-case model name. The file must exist if `wanted`.
+def read_tariff_file(
+    file: Path, *, wanted: bool, warn: Callable[[str], None] = lambda _: None
+) -> dict[str, TariffEntry]:
+    """Loads tariff entries by model name, as written. The file must exist if `wanted`.
+
+    An entry that conflicts or has no effect only goes to `warn`, because an error would leave a
+    command without a limit unmetered.
 
     Raises:
-        ConfigError: MX1001 to MX1008, naming the file, model and key.
+        ConfigError: MX1001 to MX1006, naming the file, model and key.
     """
     if not wanted and not file.exists():
         return {}
@@ -66,7 +72,6 @@ def read_tariff_file(file: Path, *, wanted: bool) -> dict[str, TariffEntry]:
     source = Source(str(file), text)
     errors = ErrorCollector(str(file))
     models: dict[str, TariffEntry] = {}
-    names: dict[str, str] = {}
     for name, value in data.items():
         with errors.collecting():
             if not isinstance(value, Mapping):
@@ -78,63 +83,63 @@ def read_tariff_file(file: Path, *, wanted: bool) -> dict[str, TariffEntry]:
                     f"{ENERGY_EXAMPLE} }}; quote names that contain a dot",
                 )
             raw = cast(Mapping[str, object], value)
-            entry = _read_model(name, raw, source, errors)
-            first = names.setdefault(name.lower(), name)
-            if models.setdefault(name.lower(), entry) != entry:
-                raise _collision(first, name, source, "model", "names are case-insensitive")
-    # After an error, tiers would be checked against incomplete entries.
+            models[name] = _read_model(name, raw, source, errors)
     errors.raise_if_any()
-    for name in names.values():
-        with errors.collecting():
-            _check_tier(name, models, names, source)
-    errors.raise_if_any()
+    for name, text in _doubts(models, source):
+        warn(f"{source.locate(name, None, None)}: {name[:80]!r} {text}")
     return models
 
 
-def _collision(first: str, second: str, source: Source, what: str, reason: str) -> ConfigError:
-    return ConfigError(
-        f"{source.locate(second, None, None)}: {second[:80]!r} names the same {what} as "
-        f"{first[:80]!r} ({source.locate(first, None, None)})",
-        code="MX1007",
-        hint=f"remove one of them; {reason}",
-    )
+def dearest_names(entries: Mapping[str, TariffEntry]) -> dict[str, str]:
+    """Maps each lower-case name to its spelling with the highest prices, then the most energy."""
+
+    def cost(name: str) -> tuple[int, ...]:
+        entry = entries[name]
+        price = -1 if entry.input_microusd is None else entry.input_microusd + entry.output_microusd
+        energy = (entry.input_uj or 0) + entry.output_uj + entry.call_uj
+        return price, sum(filter(None, _prices(entry))), energy
+
+    return {name.lower(): name for name in sorted(entries, key=cost)}
 
 
-def _check_tier(
-    name: str, models: Mapping[str, TariffEntry], names: Mapping[str, str], source: Source
-) -> None:
-    """Rejects an entry that is meant for a service tier, but would never apply to one.
+def _doubts(models: Mapping[str, TariffEntry], source: Source) -> Iterator[tuple[str, str]]:
+    """Yields the name of each entry that conflicts with another or has no effect, and why."""
+    dearest = dearest_names(models)
+    priced = {name.lower() for name, entry in models.items() if entry.input_microusd is not None}
 
-    Model names also contain `@`, as in `claude-opus-4@20250514`. An entry that sets `model` is
-    always taken for a model.
+    def both(other: str) -> str:
+        return f"and {other[:80]!r} ({source.locate(other, None, None)})"
+
+    for name, entry in models.items():
+        if models[other := dearest[name.lower()]] != entry:
+            rule = f"each exact spelling uses its own entry, and any other uses {other[:80]!r}"
+            yield name, f"{both(other)} differ only in case; {rule}"
+        model, _, tier = name.lower().rpartition("@")
+        if tier == "priority" and priced >= {model, name.lower(), f"{model}@fast"}:
+            fast = dearest[f"{model}@fast"]
+            if _prices(models[fast]) != _prices(entry):
+                yield name, f"{both(fast)} give one tier two prices; each applies to its own name"
+        if name != name.strip():
+            yield name, "has no effect: remove the spaces around the name"
+        elif model and not entry.model and (reason := _tier_mistake(name, priced)):
+            yield name, f'has no effect {reason} (if it is a model, add model = "{name[:80]}")'
+
+
+def _tier_mistake(name: str, priced: set[str]) -> str | None:
+    """Returns why an entry that seems meant for a service tier would never apply to one.
+
+    Model names also contain `@`, as in `claude-opus-4@20250514`.
     """
-    entry = models[name.lower()]
-    model, _, tier = name.lower().rpartition("@")
-    if not model:
-        return
-    where = f"{source.locate(name, None, None)}: {name[:80]!r}"
-    fast = models.get(f"{model}@fast") if tier == "priority" and model in models else None
-    if fast is not None and _prices(fast) != _prices(entry):
-        reason = "fast and priority are two names for one tier"
-        raise _collision(names[f"{model}@fast"], name, source, "tier", reason)
-    if entry.model:
-        return
-    as_model = f'if this is the name of a model, add model = "{name[:80]}"'
-    if tier not in TIERS:
-        if close := _nearest_tier(tier):
-            raise ConfigError(
-                f"{where}: unknown service tier {tier!r}",
-                code="MX1008",
-                hint=f"did you mean {close!r}? {as_model[0].upper()}{as_model[1:]}",
-            )
-        return
-    for key, shown in ((name.lower(), name), (model, name.rpartition("@")[0])):
-        if key not in models or models[key].input_microusd is None:
-            raise ConfigError(
-                f"{where}: a service tier has no effect without a price for {shown[:80]!r}",
-                code="MX1003",
-                hint=f'write "{shown[:80]}" = {{ {MONEY_EXAMPLE} }}; {as_model}',
-            )
+    model, _, tier = name.rpartition("@")
+    tier = tier.lower()
+    if tier in TIERS:
+        missing = [key for key in (name, model) if key.lower() not in priced]
+        return f"without a price for {missing[0][:80]!r}" if missing else None
+    reason = f"because {tier[:80]!r} is not a service tier that can be priced"
+    if close := _nearest_tier(tier):
+        return f"{reason}; did you mean {close!r}?"
+    is_word = tier.isalpha() and tier not in _VERSIONS
+    return reason if tier == "batch" or (is_word and model.lower() in priced) else None
 
 
 def _prices(entry: TariffEntry) -> tuple[int | None, ...]:

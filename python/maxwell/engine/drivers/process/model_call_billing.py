@@ -288,7 +288,7 @@ def open_calls(
 
     Raises:
         ConfigError: the command has a limit that could not be enforced. MX1050 for a missing or
-            invalid key, MX1001 to MX1008 for the tariff file, MX1062 for a model server.
+            invalid key, MX1001 to MX1006 for the tariff file, MX1062 for a model server.
     """
     config, calls = entry.config, ModelCalls(context, entry, runs_models=bool(transformers))
     try:
@@ -311,5 +311,6 @@ def open_calls(
         # A grant must not allow uncounted calls, and a sandbox must not see real keys.
         is_restricted = config.confine or config.account in context.ledger.grants
         return without_keys(environ) if is_restricted else dict(environ)
+    entry.warnings += [text for text in calls.gateway.warnings if text not in entry.warnings]
     entry.calls = calls
     return without_keys(environ) | variables
