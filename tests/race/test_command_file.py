@@ -26,7 +26,11 @@ def read(request, tmp_path):
     [
         ("# two\na \\\n#   --warm\nb\n", ["a", "b"]),
         ("a\\\n# --warm \\\n# --fast\nb", ["a", "b"]),
-        ("a \\\n# --warm \\\nb", ["a", "b"]),
+        ("LR=1 \\\n# WD=2 \\\nsh -c 'a'\nb", ["LR=1 sh -c 'a'", "b"]),
+        ("python t.py \\\n# --old \\\ndata.csv", ["python t.py data.csv"]),
+        ("a \\\n  # seed=2 \\\n  seed=3", ["a   seed=3"]),
+        ("a \\\n  # why\n  # seed=2 \\ \n  seed=3", ["a   seed=3"]),
+        ("a \\\n# --warm \\\n\na", ["a", "a"]),
         ("a \\\n# --warm\n\n  b", ["a", "b"]),
         ("  a \\\n# --warm\n  b", ["a", "b"]),
         ("a # --warm \\\nb", ["a # --warm \\", "b"]),
@@ -46,7 +50,12 @@ def test_comments_and_continuations(read, text, commands):
 @pytest.mark.parametrize(
     "text",
     [
-        "a \\\n# --old \\\n  value",
+        "a \\\n# --old\n  value",
+        "a 1 \\\n# --old \\\na 2",
+        "X='1 2' a \\\n# --old \\\nX=3 a",
+        "LR=1 \\\n# note\nsh -c a",
+        "a && \\\n# note\nb",
+        "a \\\n# note\n2>err",
         "a \\\n# note\n> out",
         "a \\\n  --old # note \\\n  --new",
         "a \\\n  --old \\ # note\n--new",
@@ -58,14 +67,19 @@ def test_ambiguous_line_after_a_comment_is_rejected(read, text):
     assert caught.value.code == "MX1070"
 
 
+def test_comments_that_both_end_and_continue_a_command_are_rejected(read):
+    with pytest.raises(ConfigError, match=r"commands\.txt:3: a comment .* line 4"):
+        read("a \\\n# --warm\n# X=1 \\\nb")
+
+
 WORDS = (
     "x", "x#y", "\\#", "\\\\", "\\'", "'a #b'", "'\\'", "'\"'", '"it\'s #"', '"\\" #"', "$#",
     '"a \\\n# b"', "$(echo a)#b", '"$(echo " #")"', "${unset:-a #b}", '"${unset:-\'}"',
-    "`echo '#'`", "$((1+(2)))#", "\\\n", "x\\\ny", "a\\ #b",
+    "`echo '#'`", "$((1+(2)))#", "\\\n''", "x\\\ny", "a\\ #b",
 )  # fmt: skip
 ENDINGS = (
     "", " # note", " # it's \\", ";#\\", ' # "', "\n# \\", "\n\n", " \\\n", " \\\n# --old",
-    " \\\n  # --old \\", " \\\n# a \\\n# b",
+    " \\\n  # --old \\\n", " \\\n# a \\\n# b",
 )  # fmt: skip
 
 

@@ -4,7 +4,7 @@ Quotes, backslashes and comments follow `sh`, with these exceptions:
 
 - A backslash also continues a line inside single quotes, or when only blanks follow it.
 - A line that starts with `#` outside quotes is always a comment.
-- Options continue a command across comment lines; `sh` would run them as a command.
+- A command continues across a comment line that ends in a backslash, or that options follow.
 - Only a backslash continues a line. An open quote does not, so it cannot join two trials.
 """
 
@@ -24,13 +24,16 @@ _WORD_BREAKS: Final = frozenset(" \t;&|<>()")
 _COMMENT_START: Final = re.compile(r"[ \t]*+#")
 _NOT_A_COMMAND: Final = ("-", "|", "&")
 """A line that starts with one of these can only be the rest of a command."""
+_REDIRECTION: Final = re.compile(r"\s*+\d*+[<>]")
+_PROGRAM: Final = re.compile(r"""\s*+(?:\w++=(?:"[^"]*+"|'[^']*+'|\S)*+\s*+)*+(\S*+)""")
+"""Captures a command's first word after its variable assignments."""
 
 
 def split_commands(text: str, *, name: str) -> list[str]:
     r"""Returns the commands in `text`, with continued lines joined and comment lines removed.
 
-    >>> split_commands("a \\\n# --old \\\n  --new\nb \\\n# --old\nc", name="file")
-    ['a   --new', 'b', 'c']
+    >>> split_commands("a \\\n# old \\\nnew\nb \\\n# --old\nc", name="file")
+    ['a new', 'b', 'c']
 
     Raises:
         ConfigError: MX1070 if it is unclear whether a line after a comment starts a command.
@@ -39,27 +42,29 @@ def split_commands(text: str, *, name: str) -> list[str]:
     scanner = _Scanner()
     ending: _Ending = "command"
     comment_line = 0  # The latest comment that interrupts a continued command.
+    backslashes: list[bool] = []  # Whether each comment line since the last command line has one.
     for number, raw in enumerate(text.split("\n"), 1):
         line = raw.removeprefix("\ufeff")  # Concatenated files each have a byte order mark.
         content = line.strip()
         if content.startswith("#") and (ending != "continuation" or not scanner.is_quoted):
             comment_line = 0 if ending == "command" else number
+            backslashes.append(content.endswith("\\"))
             continue
         if not content:
             ending, comment_line = "command", 0
             continue
         if comment_line:
-            is_rest = content.startswith(_NOT_A_COMMAND)
-            if ending == "comment" or not is_rest:
-                if is_rest or content[0] in "<>" or _indent(line) > _indent(commands[-1][0]):
-                    raise ConfigError(
-                        f"{name}:{comment_line}: a comment ends the command, but line {number} "
-                        "appears to continue it",
-                        code="MX1070",
-                        hint="move the comment above the command, or put a blank line between "
-                        "two commands",
-                    )
-                ending = "command"
+            continues = _continues("".join(commands[-1]), ending, backslashes, line)
+            if continues is None:
+                raise ConfigError(
+                    f"{name}:{comment_line}: a comment makes it unclear whether line {number} "
+                    "continues the command or starts another",
+                    code="MX1070",
+                    hint="move the comment above the command, or put a blank line between "
+                    "two commands",
+                )
+            ending = "continuation" if continues else "command"
+        backslashes.clear()
         if ending != "continuation":
             commands.append([])
             scanner = _Scanner()
@@ -67,6 +72,27 @@ def split_commands(text: str, *, name: str) -> list[str]:
         commands[-1].append(part)
         comment_line = number if ending == "comment" else 0
     return [command for parts in commands if (command := "".join(parts).strip())]
+
+
+def _continues(command: str, ending: _Ending, backslashes: list[bool], line: str) -> bool | None:
+    """Returns whether the `line` after a comment continues `command`; None if that is unclear."""
+    is_rest = line.lstrip().startswith(_NOT_A_COMMAND)
+    seems_rest = is_rest or _REDIRECTION.match(line) or _indent(line) > _indent(command)
+    if ending == "comment":
+        return None if seems_rest else False
+    if is_rest or (backslashes[-1] and seems_rest):
+        return True
+    program = _program(command)
+    if backslashes[-1]:
+        starts_again = program and program == _program(line)
+        return None if starts_again or not all(backslashes) else True
+    is_unfinished = not program or command.rstrip().endswith(("&&", "|"))
+    return None if seems_rest or is_unfinished else False
+
+
+def _program(command: str) -> str:
+    match = _PROGRAM.match(command)
+    return match[1] if match else ""
 
 
 def _indent(line: str) -> int:
