@@ -57,6 +57,19 @@ def paid_replies(records):
     return [(reply["reward"], reply["line"], reply["verification"]) for reply in replies]
 
 
+def test_table_of_prompts_warns_and_its_job_survives_a_restart(directory):
+    (directory / "p.csv").write_text("sentence\nHi\n")
+    code = "import os, time; open(f'up-{os.getpid()}', 'w'); time.sleep(999)"
+    process = toml_table("[[process]]", agent("a", "-c", code, restart="always"))
+    (directory / "fleet.toml").write_text(tables(reply_reward(prompts="p.csv")) + process)
+    with node("node", directory.parent) as daemon:
+        submitted = cli("submit", "--node", daemon.state, directory / "fleet.toml")
+        assert "p.csv looks like a CSV table" in " ".join(submitted.err.split())
+        await_true("the job starts", lambda: any(directory.glob("up-*")))
+        daemon.restart(signal.SIGTERM)
+        await_true("the job starts again", lambda: len(list(directory.glob("up-*"))) > 1)
+
+
 def run_honest_agent(kind, directory, **keys):
     process = agent("honest", "honest.py", 9) | keys
     reward = reply_reward(tier="T2", audit_probability=1.0, stake="2 J")

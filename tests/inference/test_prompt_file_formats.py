@@ -1,4 +1,4 @@
-"""Tables and JSON documents are not read as one prompt per line."""
+"""Tables and JSON documents get a warning when they are read as one prompt per line."""
 
 import csv
 import io
@@ -15,12 +15,17 @@ SENTENCES = ["Hello, world", "Yes, please", "Why?", 'Say "hi", twice', "a; b | c
 
 
 @pytest.fixture
-def read(tmp_path):
-    def read(name, text):
+def warnings(tmp_path):
+    def warnings(name, text):
         (tmp_path / name).write_text(text, encoding="utf-8-sig", newline="")
-        return [prompt.text for prompt in read_prompts(tmp_path / name)]
+        found = []
+        prompts = read_prompts(tmp_path / name, found.append)
+        assert prompts
+        if "\r" not in text:
+            assert [p.text for p in prompts] == [line for line in text.split("\n") if line.strip()]
+        return found
 
-    return read
+    return warnings
 
 
 @pytest.mark.parametrize(
@@ -31,6 +36,14 @@ def read(tmp_path):
         ("p.csv", "text\nWhy?", "CSV"),
         ("p.csv", '"Name a planet,\nplease"\nWhy?', "CSV"),
         ("p.csv", "sep=;\nNr;Frage\n1;Warum?", "CSV"),
+        ("p.csv", "user_prompt\nWhy?", "CSV"),
+        ("p.csv", "Prompt Text\nWhy?", "CSV"),
+        ("p.csv", "act, description\nWhy?, b", "CSV"),
+        ("p.csv", "Task ID,User prompt\n1,Why?\n2,How, so?", "CSV"),
+        ("p.csv", '"Why, oh why?"\n"How ""so""?"', "CSV"),
+        ("p.tsv", "sentence\nWhy?", "TSV"),
+        ("upload", "#,prompt\n1,Why?", "CSV"),
+        ("upload", ",0\n0,Why?\n1,How?", "CSV"),
         ("p.txt", "Prompt\nWhy?", "CSV"),
         ("p.txt", "id, prompt\n1, Why?", "CSV"),
         ("p.txt", "id,prompt\n1,Hello, world", "CSV"),
@@ -42,13 +55,19 @@ def read(tmp_path):
         ("p.txt", '{\n  "prompts": ["Why?"]\n}', "JSON object"),
     ],
 )
-def test_structured_file_is_rejected_by_name(read, name, text, kind):
-    with pytest.raises(ConfigError, match=f"{name}:1: .* looks like a {kind}") as caught:
-        read(name, text)
-    assert caught.value.code == "MX1755"
+def test_structured_file_warns_by_name(warnings, name, text, kind):
+    (warning,) = warnings(name, text)
+    assert f"{name} looks like a {kind}" in warning
 
 
-@pytest.mark.parametrize("name", ["p.txt", "p.csv"])
+@pytest.mark.parametrize(
+    "text",
+    ["Hello,world\nWhy is 1,000 big?", "Summarize, text\nWhy, not?", "Bonjour;merci\nWhy; not"],
+)
+def test_prompts_that_resemble_a_table_are_kept(warnings, text):
+    assert len(warnings("p.txt", text)) <= 1
+
+
 @pytest.mark.parametrize(
     "text",
     [
@@ -63,20 +82,21 @@ def test_structured_file_is_rejected_by_name(read, name, text, kind):
         '"To be, or not to be" is from\nWhy?',
     ],
 )
-def test_plain_prompts_are_kept(read, name, text):
-    assert read(name, text) == text.split("\n")
+def test_plain_prompts_warn_only_by_suffix(warnings, text):
+    assert not warnings("p.txt", text)
+    assert warnings("p.csv", text)
 
 
-def test_word_lists_and_code_are_prompts(read):
+def test_word_lists_and_code_are_prompts(warnings):
     for text in ("red,green\none,two", "x = 1;y\nz = 2;w", "\tpass\n\treturn 1", '"Open, a\nb'):
-        assert read("p.txt", text) == text.split("\n")
+        assert not warnings("p.txt", text)
 
 
-def test_generated_files_are_classified_without_their_suffix(read):
+def test_generated_files_are_classified_without_their_suffix(warnings):
     generator = random.Random(1)
     for _ in range(100):
         prompts = generator.choices(SENTENCES, k=generator.randint(1, 5))
-        assert read("upload", "\n".join(prompts)) == prompts
+        assert not warnings("upload", "\n".join(prompts))
         table = io.StringIO()
         quoting = generator.choice([csv.QUOTE_MINIMAL, csv.QUOTE_ALL])
         writer = csv.writer(table, delimiter=generator.choice(",;\t|"), quoting=quoting)
@@ -84,14 +104,13 @@ def test_generated_files_are_classified_without_their_suffix(read):
         writer.writerows([header, *enumerate(prompts)])
         items = generator.choice([prompts, [{"prompt": prompt} for prompt in prompts]])
         for text in (table.getvalue(), json.dumps(items, indent=generator.choice([None, 2]))):
-            with pytest.raises(ConfigError, match="looks like"):
-                read("upload", text)
+            assert warnings("upload", text)
 
 
-def test_any_text_gives_prompts_or_a_config_error(read):
+def test_any_text_gives_prompts_or_a_config_error(warnings):
     generator = random.Random(2)
     pieces = ["id", "prompt", "1e999", "\\ud800", *'[]{}",;\t \n\r\x0c']
     texts = ["".join(generator.choices(pieces, k=8)) for _ in range(500)]
     for text in [*texts, "[" * 100_000, '"' + "x\n" * 100_000]:
         with suppress(ConfigError):
-            assert read(generator.choice(["p.txt", "p.csv"]), text)
+            warnings(generator.choice(["p.txt", "p.csv"]), text)

@@ -134,6 +134,7 @@ class OrderBook:
 
     Attributes:
         on_requeue: Called with the PID and the reason when a process loses an unpaid order.
+        warnings: Prompt files that look like another format.
 
     Raises:
         ProofError: MX1705 if inputs are unreadable or do not match their model.
@@ -161,9 +162,12 @@ class OrderBook:
         self._assigned: dict[int, IssuedOrder] = {}
         self._issued = 0
         self.on_requeue: Callable[[int, str], None] = lambda pid, reason: None
+        self.warnings: list[str] = []
         for config in rewards:
             if is_proof(config.resolver):
-                self._rewards[config.name] = _load_reward(config, models, base_dir)
+                self._rewards[config.name] = _load_reward(
+                    config, models, base_dir, self.warnings.append
+                )
 
     def model_of(self, reward: str) -> RunModel | RunTransformer | None:
         """Returns the model of a reward that pays for inferences."""
@@ -324,7 +328,10 @@ def payee_id(account: str) -> bytes:
 
 
 def _load_reward(
-    config: RewardConfig, models: Mapping[str, RunModel | RunTransformer], base_dir: Path
+    config: RewardConfig,
+    models: Mapping[str, RunModel | RunTransformer],
+    base_dir: Path,
+    warn: Callable[[str], None],
 ) -> _Reward:
     label = f"reward {config.name!r}"
     model = models[str(config.options["model"])]
@@ -341,7 +348,7 @@ def _load_reward(
         return _load_tensor_reward(config, model, base_dir, label)
     options = parse_replies(config.options, pays_credits=config.pays_credits, what=label)
     _check_hiding(Tier(options.tier), model, label)
-    requests = load_requests(options, model, base_dir, label)
+    requests = load_requests(options, model, base_dir, label, warn)
     largest = max(requests, key=lambda request: len(request.tokens) + request.max_tokens)
     return _Reward(
         config=config,

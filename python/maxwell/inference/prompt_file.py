@@ -13,6 +13,7 @@ from maxwell.errors import ConfigError
 from maxwell.inference.prompt_file_formats import describe_structure
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from pathlib import Path
 
 PROMPTS_MAX: Final = 16_384
@@ -53,15 +54,17 @@ class _Line(msgspec.Struct):
 _decoder: Final = msgspec.json.Decoder(_Line)
 
 
-def read_prompts(path: Path) -> list[Prompt]:
+def read_prompts(path: Path, warn: Callable[[str], None] = lambda _: None) -> list[Prompt]:
     """Returns a prompt for each line that is not blank.
 
     The file is JSON Lines if its name says so, or if its first line starts with `{"`. The second
     rule covers uploaded files, which the daemon stores under their hash.
 
+    A file that looks like a table or a JSON document only goes to `warn`, because a node reads the
+    files of stored jobs again when it starts.
+
     Raises:
-        ConfigError: MX1002 if the file is unreadable or not text; MX1755 if it is invalid,
-            or is a table or a JSON document.
+        ConfigError: MX1002 if the file is unreadable or not text; MX1755 if it is invalid.
     """
     text = read_text(
         path, what="prompt file", such_as="prompts.txt", too_long="split it among several rewards"
@@ -70,8 +73,11 @@ def read_prompts(path: Path) -> list[Prompt]:
     lines = [(number, line) for number, line in enumerate(text.split("\n"), 1) if line.strip()]
     is_json = path.suffix.lower() in _JSON_SUFFIXES or _OBJECT_START.match(text) is not None
     if lines and not is_json and (structure := describe_structure(text, path.suffix)):
-        reason = f"expected one prompt per line, but the file looks like {structure}"
-        raise line_error(path, lines[0][0], reason, f"keep only the prompts, or {_JSON_HINT}")
+        warn(
+            f"{path.name} looks like {structure}, which is not supported: each line, including "
+            "any header and quotes, is ordered as a prompt; use a .txt file of only the prompts, "
+            "or JSON Lines"
+        )
     if not 1 <= len(lines) <= PROMPTS_MAX:
         raise ConfigError(
             f"{path} has {len(lines):,} prompts, expected 1 to {PROMPTS_MAX:,}",

@@ -1,4 +1,4 @@
-"""Recognises structured files that would otherwise be read as one prompt per line."""
+"""Recognises structured files that are unlikely to be meant as one prompt per line."""
 
 from __future__ import annotations
 
@@ -17,21 +17,23 @@ _ROWS_MAX: Final = 20
 _HEADINGS: Final = frozenset({"prompt", "prompts", "question", "questions", "instruction"})
 """A first line that consists of one of these is a header."""
 _COLUMNS: Final = _HEADINGS | {"id", "text", "input", "query", "content", "message", "messages"}
-_COLUMN_NAME: Final = re.compile(r"(?:[^\W\d][\w.:/-]*+(?: [\w.:/-]++){0,2})?")
+_COLUMN_NAME: Final = re.compile(r"#|(?:[^\W\d][\w.:/-]*+(?: [\w.:/-]++){0,2})?")
 _WORD: Final = re.compile(r"[^\W\d][\w-]*+")
 _JSON_OPENING: Final = re.compile(r'\[\s*+\{?|\{|\[\s*+(?:".*"|\{\s*+".*),')
 """The first line of a JSON value that has more lines."""
 
 
 def describe_structure(text: str, suffix: str) -> str | None:
-    r"""Returns what a file is if it is a table or a JSON document, or None for plain prompts.
+    r"""Returns the kind of table or JSON document that a file resembles, or None.
 
-    An uploaded file may have lost its `suffix`, so the content decides where it can.
+    Without a table's `suffix`, this is a guess from the content.
 
     >>> describe_structure("id,prompt\n1,Why?", "")
     'a CSV table'
     >>> describe_structure("Hello, world\nGoodbye, world", ".txt")
     """
+    if suffix.lower() in _TABLE_SUFFIXES:
+        return f"a {suffix[1:].upper()} table"
     text = text.lstrip("\n ")
     first = text.partition("\n")[0].strip()
     if _JSON_OPENING.fullmatch(first) or _is_array(text, (str, dict, list)):
@@ -39,7 +41,7 @@ def describe_structure(text: str, suffix: str) -> str | None:
     if _is_array(first, (dict,)):
         return "a JSON array"
     for delimiter in _DELIMITERS:
-        if _is_table(text, delimiter, is_named=suffix.lower() in _TABLE_SUFFIXES):
+        if _is_table(text, delimiter):
             return "a TSV table" if delimiter == "\t" and "\t" in first else "a CSV table"
     return None
 
@@ -54,26 +56,24 @@ def _is_array(text: str, item_types: tuple[type, ...]) -> bool:
     return all(isinstance(item, item_types) for item in items)
 
 
-def _is_table(text: str, delimiter: str, *, is_named: bool) -> bool:
-    """Returns whether `text` has a header, or has columns and `is_named` like a table."""
+def _is_table(text: str, delimiter: str) -> bool:
+    """Returns whether `text` starts with a header."""
     rows = _read_rows(text, delimiter)
     if not rows:
         return False
     header, *body = rows
     names = [cell.strip().lower() for cell in header]
     if len(header) == 1:
-        if is_named and (text.startswith("sep=") or "\n" in header[0]):
-            return True
-        return bool(body) and names[0] in (_COLUMNS if is_named else _HEADINGS)
+        return bool(body) and names[0] in _HEADINGS
     is_rectangular = bool(body) and all(len(row) == len(header) for row in body)
     # A sentence has a space after each comma.
     is_prose = all(cell.startswith(" ") for cell in header[1:])
-    if is_named and is_rectangular and not is_prose:
+    if is_rectangular and header[0] == "" and body[0][0] == "0":  # The index column of pandas.
         return True
     if not all(map(_COLUMN_NAME.fullmatch, names)):
         return False
     if not _COLUMNS.isdisjoint(names):
-        return is_rectangular or is_named or not is_prose
+        return is_rectangular or not is_prose
     # Unknown names form a header only above rows that are not lists of words themselves.
     is_word_list = all(_WORD.fullmatch(cell) for row in body for cell in row)
     return is_rectangular and all(map(_WORD.fullmatch, header)) and not is_word_list

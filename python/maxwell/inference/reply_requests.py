@@ -13,7 +13,7 @@ from maxwell.inference.prompt_file import Prompt, line_error, read_prompts
 from maxwell.proofs.transformers.native_backend import native_errors
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
     from pathlib import Path
 
     from maxwell.config.reply_reward_options import ReplyOptions
@@ -47,7 +47,11 @@ def pack_tokens(tokens: Sequence[int]) -> bytes:
 
 
 def load_requests(
-    options: ReplyOptions, model: RunTransformer, base_dir: Path, label: str
+    options: ReplyOptions,
+    model: RunTransformer,
+    base_dir: Path,
+    label: str,
+    warn: Callable[[str], None],
 ) -> list[ReplyRequest]:
     """Reads and tokenizes a reward's prompts, and checks that each reply can be proved.
 
@@ -63,7 +67,7 @@ def load_requests(
             hint="use a language model, or prove an embedding with `maxwell prove`",
         )
     path, codec = base_dir / options.prompts, stored.codec
-    prompts = read_prompts(path)
+    prompts = read_prompts(path, lambda text: warn(f"{label}: {text}"))
     chats = codec.encode_chats(
         [
             prompt.messages or [{"role": "user", "content": prompt.text}]

@@ -320,6 +320,9 @@ class SubmissionManager:
         pending = self._pending.pop(compiled.number)
         names = [process.name for process in pending.processes]
         self._reserved.difference_update(names)
+        if compiled.resources is not None and compiled.resources.models is not None:
+            warnings = (*pending.request.warnings, *compiled.resources.models.warnings)
+            pending = pending._replace(request=replace(pending.request, warnings=warnings))
         try:
             entries = self._add_processes(pending, compiled)
         except MaxwellError as error:

@@ -162,6 +162,7 @@ class InferenceSubsystem(Subsystem):
             node_key=self._claim_signer.node_key,
             entropy=entropy,
         )
+        self.warnings = tuple(self._orders.warnings)
         self._pending: dict[JobKey, InferenceCall] = {}
         self._responses: list[InferenceResponse] = []
         self._callbacks: dict[int, Callable[[InferenceResponse], None]] = {}
@@ -203,7 +204,9 @@ class InferenceSubsystem(Subsystem):
         self.prover.close()
 
     def on_start(self) -> None:
-        """Logs a `model` event for each loaded model."""
+        """Logs a `model` event for each loaded model, and the warnings about prompt files."""
+        for text in self.warnings:
+            self._engine.warn(text)
         for model in self._models.values():
             self._journal.event(
                 "model",
