@@ -43,8 +43,7 @@ EXPLANATIONS: Final[dict[str, str]] = {
     "MX1007": (
         "A name is defined twice. Accounts, sponsors, rewards and processes must each have unique "
         "names, and a sponsor cannot have the same name as an account. A process with `count = 3` "
-        "uses the names `name-1`, `name-2` and `name-3`. Names in a tariff file and in "
-        "`secret_headers` are case-insensitive."
+        "uses the names `name-1`, `name-2` and `name-3`."
     ),
     "MX1008": (
         "The configuration refers to an account, sponsor, reward or other resource that is not "

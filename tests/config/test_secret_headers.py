@@ -1,17 +1,14 @@
 """Header names in `secret_headers` are case-insensitive."""
 
-import pytest
-
-from maxwell.config import parse_fleet
-from maxwell.errors import ConfigError
+from maxwell.config import fleet_warnings, parse_fleet
 
 
-def test_one_header_cannot_have_two_variables(tmp_path):
-    def parse(headers):
+def test_one_header_with_two_variables_warns(tmp_path):
+    def warnings(headers):
         rule = {"name": "r", "url": "https://example.com/", "secret_headers": headers}
-        return parse_fleet({"request": [rule]}, tmp_path, use="node")
+        fleet = parse_fleet({"request": [rule]}, tmp_path, use="node")
+        return [text for text in fleet_warnings(fleet) if "secret_headers" in text]
 
-    assert parse({"X-Key": "A", "x-key": "A"}).requests
-    with pytest.raises(ConfigError, match="'X-Key' and 'x-key' name the same header") as caught:
-        parse({"X-Key": "A", "x-key": "B"})
-    assert caught.value.code == "MX1007"
+    assert not warnings({"X-Key": "A", "x-key": "A"})
+    (warning,) = warnings({"x-key": "B", "X-Key": "A"})
+    assert "'X-Key' is ignored, because 'x-key' names the same header" in warning

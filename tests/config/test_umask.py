@@ -2,7 +2,7 @@
 
 import pytest
 
-from maxwell.config import load_fleet, parse_fleet
+from maxwell.config import fleet_warnings, load_fleet, parse_fleet
 from maxwell.errors import ConfigError
 
 LAYOUTS = {
@@ -59,6 +59,14 @@ def test_every_integer_is_accepted_from_python(tmp_path):
     processes = [{"name": f"p{n}", "command": ["true"], "umask": n} for n in range(0o1000)]
     fleet = parse_fleet({"process": processes}, tmp_path, use="submission")
     assert [process.umask for process in fleet.processes] == list(range(0o1000))
+
+
+@pytest.mark.parametrize("umask", [77, 27, 0o077, 0o027, 0o022, 0])
+def test_parsed_umask_that_looks_decimal_warns(tmp_path, umask):
+    process = {"name": "p", "command": ["true"], "umask": umask}
+    fleet = parse_fleet({"process": [process]}, tmp_path, use="submission")
+    found = [text for text in fleet_warnings(fleet) if text.startswith("p: umask")]
+    assert [f"write 0o0{umask}" in text for text in found] == [True] * (umask in (77, 27))
 
 
 def test_leading_zero_in_another_number_is_named(tmp_path):

@@ -51,6 +51,10 @@ _NEXT_WORD: Final = re.compile(
 )
 """A shell word with the separator before it."""
 _FIRST_WORD: Final = re.compile(rf"(?:{_WORD_PART})*+")
+_CONTINUED_EXPORT: Final = re.compile(
+    rf"{_EXPORT.pattern}{_UNQUOTED}(?:(?<=\s\\)|(?<=\\)\r?\n{_SPACE}++[^\s#])"
+)
+"""A final backslash that is not part of a value such as a Windows directory."""
 _TOKEN: Final = re.compile(
     r"\$\{(?P<braced>[\w.]++)(?:\}|(?P<operator>:?[-+?]))|\$(?P<bare>\w++)|\$\$|\\.|[^$\\}]++|.",
     re.DOTALL,
@@ -80,14 +84,14 @@ def find_assignments(text: str) -> Iterator[Assignment]:
     for match in _ASSIGNMENT.finditer(text):
         value, is_comment = match["value"].strip("'\""), "#" in match["indent"]
         yield Assignment(match["name"], value, match.span("value"), is_comment)
-        for word in _further_assignments(text, match.end("indent"), match.end("name")):
-            yield Assignment(
-                word["name"], word["value"].strip("'\""), word.span("value"), is_comment
-            )
+        for word in _further_exports(text, match.end("indent"), match.end("name")):
+            if word["name"]:
+                value = word["value"].strip("'\"")
+                yield Assignment(word["name"], value, word.span("value"), is_comment)
 
 
-def _further_assignments(text: str, start: int, name_end: int) -> Iterator[re.Match[str]]:
-    """Yields the assignments after the first that a shell would export from the line at `start`.
+def _further_exports(text: str, start: int, name_end: int) -> Iterator[re.Match[str]]:
+    """Yields the words after the first that a shell would pass to `export` on the line at `start`.
 
     Without `export`, `A=x B=y` is one variable, as in Docker and python-dotenv.
     """
@@ -97,7 +101,7 @@ def _further_assignments(text: str, start: int, name_end: int) -> Iterator[re.Ma
     while word and (word := _NEXT_WORD.match(text, word.end())):
         is_export |= bool(word["export"] and word["gap"].strip())
         # `export A=x;B=y` is more likely a connection string than two commands.
-        if word["name"] and is_export and (word["export"] or word["gap"][-1].isspace()):
+        if is_export and (word["export"] or word["gap"][-1].isspace()):
             yield word
 
 
@@ -169,10 +173,13 @@ def _read(path: Path) -> str:
 def _check_single(text: str, start: int) -> None:
     """Rejects a line that sets several variables in a shell, but only one in python-dotenv."""
     head = _HEAD.match(text, start)
-    if head and any(_further_assignments(text, start, head.end("name"))):
+    words = _further_exports(text, start, head.end("name")) if head else ()
+    if _CONTINUED_EXPORT.match(text, start) or any(
+        word["name"] or word["value"].isidentifier() for word in words
+    ):
         raise ValueError(
-            "`export` with several variables on one line; put each on its own line, or quote "
-            "the value"
+            "`export` with several variables or a continued line; put each variable on its own "
+            "line, or quote the value"
         )
 
 

@@ -22,7 +22,7 @@ def read_request(table: Table) -> RequestConfig:
     """Parses one `[[request]]` table.
 
     Raises:
-        ConfigError: MX1003 to MX1007.
+        ConfigError: MX1003 to MX1006.
     """
     name = table.name()
     table.required("url", example='"https://api.example.com/v1/"')
@@ -63,23 +63,8 @@ def read_request(table: Table) -> RequestConfig:
             "answer_max", default=default.answer_bytes_max, minimum=1, maximum=ANSWER_BYTES_MAX
         ),
         local=table.boolean("local", default=False),
-        secret_headers=_read_secret_headers(table),
+        secret_headers=table.pairs("secret_headers"),
     )
-
-
-def _read_secret_headers(table: Table) -> tuple[tuple[str, str], ...]:
-    pairs = table.pairs("secret_headers")
-    seen: dict[str, tuple[str, str]] = {}
-    for header, variable in pairs:
-        other, other_variable = seen.setdefault(header.lower(), (header, variable))
-        if other_variable != variable:
-            table.report_error(
-                "secret_headers",
-                f"secret_headers: {other[:80]!r} and {header[:80]!r} name the same header",
-                code="MX1007",
-                hint="remove one of them; header names are case-insensitive",
-            )
-    return pairs
 
 
 def _check_url(table: Table, url: str) -> None:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 from maxwell.config.error_collector import ErrorCollector
 from maxwell.config.node import CELLS_MAX
 from maxwell.config.proof_reward_options import is_proof
+from maxwell.config.umask import umask_warnings
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.units import format_energy
 
@@ -339,7 +340,7 @@ class FleetValidator:
 
 
 def fleet_warnings(fleet: FleetConfig) -> tuple[str, ...]:
-    """Returns warnings about settings that are ignored, reduced or simulated."""
+    """Returns warnings about settings that are ignored, reduced, simulated or likely mistyped."""
     warnings: list[str] = []
     if fleet.heat is not None and fleet.heat.simulated:
         warnings.append(
@@ -351,6 +352,17 @@ def fleet_warnings(fleet: FleetConfig) -> tuple[str, ...]:
             f"{restarted[0]}: `restart` is ignored: only a node restarts processes "
             "(`maxwell submit`)"
         )
+    for umask, name in {p.umask: p.name for p in reversed(fleet.processes)}.items():
+        warnings += [f"{name}: {text}" for text in umask_warnings(umask)]
+    for rule in fleet.requests:
+        sent = {header.lower(): (header, variable) for header, variable in rule.secret_headers}
+        for header, variable in rule.secret_headers:
+            other, other_variable = sent[header.lower()]
+            if other_variable != variable:
+                warnings.append(
+                    f"request {rule.name!r}: secret_headers: {header[:80]!r} is ignored, because "
+                    f"{other[:80]!r} names the same header"
+                )
     node = fleet.node
     if node.cells_missing:
         warnings.append(
