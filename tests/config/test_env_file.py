@@ -133,7 +133,7 @@ LINES = st.tuples(
 @given(st.lists(LINES, max_size=5).map("\n".join))
 def test_agrees_with_python_dotenv(read, text):
     # A shell would export a second variable.
-    assume(not re.search(r"export .*=.*(?:[ \t][xé\\]|\\\r?\n[ \t])", text))
+    assume(not re.search(r"export .*=.*(?:[ \t]x\w*=|[ \t]\\|\\\r?\n[ \t])", text))
     assert read(text) == dotenv.dotenv_values(stream=io.StringIO(text))
 
 
@@ -156,7 +156,6 @@ def test_any_input_gives_a_valid_environment_or_a_config_error(read, content):
         "export B=${A:-a b} A C=s3cret",
         "export B=s3cret;export C=s3cret",
         "B=s3cret && export C=s3cret",
-        "export B=s3cret C",
         "export B=s3cret \\\n C=s3cret",
         "export B='s3cret' \\\r\nC=s3cret",
         "export B=s3cret\\\n C=s3cret",
@@ -173,7 +172,7 @@ def test_export_of_several_variables_is_rejected(read, line):
     [
         ("A=hello world", "hello world"),
         ("A=host=db port=5432", "host=db port=5432"),
-        ("export A=hello world!", "hello world!"),
+        ("export A=hello world", "hello world"),
         ("export A=C:\\dir\\\n", "C:\\dir\\"),
         ("A=1 \\", "1 \\"),
         ("export A=-Xmx1g -Dx=1", "-Xmx1g -Dx=1"),

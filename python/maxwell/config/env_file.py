@@ -174,9 +174,7 @@ def _check_single(text: str, start: int) -> None:
     """Rejects a line that sets several variables in a shell, but only one in python-dotenv."""
     head = _HEAD.match(text, start)
     words = _further_exports(text, start, head.end("name")) if head else ()
-    if _CONTINUED_EXPORT.match(text, start) or any(
-        word["name"] or word["value"].isidentifier() for word in words
-    ):
+    if _CONTINUED_EXPORT.match(text, start) or any(word["name"] for word in words):
         raise ValueError(
             "`export` with several variables or a continued line; put each variable on its own "
             "line, or quote the value"
