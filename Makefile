@@ -189,10 +189,11 @@ lint-rust: $(NATIVE_STAMP)
 	cargo fmt --all --check
 	cargo clippy $(CARGO_CHECKS) --all-targets -- -D warnings
 
-.PHONY: test test-rust test-python test-slow test-system
+.PHONY: test test-rust test-python test-parallel test-alone test-slow test-system
+# The Rust tests use the time that the Python tests spend waiting for subprocesses and timers.
 test: build ## Runs the Rust tests and the default Python tests.
-	@$(MAKE) --no-print-directory --jobs 2 --output-sync=target test-rust $(DEV_STAMP) guests test-system
-	@$(MAKE) --no-print-directory test-python
+	@$(MAKE) --no-print-directory --jobs 2 test-rust test-parallel
+	@$(MAKE) --no-print-directory test-alone
 
 test-system:
 	@.ci/system-packages bwrap jq systemd-analyze mcopy mkfs.vfat sfdisk
@@ -218,7 +219,8 @@ test-model-setup: $(VENV_STAMP) ## Downloads MiniLM (90 MB) for the transformer 
 
 test-rust: $(NATIVE_STAMP)
 	$(invalidate_other_clone)
-	cargo test $(CARGO_CHECKS)
+	@# The output is printed in one piece, because pytest may be writing too.
+	@status=0; output="$$(cargo test $(CARGO_CHECKS) 2>&1)" || status=$$?; printf '\n%s\n' "$$output"; exit $$status
 
 # Many tests wait for subprocesses and timers, so two workers per core are needed to keep it busy.
 TEST_WORKERS ?= $(shell echo $$((2 * $$(nproc))))
@@ -226,12 +228,18 @@ PARALLEL = --numprocesses $(TEST_WORKERS) --maxprocesses 8 --dist worksteal
 # Naming the files avoids collecting the whole suite for a few tests.
 ALONE_FILES = $(shell grep -rl --include='test_*.py' 'mark\.alone' tests)
 
-test-python: $(DEV_STAMP) build guests test-system
+test-python: build
+	@$(MAKE) --no-print-directory test-parallel test-alone
+
+test-parallel: $(DEV_STAMP) guests test-system
 	$(PY) -m pytest -m "not (slow or extended or alone)" $(PARALLEL)
+
+test-alone: $(DEV_STAMP) guests
 	$(PY) -m pytest -m "alone and not slow" $(ALONE_FILES)
 
 .PHONY: test-extended
 test-extended: $(DEV_STAMP) build guests fleet test-vm-setup test-scheduler-setup test-model-setup ## Runs the expensive end-to-end tests that CI adds to `make test`.
+	@.ci/system-packages ip
 	$(PY) -m pytest -m "(extended and not slow and not alone) or whole" $(PARALLEL) --durations 20
 
 .PHONY: test-install
