@@ -6,6 +6,8 @@ Data goes to stdout and diagnostics to stderr. Imports are deferred until the su
 
 from __future__ import annotations
 
+import atexit
+import gc
 import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
@@ -31,6 +33,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         from maxwell.cli.ui.stdio_errors import open_streams
 
         open_streams()
+        # Skip the interpreter's final garbage collections, which only delay the exit.
+        atexit.register(gc.freeze)
     if argv in (["--version"], ["-V"]):
         # On a write error, fall through to the normal error reporting.
         with suppress(Exception):

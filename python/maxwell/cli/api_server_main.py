@@ -13,8 +13,11 @@ import msgspec
 
 from maxwell.api.auth_token import ReloadingToken
 from maxwell.api.state_dir import CLUSTER_VARIABLE, TOKEN_VARIABLE
-from maxwell.daemon.http.app import ApiProcessConfig, serve
 from maxwell.util.descriptor_limit import raise_descriptor_limit
+from maxwell.util.startup_imports import startup_imports
+
+with startup_imports():
+    from maxwell.daemon.http.app import ApiProcessConfig, serve
 
 
 def main() -> None:
@@ -26,7 +29,8 @@ def main() -> None:
     token = ReloadingToken(os.environ[TOKEN_VARIABLE], Path(setup.token) if setup.token else None)
     join_cluster = None
     if (cluster_config := os.environ.pop(CLUSTER_VARIABLE, None)) is not None:
-        from maxwell.cluster.member_setup import join
+        with startup_imports():
+            from maxwell.cluster.member_setup import join
 
         join_cluster = partial(join, cluster_config)
     asyncio.run(serve(setup, token, join_cluster))

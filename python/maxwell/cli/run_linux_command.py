@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import atexit
-import gc
 import os
 import sys
 from contextlib import suppress
@@ -94,8 +92,6 @@ def _run(
     from maxwell.runner.command.launch import Command, run_command
 
     cores = standalone_cores(options["cores"])
-    # Skip the interpreter's final garbage collections, which only delay the exit.
-    atexit.register(gc.freeze)
     files = cast("tuple[str, ...]", options["env_files"])
     variables = read_variables(cast("tuple[str, ...]", options["env"]), files)
     confinement = None

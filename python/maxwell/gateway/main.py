@@ -11,7 +11,10 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from maxwell.gateway.server import run
+from maxwell.util.startup_imports import startup_imports
+
+with startup_imports():
+    from maxwell.gateway.server import run
 
 
 def main() -> None:

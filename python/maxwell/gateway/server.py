@@ -205,9 +205,12 @@ async def _serve(control: socket.socket, listeners: list[socket.socket]) -> None
     timeout = aiohttp.ClientTimeout(
         total=None, sock_connect=_CONNECT_TIMEOUT_S, sock_read=setup.read_timeout_s
     )
-    connector = aiohttp.TCPConnector(
-        limit=0, keepalive_timeout=_KEEPALIVE_S, ssl=verifying_context()
+    # Loading the system's certificates is slow, and local model servers need none.
+    has_tls = any(
+        one.address.lower().startswith("https:") for one in setup.providers.values() if one.ready
     )
+    tls = verifying_context() if has_tls else True
+    connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=_KEEPALIVE_S, ssl=tls)
     async with aiohttp.ClientSession(
         connector=connector, timeout=timeout, cookie_jar=aiohttp.DummyCookieJar()
     ) as session:
