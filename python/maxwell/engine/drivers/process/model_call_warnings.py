@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -68,8 +69,7 @@ def exit_warnings(config: ProcessConfig, models: Sequence[ModelBill]) -> list[st
         models: its bill over all attempts.
     """
     warnings = [
-        f"{model.model}: joules unknown, so the bill omits its energy; add the model to the tariff "
-        "file to count it"
+        f"{model.model}: joules unknown, so the bill omits its energy; {_energy_remedy()}"
         for model in models
         if model.calls > model.failed and not model.energy_source
     ]
@@ -93,3 +93,8 @@ def exit_warnings(config: ProcessConfig, models: Sequence[ModelBill]) -> list[st
                 "its code (the provider then rejects the substitute key); --confine blocks them"
             )
     return warnings
+
+
+def _energy_remedy() -> str:
+    install = "" if find_spec("ecologits") else "install `ecologits` or "
+    return f"{install}add the model to the tariff file to count it"
