@@ -59,6 +59,12 @@ ALL_EXTRAS = f"[{','.join(PROJECT['optional-dependencies'])}]"
 UV = Path(sys.executable).with_name("uv")
 UV_ENVIRON = {**os.environ, "UV_PYTHON_DOWNLOADS": "never"}
 ONLY_BINARY = ("--only-binary", ":all:")
+UNOPTIMISED = """
+[profile.release.package]
+maxwell-proofs = { opt-level = 0, debug = false }
+maxwell-python = { opt-level = 0, debug = false }
+"""
+"""Optimising the prover would take most of the git install's time."""
 
 
 @pytest.fixture(scope="module")
@@ -119,7 +125,12 @@ def install_from_git(prefix: Path, request: pytest.FixtureRequest) -> None:
     install = [prefix / "bin/pip", "install", "--quiet", "--no-compile"]
     tested_versions = ["--constraint", REPOSITORY / "requirements/run.txt"]
     requirement = f"git+file://{request.getfixturevalue('repository')}"
-    subprocess.run([*install, *tested_versions, requirement], check=True)
+    # Cargo reads the configuration in the parents of pip's build directory.
+    build = prefix.with_name("build")
+    (build / ".cargo").mkdir(parents=True)
+    (build / ".cargo/config.toml").write_text(UNOPTIMISED)
+    environ = {**os.environ, "TMPDIR": str(build)}
+    subprocess.run([*install, *tested_versions, requirement], env=environ, check=True)
 
 
 INSTALLERS = {"wheel": install_lowest, "newest": install_newest, "git": install_from_git}

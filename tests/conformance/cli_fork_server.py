@@ -1,6 +1,6 @@
 """Runs client commands in forks of a process that has already imported the CLI.
 
-Under emulation, these imports would take most of a scenario's time.
+These imports would take a quarter of a scenario's CPU time, and most of it under emulation.
 """
 
 from __future__ import annotations
@@ -17,7 +17,9 @@ from contextlib import suppress
 
 from maxwell.util.fdio import wait_readable
 
-CLIENT_COMMANDS = ("submit", "wait", "audit", "why", "kill", "account", "ps", "logs", "fund")
+CLIENT_COMMANDS = (
+    "submit", "wait", "audit", "why", "kill", "account", "ps", "logs", "fund", "node", "report",
+)  # fmt: skip
 _MESSAGE_BYTES_MAX = 1 << 17
 
 

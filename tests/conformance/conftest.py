@@ -3,6 +3,8 @@ from functools import cache
 
 import pytest
 
+from conformance import deployment
+from conformance.cli_fork_server import CLIENT_COMMANDS, CliForkServer
 from conformance.deployment import AMPLE_SUPPLY, deploy
 from conformance.modes import MODES, ClusterMode, CommandMode, FleetMode, NodeMode
 from conformance.vm_journal import JournalServer
@@ -46,6 +48,25 @@ def provider():
         yield server
 
 
+@pytest.fixture(scope="package", autouse=True)
+def forked_clients():
+    """Makes `deployment.cli` fork its client commands from one process."""
+    spawn_process = deployment.spawn
+
+    def spawn(*arguments, environ=None, **options):
+        if arguments[0] not in CLIENT_COMMANDS:
+            return spawn_process(*arguments, environ=environ, **options)
+        environ = deployment.clean_environment(environ)
+        return server.spawn(list(map(str, arguments)), environ, **options)
+
+    with (
+        closing(CliForkServer(deployment.clean_environment(None))) as server,
+        pytest.MonkeyPatch.context() as patch,
+    ):
+        patch.setattr(deployment, "spawn", spawn)
+        yield
+
+
 @pytest.fixture(scope="package")
 def shared_deployment(tmp_path_factory):
     """Returns the node or the cluster that scenarios share, starting it on first use."""
@@ -77,9 +98,9 @@ def private_mode(mode_name, tmp_path, tmp_path_factory, provider, vm_journal):
         if mode_name in LOCAL:
             return LOCAL[mode_name](tmp_path, provider, vm_journal)
         root = tmp_path_factory.mktemp(mode_name)
-        deployment = stack.enter_context(deploy(mode_name, root, supply, **settings))
+        daemons = stack.enter_context(deploy(mode_name, root, supply, **settings))
         return stack.enter_context(
-            closing(REMOTE[mode_name](tmp_path, provider, deployment, vm_journal))
+            closing(REMOTE[mode_name](tmp_path, provider, daemons, vm_journal))
         )
 
     with ExitStack() as stack:

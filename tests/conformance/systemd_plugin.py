@@ -3,7 +3,6 @@
 Each daemon is an instance of the image's systemd unit. Only one sched_ext scheduler can be loaded,
 so a daemon replaces those of earlier scenarios, and a scenario's second daemon uses the freezer.
 tests/node_image/test_conformance.py loads this plugin and reads the results that it prints.
-Client commands run in `cli_fork_server`.
 """
 
 from __future__ import annotations
@@ -15,12 +14,10 @@ import shlex
 import signal
 import subprocess
 import sys
-from contextlib import closing, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
-
-from conformance.cli_fork_server import CLIENT_COMMANDS, CliForkServer
 
 RESULT_PREFIX = "conformance-result: "
 SCRIPTS = Path("/run/conformance")
@@ -148,22 +145,11 @@ class SystemdNodes:
         items[:] = sorted(selected, key=lambda item: "shared_deployment" not in item.fixturenames)
 
     @pytest.hookimpl(wrapper=True)
-    def pytest_runtestloop(self, session):
+    def pytest_runtestloop(self):
         from conformance import deployment
 
-        if session.config.getoption("collectonly"):
-            return (yield)
-        spawn_process = deployment.spawn
-
-        def spawn(*arguments, environ=None, **options):
-            if arguments[0] not in CLIENT_COMMANDS:
-                return spawn_process(*arguments, environ=environ, **options)
-            environ = deployment.clean_environment(environ)
-            return server.spawn(list(map(str, arguments)), environ, **options)
-
-        deployment.Daemon.launch, deployment.spawn = staticmethod(self.launch), spawn
-        with closing(CliForkServer(deployment.clean_environment(None))) as server:
-            return (yield)
+        deployment.Daemon.launch = staticmethod(self.launch)
+        return (yield)
 
     def pytest_runtest_logstart(self) -> None:
         self.earlier = [one for one in self.earlier + self.current if one.poll() is None]
