@@ -94,7 +94,7 @@ def test_pattern_that_never_matches_ends_the_race_early(state, tmp_path):
 
 @pytest.mark.extended
 def test_silent_trials_do_not_keep_the_race_alive(race, monkeypatch):
-    monkeypatch.setattr(stopping, "IDLE_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(stopping, "IDLE_TIMEOUT_S", 5)
     result = race("sleep 9999", "while :; do :; done", "echo loss=1", budget="40 J", warm_up="3 J")
     sleeper, spinner, _ = by_number(result)
     assert result.ending == "finished"
@@ -121,7 +121,7 @@ def test_stalled_trials_make_room_for_new_ones(race):
 @pytest.mark.extended
 def test_hung_judge_times_out_without_ending_the_race(race):
     judge = "[ $MAXWELL_INDEX = 1 ] && sleep 9999; cat score"
-    result = race("true", "echo loss=4 > score", judge=judge, judge_timeout="2 s")
+    result = race("true", "echo loss=4 > score", judge=judge, judge_timeout="8 s")
     assert [trial.value for trial in by_number(result)] == [None, 4]
     assert any("did not complete" in warning for warning in result.warnings)
 

@@ -78,7 +78,8 @@ def test_each_start_has_fresh_randomness_and_the_current_time(tmp_path):
     assert len(samples) == 2
 
 
-def test_guest_has_no_network_device_no_nesting_and_none_of_the_hosts_variables(tmp_path):
+def test_guest_has_no_network_device_and_none_of_the_hosts_variables(tmp_path):
+    """Its processor does not offer nested virtualisation either."""
     script = "grep -m1 ^flags /proc/cpuinfo; ls /sys/class/net; echo ${SECRET-unset} $MODE; pwd; "
     script += "maxwell guest status --json"
     result = maxwell(
@@ -176,7 +177,8 @@ def test_terminal_size_job_control_and_interrupt(tmp_path):
 
 def test_files_are_saved_even_if_the_command_ignores_the_warning(tmp_path):
     script = "trap '' TERM; echo progress > state; while :; do :; done"
-    result = shell(script, tmp_path, "--budget", "30J")
+    # Starting the script takes 8 to 15 J under emulation, and more on a slow processor.
+    result = shell(script, tmp_path, "--budget", "75J")
     assert result.code == 120, result.err
     assert (tmp_path / "state").read_text() == "progress\n"
 
