@@ -169,7 +169,8 @@ boot: build node-image-tools ## Builds the node image and boots it in QEMU: BOOT
 
 # --- checks --------------------------------------------------------------------------------
 
-# Clippy and the tests share the release profile's dependencies with the native module.
+# Clippy and the tests share the release profile's dependencies with the native module. Their
+# recipes clear MAKEFLAGS, which names a job server that Cargo cannot reach.
 CARGO_CHECKS := --workspace --release --config .cargo/test.toml --locked --quiet
 
 .PHONY: lint lint-python lint-types lint-rust
@@ -187,7 +188,7 @@ lint-types: $(LINT_STAMP) $(NATIVE_STAMP)
 lint-rust: $(NATIVE_STAMP)
 	$(invalidate_other_clone)
 	cargo fmt --all --check
-	cargo clippy $(CARGO_CHECKS) --all-targets -- -D warnings
+	MAKEFLAGS= cargo clippy $(CARGO_CHECKS) --all-targets -- -D warnings
 
 .PHONY: test test-rust test-python test-parallel test-alone test-slow test-system
 # The Rust tests use the time that the Python tests spend waiting for subprocesses and timers.
@@ -220,7 +221,7 @@ test-model-setup: $(VENV_STAMP) ## Downloads MiniLM (90 MB) for the transformer 
 test-rust: $(NATIVE_STAMP)
 	$(invalidate_other_clone)
 	@# The output is printed in one piece, because pytest may be writing too.
-	@status=0; output="$$(cargo test $(CARGO_CHECKS) 2>&1)" || status=$$?; printf '\n%s\n' "$$output"; exit $$status
+	@status=0; output="$$(MAKEFLAGS= cargo test $(CARGO_CHECKS) 2>&1)" || status=$$?; printf '\n%s\n' "$$output"; exit $$status
 
 # Many tests wait for subprocesses and timers, so two workers per core are needed to keep it busy.
 TEST_WORKERS ?= $(shell echo $$((2 * $$(nproc))))
