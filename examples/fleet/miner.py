@@ -1,4 +1,4 @@
-"""A hash miner that searches for ever smaller SHA-256 digests, for which nobody pays."""
+"""A hash miner that searches for ever smaller SHA-256 digests and earns no reward."""
 
 # ruff: noqa: T201  Results go to stdout.
 import hashlib
