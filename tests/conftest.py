@@ -57,6 +57,18 @@ settings.register_profile(
 )
 
 
+LONG_WAITS = (
+    "tests/cluster/test_partitions.py",
+    "tests/cluster/test_quorum.py",
+    "tests/cluster/test_leader.py",
+)
+"""Modules that wait for leases to expire. Started last, they would leave the cores idle."""
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    items.sort(key=lambda item: not item.nodeid.startswith(LONG_WAITS))
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
     """Keeps the garbage collector from rescanning modules and test items, which live until exit."""
