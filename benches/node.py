@@ -51,7 +51,7 @@ def daemon_pids(node: SyncNode) -> dict[str, int]:
         words = Path(f"/proc/{child}/cmdline").read_bytes()
         if b"maxwell.cli.api_server_main" in words:
             found["web"] = child
-        elif b"maxwell.engine.workers.main" in words:
+        elif b"maxwell.engine.cells.main" in words:
             found[f"cell {sum(name.startswith('cell') for name in found)}"] = child
     assert len(found) > 2, found
     return found

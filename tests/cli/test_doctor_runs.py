@@ -33,7 +33,7 @@ def test_doctor_runs_workloads_and_leaves_nothing(tmp_path: Path) -> None:
 @pytest.mark.extended
 @pytest.mark.parametrize(
     ("file", "broken", "working"),
-    [("executor/supervisor.py", "command", "cell"), ("engine/workers/main.py", "cell", "command")],
+    [("executor/supervisor.py", "command", "cell"), ("engine/cells/main.py", "cell", "command")],
 )
 def test_doctor_fails_on_a_broken_installation(
     tmp_path: Path, file: str, broken: str, working: str

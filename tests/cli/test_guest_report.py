@@ -7,7 +7,7 @@ import json
 import pytest
 from click.testing import CliRunner
 
-from maxwell.cli.commands import guest_results
+from maxwell.cli.commands import guest
 from maxwell.client.guest import maxwell_guest
 from maxwell.errors import NodeError
 
@@ -22,8 +22,8 @@ def report(monkeypatch, second_response: bytes):
     monkeypatch.setenv("MAXWELL_GUEST", "mock")
     monkeypatch.setenv("MAXWELL_GUEST_API", "mock")
     monkeypatch.setattr(maxwell_guest, "_exchange", lambda _: b"\r\n\r\n" + next(responses))
-    monkeypatch.setattr(guest_results, "_send_datagrams", lambda _, lines: datagrams.extend(lines))
-    return CliRunner().invoke(guest_results.report, ["--json", *RESULTS]), datagrams
+    monkeypatch.setattr(guest, "_send_datagrams", lambda _, lines: datagrams.extend(lines))
+    return CliRunner().invoke(guest.report, ["--json", *RESULTS]), datagrams
 
 
 @pytest.mark.parametrize(("code", "resent"), [("no_reward", RESULTS[256:]), ("reward_closed", [])])

@@ -33,7 +33,7 @@ def test_examples(name: str) -> None:
         "maxwell.config.schema",
         "maxwell.market",
         "maxwell.market.rewards",
-        "maxwell.market.result_verifier_interface",
+        "maxwell.market.resolver_interface",
         "maxwell.market.mint",
         "maxwell.energy",
         "maxwell.energy.sources",

@@ -110,7 +110,7 @@ def engine_of(node: SyncNode) -> int:
 def cell_of(node: SyncNode) -> int:
     """Returns the PID of the node's only cell."""
     (cell,) = [
-        p for p in descendants(engine_of(node)) if b"maxwell.engine.workers.main" in read_cmdline(p)
+        p for p in descendants(engine_of(node)) if b"maxwell.engine.cells.main" in read_cmdline(p)
     ]
     return cell
 

@@ -11,7 +11,7 @@ from maxwell.config.schema import (
 )
 from maxwell.engine.auction_engine import AuctionEngine
 from maxwell.engine.core.clock import RunClock
-from maxwell.engine.core.event_log_writer import Journal
+from maxwell.engine.core.journal import Journal
 from support.program import HANG_S, await_true
 
 WORKLOADS = {

@@ -12,7 +12,7 @@ from maxwell.config import ProcessConfig
 from maxwell.config.parse import parse_fleet
 from maxwell.engine.auction_engine import AuctionEngine
 from maxwell.engine.core.clock import RunClock
-from maxwell.engine.core.event_log_writer import Journal
+from maxwell.engine.core.journal import Journal
 from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
 from maxwell.engine.subsystems import bid_weighting
 from maxwell.market.bid_multiplier import QUALITY_NEW_PPM, QUALITY_PPM_MAX, QUALITY_PPM_MIN

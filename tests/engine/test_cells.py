@@ -8,8 +8,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from maxwell.engine.cells.handle import RECEIVE_BYTES_MAX, RESTART_WINDOW_NS, RESTARTS_MAX, Cell
 from maxwell.engine.core.worker_protocol import EpochReport, encode_frame
-from maxwell.engine.workers.handle import RECEIVE_BYTES_MAX, RESTART_WINDOW_NS, RESTARTS_MAX, Cell
 
 
 class SocketOnlyCell(Cell):

@@ -11,7 +11,7 @@ import pytest
 from maxwell.config.schema import AccountConfig, FleetConfig, NodeConfig, ProcessConfig
 from maxwell.engine.auction_engine import AuctionEngine
 from maxwell.engine.core.clock import RunClock
-from maxwell.engine.core.event_log_writer import Journal
+from maxwell.engine.core.journal import Journal
 from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.engine.drivers.wasm.module_compiler import ModuleCompiler

@@ -20,7 +20,7 @@ from maxwell.config.parse import parse_fleet
 from maxwell.config.schema import AccountConfig, FleetConfig, ProcessConfig
 from maxwell.engine.auction_engine import AuctionEngine
 from maxwell.engine.core.clock import RunClock
-from maxwell.engine.core.event_log_writer import Journal
+from maxwell.engine.core.journal import Journal
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.engine.drivers.wasm.module_compiler import ModuleCompiler
 from maxwell.util.cache_dir import cache_dir

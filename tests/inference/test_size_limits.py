@@ -6,9 +6,9 @@ import msgspec
 import pytest
 
 from inference.fleet_helpers import network
+from maxwell.engine.cells.handle import batches_of
 from maxwell.engine.core.worker_protocol import FRAME_BYTES_MAX, Message, encode_frame
 from maxwell.engine.subsystems.inference_jobs import CALL_NS_MAX, batch_max
-from maxwell.engine.workers.handle import batches_of
 from maxwell.errors import ProofError
 from maxwell.inference.cpu_estimates import ModelDimensions
 from maxwell.inference.guest_abi import CALL_BYTES_MAX

@@ -14,7 +14,9 @@ import pytest
 
 from maxwell.errors import ConfigError
 from maxwell.market.fixed_point_math import PROBABILITY_MIN, log2_q32
-from maxwell.market.python_result_verifier import CallableResolver
+from maxwell.market.python_resolver import CallableResolver
+from maxwell.market.resolver_factory import build_resolver
+from maxwell.market.resolver_interface import Resolver
 from maxwell.market.result_scoring import (
     MISSES_MAX,
     REPORTED_BITS_MAX,
@@ -22,8 +24,6 @@ from maxwell.market.result_scoring import (
     SuccessRates,
     reported_bits_q32,
 )
-from maxwell.market.result_verifier_factory import build_resolver
-from maxwell.market.result_verifier_interface import Resolver
 from maxwell.util.fixed_point import ONE
 from maxwell.util.primes import is_prime
 

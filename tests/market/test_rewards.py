@@ -14,8 +14,8 @@ from maxwell.config.schema import RewardConfig
 from maxwell.errors import ConfigError, LedgerError
 from maxwell.market.ledger import Ledger
 from maxwell.market.line_splitter import LineSplitter
-from maxwell.market.python_result_verifier import CallableResolver
-from maxwell.market.result_verifier_factory import build_resolver
+from maxwell.market.python_resolver import CallableResolver
+from maxwell.market.resolver_factory import build_resolver
 from maxwell.market.rewards import REFUSALS_MAX, REFUSALS_PER_PROCESS_MAX, RewardBook
 from maxwell.util.primes import PRIME_BOUND, is_prime
 

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from market.test_rewards import ledger, rejection_reasons, reward
 from maxwell.config.result_verifier_options import Stream
 from maxwell.errors import LedgerError
-from maxwell.market import regex_result_verifier, verification_queue
+from maxwell.market import regex_resolver, verification_queue
 from maxwell.market.process_counter_checks import ProcessId
-from maxwell.market.result_verifier_interface import Verdict
+from maxwell.market.resolver_interface import Verdict
 from maxwell.market.rewards import RewardBook
 from maxwell.market.verification_queue import (
     BACKLOG_BYTES_MAX,
@@ -222,8 +222,8 @@ def test_unverified_lines_are_rejected_on_exit(monkeypatch: pytest.MonkeyPatch) 
 def test_regex_timeout_is_fatal_only_in_deterministic_mode(
     deterministic: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(regex_result_verifier, "REGEX_SECONDS_DETERMINISTIC", 0.02)
-    monkeypatch.setattr(regex_result_verifier, "REGEX_SECONDS_MAX", 0.02)
+    monkeypatch.setattr(regex_resolver, "REGEX_SECONDS_DETERMINISTIC", 0.02)
+    monkeypatch.setattr(regex_resolver, "REGEX_SECONDS_MAX", 0.02)
     config = reward("regex", pattern=r"(?:x|a|aa|a)*b(\d+)", direction="up", stream="report")
     book = RewardBook([config], ledger(), deterministic=deterministic)
     book.subscribe(1, ["r"])

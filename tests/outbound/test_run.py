@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from maxwell.config import RequestConfig
+from maxwell.engine.cells.handle import batches_of
 from maxwell.engine.core.worker_protocol import Message, encode_frame
-from maxwell.engine.workers.handle import batches_of
 from maxwell.errors import ConfigError
 from maxwell.outbound.request_executor import Broker, RequestResult
 from maxwell.util.fdio import wait_readable

@@ -63,7 +63,7 @@ def test_warm_start_spawns_only_a_cell(traced_cli):
     second, result = traced_cli("run", "samples:hello.wasm", "--", "Ada")
     assert (second["code"], result.stdout.splitlines()[0]) == (0, "hello, Ada")
     assert len(second["started"]) == 1, "one process"
-    assert spawned_entry_points(second) == ["maxwell.engine.workers.main"]
+    assert spawned_entry_points(second) == ["maxwell.engine.cells.main"]
     assert HEAVY & set(second["modules"]) == set()
     # The fast path still prints the complete receipt.
     lines = result.stderr.splitlines()

@@ -123,7 +123,7 @@ def read_cmdline(pid: int) -> bytes:
 
 def cells_of(pid: int) -> list[int]:
     """Returns the PIDs of the cells started by process `pid`."""
-    return children_of(pid, b"maxwell.engine.workers.main")
+    return children_of(pid, b"maxwell.engine.cells.main")
 
 
 def is_running(pid: int) -> bool:

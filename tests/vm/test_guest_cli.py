@@ -19,7 +19,7 @@ from socketserver import UnixStreamServer
 import pytest
 
 from maxwell.cli import main
-from maxwell.cli.commands import guest_results
+from maxwell.cli.commands import guest
 from maxwell.vm.spec import AGENT_PATH
 
 TENSOR = base64.b64encode(struct.pack("<3h", 1, -32_768, 7)).decode()
@@ -97,7 +97,7 @@ def error(code):
     return {"error": {"code": code, "message": "it failed"}}
 
 
-@pytest.mark.parametrize("name", ["", *guest_results.command.commands])
+@pytest.mark.parametrize("name", ["", *guest.command.commands])
 def test_help(both, name):
     agent, python = both(f"{name} --help")
     assert agent == python, "update crates/agent/src/guest_cli/help.rs"

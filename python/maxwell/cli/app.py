@@ -63,7 +63,7 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
         ),
         "logs": Subcommand("maxwell.cli.commands.logs", "Print the output of a process."),
         "why": Subcommand(
-            "maxwell.cli.commands.explain_exit", "Explain a process's state, or why it stopped."
+            "maxwell.cli.commands.why", "Explain a process's state, or why it stopped."
         ),
         "wait": Subcommand("maxwell.cli.commands.wait", "Wait for processes to exit."),
         "kill": Subcommand("maxwell.cli.commands.kill", "Stop processes."),
@@ -89,7 +89,7 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
         ),
         "report": Subcommand("maxwell.cli.commands.usage_report", "Show daily usage per account."),
         "mint": Subcommand(
-            "maxwell.cli.commands.credit_supply",
+            "maxwell.cli.commands.mint",
             "Compare the credits a node issued with its power cap.",
         ),
     },
@@ -127,7 +127,7 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
             "maxwell.cli.commands.sdk", "Print the directory of the C headers for Wasm guests."
         ),
         "guest": Subcommand(
-            "maxwell.cli.commands.guest_results",
+            "maxwell.cli.commands.guest",
             "Read the budget, bid and report results from inside a job.",
         ),
     },

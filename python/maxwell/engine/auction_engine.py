@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from maxwell.config import fleet_warnings
 from maxwell.config.cores import check_cores
+from maxwell.engine.cells.pool import GUESTS_PER_CELL_MAX, CellPool, cell_configs, derived_key
+from maxwell.engine.cells.shared_memory import create_slots
 from maxwell.engine.core.clock import EPOCH_NS
 from maxwell.engine.core.driver import CAPABILITIES, driver_name
 from maxwell.engine.core.economy import Economy
@@ -34,8 +36,6 @@ from maxwell.engine.subsystems.output_and_payouts import ResultSubsystem
 from maxwell.engine.subsystems.pause_reserve import PauseReserves
 from maxwell.engine.subsystems.prediction_scoring import PredictionSubsystem
 from maxwell.engine.subsystems.stats import StatsSampler
-from maxwell.engine.workers.pool import GUESTS_PER_CELL_MAX, CellPool, cell_configs, derived_key
-from maxwell.engine.workers.shared_memory import create_slots
 from maxwell.errors import InternalError
 from maxwell.rent import RENT_PER_MIB, RENT_PER_PROCESS
 from maxwell.util.descriptor_limit import raise_descriptor_limit
@@ -48,13 +48,14 @@ if TYPE_CHECKING:
 
     from maxwell.config import FleetConfig
     from maxwell.energy import NodeReading
+    from maxwell.engine.cells.handle import Cell
     from maxwell.engine.core.clock import RunClock
-    from maxwell.engine.core.event_log_writer import Journal
+    from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.worker_protocol import CellEvent, EpochReport
     from maxwell.engine.drivers.process.driver import ProcessDriver
-    from maxwell.engine.drivers.process.gateway_manager import CommandCalls
-    from maxwell.engine.drivers.process.result_socket import Reports
+    from maxwell.engine.drivers.process.gateway_manager import GatewayManager
+    from maxwell.engine.drivers.process.result_socket import ResultSockets
     from maxwell.engine.drivers.vm.driver import VmDriver
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
     from maxwell.engine.subsystems.guest_api.auction_router import AuctionRouter
@@ -63,9 +64,8 @@ if TYPE_CHECKING:
     from maxwell.engine.subsystems.inference_jobs import InferenceSubsystem
     from maxwell.engine.subsystems.stdin import StdinSubsystem
     from maxwell.engine.subsystems.thermal import ThermalSubsystem
-    from maxwell.engine.workers.handle import Cell
     from maxwell.market.ledger import Ledger
-    from maxwell.market.result_verifier_interface import Resolver
+    from maxwell.market.resolver_interface import Resolver
     from maxwell.records.states import Outcome
 
 
@@ -138,8 +138,8 @@ class AuctionEngine(Engine):
         )
         self.inferences = self._open_inferences(stack, is_cancelled)
         self.inputs = None if self._is_run else self._open_inputs(stack)
-        self.model_calls: CommandCalls | None = None
-        self._result_sockets: Reports | None = None
+        self.model_calls: GatewayManager | None = None
+        self._result_sockets: ResultSockets | None = None
         self._guest_api: GuestListener | None = None
         self._checkpoints = None if recovered is None else recovered.checkpoints
         self.vms: VmDriver | None = None
@@ -300,11 +300,11 @@ class AuctionEngine(Engine):
             return []
         from maxwell.engine.drivers.process.crash_records import record_prefix
         from maxwell.engine.drivers.process.driver import ProcessDriver
-        from maxwell.engine.drivers.process.gateway_manager import CommandCalls
-        from maxwell.engine.drivers.process.result_socket import Reports
+        from maxwell.engine.drivers.process.gateway_manager import GatewayManager
+        from maxwell.engine.drivers.process.result_socket import ResultSockets
         from maxwell.engine.subsystems.guest_api.listener import GuestListener
 
-        self.model_calls = CommandCalls(
+        self.model_calls = GatewayManager(
             self,
             has_budget=self.config.budget_uj is not None,
             mode="fleet" if self._is_run else "node",
@@ -314,7 +314,7 @@ class AuctionEngine(Engine):
         stack.callback(self.model_calls.close)
         self._guest_api = GuestListener(self._workdir.directory, self._create_guest_server)
         stack.callback(self._guest_api.close)
-        self._result_sockets = Reports(
+        self._result_sockets = ResultSockets(
             self._workdir.directory,
             self._guest_api,
             lambda entry, line: self._guest_router.results.submit_datagram(entry, line),

@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from maxwell.engine.core.driver import Driver
     from maxwell.engine.core.economy import Economy
     from maxwell.engine.core.energy_attribution import NodeEnergy
-    from maxwell.engine.core.event_log_writer import Journal
-    from maxwell.engine.core.prepared_workload import Admitted
+    from maxwell.engine.core.journal import Journal
+    from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_table import ProcessTable
     from maxwell.engine.core.scheduler_interface import Scheduler
     from maxwell.engine.core.subsystem_interface import Subsystem
@@ -106,15 +106,15 @@ class Engine(ABC):
     def driver_of(self, spec: ProcessConfig) -> Driver:
         return self.drivers[driver_name(spec)]
 
-    def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, Admitted]:
+    def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, PreparedWorkload]:
         """Prepares each workload with its driver; see `Driver.prepare`."""
-        admitted: dict[str, Admitted] = {}
+        admitted: dict[str, PreparedWorkload] = {}
         for name, driver in self.drivers.items():
             if group := [spec for spec in specs if driver_name(spec) == name]:
                 admitted |= driver.prepare(group, base)
         return admitted
 
-    def add(self, process: ProcessConfig, admitted: Admitted) -> ProcessEntry:
+    def add(self, process: ProcessConfig, admitted: PreparedWorkload) -> ProcessEntry:
         """Registers a validated process. It is assigned to a worker at its start time.
 
         Raises:
@@ -310,7 +310,7 @@ class Engine(ABC):
         return credits
 
 
-def check_memory(process: ProcessConfig, admitted: Admitted) -> None:
+def check_memory(process: ProcessConfig, admitted: PreparedWorkload) -> None:
     """Checks that a process's memory limit covers its module's initial memory.
 
     Raises:

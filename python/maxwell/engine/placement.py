@@ -1,4 +1,4 @@
-"""Assigns processes to per-core workers (cells), rebalances them and handles kill requests."""
+"""Assigns processes to cells, rebalances them and handles kill requests."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ if TYPE_CHECKING:
 
     from maxwell._native import Slot
     from maxwell.config import NodeConfig
+    from maxwell.engine.cells.handle import Cell
+    from maxwell.engine.cells.pool import CellPool
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.process_table import ProcessTable
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import CellEvent, Message
-    from maxwell.engine.workers.handle import Cell
-    from maxwell.engine.workers.pool import CellPool
 
 
 class Placement(Subsystem):
-    """Assigns processes to per-core workers (cells).
+    """Assigns processes to cells.
 
     `horizon_uj` is the default bidding horizon: the amount of energy over which automatic bids
     spread a process's balance. If it is None, each process uses a quarter of its own funds.
@@ -87,7 +87,7 @@ class Placement(Subsystem):
         self._kills = deferred
 
     def place(self, entry: ProcessEntry) -> None:
-        """Starts a process on the least loaded workers, if its account has sufficient funds."""
+        """Starts a process on the least loaded cells, if its account has sufficient funds."""
         cells = self._cells.open
         if not cells or self._engine.stopping is not None:
             return
@@ -97,7 +97,7 @@ class Placement(Subsystem):
             self._fail_start(entry, f"it requires {cores} cores, but only {usable} still work")
             return
         if cores > len(cells):
-            return  # A crashed worker is about to be restarted.
+            return  # A crashed cell is about to be restarted.
         if reason := energy_exhausted(entry):
             entry.limit_reached = True
             self._engine.end(
@@ -138,12 +138,12 @@ class Placement(Subsystem):
         self._engine.end(entry, status, self._engine.clock.elapsed_ns)
 
     def secondary_processes(self, cell: Cell) -> list[ProcessEntry]:
-        """Returns the commands that run on `cell` but keep their balance on another worker."""
+        """Returns the commands that run on `cell` but keep their balance on another cell."""
         pids = self._cells.secondary_pids(cell)
         return [entry for pid in pids if (entry := self._processes.known[pid]).is_scheduled]
 
     def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
-        """Releases the workers of a process that has exited or is moving to another worker."""
+        """Releases the cells of a process that has exited or is moving to another cell."""
         del slot, ending, t_ns
         self._uncount(entry)
         self._cells.unassign(entry.pid)
@@ -157,7 +157,7 @@ class Placement(Subsystem):
         return (load, placed) if load else (0, placed)
 
     def send(self, entry: ProcessEntry, credits: int, *cells: Cell) -> None:
-        """Spawns a process on the workers `cells`. The first worker holds its `credits`."""
+        """Spawns a process on the cells `cells`. The first cell holds its `credits`."""
         config, node = entry.config, self._config
         self._uncount(entry)
         entry.cell, self._cells_of[entry.pid] = cells[0].number, cells
@@ -204,7 +204,7 @@ class Placement(Subsystem):
     # Work stealing.
 
     def steal_work(self, idle: Cell) -> None:
-        """Asks a busy worker to release an unstarted process so that an idle worker can run it."""
+        """Asks a busy cell to release an unstarted process so that an idle cell can run it."""
         if not self._processes.has_room:
             return
         for entry in self._processes:
@@ -221,7 +221,7 @@ class Placement(Subsystem):
         return cell.is_open and cell.last_report is not None and cell.last_report.runnable > 1
 
     def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
-        """Handles a worker's report that a process started or was released for migration."""
+        """Handles a cell's report that a process started or was released for migration."""
         match event:
             case Started():
                 self._processes.begin(entry)
@@ -242,7 +242,7 @@ class Placement(Subsystem):
             self._engine.fund(entry, credits)
 
     def _move(self, entry: ProcessEntry) -> None:
-        """Moves an unstarted process and its balance to the least busy worker, under a new pid."""
+        """Moves an unstarted process and its balance to the least busy cell, under a new pid."""
         economy, now_ns = self._engine.economy, self._engine.clock.elapsed_ns
         credits = self._engine.close_lease(entry, MOVED, now_ns)
         entry.revoking = False

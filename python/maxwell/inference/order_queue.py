@@ -6,7 +6,7 @@ import hashlib
 from collections import Counter, deque
 from typing import TYPE_CHECKING, Final
 
-from maxwell.market.result_verifier_interface import ResolverState
+from maxwell.market.resolver_interface import ResolverState
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

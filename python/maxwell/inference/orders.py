@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from numpy.typing import NDArray
 
     from maxwell.market.ledger import Ledger
-    from maxwell.market.result_verifier_interface import ResolverState
+    from maxwell.market.resolver_interface import ResolverState
     from maxwell.proofs.signed_claims import SignedClaim
 
 MACS_PER_PAYMENT: Final = 1_000_000

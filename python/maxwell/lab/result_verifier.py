@@ -13,8 +13,8 @@ import os
 from collections import Counter
 from typing import TYPE_CHECKING, Final, Self
 
-from maxwell.market.prime_result_verifier import PrimeResolver
-from maxwell.market.result_verifier_interface import Verdict
+from maxwell.market.prime_resolver import PrimeResolver
+from maxwell.market.resolver_interface import Verdict
 
 if TYPE_CHECKING:
     from pathlib import Path

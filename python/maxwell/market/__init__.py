@@ -15,13 +15,13 @@ if TYPE_CHECKING:
     from maxwell.market.ledger import Ledger
     from maxwell.market.mint import BudgetMint, Mint, PowerMint, open_books
     from maxwell.market.prediction_rewards import QuestionBook
-    from maxwell.market.prime_result_verifier import PrimeResolver
+    from maxwell.market.prime_resolver import PrimeResolver
     from maxwell.market.process_counter_checks import ProcessId, SlotLike
-    from maxwell.market.python_result_verifier import CallableResolver
+    from maxwell.market.python_resolver import CallableResolver
     from maxwell.market.recompute_scores import Recomputed, recompute_bits
-    from maxwell.market.regex_result_verifier import RegexResolver
-    from maxwell.market.result_verifier_factory import build_resolver
-    from maxwell.market.result_verifier_interface import Resolver, Verdict
+    from maxwell.market.regex_resolver import RegexResolver
+    from maxwell.market.resolver_factory import build_resolver
+    from maxwell.market.resolver_interface import Resolver, Verdict
     from maxwell.market.rewards import Payout, Refusal, RewardBook
     from maxwell.records.ledger_types import Credits
 
@@ -42,11 +42,11 @@ _HOMES: Final = {
         "recompute_bits",
     ),
     "maxwell.config.result_verifier_options": ("check_resolver",),
-    "maxwell.market.python_result_verifier": ("CallableResolver",),
-    "maxwell.market.prime_result_verifier": ("PrimeResolver",),
-    "maxwell.market.regex_result_verifier": ("RegexResolver",),
-    "maxwell.market.result_verifier_factory": ("build_resolver",),
-    "maxwell.market.result_verifier_interface": ("Resolver", "Verdict"),
+    "maxwell.market.python_resolver": ("CallableResolver",),
+    "maxwell.market.prime_resolver": ("PrimeResolver",),
+    "maxwell.market.regex_resolver": ("RegexResolver",),
+    "maxwell.market.resolver_factory": ("build_resolver",),
+    "maxwell.market.resolver_interface": ("Resolver", "Verdict"),
     "maxwell.market.rewards": (
         "Payout",
         "Refusal",

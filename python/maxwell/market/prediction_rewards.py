@@ -38,7 +38,7 @@ from maxwell.market.fixed_point_math import (
     stake_credits,
 )
 from maxwell.market.line_splitter import decode_line
-from maxwell.market.result_verifier_interface import ResolverState
+from maxwell.market.resolver_interface import ResolverState
 from maxwell.module_resolver import resolve_file
 from maxwell.util.fixed_point import ONE
 from maxwell.util.primes import is_prime

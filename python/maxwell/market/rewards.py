@@ -20,9 +20,9 @@ from maxwell.errors import ConfigError, InternalError, choices_hint
 from maxwell.market.fixed_point_math import gain_credits
 from maxwell.market.line_splitter import LineSplitter, decode_line
 from maxwell.market.process_counter_checks import ProcessId
+from maxwell.market.resolver_factory import build_resolver
+from maxwell.market.resolver_interface import Resolver, ResolverState
 from maxwell.market.result_scoring import ResultScore
-from maxwell.market.result_verifier_factory import build_resolver
-from maxwell.market.result_verifier_interface import Resolver, ResolverState
 from maxwell.market.verification_queue import VerificationQueue
 
 if TYPE_CHECKING:

@@ -20,20 +20,20 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.errors import ConfigError
-from maxwell.market.python_result_verifier import (
+from maxwell.market.python_resolver import (
     FunctionFailed,
     function_resolver,
     invalid_return_reason,
 )
+from maxwell.market.resolver_import import import_function
 from maxwell.market.result_scoring import reported_bits_q32
-from maxwell.market.result_verifier_import import import_function
 from maxwell.util.fixed_point import ONE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from maxwell.config.schema import RewardConfig
-    from maxwell.market.python_result_verifier import CallableResolver
+    from maxwell.market.python_resolver import CallableResolver
 
 IMPORT_TIMEOUT_S: Final = 60.0
 CALL_TIMEOUT_S: Final = 1.0

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, TypeAlias
 
 from maxwell.config import FleetConfig
-from maxwell.engine.core.event_log_writer import Journal
+from maxwell.engine.core.journal import Journal
 from maxwell.engine.drivers.wasm.calibration import energy_model
 from maxwell.errors import ConfigError
 from maxwell.observe.report import Report
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from maxwell.engine.core.prepared_workload import Compiling
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
-    from maxwell.market.result_verifier_interface import Resolver
+    from maxwell.market.resolver_interface import Resolver
     from maxwell.records.run_metrics import RunRecord
     from maxwell.records.status_snapshot import NodeView
     from maxwell.runner.reward_pricing_trial import TrialProgress

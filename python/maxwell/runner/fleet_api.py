@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from maxwell.config import FleetConfig
-    from maxwell.market.result_verifier_interface import Resolver
+    from maxwell.market.resolver_interface import Resolver
     from maxwell.observe.report import Report
     from maxwell.records.run_metrics import ProcessRecord
     from maxwell.records.status_snapshot import NodeView, ProcessView
@@ -186,7 +186,7 @@ class Hypervisor:
             options: resolver settings, such as `pattern` and `direction`.
         """
         if not isinstance(resolver, str):
-            from maxwell.market.python_result_verifier import function_resolver
+            from maxwell.market.python_resolver import function_resolver
 
             own = {key: value for key, value in options.items() if key not in {"results", "trial"}}
             self._resolvers[name] = function_resolver(resolver, own, what=f"reward {name!r}")

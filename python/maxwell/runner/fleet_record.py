@@ -13,8 +13,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from maxwell.engine.auction_engine import AuctionEngine
+    from maxwell.engine.cells.handle import Cell
     from maxwell.engine.core.process_state import ProcessEntry
-    from maxwell.engine.workers.handle import Cell
 
 
 def finish_fleet(engine: AuctionEngine, *, started_at: str | None, interrupted: bool) -> RunRecord:

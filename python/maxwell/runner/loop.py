@@ -23,10 +23,10 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from maxwell.config import FleetConfig
-    from maxwell.engine.core.event_log_writer import Journal
+    from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.worker_protocol import EpochReport
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
-    from maxwell.market.result_verifier_interface import Resolver
+    from maxwell.market.resolver_interface import Resolver
     from maxwell.records.run_metrics import RunRecord
     from maxwell.records.states import Outcome
 

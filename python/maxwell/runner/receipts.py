@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.engine.core.event_log_writer import Journal
+    from maxwell.engine.core.journal import Journal
 
 
 def enable_receipts(journal: Journal, out: Path | None) -> None:

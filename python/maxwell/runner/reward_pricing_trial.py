@@ -27,7 +27,7 @@ from maxwell.engine.core.driver import capabilities_of
 from maxwell.engine.drivers.wasm.calibration import TRIAL_KIND
 from maxwell.engine.drivers.wasm.dir_copies import DirectoryCopies
 from maxwell.errors import ConfigError
-from maxwell.market.python_result_verifier import CallableResolver
+from maxwell.market.python_resolver import CallableResolver
 from maxwell.observe.status_text import exit_text
 from maxwell.runner.trial_cache_key import TrialInputs, trial_key
 
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import DirConfig, FleetConfig, ProcessConfig, RewardConfig
     from maxwell.energy import EnergyModel
-    from maxwell.market.result_verifier_interface import Resolver
+    from maxwell.market.resolver_interface import Resolver
     from maxwell.records.run_metrics import ProcessRecord, RunRecord
     from maxwell.records.status_snapshot import NodeView, ProcessView
 

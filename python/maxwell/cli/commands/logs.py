@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, TextIO
 import click
 
 from maxwell.api.log_files import STDERR, STDOUT
-from maxwell.cli.commands.explain_exit import (
+from maxwell.cli.commands.why import (
     chosen_run,
     complete_process,
     process_of_node,

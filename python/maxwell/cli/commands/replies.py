@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 import msgspec
 
-from maxwell.cli.commands.explain_exit import chosen_run
+from maxwell.cli.commands.why import chosen_run
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_hint, print_note, printable
 from maxwell.cli.ui.transformer_proof_output import print_json

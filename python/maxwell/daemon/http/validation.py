@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from maxwell.api.models import Bid, Fund, NewAccount, Submission
     from maxwell.config import FleetConfig, ProcessConfig
     from maxwell.daemon.storage.uploads import UploadStore
-    from maxwell.market.result_verifier_interface import Resolver
+    from maxwell.market.resolver_interface import Resolver
 
 BODY_BYTES_MAX: Final = 4 << 20
 """Maximum request body size, equal to the size limit of a fleet file."""

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.reward_funding import SponsorManager
     from maxwell.daemon.storage.state import PersistentState
     from maxwell.engine.auction_engine import AuctionEngine
-    from maxwell.engine.core.prepared_workload import Admitted
+    from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.records.states import Outcome
 
@@ -46,7 +46,7 @@ class _Batch:
     number: int
     template: BatchTemplate
     cursor: BatchCursor
-    admitted: Admitted | None = None
+    admitted: PreparedWorkload | None = None
     """None while the module is recompiled after a daemon restart."""
 
     @property
@@ -164,7 +164,9 @@ class BatchManager:
 
     # Lifecycle of a batch.
 
-    def add(self, config: ProcessConfig, admitted: Admitted, request: messages.Submit) -> None:
+    def add(
+        self, config: ProcessConfig, admitted: PreparedWorkload, request: messages.Submit
+    ) -> None:
         """Queues a validated batch."""
         template = BatchTemplate(
             config,
@@ -180,7 +182,7 @@ class BatchManager:
         self._save(batch)
         self._publish("submitted", batch.status)
 
-    def resume(self, name: str, admitted: Admitted) -> None:
+    def resume(self, name: str, admitted: PreparedWorkload) -> None:
         """Continues a batch from the previous boot once its workload is prepared."""
         if (batch := self._batches.get(name)) is not None and batch.admitted is None:
             batch.admitted = admitted

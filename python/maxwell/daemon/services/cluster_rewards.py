@@ -17,7 +17,7 @@ from maxwell.daemon.rpc import reward_messages as rpc
 from maxwell.daemon.services.reward_funding import NODE_PREFIX
 from maxwell.errors import ConfigError
 from maxwell.market.fixed_point_math import gain_credits
-from maxwell.market.result_verifier_interface import ResolverState
+from maxwell.market.resolver_interface import ResolverState
 
 if TYPE_CHECKING:
     from collections.abc import MutableMapping, Sequence

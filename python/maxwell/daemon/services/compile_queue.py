@@ -19,9 +19,9 @@ if TYPE_CHECKING:
 
     from maxwell.config import ProcessConfig
     from maxwell.daemon.services.fleet_resources import LoadedResources
-    from maxwell.engine.core.prepared_workload import Admitted
+    from maxwell.engine.core.prepared_workload import PreparedWorkload
 
-    Prepare = Callable[[Sequence[ProcessConfig], Path], dict[str, Admitted]]
+    Prepare = Callable[[Sequence[ProcessConfig], Path], dict[str, PreparedWorkload]]
 
 CACHE_SIZE: Final = 1_024
 """Maximum number of modules cached by path. A cache hit does not read the file."""
@@ -31,7 +31,7 @@ class CompileResult(NamedTuple):
     """The result of compiling a submission's modules."""
 
     number: int
-    admitted: dict[str, Admitted]
+    admitted: dict[str, PreparedWorkload]
     """The admitted workloads, keyed by process name."""
     error: MaxwellError | None
     resources: LoadedResources | None = None
@@ -52,7 +52,7 @@ class _CacheEntry(NamedTuple):
     size: int
     mtime_ns: int
     inode: int
-    admitted: Admitted
+    admitted: PreparedWorkload
 
 
 class CompileQueue:
@@ -144,7 +144,7 @@ class CompileQueue:
         with suppress(OSError):  # The socket is full, or the daemon is shutting down.
             self._waker.send(b"!")
 
-    def _cache_get(self, path: Path) -> Admitted | None:
+    def _cache_get(self, path: Path) -> PreparedWorkload | None:
         cached = self._cache.get(path)
         if cached is None:
             return None
@@ -155,7 +155,7 @@ class CompileQueue:
         stamp = (status.st_size, status.st_mtime_ns, status.st_ino)
         return cached.admitted if stamp == cached[:3] else None
 
-    def _cache_put(self, admitted: Admitted) -> None:
+    def _cache_put(self, admitted: PreparedWorkload) -> None:
         with suppress(OSError):
             status = admitted.path.stat()
             while len(self._cache) >= CACHE_SIZE:

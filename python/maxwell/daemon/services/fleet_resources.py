@@ -33,10 +33,10 @@ if TYPE_CHECKING:
     from maxwell.daemon.rpc.messages import Submit
     from maxwell.daemon.storage.state import PersistentState
     from maxwell.engine.auction_engine import AuctionEngine
-    from maxwell.engine.core.prepared_workload import Admitted
+    from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.subsystems.inference_jobs import InferenceSubsystem
     from maxwell.market.prediction_rewards import Predicate, Stream
-    from maxwell.market.result_verifier_interface import Resolver
+    from maxwell.market.resolver_interface import Resolver
     from maxwell.market.verifier_process import VerifierProcess
 
 MODEL_SETS_MAX: Final = 8
@@ -161,7 +161,7 @@ class FleetResources:
         return loaded
 
     def check_calls(
-        self, process: ProcessConfig, admitted: Admitted, loaded: LoadedResources
+        self, process: ProcessConfig, admitted: PreparedWorkload, loaded: LoadedResources
     ) -> None:
         """Raises `ConfigError` if a process cannot use its models, or exceeds the call limits."""
         assert loaded.models is not None, "BUG: the submission has no models"

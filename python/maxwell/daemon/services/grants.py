@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.state import PersistentState
     from maxwell.daemon.storage.usage import UsageTracker
     from maxwell.engine.auction_engine import AuctionEngine
-    from maxwell.engine.core.prepared_workload import Admitted
+    from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
 
 GRANTS_MAX: Final = 10_000
@@ -388,7 +388,10 @@ class GrantManager:
         return replace(work, id=key, processes=(process,), grant=text)
 
     def check(
-        self, text: str, processes: Iterable[ProcessConfig], admitted: Mapping[str, Admitted]
+        self,
+        text: str,
+        processes: Iterable[ProcessConfig],
+        admitted: Mapping[str, PreparedWorkload],
     ) -> None:
         """Revalidates a grant after compilation, when module digests are known.
 

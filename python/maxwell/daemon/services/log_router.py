@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.api.log_files import STDERR, STDOUT, LogWriter
 from maxwell.daemon.rpc.messages import LogAppended
-from maxwell.engine.core.event_log_writer import Journal
+from maxwell.engine.core.journal import Journal
 from maxwell.grants.job_names import unqualified_name
 from maxwell.observe.status_text import warning_text
 

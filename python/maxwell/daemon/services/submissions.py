@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.services.reward_funding import SponsorManager
     from maxwell.daemon.storage.state import PersistentState, ProcessRow
     from maxwell.engine.auction_engine import AuctionEngine
-    from maxwell.engine.core.prepared_workload import Admitted
+    from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
 
 IDS_MAX: Final = 10_000
@@ -309,7 +309,7 @@ class SubmissionManager:
 
     def _prepare_restore(
         self, checkpoint: str, processes: Sequence[ProcessConfig], directory: Path
-    ) -> dict[str, Admitted]:
+    ) -> dict[str, PreparedWorkload]:
         del directory
         (process,) = processes
         assert self._engine.vms is not None, "the daemon has a VM driver"

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config import NodeConfig, ProcessConfig
-    from maxwell.engine.core.prepared_workload import Admitted
+    from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.grants.token import Grant
 
 VM_BYTES_MIN: Final = 256 << 20
@@ -26,10 +26,10 @@ VM_BYTES_MIN: Final = 256 << 20
 
 def prepare_with_tenant_checks(
     node: NodeConfig,
-    prepare: Callable[[Sequence[ProcessConfig], Path], dict[str, Admitted]],
+    prepare: Callable[[Sequence[ProcessConfig], Path], dict[str, PreparedWorkload]],
     processes: Sequence[ProcessConfig],
     base: Path,
-) -> dict[str, Admitted]:
+) -> dict[str, PreparedWorkload]:
     """Calls `check_tenant_vm` and then `prepare`, so that a rejected VM builds no template."""
     for process in processes:
         if process.is_tenant:

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.process_status_views import ExitedProcess
     from maxwell.daemon.storage.shared_memory_counters import MeterFiles
     from maxwell.daemon.storage.state import LeaseRow, PersistentState, ProcessRow
-    from maxwell.engine.core.prepared_workload import Admitted
+    from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.receipts.fields import Field
     from maxwell.receipts.receipt import Receipt
     from maxwell.records.ledger_types import ProcessStatement
@@ -206,7 +206,7 @@ def _exit_record(
     lease: LeaseRow, row: ProcessRow, slot: Slot | None, returned: int, ended_s: float
 ) -> ExitedProcess:
     """Builds the exit record of a process lost in a daemon crash."""
-    admitted = cast("Admitted", _ModuleMetadata(row.digest, row.admission_credits))
+    admitted = cast("PreparedWorkload", _ModuleMetadata(row.digest, row.admission_credits))
     entry = ProcessEntry(lease.number, row.config, admitted)
     entry.placed = entry.started = True
     entry.restarts, entry.registered_s = row.restarts, row.taken_in_s

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import ProcessConfig
     from maxwell.engine.core.gap_billing import CpuUsage
-    from maxwell.engine.core.prepared_workload import Admitted
+    from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.worker_protocol import Message
 
@@ -84,7 +84,7 @@ class Driver(Subsystem, ABC):
         """
 
     @abstractmethod
-    def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, Admitted]:
+    def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, PreparedWorkload]:
         """Validates workloads and returns them by process name. May run on any thread.
 
         Relative paths resolve against `base`.

@@ -1,6 +1,6 @@
 """Manages a node's credits: the ledger, credit issuance, reward sponsors and periodic income.
 
-Methods return credit amounts, and the engine delivers those to the workers that hold the process
+Methods return credit amounts, and the engine delivers those to the cells that hold the process
 balances. The ledger asserts that every transaction conserves credits. `Economy.check` also compares
 the ledger with each process's usage counters.
 """
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.market.prediction_rewards import Predicate, Stream
-    from maxwell.market.result_verifier_interface import Resolver, ResolverState
+    from maxwell.market.resolver_interface import Resolver, ResolverState
     from maxwell.market.rewards import Payout, Refusal
     from maxwell.records.ledger_types import Credits
 
@@ -172,7 +172,7 @@ class Economy:
         )
 
     def reopen_lease(self, entry: ProcessEntry, credits: int) -> int:
-        """Funds a process again after it has moved to another worker, and returns its balance."""
+        """Funds a process again after it has moved to another cell, and returns its balance."""
         # Credits received from other sources are not drawn from a grant again.
         credits = min(credits, self.ledger.balance(entry.config.account))
         self.ledger.lease(entry.pid, entry.config.account, credits)
@@ -235,7 +235,7 @@ class Economy:
         self._mint.set_shares(shares_ppm)
 
     def open_account(self, name: str, number: int) -> None:
-        """Opens a ledger account. `number` is the account's ID in messages to workers."""
+        """Opens a ledger account. `number` is the account's ID in messages to cells."""
         self.ledger.open_account(name)
         self.adopt_account(name, number)
 
@@ -319,7 +319,7 @@ class Economy:
     def close_questions(self, pid: int) -> list[Message]:
         """Closes each of a process's prediction rewards (questions) whose sponsor is out of funds.
 
-        Returns the messages that notify the process's worker.
+        Returns the messages that notify the process's cell.
         """
         return [
             {"op": "question", "pid": pid, "question": number, "open": False}
@@ -338,7 +338,7 @@ class Economy:
         return self.account_number(entry.config.account)
 
     def account_number(self, account: str) -> int:
-        """Returns the numeric ID that identifies an account in messages to workers."""
+        """Returns the numeric ID that identifies an account in messages to cells."""
         return self._account_ids[self.payer_of(account)]
 
     def payer_of(self, account: str) -> str:

@@ -128,7 +128,7 @@ class NodeEnergy:
         self._cpu.add_cell(cell.pid)
 
     def cell_exited(self, pid: int) -> None:
-        """Records the final CPU time of an exited worker. Call this before reaping the worker."""
+        """Records the final CPU time of an exited cell. Call this before reaping the cell."""
         self._cpu.remove_cell(pid)
 
     def cell_started(self, pid: int) -> None:
@@ -140,7 +140,7 @@ class NodeEnergy:
         return self._meter.read()
 
     def system_uj(self, reading: NodeReading) -> int:
-        """Returns the overhead energy of the engine, its helpers and its workers (cells), in µJ.
+        """Returns the overhead energy of the engine, its helpers and its cells, in µJ.
 
         Context-switch energy that was billed to processes is excluded. Cell overhead is measured in
         wall-clock time and capped at the cell's CPU time outside slices.
@@ -159,7 +159,7 @@ class NodeEnergy:
         return own_uj + outside_uj
 
     def warning(self, split: EnergySplit, *, provenance: str) -> str | None:
-        """Returns a warning if too much energy is unattributed, allowing for worker overhead."""
+        """Returns a warning if too much energy is unattributed, allowing for cell overhead."""
         if abs(split.unattributed) < self._model.cpu_energy_uj(TOLERANCE_NS * len(self._cells)):
             return None
         return unattributed_warning(split, provenance=provenance)

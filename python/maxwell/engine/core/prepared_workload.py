@@ -48,7 +48,7 @@ class AdmittedVm(msgspec.Struct, frozen=True):
     is_emulated: bool
 
 
-class Admitted(msgspec.Struct, frozen=True):
+class PreparedWorkload(msgspec.Struct, frozen=True):
     """A validated and compiled module, the executable of a command, or the image of a VM."""
 
     path: Path

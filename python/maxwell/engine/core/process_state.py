@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
     from maxwell.energy import EnergyBasis
     from maxwell.engine.core.model_call_interface import CallAccount
-    from maxwell.engine.core.prepared_workload import Admitted
+    from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.vm_status import Continuation, VmStatus
     from maxwell.records.model_bill import ModelBill
     from maxwell.records.reply_record import ReplyRecord
@@ -65,11 +65,11 @@ class ProcessEntry:
         admitted: the admitted module or program.
     """
 
-    def __init__(self, pid: int, config: ProcessConfig, admitted: Admitted) -> None:
+    def __init__(self, pid: int, config: ProcessConfig, admitted: PreparedWorkload) -> None:
         self.number = pid
         """The stable ID that Wasm modules use to send credits to this process."""
         self.pid = pid
-        """The ID that workers use for this process. It changes when the process migrates."""
+        """The ID that cells use for this process. It changes when the process migrates."""
         self.slot_index = 0
         """The index of the process's usage counters in the shared table."""
         self.epoch = 0
@@ -90,7 +90,7 @@ class ProcessEntry:
         self.supervisor_pid: int | None = None
         """The Linux PID of a command's supervisor, once the command's main process exists."""
         self.launched_ns: int | None = None
-        """When a command was allowed to execute, which precedes its registration with a worker."""
+        """When a command was allowed to execute, which precedes its registration with a cell."""
         self.energy_basis: EnergyBasis | None = None
         """How the process's energy is determined, if the node's provenance does not describe it."""
         self.is_scheduled = True
@@ -102,7 +102,7 @@ class ProcessEntry:
         self.attempts: AttemptHistory = NO_ATTEMPTS
         self.exit_status: ExitStatus | None = None
         self.ended_ns = 0
-        """When the engine saw the exit. `slot` has the exact time unless the worker crashed."""
+        """When the engine saw the exit. `slot` has the exact time unless the cell crashed."""
         self.slot: Slot | None = None
         self.rewards_open = False
         self.results = 0
@@ -189,7 +189,7 @@ class ProcessEntry:
 
     @property
     def is_alive(self) -> bool:
-        """Whether the process has been assigned to a worker and has not exited."""
+        """Whether the process has been assigned to a cell and has not exited."""
         return self.placed and self.exit_status is None
 
     @property

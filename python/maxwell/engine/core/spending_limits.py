@@ -1,7 +1,7 @@
 """Decides how many credits a process may receive and when a spending limit stops it.
 
 `energy_max` is enforced when credits are added to a process's balance. The balance never exceeds
-what the job may still spend, so workers do not need to check the limit.
+what the job may still spend, so cells do not need to check the limit.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.driver import Driver
     from maxwell.engine.core.economy import Economy
     from maxwell.engine.core.energy_attribution import NodeEnergy
-    from maxwell.engine.core.event_log_writer import Journal
+    from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
     from maxwell.engine.core.scheduler_interface import Scheduler
     from maxwell.engine.core.worker_protocol import CellEvent, Message

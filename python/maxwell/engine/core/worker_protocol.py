@@ -1,4 +1,4 @@
-"""The protocol between the engine and its workers (cells): length-prefixed MessagePack frames.
+"""The protocol between the engine and its cells: length-prefixed MessagePack frames.
 
 The fields are documented on the Rust side, in `crates/kernel/src/control_messages.rs`. Outgoing
 messages are plain maps with an `op` key; incoming ones are typed here.
@@ -19,7 +19,7 @@ MESSAGES_PER_FRAME_MAX: Final = 256
 
 
 Message: TypeAlias = dict[str, object]
-"""A control message for a worker: an `op` key and the fields of that operation."""
+"""A control message for a cell: an `op` key and the fields of that operation."""
 
 
 class Started(msgspec.Struct, frozen=True, tag_field="event", tag="started"):
@@ -61,7 +61,7 @@ class PredictionsScored(msgspec.Struct, frozen=True, tag_field="event", tag="bel
 
 
 class PredictionsRejected(msgspec.Struct, frozen=True, tag_field="event", tag="disbelieved"):
-    """Reports the predictions or observations that a worker rejected since its last report."""
+    """Reports the predictions or observations that a cell rejected since its last report."""
 
     pid: int
     question: int | None
@@ -78,7 +78,7 @@ class Transferred(msgspec.Struct, frozen=True, tag_field="event", tag="transfer"
 
 
 class Withdrawn(msgspec.Struct, frozen=True, tag_field="event", tag="withdrawn"):
-    """Confirms that a worker debited a process's balance for a model call, as the engine asked."""
+    """Confirms that a cell debited a process's balance for a model call, as the engine asked."""
 
     pid: int
     requested: int
@@ -122,13 +122,13 @@ class ProcessExited(msgspec.Struct, frozen=True, tag_field="event", tag="died"):
 
 
 class Revoked(msgspec.Struct, frozen=True, tag_field="event", tag="revoked"):
-    """Reports that a worker (cell) removed an unstarted process, so that it can be migrated."""
+    """Reports that a cell removed an unstarted process, so that it can be migrated."""
 
     pid: int
 
 
 class UnknownProcess(msgspec.Struct, frozen=True, tag_field="event", tag="unknown"):
-    """Reports that a worker (cell) received credits for a process that had already exited.
+    """Reports that a cell received credits for a process that had already exited.
 
     The credits stay in the process's ledger lease and are refunded when the lease closes.
     """
@@ -164,7 +164,7 @@ CellEvent: TypeAlias = (
 
 
 class EpochReport(msgspec.Struct, frozen=True):
-    """A worker's status report, sent every 100 ms and after heavy process output.
+    """A cell's status report, sent every 100 ms and after heavy process output.
 
     Counters are cumulative, except the price and `rate_sum`.
     """
@@ -202,7 +202,7 @@ def encode_frame(data: object) -> bytes:
 
 
 class FrameReader:
-    """Incrementally decodes a socket's byte stream into worker status reports."""
+    """Incrementally decodes a socket's byte stream into cell status reports."""
 
     def __init__(self) -> None:
         self._frames = FrameSplitter(FRAME_BYTES_MAX)

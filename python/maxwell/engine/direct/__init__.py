@@ -1,1 +1,1 @@
-"""The scheduler for a standalone command, which runs without workers or an auction."""
+"""The scheduler for a standalone command, which runs without cells or an auction."""

@@ -1,6 +1,6 @@
 """Schedules a standalone command: Linux runs it on all cores, up to the CPU time it can afford.
 
-The command is never placed on a per-core worker (cell), which would confine it to one core.
+The command is never placed on a cell, which would confine it to one core.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ PID: Final = 1
 class DirectScheduler:
     """Holds one command's credit balance and charges its usage.
 
-    Implements `Scheduler`, and appears in reports as worker (cell) 0.
+    Implements `Scheduler`, and appears in reports as cell 0.
 
     Attributes:
         entry: the command, set when it is placed.
@@ -192,7 +192,7 @@ class DirectScheduler:
         )
 
     def cell_record(self) -> CellRecord:
-        """Returns the command's CPU time as the only per-worker entry of the run report."""
+        """Returns the command's CPU time as the only per-cell entry of the run report."""
         cpu_ns = self.slot.cpu_ns
         return CellRecord(
             cell=0,

@@ -1,7 +1,7 @@
-"""A standalone command's balance and usage counters, with the fields that workers publish.
+"""A standalone command's balance and usage counters, with the fields that cells publish.
 
 Energy is CPU time multiplied by core power, summed in picojoules so that rounding errors do not add
-up. Energy is charged before rent and erasure tax, as in the per-core workers (cells). Amounts that
+up. Energy is charged before rent and erasure tax, as in the cells. Amounts that
 the command cannot pay are recorded as uncollected energy, unpaid rent or unpaid tax.
 """
 

@@ -11,10 +11,10 @@ from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import SchedulerFallback
 
 if TYPE_CHECKING:
+    from maxwell.engine.cells.pool import CellPool
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import CellEvent
-    from maxwell.engine.workers.pool import CellPool
 
 
 class EjectionMonitor(Subsystem):

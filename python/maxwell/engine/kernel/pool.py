@@ -12,20 +12,20 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
+from maxwell.engine.cells.pool import CellPool, auction_seed, cell_cpus
 from maxwell.engine.kernel.libbpf import BpfError
 from maxwell.engine.kernel.loader import BpfScheduler
 from maxwell.engine.kernel.probe import Host, require_support
-from maxwell.engine.workers.pool import CellPool, auction_seed, cell_cpus
 from maxwell.errors import NodeError
 from maxwell.executor.kernel_files import write_kernel_file
 
 if TYPE_CHECKING:
     from maxwell.config import NodeConfig
     from maxwell.config.schema import SchedulerName
+    from maxwell.engine.cells.handle import Cell
     from maxwell.engine.core.clock import RunClock
     from maxwell.engine.core.energy_attribution import NodeEnergy
     from maxwell.engine.core.worker_protocol import Message
-    from maxwell.engine.workers.handle import Cell
 
 _LOG_LINES: Final = 8
 """The verifier's reason is near the end of libbpf's log, before a few lines of summary."""

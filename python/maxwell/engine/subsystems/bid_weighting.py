@@ -38,7 +38,7 @@ class _Bidder:
 
 
 class BidWeighting(Subsystem):
-    """Updates bid multipliers at each settlement and sends them to the workers (cells).
+    """Updates bid multipliers at each settlement and sends them to the cells.
 
     Args:
         engine: the engine.

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import CellEvent, Message
     from maxwell.inference.prover_client import JobKey
-    from maxwell.market.result_verifier_interface import ResolverState
+    from maxwell.market.resolver_interface import ResolverState
 
 PENDING_MAX: Final = 64
 """Limit on queued prover jobs. Further calls fail with EAGAIN."""

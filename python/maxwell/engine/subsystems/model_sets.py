@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.worker_protocol import CellEvent, Message
     from maxwell.engine.subsystems.inference_jobs import InferenceSubsystem
-    from maxwell.market.result_verifier_interface import ResolverState
+    from maxwell.market.resolver_interface import ResolverState
 
 
 class ModelSets(Subsystem):

@@ -1,6 +1,6 @@
 """Maintains the rent reserve of jobs that set `on_broke = "pause"`.
 
-The reserve is part of the job's balance. A worker never spends it on CPU time, so the job pauses
+The reserve is part of the job's balance. A cell never spends it on CPU time, so the job pauses
 when only the reserve is left and resumes as soon as its balance exceeds the reserve again.
 """
 
@@ -45,7 +45,7 @@ def rent_reserve(engine: EngineContext, entry: ProcessEntry, memory_bytes: int) 
 
 
 class PauseReserves(Subsystem):
-    """Tells workers how many credits each pausable job must keep for rent while it is paused.
+    """Tells cells how many credits each pausable job must keep for rent while it is paused.
 
     The amount is sent at startup and whenever it changes.
     """

@@ -31,7 +31,7 @@ class PredictionSubsystem(Subsystem):
     Args:
         engine: the engine.
         results: notifies processes when a sponsor runs out of funds.
-        directory: a private directory from which the workers (cells) read the stream data.
+        directory: a private directory from which the cells read the stream data.
     """
 
     event_types = (ResultReported, PredictionsScored, PredictionsRejected)

@@ -4,7 +4,7 @@ Every 100 ms, `Guard` predicts the temperature three seconds ahead and limits th
 cap that is issued as credits. Twice a second, `PriceLaw` converts the predicted temperature to the
 auction's minimum bid (reserve price). With no peers to compare against, only this node's
 temperature affects the price. Only processes with an explicit bid pay that price. Processes that
-bid automatically are throttled by the workers instead (`crates/kernel/src/scheduler/throttle.rs`).
+bid automatically are throttled by the cells instead (`crates/kernel/src/scheduler/throttle.rs`).
 
 A sensor counts as failed (`blind`) after two seconds without a valid reading, or if its reading
 stays constant for a minute while power changes by 50%. The cap then falls to 30%, pricing assumes a
@@ -255,7 +255,7 @@ class ThermalSubsystem(Subsystem):
         )
 
     def price_message(self) -> Message:
-        """Returns the message that applies the thermal price to a worker.
+        """Returns the message that applies the thermal price to a cell.
 
         Normally only processes with an explicit bid pay this price. In deterministic runs every
         process pays it, because the results of those runs must not change between releases.

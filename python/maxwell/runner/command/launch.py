@@ -21,7 +21,7 @@ from maxwell.runner.receipts import enable_receipts
 if TYPE_CHECKING:
     from maxwell.config.vm_options import VmOptions  # noqa: TC004 - this record is never decoded
     from maxwell.engine.core.process_state import ProcessEntry
-    from maxwell.engine.standalone_engine import DirectEngine
+    from maxwell.engine.direct_engine import DirectEngine
     from maxwell.executor.confine.bubblewrap_sandbox import Confinement  # noqa: TC004 - this record is never decoded
     from maxwell.observe.report import Report
     from maxwell.records.run_metrics import RunRecord
@@ -121,13 +121,13 @@ def run_command(
             stack.callback(pipes.close)
         stack.callback(supervisor.close)
         from maxwell.config.sandbox import parse_sandbox_options
-        from maxwell.engine.core.event_log_writer import Journal
+        from maxwell.engine.core.journal import Journal
+        from maxwell.engine.direct_engine import DirectEngine
         from maxwell.engine.drivers.process.direct_driver import DirectCommand
         from maxwell.engine.drivers.process.single_command_fleet import (
             command_fleet,
             with_models,
         )
-        from maxwell.engine.standalone_engine import DirectEngine
         from maxwell.observe.report import Report
 
         dirs, allow_hosts = parse_sandbox_options(command.dirs, command.allow_hosts)

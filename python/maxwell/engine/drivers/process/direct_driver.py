@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.engine.direct.single_command_scheduler import DirectScheduler
-    from maxwell.engine.drivers.process.gateway_manager import CommandCalls
+    from maxwell.engine.drivers.process.gateway_manager import GatewayManager
     from maxwell.engine.drivers.process.launch_setup import LaunchSpec
     from maxwell.executor.confine.bubblewrap_sandbox import Confinement
     from maxwell.executor.handle import SupervisorHandle
@@ -56,7 +56,7 @@ class DirectDriver(CommandDriver):
         fleet: FleetConfig,
         scheduler: DirectScheduler,
         command: DirectCommand,
-        calls: CommandCalls | None,
+        calls: GatewayManager | None,
     ) -> None:
         self._engine = engine
         self._duration_ns = fleet.node.duration_ns

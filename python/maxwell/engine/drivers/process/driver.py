@@ -53,8 +53,8 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message
-    from maxwell.engine.drivers.process.gateway_manager import CommandCalls
-    from maxwell.engine.drivers.process.result_socket import Reports
+    from maxwell.engine.drivers.process.gateway_manager import GatewayManager
+    from maxwell.engine.drivers.process.result_socket import ResultSockets
     from maxwell.engine.drivers.process.state_machine import CommandMonitor
     from maxwell.engine.subsystems.stdin import StdinSubsystem
     from maxwell.executor.confine.bubblewrap_sandbox import Confinement
@@ -113,8 +113,8 @@ class ProcessDriver(CommandDriver):
         model: EnergyModel,
         base: Path,
         *,
-        calls: CommandCalls,
-        reports: Reports,
+        calls: GatewayManager,
+        reports: ResultSockets,
         inputs: StdinSubsystem | None = None,
         record_prefix: str = "",
     ) -> None:

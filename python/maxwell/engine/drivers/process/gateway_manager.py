@@ -27,7 +27,7 @@ CALLERS_MAX: Final = 1_000
 """Number of commands whose original environment is remembered."""
 
 
-class CommandCalls(Subsystem):
+class GatewayManager(Subsystem):
     """Opens, polls and closes each command's model API gateway. Implements `CallContext`.
 
     Args:

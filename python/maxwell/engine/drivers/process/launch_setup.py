@@ -19,9 +19,9 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from maxwell.config import ProcessConfig
-    from maxwell.engine.core.prepared_workload import Admitted
+    from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
-    from maxwell.engine.drivers.process.gateway_manager import CommandCalls
+    from maxwell.engine.drivers.process.gateway_manager import GatewayManager
     from maxwell.executor.confine.bubblewrap_sandbox import Confinement
     from maxwell.executor.confine.network import NetworkPolicy
 
@@ -60,7 +60,11 @@ def needs_gateway(spec: ProcessConfig, environ: Mapping[str, str]) -> bool:
 
 
 def open_services(
-    entry: ProcessEntry, calls: CommandCalls | None, environ: Mapping[str, str], *, cwd: str | None
+    entry: ProcessEntry,
+    calls: GatewayManager | None,
+    environ: Mapping[str, str],
+    *,
+    cwd: str | None,
 ) -> HostServices:
     """Opens the command's model gateway if it needs one.
 
@@ -79,7 +83,7 @@ def open_services(
 
 def prepare_launch(
     entry: ProcessEntry,
-    calls: CommandCalls | None,
+    calls: GatewayManager | None,
     environ: Mapping[str, str],
     *,
     cwd: str | None,
@@ -147,7 +151,7 @@ class CommandDriver(Driver):
         """Checks the configured CPU accounting backend."""
         chosen_meter()
 
-    def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, Admitted]:
+    def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, PreparedWorkload]:
         """Hashes each command's executable. A missing executable is reported at launch."""
         del base
         for spec in specs:

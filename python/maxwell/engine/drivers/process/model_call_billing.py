@@ -22,7 +22,7 @@ from maxwell.records.overruns import overrun_text
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-    from maxwell.engine.core.event_log_writer import Journal
+    from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.model_call_interface import CallAccount
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import UsageStore

@@ -27,7 +27,7 @@ LINES_PER_POLL: Final = 256
 _FOREIGN_SENDER: Final = "ignored results that a process outside the command sent to its socket"
 
 
-class Reports(Subsystem):
+class ResultSockets(Subsystem):
     """Manages the commands' report sockets.
 
     Args:

@@ -27,7 +27,7 @@ from maxwell.config.schema import (
 from maxwell.config.table_reader import Source
 from maxwell.energy import EnergyModel, HostPaths
 from maxwell.energy.sources.rapl import RaplSource
-from maxwell.engine.core.prepared_workload import NO_MODULE, Admitted
+from maxwell.engine.core.prepared_workload import NO_MODULE, PreparedWorkload
 from maxwell.errors import ConfigError, EnergyError
 from maxwell.measurement_cache import load_measurement, store_measurement
 from maxwell.units import parse_bytes, parse_cost_microusd
@@ -174,7 +174,7 @@ class _Digest(msgspec.Struct, frozen=True):
     digest: str
 
 
-def admitted_program(name: str, environ: Mapping[str, str]) -> Admitted:
+def admitted_program(name: str, environ: Mapping[str, str]) -> PreparedWorkload:
     """Returns workload metadata that identifies an executable by its SHA-256.
 
     The module size is 0, so no compilation fee is charged.
@@ -191,4 +191,4 @@ def admitted_program(name: str, environ: Mapping[str, str]) -> Admitted:
         digest = known.digest
     except OSError:
         digest = f"sha256:{'0' * 64}"  # The file may be executable but not readable.
-    return Admitted(path=path, digest=digest, artifact=path, info=NO_MODULE)
+    return PreparedWorkload(path=path, digest=digest, artifact=path, info=NO_MODULE)

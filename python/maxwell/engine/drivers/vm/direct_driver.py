@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config import ProcessConfig
-    from maxwell.engine.core.prepared_workload import Admitted
+    from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.drivers.process.launch_setup import LaunchSpec
     from maxwell.vm.launch import PreparedVm
@@ -34,7 +34,7 @@ class DirectVmDriver(DirectDriver):
     monitor_type = VmMonitor
     _prepared: PreparedVm
 
-    def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, Admitted]:
+    def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, PreparedWorkload]:
         """Finds or builds the image and the template, before the run's clock starts."""
         del base
         (spec,) = specs

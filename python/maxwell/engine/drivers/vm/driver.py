@@ -47,14 +47,14 @@ if TYPE_CHECKING:
     from maxwell._native import Slot
     from maxwell.config import ProcessConfig
     from maxwell.energy import EnergyModel
-    from maxwell.engine.core.prepared_workload import Admitted
+    from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.engine.drivers.process.driver import CommandTree
-    from maxwell.engine.drivers.process.gateway_manager import CommandCalls
+    from maxwell.engine.drivers.process.gateway_manager import GatewayManager
     from maxwell.engine.drivers.process.launch_setup import LaunchSpec
-    from maxwell.engine.drivers.process.result_socket import Reports
+    from maxwell.engine.drivers.process.result_socket import ResultSockets
     from maxwell.engine.subsystems.stdin import StdinSubsystem
     from maxwell.records.states import Outcome
     from maxwell.vm.launch import PreparedVm
@@ -73,7 +73,7 @@ class _PendingStart(NamedTuple):
 
 
 class _Prepared(NamedTuple):
-    admitted: Admitted
+    admitted: PreparedWorkload
     launch: LaunchSpec
 
 
@@ -102,8 +102,8 @@ class VmDriver(ProcessDriver):
         model: EnergyModel,
         base: Path,
         *,
-        calls: CommandCalls,
-        reports: Reports,
+        calls: GatewayManager,
+        reports: ResultSockets,
         inputs: StdinSubsystem | None = None,
         record_prefix: str = "",
         checkpoints: Callable[[], Path],
@@ -130,14 +130,14 @@ class VmDriver(ProcessDriver):
 
     # Preparation.
 
-    def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, Admitted]:
+    def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, PreparedWorkload]:
         """Finds or builds each VM's image and template, which may take minutes."""
         del base
         for spec in specs:
             check_sandbox(spec, command_environment(spec))
         return {spec.name: admitted_machine(self._prepare_machine(spec)) for spec in specs}
 
-    def prepare_restore(self, spec: ProcessConfig, checkpoint: Path) -> Admitted:
+    def prepare_restore(self, spec: ProcessConfig, checkpoint: Path) -> PreparedWorkload:
         """Validates a VM that will start from a checkpoint. May run on any thread.
 
         Raises:

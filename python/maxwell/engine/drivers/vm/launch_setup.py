@@ -9,7 +9,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from maxwell.engine.core.prepared_workload import NO_MODULE, Admitted, AdmittedVm
+from maxwell.engine.core.prepared_workload import NO_MODULE, AdmittedVm, PreparedWorkload
 from maxwell.engine.drivers.process.launch_setup import LaunchSpec, open_services
 from maxwell.gateway.environment import gateway_key
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import ProcessConfig
     from maxwell.engine.core.process_state import ProcessEntry
-    from maxwell.engine.drivers.process.gateway_manager import CommandCalls
+    from maxwell.engine.drivers.process.gateway_manager import GatewayManager
     from maxwell.engine.drivers.process.launch_setup import HostServices
     from maxwell.executor.confine.bubblewrap_sandbox import Confinement
     from maxwell.vm.launch import PreparedVm
@@ -55,19 +55,19 @@ def has_manifest(checkpoint: Path) -> bool:
     return (checkpoint / MANIFEST).exists()
 
 
-def admitted_machine(prepared: PreparedVm) -> Admitted:
+def admitted_machine(prepared: PreparedVm) -> PreparedWorkload:
     """Returns workload metadata that identifies a VM by the digest of its image."""
     machine = prepared.machine
     backend = AdmittedVm(machine.backend.description, machine.backend.is_emulated)
     return admitted_image(machine.image_digest, backend)
 
 
-def admitted_image(digest: str, backend: AdmittedVm) -> Admitted:
-    return Admitted(path=Path(), digest=digest, artifact=Path(), info=NO_MODULE, vm=backend)
+def admitted_image(digest: str, backend: AdmittedVm) -> PreparedWorkload:
+    return PreparedWorkload(path=Path(), digest=digest, artifact=Path(), info=NO_MODULE, vm=backend)
 
 
 def open_vm_services(
-    entry: ProcessEntry, calls: CommandCalls | None, environ: Mapping[str, str], *, cwd: str
+    entry: ProcessEntry, calls: GatewayManager | None, environ: Mapping[str, str], *, cwd: str
 ) -> HostServices:
     """Calls `open_services`. A restored guest's gateway accepts the key that the guest has.
 

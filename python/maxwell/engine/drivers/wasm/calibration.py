@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
     from maxwell.config import NodeConfig
-    from maxwell.engine.core.event_log_writer import Journal
+    from maxwell.engine.core.journal import Journal
 
 KIND: Final = "calibration"
 TRIAL_KIND: Final = "trial"

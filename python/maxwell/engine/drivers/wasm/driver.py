@@ -1,14 +1,14 @@
-"""The Wasm driver: compiles modules and builds the messages that start them on workers."""
+"""The Wasm driver: compiles modules and builds the messages that start them on cells."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from maxwell.engine.cells.pool import derived_key
 from maxwell.engine.core.driver import Driver
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.engine.drivers.wasm.module_compiler import ModuleCompiler
 from maxwell.engine.drivers.wasm.stdio import standard_input
-from maxwell.engine.workers.pool import derived_key
 from maxwell.module_resolver import resolve_module
 from maxwell.util.cache_dir import cache_dir
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config import FleetConfig, ProcessConfig
-    from maxwell.engine.core.prepared_workload import Admitted
+    from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.temp_dirs import WorkDir
@@ -80,7 +80,7 @@ class WasmDriver(Driver):
         """Checks that the code cache is writable."""
         self._make_admissions(self._engine.warn).open_cache()
 
-    def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, Admitted]:
+    def prepare(self, specs: Sequence[ProcessConfig], base: Path) -> dict[str, PreparedWorkload]:
         paths = {spec.name: resolve_module(spec.module, base) for spec in specs}
         modules = self._admissions.admit_all(paths.items())
         return {name: modules[path] for name, path in paths.items()}

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.engine.core.prepared_workload import Admitted, Compiling, ModuleInfo
+from maxwell.engine.core.prepared_workload import Compiling, ModuleInfo, PreparedWorkload
 from maxwell.engine.drivers.wasm.code_cache import CodeCache
 from maxwell.errors import ConfigError, GuestError, ModuleError
 from maxwell.util.address_space import with_limit_hint
@@ -107,7 +107,7 @@ class ModuleCompiler:
         )
         self._temp_counter = count()
 
-    def admit_all(self, modules: Iterable[tuple[str, Path]]) -> dict[Path, Admitted]:
+    def admit_all(self, modules: Iterable[tuple[str, Path]]) -> dict[Path, PreparedWorkload]:
         """Validates and compiles (process name, module path) pairs; cache misses run in parallel.
 
         Raises:
@@ -148,18 +148,18 @@ class ModuleCompiler:
             if self._warn is not None:
                 self._warn(f"{error.message}: each run compiles anew; {error.hint}")
 
-    def _load_cached(self, digest: str, path: Path) -> Admitted | None:
+    def _load_cached(self, digest: str, path: Path) -> PreparedWorkload | None:
         artifact = self._artifact(digest)
         info = None if self._code_cache is None else self._code_cache.load(digest, artifact)
         if info is None:
             return None
         _log.info("%s: loaded compiled code from cache %s", path.name, self._cache)
-        return Admitted(path, f"sha256:{digest}", artifact, info)
+        return PreparedWorkload(path, f"sha256:{digest}", artifact, info)
 
     def _artifact(self, digest: str) -> Path:
         return self._directory / f"{digest}.cwasm"
 
-    def _admit_missing(self, modules: Mapping[Path, tuple[str, str]]) -> list[Admitted]:
+    def _admit_missing(self, modules: Mapping[Path, tuple[str, str]]) -> list[PreparedWorkload]:
         """Compiles uncached modules in parallel. `modules` maps paths to (process name, digest)."""
         from concurrent.futures import ThreadPoolExecutor
 
@@ -171,7 +171,7 @@ class ModuleCompiler:
             self._wait_with_progress(results)
             return [future.result() for future in results.values()]
 
-    def _wait_with_progress(self, results: Mapping[Path, Future[Admitted]]) -> None:
+    def _wait_with_progress(self, results: Mapping[Path, Future[PreparedWorkload]]) -> None:
         """Waits for all compilations. If they are slow, reports the first unfinished module."""
         from concurrent.futures import FIRST_COMPLETED, wait
 
@@ -193,7 +193,7 @@ class ModuleCompiler:
                     )
                 )
 
-    def _admit(self, name: str, path: Path, digest: str) -> Admitted:
+    def _admit(self, name: str, path: Path, digest: str) -> PreparedWorkload:
         artifact = self._artifact(digest)
         # A cell may be running the existing file, so replace it by renaming.
         temp_path = self._directory / f"{digest}.{next(self._temp_counter)}"
@@ -201,7 +201,7 @@ class ModuleCompiler:
         temp_path.replace(artifact)
         if self._code_cache is not None:
             self._code_cache.store(digest, artifact, info)
-        return Admitted(path, f"sha256:{digest}", artifact, info)
+        return PreparedWorkload(path, f"sha256:{digest}", artifact, info)
 
     def _run(self, name: str, path: Path, artifact: Path) -> ModuleInfo:
         command = [sys.executable, "-m", "maxwell.engine.drivers.wasm.compile_main"]

@@ -1,6 +1,6 @@
 """Takes stakes and prepayments out of a command's balance.
 
-A Wasm guest's worker debits these during the host call. For a command, the engine asks the worker
+A Wasm guest's cell debits these during the host call. For a command, the engine asks the cell
 for the debit and waits for its confirmation.
 """
 
@@ -26,11 +26,11 @@ if TYPE_CHECKING:
 class _Debit:
     requested: int
     credits: int | None = None
-    """The amount that the worker debited; None until it replies."""
+    """The amount that the cell debited; None until it replies."""
 
 
 class Withdrawals:
-    """Tracks the debits that the guest API has requested from workers."""
+    """Tracks the debits that the guest API has requested from cells."""
 
     def __init__(self, engine: EngineContext) -> None:
         self._engine = engine
@@ -82,7 +82,7 @@ class Withdrawals:
         return self._ledger.lease_balance(entry.pid) - entry.parked_credits - reserve - pending
 
     def confirm(self, event: Withdrawn) -> bool:
-        """Records a worker's reply; returns False if it answers a model call's debit instead.
+        """Records a cell's reply; returns False if it answers a model call's debit instead.
 
         Replies have no ID, but they arrive in order and debits of one size are interchangeable.
         """

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from maxwell.config.result_verifier_options import parse_decimal, parse_regex_options
 from maxwell.errors import LedgerError
+from maxwell.market.resolver_interface import ResolverState, Verdict
 from maxwell.market.result_scoring import ResultScore, SuccessRates
-from maxwell.market.result_verifier_interface import ResolverState, Verdict
 from maxwell.util.fixed_point import ONE
 
 if TYPE_CHECKING:

@@ -1,4 +1,4 @@
-"""Assembles the engine for a standalone command, without workers or the native extension."""
+"""Assembles the engine for a standalone command, without cells or the native extension."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import FleetConfig
     from maxwell.energy import NodeReading
-    from maxwell.engine.core.event_log_writer import Journal
+    from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.engine.drivers.process.direct_driver import DirectCommand
@@ -65,9 +65,9 @@ class DirectEngine(Engine):
         self.processes = ProcessTable(LocalSlots(self.direct.slot))
         calls = None
         if spec.models or needs_gateway(spec, command.environ):
-            from maxwell.engine.drivers.process.gateway_manager import CommandCalls
+            from maxwell.engine.drivers.process.gateway_manager import GatewayManager
 
-            calls = CommandCalls(
+            calls = GatewayManager(
                 self,
                 has_budget=node.budget_uj is not None,
                 mode="command",

@@ -81,7 +81,7 @@ class Cell:
         with child_socket:
             self._process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
                 [
-                    *(sys.executable, "-S", "-P", str(_MAIN), "maxwell.engine.workers.main"),
+                    *(sys.executable, "-S", "-P", str(_MAIN), "maxwell.engine.cells.main"),
                     *(str(child_socket.fileno()), str(_native.__file__)),
                 ],
                 pass_fds=(child_socket.fileno(), *self._fds),
@@ -107,7 +107,7 @@ class Cell:
 
     @property
     def core(self) -> int | None:
-        """The CPU core that the worker is pinned to, or None."""
+        """The CPU core that the cell is pinned to, or None."""
         core = self._config.get("core")
         return core if isinstance(core, int) else None
 
@@ -192,7 +192,7 @@ class Cell:
         return reports
 
     def totals(self) -> CellTotals:
-        """Returns the worker's CPU time counters, summed across restarts."""
+        """Returns the cell's CPU time counters, summed across restarts."""
         latest = self.last_report
         previous = self._previous_totals
         if latest is None:
@@ -208,7 +208,7 @@ class Cell:
         )
 
     def reap(self) -> str:
-        """Reaps the worker, killing it after `STOP_TIMEOUT_S`, and describes its exit."""
+        """Reaps the cell, killing it after `STOP_TIMEOUT_S`, and describes its exit."""
         self._socket.close()
         self.is_open = False
         try:
@@ -235,7 +235,7 @@ class Cell:
             os.kill(self.pid, number)
 
     def wait_without_reaping(self, *, timeout_s: float) -> bool:
-        """Waits for the worker to exit without reaping it; returns False on timeout."""
+        """Waits for the cell to exit without reaping it; returns False on timeout."""
         deadline = time.monotonic() + timeout_s
         while time.monotonic() < deadline:
             flags = os.WEXITED | os.WNOWAIT | os.WNOHANG
@@ -248,7 +248,7 @@ class Cell:
         return False
 
     def try_restart(self, now_ns: int) -> bool:
-        """Records a crash and returns whether the worker is within its restart limit."""
+        """Records a crash and returns whether the cell is within its restart limit."""
         within_limit = (
             len(self._crash_times_ns) < RESTARTS_MAX
             or now_ns - self._crash_times_ns[0] > RESTART_WINDOW_NS
@@ -257,7 +257,7 @@ class Cell:
         return within_limit
 
     def restart(self, *, start_ns: int, start_monotonic_ns: int | None) -> None:
-        """Starts a replacement subprocess, preserving the worker's counters and clock.
+        """Starts a replacement subprocess, preserving the cell's counters and clock.
 
         Args:
             start_ns: the current time on the run's clock.

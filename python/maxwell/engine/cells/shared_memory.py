@@ -1,4 +1,4 @@
-"""Allocates the shared memory in which workers publish their processes' usage."""
+"""Allocates the shared memory in which cells publish their processes' usage."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Tells each per-core worker (cell) of a multi-core command to schedule that command.
+"""Tells each cell of a multi-core command to schedule that command.
 
-The workers coordinate through a shared state file; see `crates/kernel/src/scheduler/multicore.rs`.
+The cells coordinate through a shared state file; see `crates/kernel/src/scheduler/multicore.rs`.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
+    from maxwell.engine.cells.handle import Cell
     from maxwell.engine.core.worker_protocol import Message
-    from maxwell.engine.workers.handle import Cell
 
 _HEADER_BYTES: Final = 128
 _CORE_BYTES: Final = 19
@@ -21,7 +21,7 @@ _CORE_BYTES: Final = 19
 
 
 class CoreGroup:
-    """The workers that schedule one multi-core command. The first worker holds its balance.
+    """The cells that schedule one multi-core command. The first cell holds its balance.
 
     Raises:
         OSError: the state file cannot be allocated in `directory`.
@@ -42,14 +42,14 @@ class CoreGroup:
             raise
 
     def spawn(self, message: Message) -> None:
-        """Sends the command's `spawn` message to every worker."""
+        """Sends the command's `spawn` message to every cell."""
         tree = cast("Message", message["tree"])
         for rank, cell in enumerate(self.cells):
             group = {"path": str(self._path), "cpus": self.cpus, "rank": rank}
             cell.queue({**message, "tree": {**tree, "group": group}})
 
     def close(self) -> None:
-        """Removes an exited command from all workers but the first, and deletes the state file."""
+        """Removes an exited command from all cells but the first, and deletes the state file."""
         for cell in self.cells[1:]:
             cell.queue({"op": "kill", "pid": self._pid, "outcome": "killed", "reason": ""})
         self._path.unlink(missing_ok=True)

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.config.result_verifier_options import parse_prime_options
 from maxwell.market.fixed_point_math import prime_prior
+from maxwell.market.resolver_interface import DISTINCT_MAX, ResolverState, Verdict
 from maxwell.market.result_scoring import SuccessRates
-from maxwell.market.result_verifier_interface import DISTINCT_MAX, ResolverState, Verdict
 from maxwell.util.primes import is_prime
 
 if TYPE_CHECKING:

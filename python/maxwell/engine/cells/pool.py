@@ -8,8 +8,8 @@ import os
 import selectors
 from typing import TYPE_CHECKING, Final
 
-from maxwell.engine.workers.core_group import CoreGroup
-from maxwell.engine.workers.handle import Cell
+from maxwell.engine.cells.core_group import CoreGroup
+from maxwell.engine.cells.handle import Cell
 from maxwell.errors import MaxwellError
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ _log = logging.getLogger(__name__)
 
 
 class CellPool:
-    """Manages the per-core workers (cells) and their control sockets. Implements `Scheduler`.
+    """Manages the cells and their control sockets. Implements `Scheduler`.
 
     The cells schedule commands by freezing and thawing them. `KernelCellPool` is the alternative.
 
@@ -73,7 +73,7 @@ class CellPool:
 
     @property
     def open(self) -> list[Cell]:
-        """The workers whose control connection is open."""
+        """The cells whose control connection is open."""
         return [cell for cell in self.cells if cell.is_open]
 
     @property
@@ -137,7 +137,7 @@ class CellPool:
             cell.take_reports()
 
     def wait(self, timeout_s: float | None) -> None:
-        """Waits until a watched descriptor is ready, then performs pending worker I/O."""
+        """Waits until a watched descriptor is ready, then performs pending cell I/O."""
         events = self._selector.select(timeout_s)
         for message in self._pending_messages():
             self.broadcast(message)
@@ -151,11 +151,11 @@ class CellPool:
                 cell.retry_send()
 
     def send(self, cell: int, message: Message) -> None:
-        """Queues a message for one worker."""
+        """Queues a message for one cell."""
         self.cells[cell].queue(message)
 
     def broadcast(self, message: Message) -> None:
-        """Queues a message for all workers."""
+        """Queues a message for all cells."""
         for cell in self.cells:
             cell.queue(message)
 
@@ -190,14 +190,14 @@ class CellPool:
             group.close()
 
     def flush(self) -> None:
-        """Sends the queued messages of every connected worker."""
+        """Sends the queued messages of every connected cell."""
         for cell in self.cells:
             if cell.is_open:
                 cell.flush()
                 self._watch(cell)
 
     def _watch(self, cell: Cell) -> None:
-        """Polls a worker's connection for writability only while output is pending."""
+        """Polls a cell's connection for writability only while output is pending."""
         wanted = selectors.EVENT_READ | (selectors.EVENT_WRITE if cell.wants_write else 0)
         if self._selector.get_key(cell).events != wanted:
             self._selector.modify(cell, wanted)
@@ -212,7 +212,7 @@ class CellPool:
         return cell.reap()
 
     def restart(self, cell: Cell) -> bool:
-        """Restarts a reaped worker. Returns False if it has reached its restart limit."""
+        """Restarts a reaped cell. Returns False if it has reached its restart limit."""
         clock = self._clock
         if not cell.try_restart(clock.elapsed_ns):
             cell.is_abandoned = True
@@ -225,7 +225,7 @@ class CellPool:
         return True
 
     def await_last(self) -> list[EpochReport]:
-        """Waits for each worker's final status report and returns the reports in worker order.
+        """Waits for each cell's final status report and returns the reports in cell order.
 
         The order in which cells exit is nondeterministic.
         """

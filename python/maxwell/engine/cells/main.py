@@ -1,4 +1,4 @@
-"""Entry point of a per-core worker (cell): `python main.py maxwell.engine.workers.main FD NATIVE`.
+"""Entry point of a cell: `python main.py maxwell.engine.cells.main FD NATIVE`.
 
 The cell ignores SIGINT, because the parent decides when a run ends. It passes the control
 descriptor FD to the Rust kernel, which returns when the parent stops it or exits. The native
@@ -14,7 +14,7 @@ from importlib.machinery import ExtensionFileLoader, ModuleSpec
 
 
 def main(arguments: list[str]) -> int:
-    """Runs a worker on the inherited control descriptor and returns the exit code."""
+    """Runs a cell on the inherited control descriptor and returns the exit code."""
     descriptor, path = int(arguments[1]), arguments[2]
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     loader = ExtensionFileLoader("maxwell._native", path)

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
-    from maxwell.market.result_verifier_interface import Resolver
+    from maxwell.market.resolver_interface import Resolver
 
 
 def build_resolver(
@@ -40,20 +40,20 @@ def build_resolver(
     """
     # Import on demand, so that a run without rewards loads no resolver.
     if resolver == "prime":
-        from maxwell.market.prime_result_verifier import PrimeResolver
+        from maxwell.market.prime_resolver import PrimeResolver
 
         return PrimeResolver(options, what=what)
     if is_ratio_scored(resolver, options):
-        from maxwell.market.ratio_result_verifier import RatioResolver
+        from maxwell.market.ratio_resolver import RatioResolver
 
         parsed = parse_regex_options(options, what=what)
         return RatioResolver(parsed, what=what, deterministic=deterministic)
     if resolver == "regex":
-        from maxwell.market.regex_result_verifier import RegexResolver
+        from maxwell.market.regex_resolver import RegexResolver
 
         return RegexResolver(options, what=what, deterministic=deterministic)
-    from maxwell.market.python_result_verifier import function_resolver
-    from maxwell.market.result_verifier_import import import_function
+    from maxwell.market.python_resolver import function_resolver
+    from maxwell.market.resolver_import import import_function
 
     check_resolver(resolver, options, what=what)
     function = import_function(resolver, what=what, base_dir=base_dir)

@@ -8,9 +8,9 @@ from fractions import Fraction
 from typing import TYPE_CHECKING, Final
 
 from maxwell.market.fixed_point_math import ratio_bits_q32
-from maxwell.market.regex_result_verifier import NO_RESULT, NumberMatcher
+from maxwell.market.regex_resolver import NO_RESULT, NumberMatcher
+from maxwell.market.resolver_interface import ResolverState, Verdict
 from maxwell.market.result_scoring import Improvement, ResultScore
-from maxwell.market.result_verifier_interface import ResolverState, Verdict
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

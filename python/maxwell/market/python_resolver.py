@@ -6,13 +6,13 @@ import hashlib
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.result_verifier_options import Stream, parse_function_options
+from maxwell.market.resolver_interface import ACCEPTED, DISTINCT_MAX, ResolverState, Verdict
 from maxwell.market.result_scoring import (
     REPORTED_BITS_MAX,
     ResultScore,
     SuccessRates,
     reported_bits_q32,
 )
-from maxwell.market.result_verifier_interface import ACCEPTED, DISTINCT_MAX, ResolverState, Verdict
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
