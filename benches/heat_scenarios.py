@@ -15,13 +15,13 @@ from concurrent.futures import ProcessPoolExecutor
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from harness import emit, emit_machine, note
-from maxwell.heat.sim.metric_targets import TARGETS, rounds_limit
-from maxwell.heat.sim.run import CORES_NODES_MAX, run_config, sim_config
-from maxwell.heat.sim.scenarios import SCENARIOS
+from maxwell.lab.heat.sim.metric_targets import TARGETS, rounds_limit
+from maxwell.lab.heat.sim.run import CORES_NODES_MAX, run_config, sim_config
+from maxwell.lab.heat.sim.scenarios import SCENARIOS
 from maxwell.util.machine_label import cores
 
 if TYPE_CHECKING:
-    from maxwell.heat.sim.metrics import HeatReport
+    from maxwell.lab.heat.sim.metrics import HeatReport
 
 FIRST_SEED: Final = 101
 SEEDS: Final = 20
@@ -56,7 +56,7 @@ def simulate(scenario: str, nodes: int, seed: int) -> HeatReport:
     """Runs one simulation."""
     config = sim_config(nodes=nodes, scenario=scenario, policy="ours", seed=seed)
     if nodes > CORES_NODES_MAX:
-        from maxwell.heat.sim.vectorised import run_vector
+        from maxwell.lab.heat.sim.vectorised import run_vector
 
         return run_vector(config)
     return run_config(config)[0]

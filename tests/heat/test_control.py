@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from math import exp, inf, nan, pi
+from math import inf, nan, pi
 
 import numpy as np
 import pytest
@@ -11,17 +11,20 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from heat.helpers import KEYS, reading, signed, stand_in_node
+from maxwell.cli import main
 from maxwell.errors import EnergyError
 from maxwell.heat import Guard, HeatCounters, HeatSettings, Hosted, PriceLaw, State, reserve_ppm
 from maxwell.heat.evacuation_planner import Offer, OfferBook, freeze_count
+from maxwell.heat.host_sensors import Thermometer
 from maxwell.heat.migration_admission import AdmissionControl
 from maxwell.heat.overheat_state_machine import DistressStateMachine
 from maxwell.heat.peer_quarantine import PowerReportChecker, PushSum, Quarantine
 from maxwell.heat.price import LN_PRICE_MAX, redecide_s, target_ln_price
 from maxwell.heat.price_loop_stability import loop_gain_per_s, margins
 from maxwell.heat.temperature_filter import ThermalEstimate
-from maxwell.heat.thermal_model import Plant, PlantModel, cooling_cop, recirculation_matrix
 from maxwell.heat.wire import HEADER_BYTES, WITNESS, Kind
+from maxwell.lab.heat.thermal_model import Plant, PlantModel
+from maxwell.market.thermal_reserve_price import ThermalReserve
 
 SETTINGS = HeatSettings()
 
@@ -351,40 +354,6 @@ def test_push_sum_converges_but_is_manipulable() -> None:
     assert nodes[0].mean() < -1
 
 
-def test_the_plant_reaches_the_analytical_steady_state() -> None:
-    model = PlantModel(aisle_k=0.0)
-    plant = Plant(1, model, np.random.Generator(np.random.PCG64(1)))
-    plant.load_w[:] = 100
-    plant.settle(4_000)
-    heat = float(plant.power_w[0] - plant.fan_w[0])
-    sink_r = model.sink_r_k_per_w * (float(plant.fan[0]) / model.fan_nominal) ** -0.8
-    expected = model.supply_c + heat * (sink_r + model.die_r_k_per_w)
-    assert float(plant.t_die_c[0]) == pytest.approx(expected, abs=0.05)
-
-
-def test_recirculation_conserves_heat() -> None:
-    # Recirculated exhaust must account for the whole inlet temperature rise. For a symmetric ring,
-    # all rows of D have the same sum.
-    n = 6
-    a = np.zeros((n, n))
-    flow = np.full(n, 0.05)
-    assert np.allclose(recirculation_matrix(a, flow), 0)
-    for i in range(n):
-        a[i, (i + 1) % n] = a[i, (i - 1) % n] = 0.1
-    d = recirculation_matrix(a, flow)
-    assert np.allclose(d.sum(axis=1), d.sum(axis=1)[0])
-    power = np.full(n, 250.0)
-    k = 1.19 * 1_005 * 0.05
-    inlet = d @ power
-    outlet = inlet + power / k
-    assert np.allclose(inlet, a.T @ outlet, rtol=1e-9)
-
-
-def test_cooling_gets_better_with_warmer_supply() -> None:
-    assert cooling_cop(27) > cooling_cop(18) > 1
-    assert exp(0) == 1
-
-
 def test_fit_recovers_rc_constants() -> None:
     from maxwell.heat.calibrate import fit_rc
 
@@ -404,3 +373,23 @@ def test_fit_recovers_rc_constants() -> None:
     assert fit.capacity_j_per_k == pytest.approx(c, rel=1e-6)
     with pytest.raises(EnergyError):
         fit_rc(t, [45.0] * 600, powers, [24.0] * 600)
+
+
+def test_reserve_rises_with_heat_and_is_floored_at_cost() -> None:
+    reserve = ThermalReserve(1_000_000)
+    assert reserve.update(-1.0) is None
+    raised = reserve.update(1.0)
+    assert raised == 2_718_281
+    assert reserve.update(1.001) is None
+    assert reserve.update(0.0) == 1_000_000
+
+
+def test_calibrate_without_sensor_fails(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def none() -> Thermometer:
+        return Thermometer(())
+
+    monkeypatch.setattr("maxwell.heat.host_sensors.processor_thermometer", none)
+    assert main(["calibrate", "--thermal"]) == 125
+    assert "MX1402" in capsys.readouterr().err

@@ -20,10 +20,10 @@ from maxwell.heat.settings import (
     HOP_LIMIT,
     VIEW_MAX,
 )
-from maxwell.heat.sim.alarm_propagation import spread_alarm
-from maxwell.heat.sim.metric_targets import rounds_limit
-from maxwell.heat.transport.memory import MemoryNetwork
 from maxwell.heat.wire import HEADER_BYTES, PACKET_BYTES_MAX, PROBE, Kind
+from maxwell.lab.heat.sim.alarm_propagation import spread_alarm
+from maxwell.lab.heat.sim.metric_targets import rounds_limit
+from maxwell.lab.heat.transport.memory import MemoryNetwork
 
 
 def test_nodes_with_real_signatures_see_each_other() -> None:

@@ -15,7 +15,7 @@ from maxwell.audit.run import audit_folder
 from maxwell.config import load_fleet
 from maxwell.engine.drivers.wasm.module_compiler import MODULE_BYTES_MAX, ModuleCompiler
 from maxwell.errors import MaxwellError
-from maxwell.heat.demo_node import read_secret
+from maxwell.lab.heat.demo_node import read_secret
 from maxwell.observe.report import Report
 from maxwell.receipts.store import read_file as read_receipts
 from maxwell.util.user_file_io import read_file, size_text

@@ -11,7 +11,7 @@ import pytest
 from prometheus_client import Metric
 from prometheus_client.parser import text_string_to_metric_families
 
-from heat.test_udp import live
+from lab.heat.test_udp import live
 from maxwell.heat.counters import HeatCounters
 from maxwell.heat.counters import prometheus_lines as heat_lines
 from maxwell.observe.prometheus_textfile import PrometheusFile, prometheus_lines

@@ -1,4 +1,4 @@
-"""Thermal control: temperature and price gossip, evacuation, and a simulator.
+"""Thermal control: temperature and price gossip, migration and evacuation.
 
 The core does no I/O: `HeatNode.step(now_ms, input)` returns packets, timers and decisions. Public
 names are imported lazily.

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from maxwell.errors import HeatError
 from maxwell.heat import events
 from maxwell.heat.controller import HeatNode
+from maxwell.heat.encrypted_datagrams import HELLO_MS, DatagramLink
 from maxwell.heat.encryption import SEAL_BYTES, PacketCipher
 from maxwell.heat.gossip_entry import State
 from maxwell.heat.host_sensors import sensor_reader
@@ -30,7 +31,6 @@ from maxwell.heat.settings import READING_PERIOD_MS
 from maxwell.heat.settings_scaling import UNIT_MW, node_settings
 from maxwell.heat.signing import Ed25519Signer, KeyRing
 from maxwell.heat.thermometer import TemperatureSource
-from maxwell.heat.transport.encrypted_datagrams import HELLO_MS, DatagramLink
 from maxwell.heat.wire import PACKET_BYTES_MAX
 from maxwell.units import PPM
 

@@ -1,7 +1,7 @@
 """Clamping and low-pass filtering for both scalars and NumPy arrays.
 
 These let each control rule be written once: `HeatNode` passes floats and
-`maxwell.heat.sim.vectorised` passes arrays. NumPy is not imported at run time, so only thermal
+`maxwell.lab.heat.sim.vectorised` passes arrays. NumPy is not imported at run time, so only thermal
 simulations pay for loading it.
 """
 

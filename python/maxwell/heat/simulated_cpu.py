@@ -1,9 +1,9 @@
 """A two-node RC thermal model, driven by metered power, for hosts without a sensor.
 
 C_die dT/dt = P − (T_die − T_sink)/R_die; C_sink dT/dt = (T_die − T_sink)/R_die − (T_sink −
-T_in)/R_sink. These are the die and heat sink equations of `maxwell.heat.thermal_model`, with the
-same time constants (2.4 and 38 s) and resistance ratio. Resistances are scaled so that full power
-reaches a configured temperature, on a 5 W laptop or a 300 W server alike.
+T_in)/R_sink. These are the die and heat sink equations of `maxwell.lab.heat.thermal_model`, with
+the same time constants (2.4 and 38 s) and resistance ratio. Resistances are scaled so that full
+power reaches a configured temperature, on a 5 W laptop or a 300 W server alike.
 
 Fan speed is constant until failure; leakage, neighbours and noise are omitted. Only basic
 floating-point arithmetic is used, so results are identical on every machine.

@@ -202,7 +202,7 @@ def node(
     """Run a heat node over UDP, with simulated hardware and load."""
     import asyncio
 
-    from maxwell.heat.demo_node import LiveConfig, LiveNode, read_secret
+    from maxwell.lab.heat.demo_node import LiveConfig, LiveNode, read_secret
 
     live = LiveNode(
         LiveConfig(

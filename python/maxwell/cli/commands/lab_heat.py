@@ -11,12 +11,12 @@ import click
 
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_data, print_note
-from maxwell.heat.sim.policy import POLICIES
-from maxwell.heat.sim.scenarios import SCENARIOS
+from maxwell.lab.heat.sim.policy import POLICIES
+from maxwell.lab.heat.sim.scenarios import SCENARIOS
 
 if TYPE_CHECKING:
-    from maxwell.heat.sim.engine import Simulation
-    from maxwell.heat.sim.metrics import HeatReport
+    from maxwell.lab.heat.sim.engine import Simulation
+    from maxwell.lab.heat.sim.metrics import HeatReport
 
 EXIT_MISSED: Final = 0
 """Exit code even if the simulation misses a target, which is a result and not an error."""
@@ -79,7 +79,7 @@ def command(
     The simulation is deterministic: the same node count, scenario, seed and policy produce an
     identical trace.
     """
-    from maxwell.heat.sim.run import CORES_NODES_MAX, run_config, sim_config
+    from maxwell.lab.heat.sim.run import CORES_NODES_MAX, run_config, sim_config
 
     if ablation:
         return _ablation(settings, min(nodes, 1_000), seeds, scenario, as_json=json)
@@ -90,7 +90,7 @@ def command(
         keep_series=picture is not None,
     )  # fmt: skip
     if model == "vector" or (model == "auto" and nodes > CORES_NODES_MAX):
-        from maxwell.heat.sim.vectorised import run_vector
+        from maxwell.lab.heat.sim.vectorised import run_vector
 
         if trace is not None or picture is not None:
             raise click.UsageError("the vectorised model does not support --trace or --picture")
@@ -124,8 +124,8 @@ def _write(simulation: Simulation, trace: Path | None, picture: Path | None) -> 
             write_file(trace, "".join(simulation.trace).encode())
         path = picture
         if picture is not None:
-            from maxwell.heat.sim.animation import animate
-            from maxwell.heat.sim.plot import draw
+            from maxwell.lab.heat.sim.animation import animate
+            from maxwell.lab.heat.sim.plot import draw
 
             (animate if picture.suffix == ".gif" else draw)(simulation, picture)
     except OSError as error:
@@ -145,7 +145,7 @@ def _print(report: HeatReport) -> None:
     import msgspec
     from rich.table import Table
 
-    from maxwell.heat.sim.metric_targets import TARGETS
+    from maxwell.lab.heat.sim.metric_targets import TARGETS
 
     table = Table.grid(padding=(0, 2, 0, 0))
     for name, value in msgspec.to_builtins(report).items():
@@ -161,7 +161,7 @@ def _ablation(settings: Settings, nodes: int, seeds: int, scenario: str, *, as_j
     import msgspec
     from rich.table import Table
 
-    from maxwell.heat.sim.ablation import run_ablation
+    from maxwell.lab.heat.sim.ablation import run_ablation
 
     progress = print_note if settings.progress and not settings.quiet else None
     table = Table(box=None)

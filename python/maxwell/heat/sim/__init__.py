@@ -1,1 +1,1 @@
-"""Deterministic cluster simulator that runs the production controller on a thermal model."""
+"""Import paths of earlier releases; the simulator is in `maxwell.lab.heat.sim`."""

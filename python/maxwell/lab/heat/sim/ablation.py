@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from maxwell.heat.sim.policy import ABLATION
-from maxwell.heat.sim.run import run_config, sim_config
+from maxwell.lab.heat.sim.policy import ABLATION
+from maxwell.lab.heat.sim.run import run_config, sim_config
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,7 @@
 """`maxwell heat node`: runs a simulated server that gossips with peers over a real socket.
 
-One `maxwell.heat.thermal_model` server is stepped in real time. A process is only an ID and a power
-draw; migrating it sends the ID in a signed packet, which the target acknowledges.
+One `maxwell.lab.heat.thermal_model` server is stepped in real time. A process is only an ID and a
+power draw; migrating it sends the ID in a signed packet, which the target acknowledges.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from maxwell.heat.migration_handshake import HandoverProtocol
 from maxwell.heat.peer_directory import Address, PeerDirectory
 from maxwell.heat.settings import GUARD_PERIOD_MS, READING_PERIOD_MS
 from maxwell.heat.signing import Ed25519Signer, KeyRing
-from maxwell.heat.sim.policy import policy_named
-from maxwell.heat.sim.policy_node import node_factory
-from maxwell.heat.thermal_model import Plant, PlantModel
-from maxwell.heat.transport.udp import UdpTransport
+from maxwell.lab.heat.sim.policy import policy_named
+from maxwell.lab.heat.sim.policy_node import node_factory
+from maxwell.lab.heat.thermal_model import Plant, PlantModel
+from maxwell.lab.heat.transport.udp import UdpTransport
 from maxwell.util.user_file_io import read_file, write_file
 
 if TYPE_CHECKING:

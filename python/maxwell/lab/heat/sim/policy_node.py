@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from maxwell.heat.overheat_alerts import Rumour
     from maxwell.heat.settings import HeatSettings
     from maxwell.heat.signing import Signer, Verifier
-    from maxwell.heat.sim.policy import Policy
     from maxwell.heat.wire import ReservationMessage
+    from maxwell.lab.heat.sim.policy import Policy
 
 PRODUCTION_POLICIES: Final = frozenset({"ours", "ticketed"})
 

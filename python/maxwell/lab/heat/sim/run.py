@@ -8,12 +8,12 @@ import msgspec
 
 from maxwell.errors import ConfigError
 from maxwell.heat.settings import HeatSettings
-from maxwell.heat.sim.engine import SimConfig, Simulation
-from maxwell.heat.sim.policy import POLICIES, policy_named
-from maxwell.heat.sim.scenarios import scenario_named
+from maxwell.lab.heat.sim.engine import SimConfig, Simulation
+from maxwell.lab.heat.sim.policy import POLICIES, policy_named
+from maxwell.lab.heat.sim.scenarios import scenario_named
 
 if TYPE_CHECKING:
-    from maxwell.heat.sim.metrics import HeatReport
+    from maxwell.lab.heat.sim.metrics import HeatReport
 
 NODES_MIN: Final = 3
 CORES_NODES_MAX: Final = 4_000

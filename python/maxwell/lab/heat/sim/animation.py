@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from numpy.typing import NDArray
 
-    from maxwell.heat.sim.engine import Simulation
+    from maxwell.lab.heat.sim.engine import Simulation
 
 NODES_MAX: Final = 100
 BEFORE_S, AFTER_S = 5, 40

@@ -9,8 +9,6 @@ import pytest
 from PIL import Image
 
 from maxwell.cli import main
-from maxwell.heat.host_sensors import Thermometer
-from maxwell.market.thermal_reserve_price import ThermalReserve
 
 Capture = pytest.CaptureFixture[str]
 
@@ -54,7 +52,7 @@ def test_missing_status_file_gives_hint(capsys: Capture, tmp_path: Path) -> None
 
 
 def test_heat_prints_status(capsys: Capture, tmp_path: Path) -> None:
-    from heat.test_udp import live
+    from lab.heat.test_udp import live
 
     node = live(0, [1, 2])
     path = tmp_path / "status.json"
@@ -65,21 +63,3 @@ def test_heat_prints_status(capsys: Capture, tmp_path: Path) -> None:
     text = capsys.readouterr().out
     assert "maxwell_heat_packets_in_total 0" in text
     assert "maxwell_heat_temperature_celsius" in text
-
-
-def test_reserve_rises_with_heat_and_is_floored_at_cost() -> None:
-    reserve = ThermalReserve(1_000_000)
-    assert reserve.update(-1.0) is None
-    raised = reserve.update(1.0)
-    assert raised == 2_718_281
-    assert reserve.update(1.001) is None
-    assert reserve.update(0.0) == 1_000_000
-
-
-def test_calibrate_without_sensor_fails(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
-    def none() -> Thermometer:
-        return Thermometer(())
-
-    monkeypatch.setattr("maxwell.heat.host_sensors.processor_thermometer", none)
-    assert main(["calibrate", "--thermal"]) == 125
-    assert "MX1402" in capsys.readouterr().err

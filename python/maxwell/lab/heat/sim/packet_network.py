@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from random import Random
 
-    from maxwell.heat.sim.scenarios import Scenario
+    from maxwell.lab.heat.sim.scenarios import Scenario
 
 OVERHEAD_BYTES: Final = 40 + 28
 """Per-packet overhead of encryption (`maxwell.heat.encryption`) and UDP over IPv4."""

@@ -14,10 +14,10 @@ from typing import Any
 
 import pytest
 
-from heat.netns import endpoints, free_ports
+from lab.heat.netns import endpoints, free_ports
 from maxwell.errors import HeatError
-from maxwell.heat.demo_node import LiveConfig, LiveNode, read_secret
 from maxwell.heat.encryption import PacketCipher
+from maxwell.lab.heat.demo_node import LiveConfig, LiveNode, read_secret
 
 KEY = bytes(range(32))
 

@@ -8,12 +8,12 @@ import msgspec
 import pytest
 
 from maxwell.errors import ConfigError
-from maxwell.heat.sim.engine import SimConfig, Simulation
-from maxwell.heat.sim.metric_targets import TIGHT, rounds_limit
-from maxwell.heat.sim.metrics import HeatReport
-from maxwell.heat.sim.run import run_config, sim_config
-from maxwell.heat.sim.scenarios import SCENARIOS
-from maxwell.heat.sim.vectorised import run_vector
+from maxwell.lab.heat.sim.engine import SimConfig, Simulation
+from maxwell.lab.heat.sim.metric_targets import TIGHT, rounds_limit
+from maxwell.lab.heat.sim.metrics import HeatReport
+from maxwell.lab.heat.sim.run import run_config, sim_config
+from maxwell.lab.heat.sim.scenarios import SCENARIOS
+from maxwell.lab.heat.sim.vectorised import run_vector
 
 REQUIRED_REPORT_KEYS = (
     "peak_failing_c", "peak_absorber_c", "trip_c", "node_seconds_above_trip",

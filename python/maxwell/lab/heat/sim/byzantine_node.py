@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.sim.policy_node import PolicyNode
 from maxwell.heat.wire import WITNESS
+from maxwell.lab.heat.sim.policy_node import PolicyNode
 
 if TYPE_CHECKING:
     from maxwell.heat.events import Reading

@@ -10,7 +10,7 @@ import asyncio
 import time
 from typing import TYPE_CHECKING, cast
 
-from maxwell.heat.transport.encrypted_datagrams import HELLO_MS, DatagramLink
+from maxwell.heat.encrypted_datagrams import HELLO_MS, DatagramLink
 
 if TYPE_CHECKING:
     import random

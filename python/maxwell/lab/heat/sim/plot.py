@@ -12,7 +12,7 @@ from maxwell.util.user_file_io import write_file
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from maxwell.heat.sim.engine import Simulation
+    from maxwell.lab.heat.sim.engine import Simulation
 
 NODES_DRAWN_MAX = 400
 

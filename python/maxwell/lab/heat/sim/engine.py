@@ -22,15 +22,15 @@ from maxwell.heat.events import Alarm, Distress, Freeze, Hosted, Move, Reading, 
 from maxwell.heat.gossip_entry import entry_hash
 from maxwell.heat.settings import HeatSettings
 from maxwell.heat.signing import StandInKeys, StandInSigner
-from maxwell.heat.sim.byzantine_node import ByzantineNode
-from maxwell.heat.sim.metrics import Metrics
-from maxwell.heat.sim.packet_network import Network
-from maxwell.heat.sim.policy import Policy
-from maxwell.heat.sim.policy_node import node_factory
-from maxwell.heat.sim.scenarios import Scenario
-from maxwell.heat.sim.workload import Workload
-from maxwell.heat.thermal_model import Plant, PlantModel, band_matrix_row
 from maxwell.heat.wire import Kind
+from maxwell.lab.heat.sim.byzantine_node import ByzantineNode
+from maxwell.lab.heat.sim.metrics import Metrics
+from maxwell.lab.heat.sim.packet_network import Network
+from maxwell.lab.heat.sim.policy import Policy
+from maxwell.lab.heat.sim.policy_node import node_factory
+from maxwell.lab.heat.sim.scenarios import Scenario
+from maxwell.lab.heat.sim.workload import Workload
+from maxwell.lab.heat.thermal_model import Plant, PlantModel, band_matrix_row
 
 if TYPE_CHECKING:
     from maxwell.heat.controller import HeatNode

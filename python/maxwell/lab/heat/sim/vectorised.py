@@ -3,7 +3,7 @@
 Applies the production control rules to arrays every 500 ms, using the simulator's thermal model. It
 omits packets (peer data is instead 0.5 to 5.5 s old), signatures, membership, dishonest nodes and
 network faults. Alarm propagation uses the production code up to 10,000 nodes and arrays beyond.
-`tests/heat/test_sim.py` compares both simulators at 100 nodes.
+`tests/lab/heat/test_sim.py` compares both simulators at 100 nodes.
 """
 
 from __future__ import annotations
@@ -28,8 +28,6 @@ from maxwell.heat.price import (
     target_ln_price,
 )
 from maxwell.heat.price_loop_stability import loop_gain_per_s, margins
-from maxwell.heat.sim.alarm_propagation import ROUNDS_MAX, spread_alarm
-from maxwell.heat.sim.metrics import HeatReport
 from maxwell.heat.temperature_filter import (
     POWER_FILTER_S,
     RESISTANCE_FILTER_S,
@@ -38,7 +36,6 @@ from maxwell.heat.temperature_filter import (
     measured_resistance,
     momentary_resistance,
 )
-from maxwell.heat.thermal_model import Plant
 from maxwell.heat.throttle import (
     FILTER_S,
     RELEASE_K,
@@ -47,11 +44,14 @@ from maxwell.heat.throttle import (
     recovered_cap_w,
     throttled_cap_w,
 )
+from maxwell.lab.heat.sim.alarm_propagation import ROUNDS_MAX, spread_alarm
+from maxwell.lab.heat.sim.metrics import HeatReport
+from maxwell.lab.heat.thermal_model import Plant
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray
 
-    from maxwell.heat.sim.engine import SimConfig
+    from maxwell.lab.heat.sim.engine import SimConfig
 
 SUPPORTED: Final = frozenset({"steady", "fan-death", "ten-percent", "overload", "gossip-off"})
 POLICIES: Final = frozenset({"ours", "ticketed", "no-discount", "guard-only", "forced-only"})

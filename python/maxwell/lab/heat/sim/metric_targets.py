@@ -7,7 +7,7 @@ from math import ceil, log10
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
-    from maxwell.heat.sim.metrics import HeatReport
+    from maxwell.lab.heat.sim.metrics import HeatReport
 
 TIGHT: Final = frozenset({"overload", "ten-percent", "gossip-off"})
 """Scenarios in which a failing node may exceed its temperature limit by 1 K."""

@@ -1,0 +1,1 @@
+"""Runs the thermal controller on simulated hardware: a cluster simulator and a UDP node."""

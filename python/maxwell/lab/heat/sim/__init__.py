@@ -1,0 +1,1 @@
+"""Deterministic cluster simulator that runs the production controller on a thermal model."""
