@@ -5,38 +5,48 @@ collects fees. One credit pays for one microjoule, and all amounts are integers.
 transfers credits between two balances (`maxwell.market.double_entry`), so only `mint` changes the
 total. Every entry asserts that credits are conserved and that no balance is negative.
 
-`Ledger` extends `AccountLedger`, `LeaseLedger` and `ReservationLedger`, in that order, with
-persistence, basic income and conservation checks.
+The worker that runs a process reports usage through shared-memory counters (a slot), and `settle`
+posts the change since the previous call.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
-from maxwell.errors import InternalError, LedgerError
-from maxwell.market.double_entry import BURNED, COMMONS, EXPIRED, Key
+from maxwell.errors import InsufficientEnergy, InternalError, LedgerError
+from maxwell.market.double_entry import (
+    BURNED,
+    COMMONS,
+    EXPIRED,
+    REQUESTS,
+    TREASURY,
+    BalanceBook,
+    Key,
+)
+from maxwell.market.grant_limits import Allowance, Allowances
 from maxwell.market.process_counter_checks import (
     ProcessId,
+    SlotLike,
     Slots,
     by_process,
     check_monotone,
     check_slot,
 )
-from maxwell.market.reservation_transactions import ReservationLedger
-from maxwell.records.ledger_types import Credits, Lease, LedgerCounters
+from maxwell.records.ledger_types import Credits, Lease, LedgerCounters, ProcessStatement
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
-    from maxwell.market.grant_limits import Allowance
+    from maxwell.market.double_entry import Entry
 
+MintLine: TypeAlias = Literal["opening", "budget", "power"]
 
 BASIC_INCOME_NUMERATOR: Final = 3
 BASIC_INCOME_DENOMINATOR: Final = 10
 """Each epoch, 3/10 of the newly collected fees are paid out to accounts as basic income."""
 
 
-class Ledger(ReservationLedger):
+class Ledger:
     """A node's double-entry credit ledger. Deterministic, O(1) per entry, not thread-safe.
 
     Args:
@@ -45,6 +55,654 @@ class Ledger(ReservationLedger):
     Attributes:
         grants: the limits and usage of grants and sub-grants.
     """
+
+    def __init__(self, *, journal: Callable[[Entry], None] | None = None) -> None:
+        self.grants: Final = Allowances()
+        self._book = BalanceBook(journal=journal)
+        self._leases: dict[ProcessId, Lease] = {}
+        self._promised: dict[str, int] = {}
+        self._sums = LedgerCounters()
+
+    # Minting and funding.
+
+    def mint(self, credits: int, *, line: MintLine) -> None:
+        """Mints credits into the treasury.
+
+        Args:
+            credits: a non-negative amount.
+            line: the category: `opening` funds under a power cap, the `budget`, or an epoch's
+                `power` income.
+        """
+        self._book.mint(credits, kind=f"mint {line}")
+        self._sums.minted = self._book.minted
+        self._sums.minted_by_line[line] = self.minted(line) + credits
+
+    def minted(self, line: MintLine) -> int:
+        """Returns the total credits minted in one category."""
+        return self._sums.minted_by_line.get(line, 0)
+
+    def open_account(self, name: str) -> None:
+        """Opens an account with a balance of zero.
+
+        Raises:
+            LedgerError: MX1300 if the name is already in use.
+        """
+        self._book.open(("account", name))
+
+    def close_account(self, name: str) -> None:
+        """Removes an empty account.
+
+        Raises:
+            LedgerError: MX1300 if it is not empty or does not exist.
+        """
+        self._book.close(("account", name))
+
+    def open_sponsor(self, name: str) -> None:
+        """Creates an empty escrow for a sponsor: the balance from which it pays rewards.
+
+        Raises:
+            LedgerError: MX1300 if the name is already in use.
+        """
+        self._book.open(("sponsor", name))
+
+    def fund_account(self, name: str, credits: int) -> None:
+        """Moves credits from the treasury to an account.
+
+        Raises:
+            InsufficientEnergy: MX1301 if the treasury has too few credits.
+            LedgerError: MX1300 if the account does not exist.
+        """
+        self._book.post(TREASURY, ("account", name), credits, kind="fund account")
+
+    def fund_sponsor(self, name: str, credits: int) -> None:
+        """Moves credits from the treasury to a sponsor's escrow.
+
+        Raises:
+            InsufficientEnergy: MX1301 if the treasury has too few credits.
+            LedgerError: MX1300 if the sponsor does not exist.
+        """
+        self._book.post(TREASURY, ("sponsor", name), credits, kind="fund sponsor")
+
+    # Grants. A grant is an account, and its sub-grants are limits on that account's balance.
+
+    def open_grant(self, name: str, payer: str, allowance: Allowance) -> None:
+        """Creates a grant and funds it from the `payer` account.
+
+        Raises:
+            InsufficientEnergy: MX1301 if the payer has too few credits.
+            LedgerError: MX1300 if the payer does not exist or the grant name is taken.
+        """
+        credits = allowance.energy_uj or 0
+        if self._book.balance(("account", payer)) < credits:
+            raise InsufficientEnergy(
+                f"account {payer!r} has {self.balance(payer)} credits, "
+                f"but the grant requires {credits}"
+            )
+        self.grants.open(name, allowance)
+        self._book.open(("account", name))
+        self._book.post(("account", payer), ("account", name), credits, kind="grant")
+
+    def extend_grant(self, name: str, payer: str, credits: int) -> None:
+        """Moves credits from `payer` to a grant, and raises the grant's limit by that amount."""
+        allowance = self.grants[name]
+        self._book.post(("account", payer), ("account", name), credits, kind="grant")
+        allowance.energy_uj = (allowance.energy_uj or 0) + credits
+        allowance.extended_uj += credits
+        self.grants.changed.add(name)
+
+    def close_grant(self, name: str, payer: str) -> int | None:
+        """Refunds a grant's remaining credits to `payer` and removes the grant.
+
+        Returns:
+            The credits refunded, or None if the grant stays open because a lease refers to it.
+        """
+        if any(self.grants.root_account(lease.account) == name for lease in self._leases.values()):
+            return None
+        left = self._book.balance(("account", name))
+        self._book.post(("account", name), ("account", payer), left, kind="grant returned")
+        self._book.close(("account", name))
+        self.grants.close(name)
+        return left
+
+    def _withdraw(self, account: str, target: Key, credits: int, *, kind: str) -> None:
+        """Withdraws credits from an account, enforcing any grant and sub-grant limits."""
+        root_account = self.grants.root_account(account)
+        held = self._book.balance(("account", root_account))
+        if held >= credits:  # otherwise `post` raises the error
+            self.grants.draw(account, credits)
+        self._book.post(("account", root_account), target, credits, kind=kind)
+
+    # Transfers.
+
+    def move(self, source: str, target: str, credits: int) -> None:
+        """Moves credits from one account to another.
+
+        Raises:
+            InsufficientEnergy: MX1301 if the source has too few credits.
+            LedgerError: MX1300 if either account does not exist.
+        """
+        self._book.post(("account", source), ("account", target), credits, kind="move")
+
+    def endow(self, account: str, sponsor: str, credits: int) -> None:
+        """Moves credits from an account to a sponsor's escrow, or back if negative.
+
+        Raises:
+            InsufficientEnergy: MX1301 if the paying side has too few credits.
+            LedgerError: MX1300 if the account or sponsor does not exist.
+        """
+        sides: tuple[Key, Key] = (("account", account), ("sponsor", sponsor))
+        source, target = sides if credits >= 0 else reversed(sides)
+        self._book.post(source, target, abs(credits), kind="endow")
+
+    def expire(self, account: str, credits: int) -> None:
+        """Removes an account's expired credits from circulation.
+
+        Raises:
+            InsufficientEnergy: MX1301 if the account has too few credits.
+            LedgerError: MX1300 if the account does not exist.
+        """
+        self._book.post(("account", account), EXPIRED, credits, kind="expire")
+
+    def close_sponsor(self, name: str) -> None:
+        """Removes a sponsor whose escrow is empty.
+
+        Raises:
+            LedgerError: MX1300 if the escrow is not empty or the sponsor does not exist.
+        """
+        self._book.close(("sponsor", name))
+        self._promised.pop(name, None)
+
+    # Queries.
+
+    def balance(self, name: str) -> int:
+        """Returns an account's available credits, capped by any grant limits.
+
+        Raises:
+            LedgerError: MX1300 if the account does not exist.
+        """
+        held = self._book.balance(("account", self.grants.root_account(name)))
+        remaining = self.grants.remaining_uj(name)
+        return held if remaining is None else min(held, remaining)
+
+    def sponsor_balance(self, name: str) -> int:
+        """Returns a sponsor's escrow balance.
+
+        Raises:
+            LedgerError: MX1300 if the sponsor does not exist.
+        """
+        return self._book.balance(("sponsor", name))
+
+    def has_sponsor(self, name: str) -> bool:
+        return self._book.get(("sponsor", name)) is not None
+
+    def free_balance(self, name: str) -> int:
+        """Returns a sponsor's escrow balance, minus the credits reserved by `promise`.
+
+        Raises:
+            LedgerError: MX1300 if the sponsor does not exist.
+        """
+        return self.sponsor_balance(name) - self._promised.get(name, 0)
+
+    def treasury(self) -> int:
+        """Returns the credits minted but not yet distributed."""
+        return self._book.balance(TREASURY)
+
+    # Escrow reservations.
+
+    def promise(self, sponsor: str, credits: int) -> None:
+        """Reserves part of a sponsor's balance for a future reward, without moving credits.
+
+        `reward(…, promised=True)` pays out the reservation.
+
+        Raises:
+            LedgerError: MX1300 if the sponsor does not exist or has too few unreserved credits.
+        """
+        if not 0 <= credits <= self.free_balance(sponsor):
+            raise LedgerError(f"failed to reserve {credits} credits from sponsor {sponsor!r}")
+        self._promised[sponsor] = self._promised.get(sponsor, 0) + credits
+
+    def release(self, sponsor: str, credits: int) -> None:
+        """Releases credits reserved by `promise`.
+
+        Raises:
+            LedgerError: MX1300 if `credits` exceeds the reserved amount.
+        """
+        if not 0 <= credits <= self._promised.get(sponsor, 0):
+            raise LedgerError(f"sponsor {sponsor!r} has not reserved {credits} credits")
+        self._promised[sponsor] -= credits
+
+    # Leases.
+
+    def open_lease(self, process: ProcessId) -> Lease | None:
+        """Returns the record of credits lent to a process, or None if it is closed or missing."""
+        lease = self._leases.get(process)
+        return lease if lease is not None and lease.is_open else None
+
+    def _refund(self, source: Key, lease: Lease, credits: int, *, kind: str) -> None:
+        """Refunds credits from a process's lease to the account that funded the process.
+
+        Rewards and transfers can make the refund larger than the amount leased. If the account is a
+        grant, the excess goes to the grant's balance but does not raise its spending limit.
+        """
+        self._book.post(
+            source, ("account", self.grants.root_account(lease.account)), credits, kind=kind
+        )
+        before = min(lease.given_back, lease.leased)
+        lease.given_back += credits
+        self.grants.refund(lease.account, min(lease.given_back, lease.leased) - before)
+
+    def lease_balance(self, process: ProcessId) -> int:
+        """Returns a process's unspent credits according to the ledger.
+
+        Before the first settlement, this is the starting balance to give the process.
+
+        Raises:
+            LedgerError: MX1300 if the process has no lease.
+        """
+        return self._book.balance(("lease", process))
+
+    def is_leased(self, process: ProcessId) -> bool:
+        """Returns whether the process has an open lease."""
+        lease = self._leases.get(process)
+        return lease is not None and lease.is_open
+
+    def statement(self, process: ProcessId) -> ProcessStatement:
+        """Returns a process's cumulative totals, for an open or closed lease. O(1).
+
+        Raises:
+            LedgerError: MX1300 if the process has no lease.
+        """
+        lease = self._leases.get(process)
+        if lease is None:
+            raise LedgerError(f"process {process!r} has no lease")
+        return ProcessStatement(
+            leased=lease.leased,
+            rewards=lease.rewards,
+            received=lease.received,
+            admission=lease.admission,
+            burned=lease.burned + lease.host_burned,
+            premium=lease.premium + lease.host_premium,
+            rent=lease.rent,
+            tax=lease.tax,
+            sent=lease.sent - lease.requests_held,
+            returned=lease.given_back,
+            requests=lease.requests_paid,
+            stakes_lost=lease.stakes_lost,
+            balance=self.lease_balance(process) + lease.requests_open,
+        )
+
+    def lease(self, process: ProcessId, account: str, credits: int) -> None:
+        """Moves credits from an account to a process, opening its lease on first use.
+
+        Raises:
+            InsufficientEnergy: MX1301 if the account has too few credits.
+            LedgerError: MX1300 if the account does not exist, or the lease is closed or belongs to
+                another account.
+        """
+        known = self._leases.get(process)
+        if known is not None and (not known.is_open or known.account != account):
+            why = "closed" if not known.is_open else f"owned by account {known.account!r}"
+            raise LedgerError(f"lease of process {process!r} is {why}")
+        if self.balance(account) < credits:
+            raise InsufficientEnergy(
+                f"account {account!r} holds {self.balance(account)} credits, "
+                f"process {process!r} asks for {credits}",
+                hint="raise the account's funds or lower the process's",
+            )
+        if known is None:
+            self._book.open(("lease", process))
+            known = self._leases[process] = Lease(account)
+        self._withdraw(account, ("lease", process), credits, kind="lease")
+        known.granted += credits
+        known.leased += credits
+
+    def reward(
+        self, process: ProcessId, sponsor: str, credits: int, *, promised: bool = False
+    ) -> int:
+        """Pays a process from a sponsor's escrow, up to the unreserved balance.
+
+        With `promised`, the payment consumes a reservation made by `promise` and is paid in full.
+
+        Returns:
+            The credits paid, from 0 to `credits`.
+
+        Raises:
+            LedgerError: MX1300 if the sponsor does not exist, the lease is not open, or the
+                reservation is too small.
+        """
+        lease = self._require_open_lease(process)
+        if promised:
+            self.release(sponsor, credits)
+        paid = min(credits, self.free_balance(sponsor))
+        self._book.post(("sponsor", sponsor), ("lease", process), paid, kind="reward")
+        lease.granted += paid
+        lease.rewards += paid
+        return paid
+
+    def admission(self, process: ProcessId, credits: int) -> None:
+        """Charges the fee for validating and compiling a module (admission).
+
+        Call before funding the process's spendable balance.
+
+        Raises:
+            InsufficientEnergy: MX1301 if the lease has too few credits.
+            LedgerError: MX1300 if the lease is not open or the spendable balance is already funded.
+        """
+        lease = self._require_open_lease(process)
+        if lease.funded_seen:
+            raise LedgerError(f"process {process!r} was already admitted")
+        if self.lease_balance(process) < credits:
+            raise InsufficientEnergy(
+                f"admission of process {process!r} costs {credits} credits, "
+                f"its funds are {self.lease_balance(process)}",
+                hint="raise the process's funds",
+            )
+        self._to_commons(process, credits, kind="admission")
+        lease.granted -= credits
+        lease.admission += credits
+
+    def transfer(self, process_from: ProcessId, process_to: ProcessId, credits: int) -> None:
+        """Posts a transfer between processes. The sender's `slot.sent` must already include it.
+
+        Raises:
+            InsufficientEnergy: MX1301 if the sender's lease has too few credits.
+            LedgerError: MX1300 if either lease is not open.
+        """
+        sender, receiver = (
+            self._require_open_lease(process_from),
+            self._require_open_lease(process_to),
+        )
+        self._book.post(("lease", process_from), ("lease", process_to), credits, kind="transfer")
+        sender.sent += credits
+        receiver.granted += credits
+        receiver.received += credits
+
+    def take_stake(self, process: ProcessId, credits: int) -> None:
+        """Records a process's collateral for a prediction. `slot.staked` must already include it.
+
+        The credits stay in the lease. Whatever `forfeit` does not take, the caller must return to
+        the process's spendable balance.
+
+        Raises:
+            InsufficientEnergy: MX1301 if the lease has too few credits.
+            LedgerError: MX1300 if the lease is not open.
+        """
+        lease = self._require_open_lease(process)
+        if self.lease_balance(process) < credits:
+            raise InsufficientEnergy(
+                f"process {process!r} cannot cover a stake of {credits} credits"
+            )
+        lease.staked += credits
+        lease.granted += credits
+
+    def forfeit(self, process: ProcessId, sponsor: str, credits: int) -> None:
+        """Pays a process's lost prediction collateral to the sponsor. Call after `take_stake`.
+
+        Raises:
+            InsufficientEnergy: MX1301 if the lease has too few credits.
+            LedgerError: MX1300 if the sponsor does not exist or the lease is not open.
+        """
+        lease = self._require_open_lease(process)
+        self._book.post(("lease", process), ("sponsor", sponsor), credits, kind="stake")
+        lease.granted -= credits
+        lease.stakes_lost += credits
+        if lease.granted < lease.funded_seen:
+            raise InternalError(
+                f"process {process!r} forfeited {credits} credits already added to its balance",
+                code="MX1304",
+            )
+
+    def settle(self, process: ProcessId, slot: SlotLike) -> None:
+        """Posts a process's new energy, premium, rent and tax charges from its `slot` counters.
+
+        Idempotent: an unchanged slot posts nothing. Credits in `sent` are posted by `transfer`.
+
+        Raises:
+            InternalError: MX1303 if the slot violates its invariant; MX1304 if a counter decreased
+                or the slot holds credits that were never granted. Nothing is posted.
+            LedgerError: MX1300 if the lease is not open.
+        """
+        lease = self._require_open_lease(process)
+        check_slot(process, slot)
+        check_monotone(process, lease, slot)
+        burned = slot.burned - lease.burned
+        premium = slot.premium - lease.premium
+        rent = slot.rent - lease.rent
+        tax = slot.tax - lease.tax
+        # Skip zero deltas: they are the common case, and an epoch may settle 1,000 processes.
+        if burned:
+            self._book.post(("lease", process), BURNED, burned, kind="burn")
+        if premium:
+            self._to_commons(process, premium, kind="premium")
+        if rent:
+            self._to_commons(process, rent, kind="rent")
+        if tax:
+            self._to_commons(process, tax, kind="tax")
+        lease.burned, lease.premium = slot.burned, slot.premium
+        lease.rent, lease.tax = slot.rent, slot.tax
+        lease.returned = slot.returned
+        lease.funded_seen, lease.sent_seen = slot.funded, slot.sent
+        lease.staked_seen = slot.staked
+        held = slot.purse + slot.escrow + slot.bond + slot.stake
+        if self.lease_balance(process) < held:
+            raise InternalError(
+                f"process {process!r} reports {held} credits, "
+                f"but its lease has {self.lease_balance(process)}",
+                code="MX1304",
+            )
+
+    def close(self, process: ProcessId, slot: SlotLike | None) -> int:
+        """Posts a process's final charges and refunds its unspent credits to its account.
+
+        The refund includes any balance, reservation or deposit left when a worker was killed, and
+        credits granted but never delivered to the process. It also includes `sent` and `staked`
+        amounts that were never posted by `transfer` or `take_stake`.
+
+        Args:
+            process: the owner of the lease.
+            slot: the process's shared-memory counters, or None if it never had any.
+
+        Returns:
+            The credits refunded.
+
+        Raises:
+            InternalError: see `settle`.
+            LedgerError: MX1300 if the lease is not open.
+        """
+        lease = self._require_open_lease(process)
+        if slot is not None:
+            self.settle(process, slot)
+        left = self.lease_balance(process)
+        self._refund(("lease", process), lease, left, kind="return")
+        if self.lease_balance(process) != 0:
+            raise InternalError(
+                f"closed lease of process {process!r} has {self.lease_balance(process)} credits",
+                code="MX1302",
+            )
+        lease.is_open = False
+        return left
+
+    def forget(self, process: ProcessId) -> None:
+        """Deletes a closed lease. Call after issuing the process's final receipt.
+
+        Raises:
+            LedgerError: MX1300 if the lease is open or has a request in flight.
+        """
+        lease = self._leases.get(process)
+        if lease is None:
+            return
+        if lease.is_open or lease.requests_open:
+            raise LedgerError(f"process {process!r} is not settled")
+        self._book.close(("lease", process))
+        del self._leases[process]
+
+    def _require_open_lease(self, process: ProcessId) -> Lease:
+        lease = self._leases.get(process)
+        if lease is None or not lease.is_open:
+            why = "no lease" if lease is None else "a closed lease"
+            raise LedgerError(f"process {process!r} has {why}")
+        return lease
+
+    def _to_commons(self, process: ProcessId, credits: int, *, kind: str) -> None:
+        self._book.post(("lease", process), COMMONS, credits, kind=kind)
+        self._sums.commons_inflow += credits
+
+    # Reservations for outbound requests, model calls and inferences.
+
+    def hold_request(self, process: ProcessId, credits: int) -> None:
+        """Reserves credits for an outbound request. `slot.sent` must already include them.
+
+        Raises:
+            InsufficientEnergy: MX1301 if the lease has too few credits.
+            LedgerError: MX1300 if the lease is not open.
+        """
+        lease = self._require_open_lease(process)
+        self._book.post(("lease", process), REQUESTS, credits, kind="request held")
+        lease.sent += credits
+        lease.requests_held += credits
+        lease.requests_open += credits
+
+    def settle_request(self, process: ProcessId, held: int, price: int) -> bool:
+        """Pays an outbound request's cost into the fee pool and refunds the unused reservation.
+
+        Args:
+            process: the process that made the request.
+            held: credits reserved by `hold_request`.
+            price: the actual cost; at most `held`.
+
+        Returns:
+            True if the refund went to the process's lease; the caller must then add it to the
+            process's spendable balance. False if the process has exited and the refund went to its
+            account.
+
+        Raises:
+            LedgerError: MX1300 if the process has no lease or `price` exceeds `held`.
+        """
+        lease = self._leases.get(process)
+        if lease is None or not 0 <= price <= held:
+            raise LedgerError(
+                f"invalid request charge for process {process!r}: {price} credits, {held} reserved"
+            )
+        self._book.post(REQUESTS, COMMONS, price, kind="request")
+        self._sums.commons_inflow += price
+        refund = held - price
+        if lease.is_open:
+            self._book.post(REQUESTS, ("lease", process), refund, kind="request returned")
+            lease.granted += refund
+        else:
+            self._refund(REQUESTS, lease, refund, kind="request returned")
+        lease.requests_open -= held
+        lease.requests_paid += price
+        return lease.is_open
+
+    def hold_call(self, account: str, credits: int) -> None:
+        """Reserves an account's credits for a model call.
+
+        Raises:
+            InsufficientEnergy: MX1301 if the account has too few credits.
+            LedgerError: MX1300 if the account does not exist.
+        """
+        self._withdraw(account, REQUESTS, credits, kind="request held")
+
+    def settle_call(
+        self, account: str, held: int, price: int, *, process: ProcessId | None = None
+    ) -> None:
+        """Pays for a model call from a `hold_call` reservation and refunds the remainder.
+
+        If `process` is given, the payment is recorded under that process, so that the process's
+        receipts include the call.
+
+        Raises:
+            LedgerError: MX1300 if `price` exceeds `held`, or the lease is not open.
+        """
+        if not 0 <= price <= held:
+            raise LedgerError(
+                f"invalid model call charge for {account!r}: {price} credits, {held} reserved"
+            )
+        source: Key = REQUESTS
+        if process is not None:
+            lease = self._require_open_lease(process)
+            source = ("lease", process)
+            self._book.post(REQUESTS, source, price, kind="lease")
+            lease.leased += price
+            lease.requests_paid += price
+        self._book.post(source, COMMONS, price, kind="request")
+        self._sums.commons_inflow += price
+        self._exclude_from_income(price)
+        root_account = self.grants.root_account(account)
+        self._book.post(REQUESTS, ("account", root_account), held - price, kind="request returned")
+        self.grants.refund(account, held - price)
+
+    def settle_purse_call(self, process: ProcessId, held: int, price: int) -> None:
+        """Pays for a model call from credits reserved out of the process's own balance.
+
+        `held` is the amount reserved by `hold_request`. The part above `price` is refunded.
+        """
+        self.settle_request(process, held, price)
+        self._exclude_from_income(price)
+
+    def _exclude_from_income(self, credits: int) -> None:
+        """Keeps a model call charge out of the fees that are redistributed as basic income.
+
+        `basic_income` pays out part of `commons_inflow - income_paid_up_to`. The caller has added
+        `credits` to the first sum, so adding them to the second cancels that. Otherwise, accounts
+        would get back part of what they paid for energy that a model provider used.
+        """
+        self._sums.income_paid_up_to += credits
+
+    def charge_lost(self) -> int:
+        """Charges all outstanding reservations in full after a crash; returns the total.
+
+        The actual cost of the requests and model calls that were in flight is unknown.
+
+        Raises:
+            LedgerError: MX1300 if any lease is still open.
+        """
+        for lease in self._leases.values():
+            if lease.is_open:
+                raise LedgerError("cannot charge outstanding reservations while a lease is open")
+            lease.requests_paid += lease.requests_open
+            lease.requests_open = 0
+        credits = self._book.balance(REQUESTS)
+        self._book.post(REQUESTS, COMMONS, credits, kind="request")
+        self._sums.commons_inflow += credits
+        self._exclude_from_income(credits)
+        return credits
+
+    def settle_inference(self, process: ProcessId, held: int, *, burned: int, premium: int) -> bool:
+        """Charges a process for an inference run by the host and refunds the remainder.
+
+        Args:
+            process: the process that requested the inference.
+            held: credits reserved by `hold_request`.
+            burned: credits charged for metered energy.
+            premium: credits charged above cost price.
+
+        Returns:
+            Whether the refund went to the lease; see `settle_request`.
+
+        Raises:
+            LedgerError: MX1300 if the process has no lease or the charge exceeds `held`.
+        """
+        lease = self._leases.get(process)
+        if lease is None or min(burned, premium) < 0 or burned + premium > held:
+            raise LedgerError(
+                f"invalid inference charge for process {process!r}: {burned} credits "
+                f"plus a premium of {premium}, {held} reserved"
+            )
+        self._book.post(REQUESTS, BURNED, burned, kind="burn inference")
+        self._book.post(REQUESTS, COMMONS, premium, kind="premium")
+        self._sums.commons_inflow += premium
+        refund = held - burned - premium
+        if lease.is_open:
+            self._book.post(REQUESTS, ("lease", process), refund, kind="inference returned")
+            lease.granted += refund
+        else:
+            self._refund(REQUESTS, lease, refund, kind="inference returned")
+        lease.requests_open -= held
+        lease.host_burned += burned
+        lease.host_premium += premium
+        return lease.is_open
 
     # Persistence.
 
