@@ -20,6 +20,7 @@ import pytest
 
 from maxwell.audit import node as node_audit
 from maxwell.audit.run import Audit, audit_folder
+from maxwell.cli import main
 from maxwell.receipts.store import read_items
 from maxwell.records.segments import DAY_NS, LogChunk, RetentionPolicy, SegmentFiles, list_segments
 from receipts.reference_auditor import verify_records
@@ -332,6 +333,19 @@ def test_incorrect_signed_values_are_detected(tmp_path: Path) -> None:
     )
 
 
+def test_text_and_json_differ_only_in_the_name_of_the_ledger_check(tmp_path, capsys):
+    node = SimulatedNode(tmp_path)
+    node.run_random_workload(random.Random(1), 5)
+    node.stop()
+    assert main(["audit", str(node.state), "--json"]) == 0
+    checks = msgspec.json.decode(capsys.readouterr().out)["checks"]
+    assert main(["audit", str(node.state)]) == 0
+    expected = " ".join(f"{check['name']} ok {check['detail']}" for check in checks)
+    assert "books ok" in expected
+    shown = "".join(capsys.readouterr().out.split())
+    assert shown == "".join(expected.replace("books ok", "ledger ok").split())
+
+
 def test_records_verify_after_retention_pruning(tmp_path: Path) -> None:
     node = SimulatedNode(tmp_path, keep=RetentionPolicy(total_bytes=150_000))
     node.run_random_workload(random.Random(9), 250)
@@ -340,7 +354,7 @@ def test_records_verify_after_retention_pruning(tmp_path: Path) -> None:
     assert len(numbers) < 12
     result = audit(node)
     assert result.violation is None, result.violation
-    assert "older ones are gone" in result.checks[2].detail
+    assert "older segments were deleted" in result.checks[2].detail
     node.stop()
     for file in tmp_path.glob("records/*/*"):
         os.utime(file, ns=(node.now_ns, node.now_ns))
@@ -378,4 +392,4 @@ def test_month_of_short_processes_stays_within_limits(tmp_path: Path) -> None:
     assert sum(file.stat().st_size for file in files) < retention.total_bytes + (2 << 20)
     result = audit(node)
     assert result.violation is None, result.violation
-    assert "older ones are gone" in result.checks[2].detail
+    assert "older segments were deleted" in result.checks[2].detail

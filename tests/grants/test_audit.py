@@ -79,12 +79,12 @@ def test_grant_is_audited_until_closed(node: GrantNode) -> None:
     node.run(GRANT)
     node.call(5_000)
     node.run_epoch(70)
-    assert details(node.audit())["grants"] == "1 stand and 0 have ended: none was overspent"
+    assert details(node.audit())["grants"] == "1 active and 0 closed; none is overspent"
     node.stop()
     node.start()  # starts a new segment
     node.run()
     node.close_grant()
-    assert details(node.audit())["grants"] == "0 stand and 1 have ended: none was overspent"
+    assert details(node.audit())["grants"] == "0 active and 1 closed; none is overspent"
     node.stop()
     verify_records(node.state / "records")
 

@@ -246,15 +246,14 @@ def _add_receipt_checks(audit: Audit, state: AuditState) -> None:
     if state.first is None or state.before is None or not state.first.key:
         return
     audit.key = format_public_key(state.first.key)
-    trust = "the one that was given" if audit.pinned else "found in the folder; pin it with --key"
     end = state.before.end
     processes = end.ended - state.first.begin.ended + len(end.heads)
     audit.checks += [
-        Check("key", f"{audit.key} ({trust})"),
+        audit.key_check(),
         Check(
             "receipts",
             f"{state.receipts:,} receipts of {processes:,} processes in {state.batches:,} batches, "
-            f"until {format_timestamp(state.t_ns)}: signatures, chains and sums hold",
+            f"until {format_timestamp(state.t_ns)}: signatures, chains and totals are valid",
         ),
     ]
 
@@ -264,24 +263,26 @@ def _add_final_checks(audit: Audit, state: AuditState) -> None:
     assert state.first is not None, "expected at least one segment"
     assert state.before is not None, "expected at least one segment"
     assert state.before.opening is not None, "a verified segment must have a header"
-    segments = f"{state.segments:,} that follow each other" if state.segments > 1 else "1"
+    segments = f"{state.segments:,} consecutive" if state.segments > 1 else "1"
     older = state.first.number - 1
     if older:
         ended = state.first.begin.ended
-        segments += f"; {older:,} older ones are gone, with {ended:,} processes"
+        segments += f"; {older:,} older segments were deleted, with {ended:,} processes"
     starts = _times(state.before.opening.starts)
     audit.checks.append(Check("segments", f"{segments}; the node was started {starts}"))
     if state.snapshot is not None:
         minted = state.snapshot.minted
-        audit.checks.append(Check("books", f"sums agree; {minted} credits minted are conserved"))
+        audit.checks.append(Check("books", f"totals match; {minted} credits minted are conserved"))
     if state.grants.open_count or state.grants.ended:
-        grants = f"{state.grants.open_count:,} stand and {state.grants.ended:,} have ended"
-        audit.checks.append(Check("grants", f"{grants}: none was overspent"))
+        grants = f"{state.grants.open_count:,} active and {state.grants.ended:,} closed"
+        audit.checks.append(Check("grants", f"{grants}; none is overspent"))
     audit.checkpoint = str(Checkpoint(state.before.number, state.before.signed))
-    audit.checks.append(Check("events", f"{state.lines:,} lines of {EVENTS_FILE} agree"))
+    audit.checks.append(
+        Check("events", f"{state.lines:,} lines of {EVENTS_FILE} match the receipts")
+    )
     audit.warnings = overrun_warnings(state.overruns)
     if state.gaps:
-        audit.checks.append(Check("gaps", f"stated by the node: {'; '.join(state.gaps)}"))
+        audit.checks.append(Check("gaps", f"reported by the node: {'; '.join(state.gaps)}"))
 
 
 def _times(count: int) -> str:

@@ -10,6 +10,7 @@ class Check(msgspec.Struct, frozen=True):
 
     name: str
     detail: str
+    """Prose for people; its wording may change."""
 
 
 class Violation(msgspec.Struct, frozen=True):
@@ -39,3 +40,8 @@ class Audit(msgspec.Struct, kw_only=True):
     def holds(self) -> bool:
         """Whether the audit passed."""
         return self.violation is None
+
+    def key_check(self) -> Check:
+        """Returns the check that names the signing key and says why it is trusted."""
+        trust = "matches --key" if self.pinned else "read from the directory; pin it with --key"
+        return Check("key", f"{self.key} ({trust})")

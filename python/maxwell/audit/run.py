@@ -105,21 +105,21 @@ def _run_checks(directory: RunDirectory, key: bytes | None, audit: Audit) -> Non
     check_summary(summary, verified)
     minted = summary.credits["minted"]
     audit.checks.append(
-        Check("summary", f"heads, counts and sums agree; {minted} credits minted are conserved")
+        Check("summary", f"matches the receipts; {minted} credits minted are conserved")
     )
     report = _read(directory.report, "MX1613")
     # Compare values before the file hash, so that the error names the modified field.
     accounts = ReceiptIndex(verified)
     record = check_report(report, summary, verified, accounts)
     _check_hash(sha256(report).digest(), summary.report_hash, directory.report.name, "MX1613")
-    audit.checks.append(Check("report", f"{directory.report.name} is the one that was signed"))
+    audit.checks.append(Check("report", f"{directory.report.name} matches its signature"))
     audit.warnings = overrun_warnings(overruns_in(record))
     if summary.events_hash is None:
         if directory.events.is_file():
             raise BadReceipt(
                 f"{directory.events.name} did not exist when the summary was signed", code="MX1614"
             )
-        audit.checks.append(Check("events", "the run kept none"))
+        audit.checks.append(Check("events", "the run has no event log"))
         return
     if not directory.events.is_file():
         raise BadReceipt(f"{directory.events.name} is missing", code="MX1614")
@@ -127,7 +127,9 @@ def _run_checks(directory: RunDirectory, key: bytes | None, audit: Audit) -> Non
     with directory.events.open("rb") as file:
         digest = file_digest(file, "sha256").digest()
     _check_hash(digest, summary.events_hash, directory.events.name, "MX1614")
-    audit.checks.append(Check("events", f"{lines:,} lines of {directory.events.name} agree"))
+    audit.checks.append(
+        Check("events", f"{lines:,} lines of {directory.events.name} match the receipts")
+    )
 
 
 def _add_receipt_checks(audit: Audit, state: VerifiedState | None) -> None:
@@ -135,13 +137,12 @@ def _add_receipt_checks(audit: Audit, state: VerifiedState | None) -> None:
         return
     audit.key = format_public_key(state.opening.public_key)
     audit.run_id = state.run_id.hex()
-    trust = "the one that was given" if audit.pinned else "found in the folder; pin it with --key"
-    audit.checks.append(Check("key", f"{audit.key} ({trust})"))
+    audit.checks.append(audit.key_check())
     audit.checks.append(
         Check(
             "receipts",
             f"{state.receipts:,} receipts of {len(state.chains):,} processes in {state.batches:,} "
-            f"batches, until {state.t_ns / NS_PER_S:g} s: signatures, chains and sums hold",
+            f"batches, until {state.t_ns / NS_PER_S:g} s: signatures, chains and totals are valid",
         )
     )
 

@@ -103,16 +103,15 @@ def _show(audit: Audit, settings: Settings) -> None:
     from rich.table import Table
     from rich.text import Text
 
-    from maxwell.observe.audit_text import check_text
-
     if not settings.quiet:
         table = Table.grid(padding=(0, 2, 0, 0))
         table.add_column(style="bold", no_wrap=True)
         table.add_column(no_wrap=True)
         table.add_column(overflow="fold")
         for check in audit.checks:
-            label, detail = check_text(check.name, check.detail)
-            table.add_row(label, Text("ok", "green"), Text(detail))
+            # The JSON output keeps the released name, `books`.
+            label = "ledger" if check.name == "books" else check.name
+            table.add_row(label, Text("ok", "green"), Text(check.detail))
         for warning in audit.warnings:
             table.add_row("limits", Text("exceeded", "yellow"), Text(warning))
         print_data(table)
