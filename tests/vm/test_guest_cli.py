@@ -1,9 +1,10 @@
-"""The agent's `maxwell guest` makes the same requests and prints the same output as Python's."""
+"""The agent's `maxwell guest` has the same requests, exit codes and JSON output as Python's."""
 
 from __future__ import annotations
 
 import base64
 import json
+import re
 import shlex
 import socket
 import struct
@@ -15,7 +16,9 @@ from contextlib import suppress
 from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from socketserver import UnixStreamServer
+from typing import NamedTuple
 
+import msgspec
 import pytest
 
 from maxwell.cli import main
@@ -40,19 +43,42 @@ RESPONSES = {
 MANY = "".join(f"{number}\n" for number in range(300))
 
 
+class Outcome(NamedTuple):
+    """What a program did, without the wording of its messages."""
+
+    status: int
+    output: object
+    error_codes: list[tuple[str, str]]
+    requests: list[tuple[str, object]]
+    datagrams: list[bytes]
+
+
+def parse(text):
+    """Reads NaN and infinities as null. The real server rejects them in either form."""
+    return json.loads(text or "null", parse_constant=lambda _: None)
+
+
+def encode(response):
+    return msgspec.json.encode(response) + b"\n"
+
+
+def run_agent(*args, **options):
+    return subprocess.run(["maxwell", *args], executable=AGENT_PATH, **options)
+
+
 class Api(BaseHTTPRequestHandler):
     """Records requests. Responds from `server.script`, and then with `RESPONSES`."""
 
     def do_POST(self):
         body = self.rfile.read(int(self.headers["Content-Length"]))
-        self.server.requests.append((self.requestline, body))
+        self.server.requests.append((self.requestline, parse(body)))
         response = RESPONSES.get(self.path.removeprefix("/v1/"))
         if response is None:
             count = len(json.loads(body)["results"])
             response = {"submitted": count, "earned_credits": 7, "claims": [{"holds": True}]}
         response = next(self.server.script, None) or response
         if response != "close":
-            self.wfile.write(b"HTTP/1.1 200 OK\r\n\r\n" + json.dumps(response).encode())
+            self.wfile.write(b"HTTP/1.1 200 OK\r\n\r\n" + encode(response))
 
     do_GET = do_POST
 
@@ -70,14 +96,13 @@ def server():
 
 @pytest.fixture
 def both(server, tmp_path, monkeypatch, capfd):
-    """Returns a function that runs both programs and returns everything that each one did."""
+    """Returns a function that runs both programs and returns the `Outcome` of each."""
     monkeypatch.setenv("MAXWELL_GUEST_API", server.server_address)
     monkeypatch.delenv("MAXWELL_GUEST", raising=False)
-    monkeypatch.setenv("COLUMNS", "80")
     monkeypatch.chdir(tmp_path)
 
     def agent(args):
-        return subprocess.run(["maxwell", *args], executable=AGENT_PATH, stdin=sys.stdin).returncode
+        return run_agent(*args, stdin=sys.stdin).returncode
 
     def run(program, line, stdin, script):
         server.requests, server.script, datagrams = [], iter(script), []
@@ -88,7 +113,14 @@ def both(server, tmp_path, monkeypatch, capfd):
         with suppress(BlockingIOError):
             while True:
                 datagrams.append(server.datagrams.recv(8_192))
-        return (status, *capfd.readouterr(), server.requests, datagrams)
+        out, err = capfd.readouterr()
+        output = parse(out) if "--json" in line else out
+        if isinstance(output, str):
+            output = re.sub(r"(?<=\d),(?=\d)", "", output)  # Only Python groups digits.
+        elif output and "error" in output:
+            assert output["error"].pop("message")
+        codes = re.findall(r"\((\w+)\) \[MX2006\]|\[(MX\d+)\]", err)
+        return Outcome(status, output, codes, server.requests, datagrams)
 
     return lambda line, stdin="", script=(): [run(p, line, stdin, script) for p in (agent, main)]
 
@@ -98,9 +130,29 @@ def error(code):
 
 
 @pytest.mark.parametrize("name", ["", *guest.command.commands])
-def test_help(both, name):
-    agent, python = both(f"{name} --help")
-    assert agent == python, "update crates/agent/src/guest_cli/help.rs"
+@pytest.mark.parametrize("flag", ["--help", "-qh"])
+def test_usage_names_every_subcommand_and_option(name, flag):
+    usage = run_agent("guest", *name.split(), flag, capture_output=True, text=True, check=True)
+    line = re.search(rf"^  {name} .*", usage.stdout, re.MULTILINE)[0] if name else ""
+    described = re.findall(r"[\w-]+", line + usage.stdout.partition("\nOptions:")[2])
+    parameters = guest.command.commands.get(name, guest.command).params
+    assert {o for p in parameters for o in p.opts if o.startswith("-")} <= set(described)
+
+
+@pytest.mark.parametrize("line", ["status", "bid 1", "believe 1", "observe"])
+def test_json_is_the_unchanged_response(server, line):
+    server.requests, server.script = [], iter([STATUS])
+    environ = {"MAXWELL_GUEST_API": server.server_address}
+    done = run_agent("guest", *line.split(), "--json", env=environ, capture_output=True)
+    assert done.stdout == encode(STATUS)
+
+
+def test_json_error_has_the_servers_message(server):
+    server.requests, server.script = [], iter([error("no_auction")])
+    environ = {"MAXWELL_GUEST_API": server.server_address}
+    done = run_agent("guest", "bid", "1", "--json", env=environ, capture_output=True)
+    assert json.loads(done.stdout) == error("no_auction")
+    assert b"it failed (no_auction)" in done.stderr
 
 
 @pytest.mark.parametrize("flag", ["", "--json"])
@@ -109,14 +161,18 @@ def test_help(both, name):
     [
         ("status", ""),
         ("-q --debug status -vv --no-progress", ""),
+        ("-- status", ""),
         ("bid 2.5", ""),
         ("bid 0.0000025", ""),
         ("bid 1_000", ""),
         ("bid --urgency 1 --urgency=.5", ""),
         ("believe 0.5 1e-7 nan inf --reward 'µ\"'", ""),
         ("observe --reward r", ""),
+        ("observe --reward=a=b", ""),
+        ("observe --reward --", ""),
+        ("bid --urgency -0.5", ""),
         ("order", ""),
-        ("infer --model m --tier 3", "[1, -2, 32767]"),
+        ("infer --model m --tier 3", "[1, -2, -0, 32767]"),
         ("infer input", '{"order": 4, "tier": 3, "model": "m", "input": [5]}'),
         ("deliver -", '{"order": 4, "output": [1, 2], "claim": "AA==", "proof": null}'),
         ("deliver", '{"order": 4, "accumulators": [-9223372036854775808, 2]}'),
@@ -131,7 +187,16 @@ def test_help(both, name):
 def test_successful_calls(both, line, stdin, flag):
     agent, python = both(f"{line} {flag}", stdin)
     assert agent == python
-    assert agent[0] == 0
+    assert agent.status == 0
+
+
+@pytest.mark.parametrize(
+    "line", ["report --json -- -5 --help", "believe --json -- -0.5", "bid -- -0"]
+)
+def test_arguments_after_a_double_dash_are_not_options(both, line):
+    agent, python = both(line)
+    assert agent == python
+    assert agent.status == 0
 
 
 def test_status_with_limits_and_a_bid(both):
@@ -151,13 +216,15 @@ def test_status_with_limits_and_a_bid(both):
 def test_usage_errors(both, line):
     agent, python = both(line, "{}")
     assert agent == python
-    assert agent[0] == 2
+    assert agent.status == 2
 
 
 @pytest.mark.parametrize("stdin", ["", "[1,", "\udcff", "[" * 9_999, "[32768]", "[0.5]"], ids=len)
-def test_invalid_input_differs_only_in_the_details(both, stdin):
+def test_invalid_input(both, stdin):
     agent, python = both("infer --model m", stdin)
-    assert (agent[0], agent[2][:25], agent[3]) == (python[0], python[2][:25], [])
+    assert agent == python
+    assert agent.error_codes
+    assert not agent.requests
 
 
 @pytest.mark.parametrize("response", [error("no_auction"), "close"])
@@ -165,7 +232,7 @@ def test_invalid_input_differs_only_in_the_details(both, stdin):
 def test_failed_calls(both, line, response):
     agent, python = both(line, script=[response])
     assert agent == python
-    assert agent[0] == 1
+    assert agent.status == 1
 
 
 @pytest.mark.parametrize("path", ["", "missing"])
@@ -174,7 +241,7 @@ def test_unavailable_api(both, monkeypatch, line, path):
     monkeypatch.setenv("MAXWELL_GUEST_API", path)
     agent, python = both(line)
     assert agent == python
-    assert agent[0] == 1
+    assert agent.status == 1
 
 
 @pytest.mark.parametrize(
@@ -184,10 +251,10 @@ def test_report_falls_back_to_datagrams(both, server, monkeypatch, response, res
     monkeypatch.setenv("MAXWELL_GUEST", server.datagrams.getsockname())
     agent, python = both("report --json", "1\n" * 260, script=[None, response])
     assert agent == python
-    assert len(agent[4]) == resent
+    assert len(agent.datagrams) == resent
 
 
 def test_other_subcommands_are_unavailable():
-    done = subprocess.run(["maxwell", "ps"], executable=AGENT_PATH, capture_output=True, text=True)
+    done = run_agent("ps", capture_output=True, text=True)
     assert done.returncode == 1
     assert "only `maxwell guest` is available" in done.stderr

@@ -1,24 +1,46 @@
 //! `maxwell guest` for images without Python.
 //!
-//! It mirrors `maxwell.cli.commands.guest_results`, and `tests/vm/test_guest_cli.py` compares the
-//! two.
+//! It accepts the same arguments as `maxwell.cli.commands.guest`. `tests/vm/test_guest_cli.py`
+//! compares the requests, exit codes and JSON output of the two. Their messages differ.
 
 mod api;
 mod arguments;
-mod help;
-mod json;
 mod report;
 mod text;
 
 use std::ffi::OsString;
-use std::fs::File;
-use std::io::{self, Read, Write};
+use std::fs;
+use std::io::{self, Write};
 use std::process::ExitCode;
 
-use api::ApiError;
-use arguments::Arguments;
-use json::Json;
+use api::{ApiError, Response};
+use arguments::{Arguments, number};
+use serde_json::{Value, json};
 
+const USAGE: &str = "\
+Usage: maxwell guest COMMAND [--json]
+
+Read the budget, bid and earn rewards from inside a running command.
+
+Commands:
+  status                                  Show spending, limits and the current price
+  bid PRICE | --urgency U                 Bid in credits per microjoule, or with urgency 0 to 1
+  report [LINE]...                        Report results to earn a reward
+  believe PROBABILITY... [--reward NAME]  Predict the next chunk of a stream
+  observe [--reward NAME]                 Print the next chunk and score the prediction
+  order [--reward NAME]                   Take a paid inference order
+  infer [FILE] [--model NAME] [--tier N]  Run a model on an order or a JSON array of integers
+  deliver [FILE]                          Submit the output of `infer --json` for payment
+
+Without LINE or FILE, a command reads standard input.
+
+Options:
+  --json      Print the response as JSON
+  -h, --help  Show this message
+  -q, --quiet, -v, --verbose, --no-progress and --debug have no effect in a VM.
+
+See `maxwell docs guest-api` on the host.
+";
 const EXIT_USAGE: u8 = 2;
 /// 128 + SIGPIPE: the reader closed standard output.
 const EXIT_PIPE: u8 = 141;
@@ -42,31 +64,30 @@ fn usage<T>(message: impl Into<String>) -> Result<T, Error> {
 
 struct Subcommand {
     name: &'static str,
-    help: &'static str,
     /// The options that take a value.
     options: &'static [&'static str],
     positional_max: usize,
-    call: fn(&Arguments) -> Result<Json, Error>,
-    render: fn(&Json) -> Vec<u8>,
+    call: fn(&Arguments) -> Result<Response, Error>,
+    render: fn(&Value) -> Vec<u8>,
 }
 
 #[rustfmt::skip]
 const SUBCOMMANDS: [Subcommand; 8] = [
-    Subcommand { name: "believe", help: help::BELIEVE, options: &["--reward"],
+    Subcommand { name: "believe", options: &["--reward"],
         positional_max: usize::MAX, call: believe, render: text::nothing },
-    Subcommand { name: "bid", help: help::BID, options: &["--urgency"],
+    Subcommand { name: "bid", options: &["--urgency"],
         positional_max: 1, call: bid, render: text::nothing },
-    Subcommand { name: "deliver", help: help::DELIVER, options: &[],
+    Subcommand { name: "deliver", options: &[],
         positional_max: 1, call: deliver, render: text::payment },
-    Subcommand { name: "infer", help: help::INFER, options: &["--model", "--tier"],
+    Subcommand { name: "infer", options: &["--model", "--tier"],
         positional_max: 1, call: infer, render: text::output },
-    Subcommand { name: "observe", help: help::OBSERVE, options: &["--reward"],
+    Subcommand { name: "observe", options: &["--reward"],
         positional_max: 0, call: observe, render: text::symbols },
-    Subcommand { name: "order", help: help::ORDER, options: &["--reward"],
+    Subcommand { name: "order", options: &["--reward"],
         positional_max: 0, call: order, render: text::order },
-    Subcommand { name: "report", help: help::REPORT, options: &[],
+    Subcommand { name: "report", options: &[],
         positional_max: usize::MAX, call: report::report, render: text::nothing },
-    Subcommand { name: "status", help: help::STATUS, options: &[],
+    Subcommand { name: "status", options: &[],
         positional_max: 0, call: status, render: text::status },
 ];
 
@@ -96,32 +117,32 @@ fn run(args: &[OsString]) -> Result<u8, Error> {
         return Ok(1);
     };
     if args.is_empty() {
-        let _ = io::stderr().write_all(help::GUEST.as_bytes());
+        let _ = io::stderr().write_all(USAGE.as_bytes());
         return Ok(EXIT_USAGE);
     }
     let group = Arguments::parse_group(args)?;
     if group.wants_help {
-        return Ok(print(help::GUEST.as_bytes()));
+        return Ok(print(USAGE.as_bytes()));
     }
     let Some((name, args)) = group.positional.split_first() else {
         return usage("missing command");
     };
     let Some(subcommand) = SUBCOMMANDS.iter().find(|subcommand| name == subcommand.name) else {
-        let names = SUBCOMMANDS.map(|subcommand| subcommand.name);
-        return Err(arguments::unknown("command", &name.to_string_lossy(), &names));
+        return usage(format!("unknown command {name:?}"));
     };
     let arguments = Arguments::parse(args, subcommand.options)?;
     if arguments.wants_help {
-        return Ok(print(subcommand.help.as_bytes()));
+        return Ok(print(USAGE.as_bytes()));
     }
-    arguments.check_count(subcommand.positional_max)?;
+    if let Some(extra) = arguments.positional.get(subcommand.positional_max) {
+        return usage(format!("unexpected argument {extra:?}"));
+    }
     match (subcommand.call)(&arguments) {
-        Ok(response) if arguments.as_json => Ok(print(format!("{response}\n").as_bytes())),
-        Ok(response) => Ok(print(&(subcommand.render)(&response))),
+        Ok(response) if arguments.as_json => Ok(print(&response.text)),
+        Ok(response) => Ok(print(&(subcommand.render)(&response.value))),
         Err(Error::Api(error)) if arguments.as_json => {
-            let (code, message) = (error.code.as_str().into(), error.message.as_str().into());
-            let details = Json::object([("code", code), ("message", message)]);
-            print(format!("{}\n", Json::object([("error", details)])).as_bytes());
+            let body = json!({"error": {"code": error.code, "message": error.message}});
+            print(&Response::from(body).text);
             Err(error.into())
         }
         Err(error) => Err(error),
@@ -134,82 +155,72 @@ fn print(output: &[u8]) -> u8 {
         Ok(()) => 0,
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => EXIT_PIPE,
         Err(error) => {
-            let _ = writeln!(io::stderr(), "error: cannot write output: {}", text::reason(&error));
+            let _ = writeln!(io::stderr(), "error: cannot write output: {error}");
             1
         }
     }
 }
 
-fn status(_: &Arguments) -> Result<Json, Error> {
+fn status(_: &Arguments) -> Result<Response, Error> {
     Ok(api::request("status", None)?)
 }
 
-fn bid(arguments: &Arguments) -> Result<Json, Error> {
-    let urgency = arguments.option("--urgency");
-    let urgency = urgency.map(|text| arguments::number(text, "--urgency", "float")).transpose()?;
-    let price = arguments.positional.first();
-    let price = price.map(|text| arguments::number(text, "[PRICE]", "float range")).transpose()?;
-    let bid_ppm = match (price, urgency) {
-        (Some(price), _) if f64::clamp(price, 0.0, PRICE_MAX) != price && !price.is_nan() => {
-            let (price, max) = (json::float_text(price), json::float_text(PRICE_MAX));
-            return usage(format!(
-                "invalid value for '[PRICE]': {price} is not in the range 0<=x<={max}"
-            ));
-        }
-        (Some(price), None) if !price.is_nan() => {
-            Json::Integer(format!("{:.0}", price.abs() * 1e6))
-        }
-        (None, Some(_)) => Json::Null,
-        _ => return usage("give either a PRICE or --urgency"),
-    };
-    let urgency = urgency.map_or(Json::Null, Json::Float);
-    Ok(api::request("bid", Some(&Json::object([("bid_ppm", bid_ppm), ("urgency", urgency)])))?)
+fn bid(arguments: &Arguments) -> Result<Response, Error> {
+    let urgency = arguments.option("--urgency").map(number::<f64>).transpose()?;
+    let price = arguments.positional.first().map(|text| number::<f64>(text)).transpose()?;
+    if price.is_some() == urgency.is_some() {
+        return usage("give either a PRICE or --urgency");
+    }
+    if price.is_some_and(|price| !(0.0..=PRICE_MAX).contains(&price)) {
+        return usage(format!("PRICE must be from 0 to {PRICE_MAX}"));
+    }
+    #[allow(clippy::cast_possible_truncation, reason = "the price is in range")]
+    let bid_ppm = price.map(|price| (price * 1e6).round_ties_even() as i64);
+    Ok(api::request("bid", Some(&json!({"bid_ppm": bid_ppm, "urgency": urgency})))?)
 }
 
-fn believe(arguments: &Arguments) -> Result<Json, Error> {
+fn believe(arguments: &Arguments) -> Result<Response, Error> {
     if arguments.positional.is_empty() {
-        return usage("missing argument 'PROBABILITY...'");
+        return usage("give one PROBABILITY per symbol");
     }
-    let parse = |text: &OsString| arguments::number(text, "PROBABILITY...", "float");
-    let values = arguments.positional.iter().map(|text| parse(text).map(Json::Float));
-    let values = Json::Array(values.collect::<Result<_, _>>()?);
-    let body = Json::object([("reward", reward(arguments)), ("probabilities", values)]);
+    let values = arguments.positional.iter().map(|text| number(text));
+    let values: Vec<f64> = values.collect::<Result<_, _>>()?;
+    let body = json!({"reward": arguments.text("--reward"), "probabilities": values});
     Ok(api::request("believe", Some(&body))?)
 }
 
-fn observe(arguments: &Arguments) -> Result<Json, Error> {
-    Ok(api::request("observe", Some(&Json::object([("reward", reward(arguments))])))?)
+fn observe(arguments: &Arguments) -> Result<Response, Error> {
+    Ok(api::request("observe", Some(&json!({"reward": arguments.text("--reward")})))?)
 }
 
-fn order(arguments: &Arguments) -> Result<Json, Error> {
-    let response = api::request("order", Some(&Json::object([("reward", reward(arguments))])))?;
-    Ok(api::unpack(response, "input")?)
+fn order(arguments: &Arguments) -> Result<Response, Error> {
+    let response = api::request("order", Some(&json!({"reward": arguments.text("--reward")})))?;
+    Ok(response.unpack("input")?)
 }
 
-fn infer(arguments: &Arguments) -> Result<Json, Error> {
-    let tier = arguments.option("--tier");
-    let tier = tier.map(|text| arguments::number::<i64>(text, "--tier", "integer")).transpose()?;
+fn infer(arguments: &Arguments) -> Result<Response, Error> {
+    let tier = arguments.option("--tier").map(number::<i64>).transpose()?;
     let job = match read_json(arguments)? {
-        job @ Json::Object(_) => job,
-        input => Json::object([("input", input)]),
+        job @ Value::Object(_) => job,
+        input => json!({"input": input}),
     };
-    let model = arguments.option("--model").filter(|name| !name.is_empty());
-    let model = model.map_or_else(|| job["model"].clone(), |name| (*name.to_string_lossy()).into());
-    if model == Json::Null || model == "".into() || !matches!(job["input"], Json::Array(_)) {
+    let model = arguments.text("--model").filter(|name| !name.is_empty());
+    let model = model.map_or_else(|| job["model"].clone(), Value::from);
+    if model.is_null() || model == "" || !job["input"].is_array() {
         return usage("expected an order, or --model and an array of integers");
     }
-    let body = Json::object([
-        ("model", model),
-        ("input", api::pack(&job["input"], 2)?),
-        ("tier", tier.map(Json::from).or_else(|| job.get("tier").cloned()).unwrap_or(0.into())),
-        ("order", job["order"].clone()),
-    ]);
-    Ok(api::unpack(api::request("infer", Some(&body))?, "output")?)
+    let body = json!({
+        "model": model,
+        "input": api::pack(&job["input"], 2)?,
+        "tier": tier.map(Value::from).or_else(|| job.get("tier").cloned()).unwrap_or(0.into()),
+        "order": job["order"],
+    });
+    Ok(api::request("infer", Some(&body))?.unpack("output")?)
 }
 
-fn deliver(arguments: &Arguments) -> Result<Json, Error> {
+fn deliver(arguments: &Arguments) -> Result<Response, Error> {
     let mut result = read_json(arguments)?;
-    if !matches!(result.get("accumulators").unwrap_or(&result["output"]), Json::Array(_)) {
+    if !result.get("accumulators").unwrap_or(&result["output"]).is_array() {
         return usage("expected the output of `maxwell guest infer --json`");
     }
     for (key, width) in [("output", 2), ("accumulators", 8)] {
@@ -217,25 +228,16 @@ fn deliver(arguments: &Arguments) -> Result<Json, Error> {
             *values = api::pack(values, width)?;
         }
     }
-    Ok(api::unpack(api::request("deliver", Some(&result))?, "output")?)
-}
-
-fn reward(arguments: &Arguments) -> Json {
-    arguments.option("--reward").map_or(Json::Null, |name| (*name.to_string_lossy()).into())
+    Ok(api::request("deliver", Some(&result))?.unpack("output")?)
 }
 
 /// Parses the FILE argument, or standard input.
-fn read_json(arguments: &Arguments) -> Result<Json, Error> {
-    let path = arguments.positional.first().map_or("-".as_ref(), OsString::as_os_str);
-    let mut content = Vec::new();
-    let result = if path == "-" {
-        io::stdin().read_to_end(&mut content)
-    } else {
-        File::open(path).and_then(|mut file| file.read_to_end(&mut content))
+fn read_json(arguments: &Arguments) -> Result<Value, Error> {
+    let content = match arguments.positional.first().filter(|path| *path != "-") {
+        Some(path) => fs::read_to_string(path)
+            .or_else(|error| usage(format!("cannot read {path:?}: {error}")))?,
+        None => io::read_to_string(io::stdin())
+            .or_else(|error| usage(format!("cannot read standard input: {error}")))?,
     };
-    if let Err(error) = result {
-        let (path, reason) = (path.display(), text::reason(&error));
-        return usage(format!("invalid value for '[FILE]': '{path}': {reason}"));
-    }
-    Json::parse(&content).or_else(|problem| usage(format!("invalid JSON input: {problem}")))
+    serde_json::from_str(&content).or_else(|error| usage(format!("invalid JSON input: {error}")))
 }

@@ -7,9 +7,7 @@ use std::os::unix::net::UnixStream;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-
-use super::json::Json;
-use super::text;
+use serde_json::Value;
 
 const VARIABLE: &str = "MAXWELL_GUEST_API";
 
@@ -26,17 +24,41 @@ impl ApiError {
     }
 }
 
+pub(super) struct Response {
+    pub(super) value: Value,
+    /// The output of `--json`, which ends with a newline.
+    pub(super) text: Vec<u8>,
+}
+
+impl Response {
+    /// Replaces a base64 field with its 16-bit integers.
+    pub(super) fn unpack(mut self, key: &str) -> Result<Self, ApiError> {
+        let Some(field) = self.value.get_mut(key) else { return Ok(self) };
+        let bytes = STANDARD.decode(field.as_str().unwrap_or_default()).map_err(|error| {
+            ApiError::new("unavailable", format!("the guest API sent an invalid tensor: {error}"))
+        })?;
+        *field = bytes.as_chunks().0.iter().map(|pair| i16::from_le_bytes(*pair)).collect();
+        Ok(self.value.into())
+    }
+}
+
+impl From<Value> for Response {
+    fn from(value: Value) -> Self {
+        Self { text: format!("{value}\n").into(), value }
+    }
+}
+
 pub(super) fn socket_path() -> Option<OsString> {
     env::var_os(VARIABLE).filter(|path| !path.is_empty())
 }
 
 /// Calls an endpoint with POST if there is a body, and otherwise with GET.
-pub(super) fn request(endpoint: &str, body: Option<&Json>) -> Result<Json, ApiError> {
+pub(super) fn request(endpoint: &str, body: Option<&Value>) -> Result<Response, ApiError> {
     let path = socket_path();
     let path =
         path.ok_or_else(|| ApiError::new("unavailable", format!("{VARIABLE} is not set")))?;
     let method = if body.is_some() { "POST" } else { "GET" };
-    let content = body.map(Json::to_string).unwrap_or_default();
+    let content = body.map(Value::to_string).unwrap_or_default();
     let length = content.len();
     let message = format!(
         "{method} /v1/{endpoint} HTTP/1.1\r\nHost: maxwell\r\nContent-Length: {length}\r\n\r\n\
@@ -44,19 +66,17 @@ pub(super) fn request(endpoint: &str, body: Option<&Json>) -> Result<Json, ApiEr
     );
     let response = UnixStream::connect(path).and_then(|server| exchange(&server, &message));
     let response = response.map_err(|error| {
-        let number = error.raw_os_error().map(|number| format!("[Errno {number}] "));
-        let reason = number.unwrap_or_default() + &text::reason(&error);
-        ApiError::new("unavailable", format!("cannot reach the guest API: {reason}"))
+        ApiError::new("unavailable", format!("cannot reach the guest API: {error}"))
     })?;
     let head_bytes = response.windows(4).position(|window| window == b"\r\n\r\n");
-    let Some(value) = head_bytes.and_then(|end| Json::parse(&response[end + 4..]).ok()) else {
+    let text = head_bytes.map(|end| response[end + 4..].to_vec()).unwrap_or_default();
+    let Ok(value) = serde_json::from_slice::<Value>(&text) else {
         let closed = ApiError::new("unavailable", "the guest API closed the connection");
         return Err(ApiError { is_outcome_unknown: true, ..closed });
     };
-    match value.get("error") {
-        Some(error) => Err(ApiError::new(error["code"].as_str(), error["message"].as_str())),
-        None => Ok(value),
-    }
+    let Some(error) = value.get("error") else { return Ok(Response { value, text }) };
+    let field = |key| error[key].as_str().unwrap_or_default();
+    Err(ApiError::new(field("code"), field("message")))
 }
 
 /// Sends a request and reads until the server closes the connection.
@@ -73,29 +93,19 @@ fn exchange(mut server: &UnixStream, message: &str) -> io::Result<Vec<u8>> {
 }
 
 /// Encodes an array as base64 of little-endian signed integers of `width` bytes.
-pub(super) fn pack(values: &Json, width: usize) -> Result<Json, ApiError> {
-    let invalid = |value: &Json| {
+pub(super) fn pack(values: &Value, width: usize) -> Result<Value, ApiError> {
+    let invalid = |value: &Value| {
         let message = format!("invalid tensor value: {value} is not a {}-bit integer", 8 * width);
         ApiError::new("invalid_request", message)
     };
-    let Json::Array(values) = values else { return Err(invalid(values)) };
+    let Value::Array(values) = values else { return Err(invalid(values)) };
     let fits = |number: &i64| matches!(number >> (8 * width - 1), 0 | -1);
     let mut bytes = Vec::with_capacity(values.len() * width);
     for value in values {
-        let number = value.as_integer().filter(fits).ok_or_else(|| invalid(value))?;
+        // serde_json reads `-0`, which jq can print, as a float.
+        let number = value.as_i64().or((value == 0.0).then_some(0));
+        let number = number.filter(fits).ok_or_else(|| invalid(value))?;
         bytes.extend_from_slice(&number.to_le_bytes()[..width]);
     }
-    Ok(Json::String(STANDARD.encode(bytes)))
-}
-
-/// Replaces a base64 field of a response with its 16-bit integers.
-pub(super) fn unpack(mut response: Json, key: &str) -> Result<Json, ApiError> {
-    if let Some(field) = response.get_mut(key) {
-        let bytes = STANDARD.decode(field.as_str()).map_err(|error| {
-            ApiError::new("unavailable", format!("the guest API sent an invalid tensor: {error}"))
-        })?;
-        let values = bytes.as_chunks().0.iter().map(|pair| i64::from(i16::from_le_bytes(*pair)));
-        *field = Json::Array(values.map(Json::from).collect());
-    }
-    Ok(response)
+    Ok(Value::String(STANDARD.encode(bytes)))
 }

@@ -1,5 +1,6 @@
-//! Parses arguments with the rules and messages of click.
+//! Parses options and positional arguments, which may come in any order.
 
+use std::borrow::Cow;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::str::FromStr;
@@ -32,7 +33,7 @@ impl Arguments {
     }
 
     fn parse_with(args: &[OsString], options: &[&str], flags: &[&str]) -> Result<Self, Error> {
-        let known = [options, flags, &COMMON_FLAGS].concat();
+        let flags = [flags, &COMMON_FLAGS].concat();
         let mut parsed = Self::default();
         let mut args = args.iter();
         while let Some(arg) = args.next() {
@@ -40,30 +41,22 @@ impl Arguments {
                 parsed.positional.extend(args.by_ref().cloned());
             } else if !is_option(arg) {
                 parsed.positional.push(arg.clone());
-            } else if !arg.as_bytes().starts_with(b"--") {
-                for letter in arg.to_string_lossy().chars().skip(1) {
-                    if !"hqv".contains(letter) {
-                        return usage(format!("no such option '-{letter}'"));
-                    }
-                    parsed.wants_help |= letter == 'h';
-                }
+            } else if flags.iter().any(|flag| arg == flag) {
+                parsed.as_json |= arg == "--json";
+                parsed.wants_help |= arg == "--help";
+            } else if arg.as_bytes()[1..].iter().all(|letter| b"hqv".contains(letter)) {
+                parsed.wants_help |= arg.as_bytes().contains(&b'h');
             } else {
                 let mut parts = arg.as_bytes().splitn(2, |byte| *byte == b'=');
                 let name = String::from_utf8_lossy(parts.next().unwrap_or_default()).into_owned();
-                let value = parts.next().map(OsStr::from_bytes);
-                if options.contains(&name.as_str()) {
-                    let Some(value) = value.or_else(|| args.next().map(OsString::as_os_str)) else {
-                        return usage(format!("option '{name}' requires an argument"));
-                    };
-                    parsed.options.push((name, value.into()));
-                } else if !known.contains(&name.as_str()) {
-                    return Err(unknown("option", &name, &known));
-                } else if value.is_some() {
-                    return usage(format!("option '{name}' does not take a value"));
-                } else {
-                    parsed.as_json |= name == "--json";
-                    parsed.wants_help |= name == "--help";
+                if !options.contains(&name.as_str()) {
+                    return usage(format!("unknown option {arg:?}"));
                 }
+                let value = parts.next().map(OsStr::from_bytes);
+                let Some(value) = value.or_else(|| args.next().map(OsString::as_os_str)) else {
+                    return usage(format!("{name} requires a value"));
+                };
+                parsed.options.push((name, value.into()));
             }
         }
         Ok(parsed)
@@ -74,13 +67,8 @@ impl Arguments {
         self.options.iter().rfind(|(key, _)| key == name).map(|(_, value)| value.as_os_str())
     }
 
-    pub(super) fn check_count(&self, positional_max: usize) -> Result<(), Error> {
-        let extra = self.positional.iter().skip(positional_max);
-        match extra.map(|arg| arg.to_string_lossy()).collect::<Vec<_>>().as_slice() {
-            [] => Ok(()),
-            [one] => usage(format!("got unexpected extra argument ({one})")),
-            many => usage(format!("got unexpected extra arguments ({})", many.join(" "))),
-        }
+    pub(super) fn text(&self, name: &str) -> Option<Cow<'_, str>> {
+        self.option(name).map(OsStr::to_string_lossy)
     }
 }
 
@@ -91,7 +79,8 @@ pub(super) fn after_guest(args: &[OsString]) -> Option<&[OsString]> {
         .then(|| &args[position + 1..])
 }
 
-pub(super) fn number<T: FromStr>(text: &OsStr, name: &str, kind: &str) -> Result<T, Error> {
+/// Parses a number, which may have underscores between its digits.
+pub(super) fn number<T: FromStr>(text: &OsStr) -> Result<T, Error> {
     let text = text.to_string_lossy();
     let has_digit_separators = text.split('_').collect::<Vec<_>>().windows(2).all(|pair| {
         pair[0].ends_with(|c: char| c.is_ascii_digit())
@@ -99,32 +88,8 @@ pub(super) fn number<T: FromStr>(text: &OsStr, name: &str, kind: &str) -> Result
     });
     match text.trim().replace('_', "").parse() {
         Ok(value) if has_digit_separators => Ok(value),
-        _ => usage(format!("invalid value for '{name}': '{text}' is not a valid {kind}")),
+        _ => usage(format!("invalid number {text:?}")),
     }
-}
-
-/// Returns the error for an unknown option or command, with the most similar known name.
-pub(super) fn unknown(kind: &str, name: &str, known: &[&str]) -> Error {
-    let score = |other: &&str| {
-        let common = common_length(name.as_bytes(), other.as_bytes());
-        200 * common / (name.len() + other.len())
-    };
-    let closest = known.iter().copied().max_by_key(score).filter(|other| score(other) >= 60);
-    let suggestion = closest.map(|other| format!(". Did you mean '{other}'?")).unwrap_or_default();
-    Error::Usage(format!("no such {kind} '{name}'{suggestion}"))
-}
-
-/// Returns the length of the longest common subsequence.
-fn common_length(first: &[u8], second: &[u8]) -> usize {
-    let mut row = vec![0; second.len() + 1];
-    for left in first {
-        let mut diagonal = 0;
-        for (index, right) in second.iter().enumerate() {
-            let length = if left == right { diagonal + 1 } else { row[index].max(row[index + 1]) };
-            diagonal = std::mem::replace(&mut row[index + 1], length);
-        }
-    }
-    row[second.len()]
 }
 
 fn is_option(arg: &OsStr) -> bool {

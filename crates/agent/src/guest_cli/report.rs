@@ -6,10 +6,11 @@ use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixDatagram;
 
-use super::api::{self, ApiError};
+use serde_json::{Value, json};
+
+use super::Error;
+use super::api::{self, ApiError, Response};
 use super::arguments::Arguments;
-use super::json::Json;
-use super::{Error, text};
 
 /// The line limit plus one byte, so that the node can detect oversized lines.
 const SENT_BYTES_MAX: usize = 4_097;
@@ -18,7 +19,7 @@ const RESULTS_PER_REQUEST: usize = 10;
 const SHORT_RESULTS_PER_REQUEST: usize = 256;
 const SHORT_RESULT_CHARS: usize = 64;
 
-pub(super) fn report(arguments: &Arguments) -> Result<Json, Error> {
+pub(super) fn report(arguments: &Arguments) -> Result<Response, Error> {
     let mut reporter = Reporter { datagrams: env::var_os("MAXWELL_GUEST"), ..Reporter::default() };
     if reporter.datagrams.is_none() && api::socket_path().is_none() {
         return Err(Error::Failed {
@@ -32,11 +33,8 @@ pub(super) fn report(arguments: &Arguments) -> Result<Json, Error> {
     } else {
         reporter.submit(arguments.positional.iter().map(|line| line.as_bytes()))?;
     }
-    Ok(Json::object([
-        ("submitted", Json::Integer(reporter.submitted.to_string())),
-        ("earned_credits", reporter.earned_credits.into()),
-        ("claims", Json::Array(reporter.claims)),
-    ]))
+    let Reporter { submitted, earned_credits, claims, .. } = reporter;
+    Ok(json!({"submitted": submitted, "earned_credits": earned_credits, "claims": claims}).into())
 }
 
 #[derive(Default)]
@@ -44,7 +42,7 @@ struct Reporter {
     datagrams: Option<OsString>,
     submitted: usize,
     earned_credits: i64,
-    claims: Vec<Json>,
+    claims: Vec<Value>,
 }
 
 impl Reporter {
@@ -54,7 +52,7 @@ impl Reporter {
         let mut pending = Vec::new();
         loop {
             let count = io::stdin().read(&mut buffer).map_err(|error| Error::Failed {
-                message: format!("cannot read standard input: {}", text::reason(&error)),
+                message: format!("cannot read standard input: {error}"),
                 hint: "pass the results as arguments or through a pipe",
             })?;
             if count == 0 {
@@ -80,10 +78,7 @@ impl Reporter {
             Some(path) if !error.is_outcome_unknown => {
                 let remaining = lines.get(self.submitted - before..).unwrap_or_default();
                 send_datagrams(path, remaining).map_err(|error| Error::Failed {
-                    message: format!(
-                        "failed to send results to the node: {}",
-                        text::reason(&error)
-                    ),
+                    message: format!("failed to send results to the node: {error}"),
                     hint: "report results before the submitted command exits",
                 })?;
                 self.submitted = before + lines.len();
@@ -102,12 +97,11 @@ impl Reporter {
         let is_short = results.iter().all(|result| result.chars().count() <= SHORT_RESULT_CHARS);
         let size = if is_short { SHORT_RESULTS_PER_REQUEST } else { RESULTS_PER_REQUEST };
         for batch in results.chunks(size) {
-            let batch = Json::Array(batch.iter().cloned().map(Json::String).collect());
-            let response = api::request("report", Some(&Json::object([("results", batch)])))?;
-            let count = |key| response[key].as_integer().unwrap_or(0);
+            let response = api::request("report", Some(&json!({"results": batch})))?.value;
+            let count = |key| response[key].as_i64().unwrap_or(0);
             self.submitted += usize::try_from(count("submitted")).unwrap_or(0);
             self.earned_credits = self.earned_credits.saturating_add(count("earned_credits"));
-            self.claims.extend_from_slice(response["claims"].as_array());
+            self.claims.extend(response["claims"].as_array().into_iter().flatten().cloned());
         }
         Ok(())
     }
