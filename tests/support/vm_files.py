@@ -86,14 +86,19 @@ class Guest:
         self._agent.stdin.writelines(self.transfer.outgoing())
         self.sync()
 
-    def sync(self) -> int:
-        """Applies a change set and returns its length."""
+    def request_changes(self, until):
+        """Yields the pieces of a change set until `until()` is true."""
         self._agent.stdin.write(b"s")
         self._agent.stdin.flush()
-        length, before = 0, self.transfer.completed
-        while self.transfer.completed == before:
+        while not until():
             data = self._agent.stdout.read1()
             assert data, "the agent has exited"
+            yield data
+
+    def sync(self) -> int:
+        """Applies a change set and returns its length."""
+        length, before = 0, self.transfer.completed
+        for data in self.request_changes(until=lambda: self.transfer.completed > before):
             length += len(data)
             self.transfer.feed(data)
         return length
