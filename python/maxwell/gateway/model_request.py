@@ -95,14 +95,22 @@ class ModelRequest(msgspec.Struct, kw_only=True):
         return any(attempt.model != self.model for attempt in self.attempts)
 
 
-def parse_request(api: ApiAdapter, data: bytes, model: str | None = None) -> ModelRequest:
-    """Parses a request body; `model` is the name in the URL, if there is one.
+def parse_request(
+    api: ApiAdapter, data: bytes, model: str | None = None, decoded: Json | None = None
+) -> ModelRequest:
+    """Parses a request body.
+
+    Args:
+        api: the endpoint's protocol adapter.
+        data: the body as received.
+        model: the name in the URL, if there is one.
+        decoded: the JSON object in `data`, if the caller has it. The result takes it over.
 
     Raises:
         Refusal: the request is invalid, or its cost has no upper bound.
     """
     try:
-        body = msgspec.json.decode(data, type=Json)
+        body = decoded or msgspec.json.decode(data, type=Json)
         text = msgspec.json.encode(body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise Refusal("request", f"the request is not a JSON object: {error}") from error

@@ -15,7 +15,7 @@ from maxwell.gateway.environment import KEY_PREFIX
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.free_calls import forward_free
 from maxwell.gateway.http_helpers import KEY_HEADERS, read_request, refusal_response
-from maxwell.gateway.json_values import as_object, as_text, decode
+from maxwell.gateway.json_values import Json, as_object, as_text, decode
 from maxwell.gateway.model_rate_lookup import Tariff
 from maxwell.gateway.model_request import parse_request
 from maxwell.gateway.model_servers.metered_call import ModelServerCall
@@ -110,29 +110,30 @@ class Server:
                 return response
         if route.is_free:
             return await forward_free(request, route._replace(key=key), self._upstream(route))
-        data = b""
+        body: Json = {}
         try:
             data = await read_request(request)
-            return await self._call(request, route, data, account)
+            body = as_object(decode(data))
+            return await self._call(request, route, data, body, account)
         except Refusal as refusal:
             # Budget denials and provider failures are already recorded.
             if not (refusal.is_recorded or refusal.kind == "purse" or refusal.may_retry):
-                self._record_rejection(route, data, refusal)
+                self._record_rejection(route, body, refusal)
             raise
 
     async def _call(
-        self, request: web.BaseRequest, route: Route, data: bytes, account: Account
+        self, request: web.BaseRequest, route: Route, data: bytes, body: Json, account: Account
     ) -> web.StreamResponse:
-        if route.api is None and self._registered_model(route, data) is None:
+        if route.api is None and self._registered_model(route, body) is None:
             endpoint = f"{request.method} {route.path[:200]}"
             raise Refusal("unknown", f"{endpoint} is not served by Maxwell's gateway: {SERVED}")
         if self._transformers is not None:
-            response = await self._transformers.call(request, route, data, account.purse)
+            response = await self._transformers.call(request, route, body, len(data), account.purse)
             if response is not None:
                 return response
         assert route.api is not None, "BUG: a registered model's request was not handled"
         upstream = self._upstream(route)
-        parsed = parse_request(route.api, data, route.model)
+        parsed = parse_request(route.api, data, route.model, body)
         if upstream.has_deployments and any(account.requires):
             error = await identify_deployment(
                 request, route, parsed.model, upstream, self._budget_client, account.purse
@@ -165,14 +166,14 @@ class Server:
             )
         return self._upstreams[route.provider]
 
-    def _registered_model(self, route: Route, data: bytes) -> str | None:
-        return None if self._transformers is None else self._transformers.served_name(route, data)
+    def _registered_model(self, route: Route, body: Json) -> str | None:
+        return None if self._transformers is None else self._transformers.served_name(route, body)
 
-    def _record_rejection(self, route: Route, data: bytes, refusal: Refusal) -> None:
+    def _record_rejection(self, route: Route, body: Json, refusal: Refusal) -> None:
         """Records on the bill a request that was rejected before funds were reserved."""
-        model = route.model or as_text(as_object(decode(data)).get("model")) or route.path
+        model = route.model or as_text(body.get("model")) or route.path
         provider = route.provider or "unknown"
-        if (registered := self._registered_model(route, data)) is not None:
+        if (registered := self._registered_model(route, body)) is not None:
             provider, model = REGISTERED_PROVIDER, registered
         self._budget_client.refused(
             CallRecord(

@@ -85,7 +85,7 @@ class TransformerService:
         return None if model is None else json_response(model_object(model))
 
     async def call(
-        self, request: web.BaseRequest, route: Route, data: bytes, purse: int
+        self, request: web.BaseRequest, route: Route, body: Json, size_bytes: int, purse: int
     ) -> web.StreamResponse | None:
         """Runs and bills a request; returns None if it is for another provider's model.
 
@@ -95,14 +95,13 @@ class TransformerService:
         if route.provider != OPENAI:
             return None
         if self._openai is None:
-            _check_size(data)
-        body = as_object(decode(data))
+            _check_size(size_bytes)
         name = route.model or as_text(body.get("model"))
         if not name:
             raise Refusal("request", "the request is not a JSON object that names a model")
         if (model := self._find(name)) is None:
             return None
-        _check_size(data)
+        _check_size(size_bytes)
         if route.api is CHAT:
             validated = request_validation.parse_chat(body, model)
         elif route.api is EMBEDDINGS:
@@ -123,11 +122,11 @@ class TransformerService:
                 pool=self._pool,
             ).run(purse)
 
-    def served_name(self, route: Route, data: bytes) -> str | None:
+    def served_name(self, route: Route, body: Json) -> str | None:
         """Returns the name of the registered model that a request selects, if any."""
         if route.provider != OPENAI:
             return None
-        model = self._by_id.get(route.model or as_text(as_object(decode(data)).get("model")))
+        model = self._by_id.get(route.model or as_text(body.get("model")))
         return None if model is None else model.name
 
     def close(self) -> None:
@@ -152,6 +151,6 @@ class TransformerService:
         return []
 
 
-def _check_size(data: bytes) -> None:
-    if len(data) > (limit := request_validation.REQUEST_BYTES_MAX):
+def _check_size(size_bytes: int) -> None:
+    if size_bytes > (limit := request_validation.REQUEST_BYTES_MAX):
         raise Refusal("size", f"requests to registered models are limited to {limit >> 20} MiB")
