@@ -95,6 +95,22 @@ def print_proofs_left(count: int | None) -> None:
         print_note(f"weights hidden; {format_count(count, 'proof')} left before a refresh")
 
 
+def is_onnx_file(reference: str) -> bool:
+    """Returns whether a MODEL argument names a file instead of a stored model."""
+    return reference.endswith(".onnx") or Path(reference).is_file()
+
+
+def is_transformer(reference: str) -> bool:
+    """Returns whether MODEL is a transformer; raises MX1707 for an unknown name or digest."""
+    from maxwell.proofs.model_store import ModelStore
+    from maxwell.proofs.transformers.registration import is_source
+
+    if is_source(reference):
+        return True
+    store = ModelStore()
+    return not is_onnx_file(reference) and store.is_transformer(store.find_all(reference)[0])
+
+
 def import_model(
     stages: Stages,
     file: Path,
@@ -287,11 +303,9 @@ def inspect(
     from maxwell.cli.ui.model_inspect_output import inspection, inspection_view
     from maxwell.proofs import native_backend
     from maxwell.proofs.model_store import ModelStore
-    from maxwell.proofs.transformers.registration import is_source
 
     store = ModelStore()
-    is_file = file.endswith(".onnx") or Path(file).is_file()
-    if is_source(file) or (not is_file and store.is_transformer(store.find(file))):
+    if is_transformer(file):
         from maxwell.cli.commands.model_transformer import inspect_transformer
 
         reject_options(
@@ -300,7 +314,7 @@ def inspect(
         )
         inspect_transformer(store, file, json=json)
         return 0
-    if is_file:
+    if is_onnx_file(file):
         stages = Stages(settings)
         network = import_model(
             stages, Path(file), calibration, percentile, per_tensor, rescale_dead_channels

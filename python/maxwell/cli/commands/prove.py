@@ -11,6 +11,8 @@ import click
 from maxwell.cli.commands.model import (
     import_model,
     import_options,
+    is_onnx_file,
+    is_transformer,
     print_proofs_left,
     quantisation_options,
     security_option,
@@ -118,7 +120,7 @@ def command(
     bound_to = parse_hex(context, "--context")
     sampling = {"--temperature": temperature or None, "--top-p": top_p, "--top-k": top_k}
     _reject_unsupported(sampling, sample_layers=sample_layers is not None)
-    if _is_transformer(model):
+    if is_transformer(model):
         from maxwell.cli.commands.prove_transformer import prove_transformer
 
         if hide_input:
@@ -218,19 +220,6 @@ def _reject_unsupported(sampling: dict[str, float | None], *, sample_layers: boo
         )
 
 
-def _is_transformer(reference: str) -> bool:
-    """Returns whether MODEL is a transformer; raises MX1707 for an unknown name or digest."""
-    from maxwell.proofs.model_store import ModelStore
-    from maxwell.proofs.transformers.registration import is_source
-
-    if is_source(reference):
-        return True
-    if reference.endswith(".onnx") or Path(reference).is_file():
-        return False
-    store = ModelStore()
-    return store.is_transformer(store.find_all(reference)[0])
-
-
 def _check_default_opening_path(secret: Path) -> None:
     """Checks that writing an opening file to `secret` would not overwrite an unrelated file.
 
@@ -304,7 +293,7 @@ def _resolve_model(
     store = ModelStore()
     path = Path(reference)
     digest = None
-    if not (reference.endswith(".onnx") or path.is_file()):
+    if not is_onnx_file(reference):
         digest = store.find(reference, hiding=zk, security=security)
         store.check_settings(digest, hiding=zk, security=security)
     elif import_args == (None, None, False, False):
