@@ -10,7 +10,7 @@ import msgspec
 from maxwell.cli.commands.why import chosen_run
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import print_hint, print_note, printable
-from maxwell.cli.ui.transformer_proof_output import print_json
+from maxwell.cli.ui.transformer_proof_output import print_json, quote_lines
 from maxwell.errors import ConfigError, choices_hint
 from maxwell.observe.paid_replies import node_event_logs, read_paid_replies
 from maxwell.records.json_integers import to_json
@@ -42,11 +42,10 @@ def command(settings: Settings, *, directory: Path | None, reward: str | None, j
         if json:
             print_json(to_json(msgspec.structs.asdict(reply)))
             continue
-        # Indentation keeps a reply from imitating the heading of another one.
         text = (
             f"{reply.reward}, line {reply.line}: {reply.label}; paid "
             f"{format_energy(reply.paid_credits)} to {reply.process}\n"
-            f"{_quote(reply.prompt, '  > ')}\n{_quote(reply.reply, '  | ')}\n"
+            f"{quote_lines(reply.prompt, '  > ')}\n{quote_lines(reply.reply)}\n"
         )
         click.echo(printable(text))
     if reward is not None and rewards and not count:
@@ -57,7 +56,3 @@ def command(settings: Settings, *, directory: Path | None, reward: str | None, j
         if records is not None:
             print_hint("in a cluster, only the node that owns a reward records its replies")
     return 0
-
-
-def _quote(text: str, prefix: str) -> str:
-    return "\n".join(prefix + line for line in printable(text).split("\n"))

@@ -92,6 +92,10 @@ def count_tokens(count: int) -> str:
     return format_count(count, "token")
 
 
-def _block(title: str, text: str) -> list[str]:
+def quote_lines(text: str, prefix: str = "  | ") -> str:
     """Quotes every line, so that the text cannot imitate the fields around it."""
-    return [f"{title}:", *(f"  | {line}" for line in printable(text).split("\n"))]
+    return "\n".join(prefix + line for line in printable(text).split("\n"))
+
+
+def _block(title: str, text: str) -> list[str]:
+    return [f"{title}:", quote_lines(text)]
