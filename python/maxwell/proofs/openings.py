@@ -17,6 +17,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, Protocol
 
 from maxwell.errors import ProofError
+from maxwell.units import format_count
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -72,6 +73,11 @@ def refresh_reserve(total: int) -> int:
 def proofs_left(openings: Openings) -> int:
     """Returns how many more proofs a weight commitment allows before it must be replaced."""
     return max(0, openings.total - openings.used() - refresh_reserve(openings.total))
+
+
+def format_proofs_left(count: int) -> str:
+    """Formats the result of `proofs_left`."""
+    return f"{format_count(count, 'proof')} left"
 
 
 def check_proof_allowed(openings: Openings, digest: str) -> None:

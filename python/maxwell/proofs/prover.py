@@ -14,7 +14,7 @@ from maxwell.proofs.importer import Network, load_onnx
 from maxwell.proofs.input_commitment_secret import InputOpening
 from maxwell.proofs.model import BATCH_MAX
 from maxwell.proofs.model_store import ModelStore
-from maxwell.proofs.openings import TOTAL_DEFAULT, opened_before, proofs_left
+from maxwell.proofs.openings import TOTAL_DEFAULT, format_proofs_left, opened_before, proofs_left
 from maxwell.proofs.profiles import SECURITY_DEFAULT, check_security
 from maxwell.proofs.proof import Proof
 from maxwell.proofs.weight_commitment_state import HidingCommitment, encode_lineage, first_header
@@ -308,7 +308,7 @@ class Model:
             ("input", f"{model.input_shape} in {model.input_range}"),
             ("output", f"{self.network.output_shape}"),
             ("multiplications", f"{model.macs():,}"),
-            ("weights hidden", f"{self.proofs_left} proofs left" if self.hiding else "no"),
+            ("weights hidden", format_proofs_left(self.proofs_left or 0) if self.hiding else "no"),
             ("security", f"{self.security} bits"),
             ("calibration", self.network.calibration),
         ]

@@ -20,9 +20,14 @@ from maxwell.cli.ui.console import (
 )
 from maxwell.cli.ui.stage_progress import Stages
 from maxwell.errors import ProofError
-from maxwell.proofs.openings import TOTAL_DEFAULT, TOTAL_TRANSFORMER_DEFAULT, proofs_left
+from maxwell.proofs.openings import (
+    TOTAL_DEFAULT,
+    TOTAL_TRANSFORMER_DEFAULT,
+    format_proofs_left,
+    proofs_left,
+)
 from maxwell.proofs.profiles import SECURITY_DEFAULT, SECURITY_LEVELS
-from maxwell.units import format_bytes, format_count
+from maxwell.units import format_bytes
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -92,7 +97,7 @@ def security_option(
 def print_proofs_left(count: int | None) -> None:
     """Prints how many proofs a commitment to hidden weights allows; nothing for public weights."""
     if count is not None:
-        print_note(f"weights hidden; {format_count(count, 'proof')} left before a refresh")
+        print_note(f"weights hidden; {format_proofs_left(count)} before a refresh")
 
 
 def is_onnx_file(reference: str) -> bool:
@@ -363,8 +368,8 @@ def list_models(settings: Settings, *, json: bool) -> int:
         kind = ""
         if about.hiding:
             openings = store.openings(digest)
-            left = "unknown" if openings is None else format_count(proofs_left(openings), "proof")
-            kind = f"weights hidden, {left} left"
+            left = "unknown left" if openings is None else format_proofs_left(proofs_left(openings))
+            kind = f"weights hidden, {left}"
         bits = f"{store.security(digest)} bits"
         if isinstance(about, ModelMetadata):
             size = f"{about.macs:,} multiplications"

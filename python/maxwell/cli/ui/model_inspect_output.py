@@ -8,10 +8,9 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from maxwell.proofs.model import NAMES, op_macs
-from maxwell.proofs.openings import proofs_left
+from maxwell.proofs.openings import format_proofs_left, proofs_left
 from maxwell.proofs.profiles import profile_of
 from maxwell.proofs.range_analysis import FIELD_BOUND
-from maxwell.units import format_count
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -156,8 +155,8 @@ def inspection_view(data: Inspection) -> RenderableType:
 def _profile(data: Inspection) -> str:
     if data.openings is None:
         return data.profile or "unknown"
-    left = format_count(data.proofs_left or 0, "proof")
-    return f"{data.profile}; {left} left, {data.openings} openings in total"
+    left = format_proofs_left(data.proofs_left or 0)
+    return f"{data.profile}; {left}, {data.openings} openings in total"
 
 
 def _shape(shape: tuple[int, ...]) -> str:

@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.cli.ui.console import printable
+from maxwell.proofs.openings import format_proofs_left
 from maxwell.proofs.profiles import Profile
 from maxwell.proofs.transformers.manifest import ModelSummary
-from maxwell.units import format_bytes, format_count
+from maxwell.units import format_bytes
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -81,8 +82,8 @@ def inspection_view(data: TransformerInspection) -> RenderableType:
 
     profile = data.profile
     if data.proofs_left is not None:
-        left = format_count(data.proofs_left, "proof")
-        profile = f"{profile}; {left} left, {data.openings} openings in total"
+        left = format_proofs_left(data.proofs_left)
+        profile = f"{profile}; {left}, {data.openings} openings in total"
     disk = None if data.disk_bytes is None else f"{format_bytes(data.disk_bytes)} in {data.folder}"
     rows = [
         ("model", data.name),
