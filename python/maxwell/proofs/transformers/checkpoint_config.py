@@ -7,23 +7,22 @@ from typing import TYPE_CHECKING, Final, get_args
 import msgspec
 
 from maxwell.proofs.transformers.checkpoint_files import JsonObject, as_list, as_object, quote
+from maxwell.proofs.transformers.limits import (
+    CONTEXT_LENGTH_MAX,
+    END_TOKENS_MAX,
+    HEAD_SIZE_MAX,
+    HEADS_MAX,
+    HIDDEN_MAX,
+    LAYERS_MAX,
+    VOCABULARY_MAX,
+    WEIGHTS_MAX,
+    WIDTH_MAX,
+)
 from maxwell.proofs.transformers.manifest import Activation, Family
 from maxwell.proofs.transformers.rope_frequencies import Llama3Scaling, rope_frequencies
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
-
-# The limits of docs/reference/transformer-model.md. The native module enforces them too, but it
-# stops at the first violation and runs only after the download.
-VOCABULARY_MAX: Final = 1 << 18
-CONTEXT_LENGTH_MAX: Final = 8192
-WIDTH_MAX: Final = 2048
-HEADS_MAX: Final = 64
-HEAD_SIZE_MAX: Final = 256
-HIDDEN_MAX: Final = 16384
-LAYERS_MAX: Final = 128
-WEIGHTS_MAX: Final = 1 << 31
-END_TOKENS_MAX: Final = 16
 
 _ACTIVATIONS: Final[Mapping[str, Activation]] = {
     "gelu": "gelu",

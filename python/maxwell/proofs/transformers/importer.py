@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.errors import ProofError
-from maxwell.proofs.transformers.checkpoint_config import LAYERS_MAX, parse_config, parse_end_tokens
+from maxwell.proofs.transformers.checkpoint_config import parse_config, parse_end_tokens
 from maxwell.proofs.transformers.checkpoint_files import (
     DirectoryFiles,
     check_free_space,
@@ -20,6 +20,7 @@ from maxwell.proofs.transformers.checkpoint_files import (
 from maxwell.proofs.transformers.checkpoint_weights import map_weights
 from maxwell.proofs.transformers.embedding_config import read_output_config
 from maxwell.proofs.transformers.hub_files import HUB_PREFIX, HubFiles
+from maxwell.proofs.transformers.limits import LAYERS_MAX
 from maxwell.proofs.transformers.manifest import (
     ARCHITECTURE_FILE,
     CHAT_TEMPLATE_FILE,

@@ -10,11 +10,12 @@ import struct
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Literal, cast
+from typing import TYPE_CHECKING, Literal, cast
 
 import maxwell._native as native
 from maxwell.errors import ProofError
 from maxwell.proofs import native_backend, proof_file
+from maxwell.proofs.transformers.limits import CONTEXT_LENGTH_MAX
 from maxwell.proofs.transformers.native_backend import parse_header, verification_errors
 from maxwell.proofs.transformers.text_codec import TextCodec
 from maxwell.proofs.weight_commitment_state import check_identity, decode_lineage, first_header
@@ -28,9 +29,6 @@ if TYPE_CHECKING:
     from maxwell.proofs.transformers.manifest import Architecture, Manifest
     from maxwell.proofs.transformers.model import TransformerModel
     from maxwell.proofs.transformers.native_backend import Header
-
-POSITIONS_MAX: Final = 8_192
-"""The largest context of the model format, which also bounds the length of an embedding."""
 
 StopReason = Literal["end_token", "max_tokens"]
 
@@ -248,8 +246,8 @@ class TransformerProof:
             raise proof_file.malformed(path, "expected a transformer proof, not an ONNX proof")
         blobs = cast("Mapping[str, bytes]", values)
         max_tokens = cast("int", values.get("max_tokens", 0))
-        if "max_tokens" in values and not 1 <= max_tokens <= POSITIONS_MAX:
-            raise proof_file.malformed(path, f"max_tokens is not from 1 to {POSITIONS_MAX:,}")
+        if "max_tokens" in values and not 1 <= max_tokens <= CONTEXT_LENGTH_MAX:
+            raise proof_file.malformed(path, f"max_tokens is not from 1 to {CONTEXT_LENGTH_MAX:,}")
         return cls(
             header=blobs["header"],
             prompt_tokens=_unpack("I", blobs, "prompt", path),
@@ -286,6 +284,6 @@ def _unpack(code: str, blobs: Mapping[str, bytes], name: str, path: Path | None)
     if name not in blobs:
         return ()
     count, rest = divmod(len(blobs[name]), struct.calcsize(f"<{code}"))
-    if rest or not 1 <= count <= POSITIONS_MAX:
+    if rest or not 1 <= count <= CONTEXT_LENGTH_MAX:
         raise proof_file.malformed(path, f"{name} has an invalid size")
     return struct.unpack(f"<{count}{code}", blobs[name])

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import ProofError
 from maxwell.proofs.optional_imports import import_optional
+from maxwell.proofs.transformers.limits import CONTEXT_LENGTH_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 
 TEXT_BYTES_MAX: Final = 1 << 20
 """Size limit for a prompt: 128 bytes for each of the 8,192 positions of the largest context."""
-MESSAGES_MAX: Final = 8_192
+MESSAGES_MAX: Final = CONTEXT_LENGTH_MAX
 """Each message takes at least one position."""
 TOKENIZER_BYTES_MAX: Final = 64 << 20
 """Size limit for `tokenizer.json`: 256 bytes for each of 2^18 tokens."""
