@@ -31,39 +31,58 @@ def check_accounting(
         discounts_ppm: the evacuation discount of the remote jobs on each node, by node name.
         full_price: the names of the jobs that were not evacuated, and so get no discount.
     """
-    supplies = {member.name: _settled(member) for member in members}
+    # A node is idle for good only once no peer has a reservation for a job that it could run.
+    for member in members:
+        await_true(f"{member.name} has paid all", lambda m=member: _has_paid(m))
+    for member in members:
+        await_true(f"{member.name} is idle", lambda m=member: not m.client.supply().leased_credits)
+    supplies = {member.name: member.client.supply() for member in members}
     receipts: dict[str, list[Receipt]] = {}
     for member in members:
         member.stop()
         result = maxwell("audit", str(member.state), cwd=directory)
         assert result.code == 0, result.err
         receipts[member.name] = list(_final_receipts(member.state))
-    for name, (burned, expired) in supplies.items():
+    for name, supply in supplies.items():
         used = [
-            receipt.energy("energy_uj") - receipt.energy("uncollected_uj")
+            (receipt.identity.name, receipt.energy("energy_uj") - receipt.energy("uncollected_uj"))
             for receipt in receipts[name]
         ]
-        assert sum(used) == burned, f"{name} has burned other credits than its jobs joules"
+        _check_total(f"{name} has burned", supply.burned_credits, used, receipts)
         remote_costs = [
-            _paid(
-                receipt, 0 if receipt.identity.name in full_price else discounts_ppm.get(other, 0)
+            (
+                f"{receipt.identity.name} on {other}",
+                _paid(
+                    receipt,
+                    0 if receipt.identity.name in full_price else discounts_ppm.get(other, 0),
+                ),
             )
             for other, found in receipts.items()
             if other != name
             for receipt in found
             if receipt.identity.name in homes.get(name, ())
         ]
-        assert sum(remote_costs) == expired, f"{name} has not paid what its jobs cost elsewhere"
+        _check_total(f"{name} has paid its peers", supply.expired_credits, remote_costs, receipts)
 
 
-def _settled(member: Member) -> tuple[int, int]:
-    """Waits for reservations to settle; returns credits burned and paid for remote jobs."""
-    await_true(
-        f"{member.name} has paid all",
-        lambda: (found := member.client.supply()).granted_credits == found.leased_credits == 0,
-    )
+def _has_paid(member: Member) -> bool:
     supply = member.client.supply()
-    return supply.burned_credits, supply.expired_credits
+    return supply.granted_credits == supply.leased_credits == 0
+
+
+def _check_total(
+    what: str, credits: int, costs: list[tuple[str, int]], receipts: Mapping[str, list[Receipt]]
+) -> None:
+    total = sum(cost for _, cost in costs)
+    listing = "\n".join(
+        f"  {receipt.identity.name} on {node}: {receipt.ending}, "
+        f"{receipt.energy('energy_uj')} µJ, {_paid(receipt, 0)} credits"
+        for node, found in receipts.items()
+        for receipt in found
+    )
+    assert credits == total, (
+        f"{what} {credits} credits, but its jobs cost {total}: {costs}\nAll receipts:\n{listing}"
+    )
 
 
 def _final_receipts(state: Path) -> Iterator[Receipt]:

@@ -47,7 +47,11 @@ def test_jobs_pause_until_quorum_recovers(tmp_path: Path) -> None:
             "the jobs resume", lambda: all(job.length > lengths[n] for n, job in jobs.items())
         )
         await_true("c takes jobs", lambda: accepts_job(c, "late"))
-        assert {p.name: (p.node, p.pid) for p in b.client.processes()} == before
+        # A submission that timed out may still be stored, and run until its home node cancels it.
+        await_true(
+            "only the original jobs run",
+            lambda: {p.name: (p.node, p.pid) for p in b.client.processes()} == before,
+        )
         for name, job in jobs.items():
             a.client.process(name).kill()
             assert len(job.attempts) == 1
