@@ -2,15 +2,52 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from random import Random
+from types import SimpleNamespace
 from typing import Any, cast
+
+from msgspec.structs import replace
 
 from cluster.simulation import FakeStore
 from maxwell.cluster.core import actions
 from maxwell.cluster.core.reconciler import Reconciler
 from maxwell.cluster.core.state_schema import JobRow, NodeRow
+from maxwell.cluster.jobs.remote_billing import RemoteBilling
 from maxwell.cluster.member import Member
+from maxwell.daemon.rpc import messages
+from maxwell.errors import InsufficientEnergy
+
+
+class FakeEngine:
+    """A fake engine that handles only grant requests.
+
+    Attributes:
+        open_grants: IDs of outstanding grants.
+        charged: the credits that have been paid for remote jobs.
+    """
+
+    def __init__(self) -> None:
+        self.open_grants: set[str] = set()
+        self.charged = 0
+        self._grant_count = 0
+
+    async def request(self, message: object, _: type[object]) -> Any:
+        match message:
+            case messages.MakeGrant(account="empty"):
+                raise InsufficientEnergy("insufficient funds")
+            case messages.MakeGrant():
+                self._grant_count += 1
+                grant = SimpleNamespace(id=f"grant-{self._grant_count}")
+                self.open_grants.add(grant.id)
+                return SimpleNamespace(made=SimpleNamespace(grant=grant))
+            case messages.ExtendGrant(grant):
+                return SimpleNamespace(grants=[grant] if grant in self.open_grants else [])
+            case messages.Settle(grant, credits) if grant in self.open_grants:
+                self.open_grants.remove(grant)
+                self.charged += credits
+        return None
 
 
 class FakeMember:
@@ -20,7 +57,6 @@ class FakeMember:
         delayed_writes: writes delayed until the store recovers.
         recovers_at_ms: when the store recovers.
         pinned_names: names of pinned processes.
-        open_grants: IDs of outstanding grants.
     """
 
     name = "a"
@@ -35,9 +71,11 @@ class FakeMember:
         self.clock_ms = 0
         self.recovers_at_ms, self.buffers_writes = recovers_at_ms, buffers_writes
         self.delayed_writes: list[actions.WriteJob] = []
-        self.open_grants: set[str] = set()
         self.pinned_names: set[str] = set()
-        self.grant_count = 0
+        self.relay = SimpleNamespace(is_connected=True)
+        self.engine = FakeEngine()
+        self.open_grants = self.engine.open_grants
+        self.billing = RemoteBilling(self.member, cast("Any", self.engine))
 
     @property
     def member(self) -> Member:
@@ -47,24 +85,21 @@ class FakeMember:
     def jobs(self) -> dict[str, JobRow]:
         return self.reconciler.jobs
 
-    @property
-    def billing(self) -> Any:
-        return self
-
     def now_ms(self) -> int:
         return self.clock_ms
 
     async def is_live(self, name: str) -> bool:
         return name in self.pinned_names
 
-    async def reserve(self, account: str, credits: int) -> str:
-        del account, credits
-        self.grant_count += 1
-        self.open_grants.add(f"grant-{self.grant_count}")
-        return f"grant-{self.grant_count}"
+    def wake(self) -> None:
+        pass
 
-    async def release(self, grant: str) -> None:
-        self.open_grants.discard(grant)
+    async def invalidate_writes(self, name: str) -> None:
+        if self.clock_ms >= self.recovers_at_ms:
+            row, last = self.jobs.get(name), self.reconciler.revision_of(name)
+            if self.store.rows.get(("job", name), (None, 0))[1] == last:
+                self.store.revision += 1
+                self.store.rows["job", name] = (cast("Any", row), self.store.revision)
 
     async def write(self, action: actions.WriteJob) -> int | None:
         revision = None
@@ -88,5 +123,22 @@ class FakeMember:
             self.store.write("job", action.row, action.last)
         self.delayed_writes.clear()
         for (_, name), (row, revision) in self.store.rows.items():
-            assert isinstance(row, JobRow)
+            assert isinstance(row, JobRow | None)
             self.reconciler.on_job_update(name, row, revision, self.clock_ms)
+
+    def replace_row(self, name: str, **changes: Any) -> None:
+        """Changes a stored job as a peer would, without telling the reconciler."""
+        row, revision = self.store.rows["job", name]
+        self.store.write("job", replace(row, **changes), revision)
+
+    def run_billing_pass(self) -> None:
+        """Runs one billing pass, and stores and delivers the changes that it causes."""
+
+        async def once() -> None:
+            await self.billing.poll()
+            for action in self.reconciler.reconcile(self.clock_ms):
+                if isinstance(action, actions.WriteJob):
+                    await self.write(action)
+
+        asyncio.run(once())
+        self.deliver_updates()

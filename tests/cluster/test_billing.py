@@ -1,84 +1,110 @@
-"""The reservation for a job's next attempt survives a JetStream rollback."""
+"""Every remote attempt is paid for, and every unused reservation is refunded."""
 
 from __future__ import annotations
 
 import asyncio
-from types import SimpleNamespace
-from typing import Any, cast
+from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from cluster.fake_member import FakeMember
-from maxwell.cluster.core.state_schema import JobRow
-from maxwell.cluster.jobs.remote_billing import Bill, RemoteBilling
-from maxwell.daemon.http.engine_client import EngineClient
-from maxwell.daemon.rpc import messages
-from maxwell.errors import InsufficientEnergy
+from maxwell.cluster.core.actions import WriteJob
+from maxwell.cluster.core.reconciler import Reconciler
+from maxwell.cluster.core.state_schema import JobRow, RemoteAttempt
+from maxwell.cluster.http.fund import JobFunding
+from maxwell.cluster.jobs.remote_billing import Bill
+from maxwell.errors import NodeError
+
+RESTARTABLE = JobRow(name="rep", id="one", home="a", work="{}", restart="lost", state="running")
+ON_B = replace(
+    RESTARTABLE, restart="never", node="b", fence=1, lives=(RemoteAttempt("b", 1, "first"),)
+)
 
 
-class FakeEngine:
-    """A fake engine that handles only grant requests."""
-
-    def __init__(self, home: FakeMember) -> None:
-        self._home = home
-
-    async def request(self, message: object, _: type[object]) -> Any:
-        match message:
-            case messages.MakeGrant(account="empty"):
-                raise InsufficientEnergy("insufficient funds")
-            case messages.MakeGrant():
-                id_ = await self._home.reserve("", 0)
-                return SimpleNamespace(made=SimpleNamespace(grant=SimpleNamespace(id=id_)))
-            case messages.Settle(grant):
-                await self._home.release(grant)
-        return None
-
-
-def run_billing_pass(home: FakeMember, billing: RemoteBilling) -> JobRow:
-    """Runs one billing pass and returns the job's row."""
-
-    async def once() -> None:
-        await billing.poll()
-        for action in home.reconciler.reconcile(home.clock_ms):
-            await home.write(cast("Any", action))
-
-    asyncio.run(once())
+def home_of(*rows: JobRow) -> FakeMember:
+    home = FakeMember()
+    for row in rows:
+        home.store.write("job", row, 0)
     home.deliver_updates()
-    return home.reconciler.jobs["rep"]
+    return home
+
+
+def grants_after_pass(home: FakeMember) -> tuple[str, ...]:
+    home.run_billing_pass()
+    return home.jobs["rep"].grants
 
 
 @pytest.mark.parametrize("is_paid", [False, True])
 def test_reservation_survives_store_rollback(*, is_paid: bool) -> None:
-    home = FakeMember()
-    billing = RemoteBilling(home.member, cast("EngineClient", FakeEngine(home)))
-    row = JobRow(name="rep", id="one", home="a", work="{}", restart="lost", state="running")
-    home.store.write("job", row, 0)
-    home.deliver_updates()
-    assert run_billing_pass(home, billing).grants == ("grant-1",)
-    assert run_billing_pass(home, billing).grants == ("grant-1",)
+    home = home_of(RESTARTABLE)
+    assert grants_after_pass(home) == ("grant-1",)
+    assert grants_after_pass(home) == ("grant-1",)
     if is_paid:  # An attempt used the grant between billing passes.
-        asyncio.run(billing.pay(Bill("grant-1", 5)))
-    home.store.rows["job", "rep"] = (row, 1)
+        asyncio.run(home.billing.pay(Bill("grant-1", 5)))
+    home.store.rows["job", "rep"] = (RESTARTABLE, 1)
     home.reconciler.on_rollback(home.clock_ms)
     home.deliver_updates()
-    assert home.reconciler.jobs["rep"].grants == ()
-    (grant,) = run_billing_pass(home, billing).grants
+    assert home.jobs["rep"].grants == ()
+    (grant,) = grants_after_pass(home)
     assert home.open_grants == {grant}
 
 
 def test_unfunded_job_does_not_block_other_reservations() -> None:
-    home = FakeMember()
-    billing = RemoteBilling(home.member, cast("EngineClient", FakeEngine(home)))
-    for name, account in (("first", "empty"), ("rep", "default")):
-        row = JobRow(
-            name=name,
-            id=name,
-            home="a",
-            work="{}",
-            account=account,
-            restart="lost",
-            state="running",
-        )
-        home.store.write("job", row, 0)
+    home = home_of(replace(RESTARTABLE, name="first", id="first", account="empty"), RESTARTABLE)
+    assert grants_after_pass(home) == ("grant-1",)
+
+
+@pytest.mark.parametrize("is_confirmed", [True, False])
+def test_spent_reservation_is_not_offered_again(*, is_confirmed: bool) -> None:
+    """A peer runs and bills a whole attempt while the home node's updates are delayed."""
+    home = home_of(RESTARTABLE)
+    if is_confirmed:
+        assert grants_after_pass(home) == ("grant-1",)
+    else:
+        asyncio.run(home.billing.poll())
+    home.replace_row("rep", grants=(), fence=1)
+    asyncio.run(home.billing.pay(Bill("grant-1", 5)))
+    if is_confirmed:
+        asyncio.run(home.billing.poll())
     home.deliver_updates()
-    assert run_billing_pass(home, billing).grants == ("grant-1",)
+    home.run_billing_pass()
+    assert {*grants_after_pass(home)} == home.open_grants == {"grant-2"}
+
+
+def test_reservation_is_refunded_if_the_name_is_reused_at_once() -> None:
+    home = home_of(RESTARTABLE)
+    assert grants_after_pass(home) == ("grant-1",)
+    home.replace_row("rep", id="two", home="b", grants=())
+    home.deliver_updates()
+    home.run_billing_pass()
+    assert home.open_grants == set()
+
+
+def test_unconfirmed_top_up_stays_reserved_until_the_attempt_is_billed() -> None:
+    """The top-up may still be recorded, and the bill would then charge part of the cost to it."""
+    home = home_of(ON_B)
+    with pytest.raises(NodeError, match="was not funded"):
+        asyncio.run(JobFunding(home.member, home.engine).fund(ON_B, 5))
+    home.run_billing_pass()
+    assert {top_up.grant for top_up in home.jobs["rep"].lives[0].gifts} == home.open_grants
+    home.replace_row("rep", state="ended", lives=())
+    home.deliver_updates()
+    home.run_billing_pass()
+    assert home.open_grants == set()
+
+
+@pytest.mark.parametrize("changes", [{"state": "ended"}, {"node": "c", "fence": 2}])
+def test_attempt_that_lost_its_job_before_it_was_published_can_be_billed(changes: dict) -> None:
+    """Overdue bills find the process by the ID in the row."""
+    b, row = Reconciler("b", "id-b", rng=Random(1)), replace(ON_B, **changes)
+    b.adopt("rep", "one", 1)
+    b.on_started("rep", 1, 7)
+    b.on_job_update("rep", row, 1, 0)
+    b.on_exited("rep", 1, "{}")
+    (write,) = [action for action in b.reconcile(0) if isinstance(action, WriteJob)]
+    assert write.row == replace(row, lives=(RemoteAttempt("b", 1, "first", pid=7),))
+    assert "rep" in b.attempts, "the bill is not overdue until the row has the ID"
+    b.on_write_result(write, 2, 0)
+    b.reconcile(0)
+    assert not b.attempts

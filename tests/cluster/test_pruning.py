@@ -21,7 +21,7 @@ def test_node_deletes_only_its_share_of_the_oldest_jobs(monkeypatch, node, expec
         row = JobRow(name=name, id=name, home=name[0], work="{}", state=state)
         reconciler.on_job_update(name, row, revision, 0)
 
-    async def delete_job(name, _revision, **_options):
+    async def delete_job(name, _revision):
         deleted.append(name)
 
     fake = SimpleNamespace(
@@ -29,7 +29,7 @@ def test_node_deletes_only_its_share_of_the_oldest_jobs(monkeypatch, node, expec
         reconciler=reconciler,
         jobs=reconciler.jobs,
         retained_ids=set(),
-        _store=SimpleNamespace(delete_job=delete_job),
+        _delete_job=delete_job,
     )
     asyncio.run(member.Member._prune_jobs(fake))
     assert deleted == expected

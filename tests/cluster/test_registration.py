@@ -7,12 +7,14 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 from nats.js.errors import APIError
 
 from cluster.fake_member import FakeMember
 from cluster.nodes import cluster
-from maxwell.cluster.core.state_schema import JobRow
+from maxwell.cluster.core.state_schema import JobRow, RemoteAttempt
 from maxwell.cluster.http.job_registration import JobRegistration
+from maxwell.cluster.jobs.remote_billing import Bill
 from maxwell.cluster.node_api_models import drain
 from maxwell.cluster.transport.jetstream import connect
 from maxwell.cluster.transport.local_nats_server import LocalServer
@@ -64,16 +66,65 @@ def test_generated_job_name_respects_the_length_limit() -> None:
     assert names(home) == ["a" * 64, "a" * 62 + "-2"]
 
 
-def test_withdrawn_job_never_runs() -> None:
-    home = FakeMember(recovers_at_ms=1_000_000)
+def time_out(home: FakeMember) -> None:
+    """Submits a job during an outage, and then ends the outage."""
+    home.recovers_at_ms = 1_000_000
     with pytest.raises(NodeError, match="'rep' was not submitted"):
         register(home, job())
-    assert home.open_grants == set()
+    asyncio.run(home.billing.poll())
+    home.recovers_at_ms = 0
+
+
+def test_withdrawn_job_never_runs() -> None:
+    home = FakeMember()
+    time_out(home)
     home.deliver_updates()
-    (write,) = [
-        action for action in home.reconciler.reconcile(home.clock_ms) if action.row.name == "rep"
-    ]
-    assert write.row.state == "ended"
+    home.run_billing_pass()
+    assert home.jobs["rep"].state == "ended"
+    home.run_billing_pass()
+    assert home.open_grants == set()
+
+
+def test_withdrawn_job_is_paid_for_if_a_peer_ran_it_first() -> None:
+    home = FakeMember()
+    time_out(home)
+    delayed = home.delayed_writes[0]
+    home.store.write("job", delayed.row, delayed.last)
+    asyncio.run(home.billing.poll())  # The home node has not seen the job yet.
+    (grant,) = delayed.row.grants
+    home.replace_row("rep", state="running", grants=(), lives=(RemoteAttempt("b", 1, grant),))
+    home.deliver_updates()
+    home.run_billing_pass()
+    asyncio.run(home.billing.pay(Bill(grant, 5)))
+    assert (home.engine.charged, home.open_grants) == (5, set())
+
+
+@pytest.mark.parametrize("before", [None, replace(job("old"), state="ended")])
+def test_lost_submission_is_refunded_once_it_cannot_be_stored(before: JobRow | None) -> None:
+    home = FakeMember()
+    if before is not None:
+        home.store.write("job", before, 0)
+        home.deliver_updates()
+    time_out(home)
+    asyncio.run(home.billing.poll())
+    home.deliver_updates()  # Includes the delayed writes.
+    home.run_billing_pass()
+    assert (home.jobs.get("rep"), home.open_grants) == (before, set())
+
+
+def test_unsent_submission_is_refunded_at_once() -> None:
+    home = FakeMember(buffers_writes=False)
+    home.relay.is_connected = False
+    time_out(home)
+    assert home.open_grants == set()
+
+
+def test_update_of_a_finished_job_does_not_take_its_name() -> None:
+    home = FakeMember()
+    home.store.write("job", replace(job("old"), state="ended", grants=("unused",)), 0)
+    home.deliver_updates()
+    home.replace_row("rep", grants=())
+    assert register(home, job()).id == "one"
 
 
 def test_name_conflict_releases_reservation() -> None:

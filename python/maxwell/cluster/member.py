@@ -312,6 +312,16 @@ class Member:
             self.wake()
         return revision
 
+    async def invalidate_writes(self, name: str) -> None:
+        """Tries to advance a job's revision without a change, so that delayed writes conflict."""
+        if not (self.relay.is_connected and self.reconciler.has_lease(self.now_ms())):
+            return
+        row, revision = self.reconciler.jobs.get(name), self.reconciler.revision_of(name)
+        if row is None:
+            await self._delete_job(name, revision)
+        else:
+            await self._write_and_forget(actions.WriteJob(row, revision))
+
     # Reconciliation.
 
     async def _reconcile_loop(self, app: ASGIApp) -> None:
@@ -386,7 +396,6 @@ class Member:
 
     async def _prune_jobs(self) -> None:
         """Deletes this node's finished jobs, except the cluster's newest `FINISHED_JOBS_MAX`."""
-        assert self._store is not None
         if self.reconciler.has_name_conflict:
             return
         prunable = [
@@ -395,10 +404,14 @@ class Member:
             if row.home == self.name
             and not (row.grants or row.folder_at or row.id in self.retained_ids)
         ]
+        for row, revision in prunable[:PRUNE_BATCH_MAX]:
+            await self._delete_job(row.name, revision)
+
+    async def _delete_job(self, name: str, revision: int) -> None:
+        assert self._store is not None
         # Version 1 nodes cannot reuse the name of a job whose delete marker has expired.
         expires = all(node.schema_max > 1 for node in self.reconciler.nodes.values() if node.is_up)
-        for row, revision in prunable[:PRUNE_BATCH_MAX]:
-            await self._store.delete_job(row.name, revision, expires=expires)
+        await self._store.delete_job(name, revision, expires=expires)
 
     async def _leave(self) -> None:
         """Releases jobs and marks this node as `left`, so that peers take over at once."""

@@ -12,7 +12,6 @@ from maxwell.cluster.core.job_status import checkpoint_lost_error, encode_error
 from maxwell.cluster.core.leases import LeaseManager
 from maxwell.cluster.core.placement import JOB_MW, choose_node, rank_coordinators
 from maxwell.cluster.core.row_versions import with_required_schema
-from maxwell.cluster.core.state_cache import ObservedRevision
 from maxwell.cluster.core.state_schema import JobRow, NodeRow, RemoteAttempt
 from maxwell.records.attempts import ATTEMPTS_MAX
 
@@ -69,10 +68,7 @@ class JobAssignment(LeaseManager):
 
     def submit(self, row: JobRow, target: str) -> WriteJob | None:
         """Returns the write that creates a job, or None if its name is still in use."""
-        before, seen = (
-            self.jobs.get(row.name),
-            self._job_revisions.get(row.name, ObservedRevision(0, 0)),
-        )
+        before = self.jobs.get(row.name)
         if before is not None and (before.state != "ended" or before.lives):
             return None
         row = with_required_schema(row)
@@ -82,7 +78,7 @@ class JobAssignment(LeaseManager):
             self._count_assignment(target)
             row = replace(row, node=target)
         self._writes_in_flight.add(("job", row.name))
-        return WriteJob(row, seen.revision)
+        return WriteJob(row, self.revision_of(row.name))
 
     def _place(self, row: JobRow, now_ms: int, actions: list[Action]) -> None:
         """Claims a waiting job for this node, or offers the job to a peer."""
@@ -236,6 +232,4 @@ class JobAssignment(LeaseManager):
         for change in self._amendments.get(row.name, ()):
             row = change(row)
         self._writes_in_flight.add(("job", row.name))
-        actions.append(
-            WriteJob(row, self._job_revisions.get(row.name, ObservedRevision(0, 0)).revision)
-        )
+        actions.append(WriteJob(row, self.revision_of(row.name)))

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from maxwell.cluster.core import vm_rows
 from maxwell.cluster.core.actions import Action, Renew, Start, Stop
 from maxwell.cluster.core.job_status import encode_error, name_taken_error
-from maxwell.cluster.core.state_cache import LocalAttempt, ObservedRevision
+from maxwell.cluster.core.state_cache import LocalAttempt
 from maxwell.cluster.core.state_schema import LEASE_MS, NO_COST, AttemptCost, JobRow
 from maxwell.cluster.core.vm_moves import VmMoves
 from maxwell.records.attempts import retry_delay_ns
@@ -150,10 +150,7 @@ class Reconciler(VmMoves):
         for name in sorted(dirty):
             failed = self._failed_writes.get(name)
             if failed is not None:
-                is_same = (
-                    failed.revision
-                    == self._job_revisions.get(name, ObservedRevision(0, 0)).revision
-                )
+                is_same = failed.revision == self.revision_of(name)
                 if is_same and 0 <= now_ms - failed.at_ms < RETRY_MS:
                     self._dirty.add(name)
                     continue
@@ -213,7 +210,11 @@ class Reconciler(VmMoves):
     def _stop_unowned(self, name: str, attempt: LocalAttempt, actions: list[Action]) -> None:
         """Stops the local process of a job that is no longer assigned to this node."""
         if attempt.state in ("ended", "refused"):
-            del self.attempts[name]
+            row = self.jobs.get(name)
+            if row is not None and row.id == attempt.id and _with_billed_pid(row, attempt) != row:
+                self._write(_with_billed_pid(row, attempt), actions)
+            else:
+                del self.attempts[name]
         elif not attempt.is_stopping:
             attempt.is_stopping = True
             actions.append(Stop(name, attempt.fence, "its job is another node's by now"))
@@ -333,8 +334,13 @@ def _with_grant_released(row: JobRow) -> JobRow:
 
 def _with_pid(row: JobRow, local: LocalAttempt) -> JobRow:
     """Returns the job's state with the ID of its local process filled in."""
+    return replace(_with_billed_pid(row, local), pid=local.pid or row.pid)
+
+
+def _with_billed_pid(row: JobRow, local: LocalAttempt) -> JobRow:
+    """Returns the job's state with the process ID from which an overdue bill is computed."""
     attempts = tuple(
-        replace(attempt, pid=local.pid) if attempt.fence == row.fence else attempt
+        replace(attempt, pid=local.pid or attempt.pid) if attempt.fence == local.fence else attempt
         for attempt in row.lives
     )
-    return replace(row, pid=local.pid or row.pid, lives=attempts)
+    return replace(row, lives=attempts)

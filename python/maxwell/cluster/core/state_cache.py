@@ -199,8 +199,8 @@ class ClusterState:
         return bool(self._dirty)
 
     def revision_of(self, name: str) -> int:
-        """Returns the store revision at which a job was last seen to change."""
-        return self._job_revisions[name].revision
+        """Returns the store revision at which a job was last seen to change, or 0."""
+        return self._job_revisions.get(name, ObservedRevision(0, 0)).revision
 
     def excess_finished_jobs(self, retained: int) -> list[tuple[JobRow, int]]:
         """Returns all but the newest `retained` finished and billed jobs, with their revisions.

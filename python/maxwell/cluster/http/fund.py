@@ -55,6 +55,12 @@ class JobFunding:
         if row.node == row.home:
             return await self._credit_local(row.name, credits)
         top_up = TopUp(await self._member.billing.reserve(row.account, credits), credits)
+
+        async def is_unused() -> bool:
+            return self._has_attempt_ended(row)
+
+        # The amendment can outlast this request, and can miss the attempt's bill.
+        self._member.billing.release_when(top_up.grant, is_unused)
         self._member.reconciler.amend(
             row.name, row.id, lambda now: _with_top_up(now, row.fence, top_up)
         )
@@ -64,8 +70,8 @@ class JobFunding:
             timeout_s=CONFIRM_TIMEOUT_S,
         )
         if not self._is_recorded(row, top_up):
-            await self._member.billing.release(top_up.grant)
             if self._has_attempt_ended(row):
+                await self._member.billing.release(top_up.grant)
                 raise NodeError(
                     f"job {row.name!r} is no longer running on node {row.node}", code="MX2002"
                 )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
@@ -16,6 +17,7 @@ from maxwell.errors import MaxwellError, NodeError
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
+    from maxwell.cluster.core.actions import WriteJob
     from maxwell.cluster.core.state_schema import JobRow
     from maxwell.cluster.member import Member
 
@@ -103,6 +105,8 @@ class _PendingRegistration:
     def __init__(self, member: Member, row: JobRow) -> None:
         self._member, self._row = member, row
         self._deadline_ms = member.now_ms() + REGISTER_TIMEOUT_S * 1_000
+        self._unconfirmed: WriteJob | None = None
+        """The latest write that was sent without a confirmation, and so may still be applied."""
 
     async def write(self, name: str) -> JobRow:
         """Tries to create the job's row under `name`, and returns the row stored under it.
@@ -112,7 +116,7 @@ class _PendingRegistration:
         Trying another name before the outcome is known could run the job twice.
         """
         member, reconciler = self._member, self._member.reconciler
-        before = reconciler.jobs.get(name)
+        seen = before = reconciler.jobs.get(name)
         while True:
             row = replace(self._row, name=name)
             target = reconciler.pick_node(row)
@@ -121,6 +125,7 @@ class _PendingRegistration:
                 self._row = replace(self._row, grants=(grant,))
                 row = replace(row, grants=(grant,))
             action = reconciler.submit(row, target)
+            is_sent = action is not None and member.relay.is_connected
             try:
                 if action is not None and await member.write(action) is not None:
                     return action.row
@@ -129,21 +134,39 @@ class _PendingRegistration:
                 error.message += f": {name!r} was not submitted"
                 raise
             # The write conflicted or timed out; the watch will show the outcome.
+            self._unconfirmed = action if is_sent else self._unconfirmed
             await member.wait_until(
-                lambda: reconciler.jobs.get(name) is not before, timeout_s=WRITE_RETRY_S
+                lambda seen=seen: reconciler.jobs.get(name) is not seen, timeout_s=WRITE_RETRY_S
             )
-            stored = reconciler.jobs.get(name)
-            if stored is not None and stored is not before:
-                return stored
+            seen = reconciler.jobs.get(name)
+            if seen is not None and (before is None or seen.id != before.id):
+                self._unconfirmed = None
+                return seen
             if member.now_ms() > self._deadline_ms:
                 reconciler.withdraw(row.id)
                 raise cluster_timeout_error(f"{name!r} was not submitted")
 
     async def release_unused(self, stored: JobRow | None) -> None:
-        """Refunds the credit reservations that were made for this job but are not in its row."""
-        referenced: set[str] = set()
-        if stored is not None and stored.id == self._row.id:
-            referenced = {*stored.grants, *(attempt.grant for attempt in stored.lives)}
-        for grant in {*self._row.grants} - referenced:
+        """Refunds the credit reservation that was made for this job, unless its row needs it."""
+        for grant in self._row.grants:
+            if self._is_referenced(grant, stored):
+                continue
+            if self._unconfirmed is not None:
+                is_unused = partial(self._is_abandoned, grant, self._unconfirmed)
+                self._member.billing.release_when(grant, is_unused)
+                continue
             with suppress(MaxwellError):  # The disk is full or the node is stopping.
                 await self._member.billing.release(grant)
+
+    async def _is_abandoned(self, grant: str, write: WriteJob) -> bool:
+        """Returns whether `write` can no longer be applied, and no job has its reservation."""
+        name, reconciler = write.row.name, self._member.reconciler
+        if reconciler.revision_of(name) in (0, write.last):
+            await self._member.invalidate_writes(name)
+            return False
+        return not self._is_referenced(grant, reconciler.jobs.get(name))
+
+    def _is_referenced(self, grant: str, stored: JobRow | None) -> bool:
+        if stored is None or stored.id != self._row.id:
+            return False
+        return grant in (*stored.grants, *(attempt.grant for attempt in stored.lives))

@@ -21,6 +21,8 @@ from maxwell.daemon.rpc import messages
 from maxwell.errors import InsufficientEnergy, MaxwellError, NodeError, choices_hint
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
     from maxwell.cluster.core.actions import Amendment
     from maxwell.cluster.core.state_schema import JobRow, RemoteAttempt
     from maxwell.cluster.jobs.member_interface import MemberContext
@@ -52,6 +54,8 @@ class RemoteBilling:
 
         This copy is used if JetStream loses the one in the job's row.
         """
+        self._held: dict[str, Callable[[], Awaitable[bool]]] = {}
+        """The conditions passed to `release_when`, by reservation ID."""
 
     async def check_account(self, account: str) -> None:
         """Checks that an account exists on this node.
@@ -93,11 +97,16 @@ class RemoteBilling:
         """Refunds an unused reservation."""
         await self._engine.request(messages.Settle(grant, 0), messages.GrantList)
 
+    def release_when(self, grant: str, is_unused: Callable[[], Awaitable[bool]]) -> None:
+        """Refunds a reservation once no peer can spend it, unless a bill has settled it by then.
+
+        An unconfirmed write may still show the reservation to peers, and a bill for a refunded
+        reservation charges nothing.
+        """
+        self._held[grant] = is_unused
+
     async def pay(self, bill: Bill) -> None:
         """Pays a peer's bill. Idempotent."""
-        self._next_grants = {
-            job: grant for job, grant in self._next_grants.items() if grant != bill.grant
-        }
         await self._engine.request(
             messages.Settle(bill.grant, bill.credits, bill.used), messages.GrantList
         )
@@ -146,6 +155,18 @@ class RemoteBilling:
             if row.home == self._member.name:
                 with suppress(InsufficientEnergy):  # The next pass retries this job.
                     await self._maintain_reservation(row)
+        await self._release_abandoned()
+
+    async def _release_abandoned(self) -> None:
+        """Refunds reservations that no job's row refers to."""
+        # A new job replaces the row of a finished job with the same name.
+        for job in self._next_grants.keys() - {r.id for r in self._member.reconciler.jobs.values()}:
+            await self.release(self._next_grants[job])
+            del self._next_grants[job]
+        for grant, is_unused in list(self._held.items()):
+            if await is_unused():
+                await self.release(grant)
+                del self._held[grant]
 
     async def _bill_overdue(self) -> None:
         """Sends the outstanding bills for job attempts that ended on this node.
@@ -186,11 +207,15 @@ class RemoteBilling:
         elif row.grants:
             self._next_grants[row.id] = row.grants[0]
         elif self._needs_reservation(row):
-            if next_grant and next_grant in {attempt.grant for attempt in row.lives}:
-                next_grant = ""
-            if not next_grant:
+            is_used = any(attempt.grant == next_grant for attempt in row.lives)
+            if not next_grant or is_used or not await self._is_open(next_grant):
                 next_grant = self._next_grants[row.id] = await self.reserve(row.account, row.funds)
-            reconciler.amend(row.name, row.id, _add_grant(next_grant))
+            reconciler.amend(row.name, row.id, _add_grant(next_grant, row.fence))
+
+    async def _is_open(self, grant: str) -> bool:
+        """Returns whether a reservation is unsettled. Rows can be older than the latest bill."""
+        request = messages.ExtendGrant(grant, 0, 0)
+        return bool((await self._engine.request(request, messages.GrantList)).grants)
 
     def _needs_reservation(self, row: JobRow) -> bool:
         """Returns whether a job may soon need credits on another node."""
@@ -210,9 +235,9 @@ def _remove_attempt(attempt: RemoteAttempt) -> Amendment:
     return change
 
 
-def _add_grant(grant: str) -> Amendment:
+def _add_grant(grant: str, fence: int) -> Amendment:
     def change(row: JobRow) -> JobRow:
-        used = (*row.grants, *(attempt.grant for attempt in row.lives))
-        return row if grant in used or row.grants else replace(row, grants=(grant,))
+        # An attempt after `fence` may have spent the reservation.
+        return row if row.grants or row.fence != fence else replace(row, grants=(grant,))
 
     return change

@@ -73,6 +73,11 @@ class Relay:
         self._client = client
         self._response_tasks: set[asyncio.Task[None]] = set()
 
+    @property
+    def is_connected(self) -> bool:
+        """Whether this node is connected to a NATS server."""
+        return self._client.is_connected
+
     async def serve(self, node: str, app: ASGIApp) -> Subscription:
         """Serves peer requests with an ASGI application until unsubscribed."""
 
