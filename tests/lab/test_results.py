@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 from maxwell.lab import Experiment, GuestResult, Side, Sweep
 from maxwell.lab.efficiency_plot import figure_svg
+from maxwell.lab.heat.sim import ablation
 from maxwell.lab.scheduler_comparison_result import SideName, interval
 from maxwell.lab.scheduler_comparison_sweep import markdown
 from maxwell.util.machine_label import current_machine_label
@@ -101,6 +102,17 @@ def test_intervals_use_students_t(values: list[float]) -> None:
     # The t quantile ranges from 1.96 (normal) to 12.7 (one degree of freedom).
     error = statistics.stdev(values) / math.sqrt(len(values))
     assert 1.9 * error - 1e-9 <= got.half_width <= 12.8 * error + 1e-9
+
+
+@pytest.mark.parametrize(
+    ("count", "quantile"),
+    [(2, 12.706), (11, 2.228), (12, 2.201), (20, 2.093), (31, 2.042), (121, 1.980), (1001, 1.962)],
+)
+def test_both_experiments_use_the_published_t_quantiles(count, quantile):
+    values = [float(n) for n in range(count)]
+    expected = pytest.approx(quantile * statistics.stdev(values) / math.sqrt(count), rel=1e-6)
+    assert interval(values).half_width == expected
+    assert ablation.interval(values).half == expected
 
 
 def test_an_interval_of_three_values() -> None:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, Literal, cast
 
 import msgspec
 
+from maxwell.lab.confidence import half_width
 from maxwell.lab.experiment_workload import Kind
 from maxwell.records.json_integers import JsonValue, to_json
 
@@ -162,10 +163,6 @@ class Interval(msgspec.Struct, frozen=True):
     count: int
 
 
-# Two-sided 95 % quantiles of Student's t for 1 to 10 degrees of freedom; 1.96 beyond.
-_T: Final = (12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262, 2.228)
-
-
 def interval(values: Sequence[float]) -> Interval:
     """Returns the mean and 95 % confidence interval of one or more independent samples.
 
@@ -177,6 +174,4 @@ def interval(values: Sequence[float]) -> Interval:
     mean = math.fsum(values) / count
     if count == 1:
         return Interval(mean, None, values[0], 1)
-    spread = math.fsum((value - mean) ** 2 for value in values) / (count - 1)
-    t = _T[count - 2] if count - 2 < len(_T) else 1.96
-    return Interval(mean, t * math.sqrt(spread / count), min(values), count)
+    return Interval(mean, half_width(values), min(values), count)

@@ -7,11 +7,11 @@ cancels the variation between seeds. The results are in docs/design/heat.md.
 
 from __future__ import annotations
 
-from math import sqrt
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from maxwell.lab.confidence import half_width
 from maxwell.lab.heat.sim.policy import ABLATION
 from maxwell.lab.heat.sim.run import run_config, sim_config
 
@@ -20,12 +20,6 @@ if TYPE_CHECKING:
 
 UTILISATIONS: Final = (0.65, 0.75, 0.85, 0.90)
 REFERENCE: Final = "forced-only"
-T_975: Final = (
-    12.71, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262, 2.228, 2.201, 2.179, 2.160,
-    2.145, 2.131, 2.120, 2.110, 2.101, 2.093, 2.086, 2.080, 2.074, 2.069, 2.064, 2.060, 2.056,
-    2.052, 2.048, 2.045,
-)  # fmt: skip
-"""97.5 % quantiles of Student's t for 1 to 29 degrees of freedom; 1.96 beyond."""
 
 
 class Interval(msgspec.Struct, frozen=True):
@@ -66,9 +60,7 @@ def interval(values: Sequence[float]) -> Interval:
     mean = sum(values) / count
     if count == 1:
         return Interval(mean, float("inf"), 1)
-    variance = sum((v - mean) ** 2 for v in values) / (count - 1)
-    quantile = T_975[count - 2] if count - 2 < len(T_975) else 1.96
-    return Interval(round(mean, 6), round(quantile * sqrt(variance / count), 6), count)
+    return Interval(round(mean, 6), round(half_width(values), 6), count)
 
 
 def run_ablation(
