@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import importlib.util
-import math
 import subprocess
 import sys
 import tempfile
@@ -23,7 +22,7 @@ from maxwell.race.api import run_race
 from maxwell.util.install_hints import extra_command
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Generator, Iterator, Sequence
 
     from maxwell.client.sync import SyncNode
 
@@ -47,7 +46,7 @@ EQUAL: Final = "equal shares"
 class Strategy(NamedTuple):
     """One row of the comparison."""
 
-    run: Callable[[Search], None]
+    run: Callable[[Search], object]
     is_one_process: bool = False
     is_heavy: bool = False
 
@@ -202,36 +201,19 @@ def _live(draws: Sequence[Sequence[Recording]]) -> Iterator[tuple[float, float]]
 
 
 def _live_asha(node: SyncNode, draw: Sequence[Recording]) -> int:
-    """Runs trials in order and kills those that Optuna prunes; returns the microjoules billed.
+    """Runs an ASHA search on a node, killing pruned trials; returns the microjoules billed."""
+    billed_uj: list[int] = []
 
-    If that misses the target, the pruned trials run again without pruning, best first.
-    """
-    from optuna.trial import TrialState
+    def run(trial: int) -> Generator[float]:
+        job = node.submit(draw[trial].argv, env=_ENVIRONMENT, funds="1 kJ", tty=True)
+        try:
+            yield from (float(line.partition("loss=")[2]) for line in job.logs() if "loss=" in line)
+        finally:
+            with suppress(NodeError):  # The trial has already exited.
+                job.kill()
+            billed_uj.append(job.wait().used_uj)
 
-    target, used_uj = _target(draw), 0
-    study = race_replay.optuna_study("asha", len(draw[0].curve.values))
-    queue, pruned = [(recording, True) for recording in draw], list[tuple[float, Recording]]()
-    while queue:
-        recording, may_prune = queue.pop(0)
-        asked, lowest, is_pruned = study.ask(), math.inf, False
-        job = node.submit(recording.argv, env=_ENVIRONMENT, funds="1 kJ", tty=True)
-        values = (float(line.partition("loss=")[2]) for line in job.logs() if "loss=" in line)
-        for step, value in enumerate(values, 1):
-            lowest = min(lowest, value)
-            asked.report(value, step)
-            is_pruned = may_prune and asked.should_prune()
-            if is_pruned or lowest <= target:
-                with suppress(NodeError):  # The trial has just exited.
-                    job.kill()
-                break
-        used_uj += job.wait().used_uj
-        if lowest <= target:
-            return used_uj
-        if is_pruned:
-            study.tell(asked, state=TrialState.PRUNED)
-            pruned.append((lowest, recording))
-        else:
-            study.tell(asked, lowest)
-        if not queue and may_prune:
-            queue = [(again, False) for _, again in sorted(pruned, key=lambda pair: pair[0])]
-    raise LabError("the live ASHA search ended without its target")
+    curves = [recording.curve for recording in draw]
+    if not race_replay.optuna_search("asha", curves, _target(draw), run):
+        raise LabError("the live ASHA search ended without its target")
+    return sum(billed_uj)

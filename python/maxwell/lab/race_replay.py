@@ -7,6 +7,7 @@ wall clock of a single core.
 from __future__ import annotations
 
 import math
+from contextlib import closing
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 from maxwell.race.policy import Policy
@@ -14,7 +15,7 @@ from maxwell.race.progress import Progress
 from maxwell.rent import rent_per_second
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Generator, Sequence
 
     import optuna
 
@@ -51,7 +52,7 @@ class Search:
         self.steps = [0] * len(curves)
         self.used_uj = 0
         self.is_reached = False
-        self._target = target
+        self.target = target
         self._is_one_process = is_one_process
         self._rent_per_s: dict[int, int] = {}
 
@@ -66,7 +67,7 @@ class Search:
         self.steps[trial] += 1
         if self.is_done(trial):
             self.stop(trial)
-        self.is_reached |= curve.values[step] <= self._target
+        self.is_reached |= curve.values[step] <= self.target
         return cpu_uj, curve.values[step]
 
     def is_done(self, trial: int) -> bool:
@@ -76,9 +77,13 @@ class Search:
         """Ends a trial's process, and so its rent."""
         self._rent_per_s.pop(trial, None)
 
-    def finish(self, trial: int) -> None:
-        while not (self.is_reached or self.is_done(trial)):
-            self.step(trial)
+    def losses(self, trial: int) -> Generator[float]:
+        """Runs a trial from where it stopped, and yields its values. Closing this stops it."""
+        try:
+            while not (self.is_reached or self.is_done(trial)):
+                yield self.step(trial)[1]
+        finally:
+            self.stop(trial)
 
 
 def maxwell_race(search: Search) -> None:
@@ -94,7 +99,7 @@ def maxwell_race(search: Search) -> None:
 
 def sequential(search: Search) -> None:
     for trial in range(len(search.curves)):
-        search.finish(trial)
+        list(search.losses(trial))
 
 
 def equal_shares(search: Search) -> None:
@@ -106,7 +111,7 @@ def equal_shares(search: Search) -> None:
             del spent_uj[trial]
 
 
-def optuna_study(pruner: Pruner, steps: int) -> optuna.Study:
+def _optuna_study(pruner: Pruner, steps: int) -> optuna.Study:
     """Returns a study whose pruner has the settings that did best on the tuning tasks."""
     import optuna
 
@@ -123,33 +128,46 @@ def optuna_study(pruner: Pruner, steps: int) -> optuna.Study:
     return optuna.create_study(study_name="race", sampler=sampler, pruner=chosen)
 
 
-def optuna_pruning(pruner: Pruner) -> Callable[[Search], None]:
-    """Returns a search that runs trials in order and lets Optuna stop them early.
+def optuna_search(
+    pruner: Pruner, curves: Sequence[Curve], target: float, run: Callable[[int], Generator[float]]
+) -> bool:
+    """Runs trials in order and lets Optuna stop them early; returns whether one reached `target`.
 
-    If that misses the target, pruned trials resume where they stopped, best first. They pay no rent
-    or second start-up, which favours Optuna.
+    If none did, the pruned trials run again without pruning, best first.
+
+    Args:
+        curves: the recorded trials, which supply the number of steps.
+        run: runs the trial with the given index and yields its losses until it is closed.
     """
+    from optuna.trial import TrialState
 
-    def run(search: Search) -> None:
-        from optuna.trial import TrialState
-
-        study = optuna_study(pruner, max(len(curve.values) for curve in search.curves))
-        lowest: dict[int, float] = {}
-        for trial in range(len(search.curves)):
-            asked, is_pruned, lowest[trial] = study.ask(), False, math.inf
-            while not (is_pruned or search.is_done(trial)):
-                value = search.step(trial)[1]
-                if search.is_reached:
-                    return
-                lowest[trial] = min(lowest[trial], value)
-                asked.report(value, search.steps[trial])
-                is_pruned = asked.should_prune()
-            search.stop(trial)
-            if search.is_done(trial):
-                study.tell(asked, lowest[trial])
+    study = _optuna_study(pruner, max(len(curve.values) for curve in curves))
+    pruned: dict[int, float] = {}
+    for trial, curve in enumerate(curves):
+        asked, lowest = study.ask(), math.inf
+        with closing(run(trial)) as losses:
+            for step, loss in enumerate(losses, 1):
+                if loss <= target:
+                    return True
+                lowest = min(lowest, loss)
+                asked.report(loss, step)
+                if asked.should_prune() and step < len(curve.values):
+                    study.tell(asked, state=TrialState.PRUNED)
+                    pruned[trial] = lowest
+                    break
             else:
-                study.tell(asked, state=TrialState.PRUNED)
-        for trial in sorted(lowest, key=lowest.__getitem__):
-            search.finish(trial)
+                study.tell(asked, lowest)
+    for trial in sorted(pruned, key=pruned.__getitem__):
+        with closing(run(trial)) as losses:
+            if any(loss <= target for loss in losses):
+                return True
+    return False
 
-    return run
+
+def optuna_pruning(pruner: Pruner) -> Callable[[Search], object]:
+    """Returns a replay of `optuna_search`.
+
+    Pruned trials resume where they stopped. They pay no rent or second start-up, which favours
+    Optuna.
+    """
+    return lambda search: optuna_search(pruner, search.curves, search.target, search.losses)
