@@ -297,19 +297,19 @@ def test_distrusted_peer_price_is_floored_at_average() -> None:
     entries = [signed(n, ln_price=-0.6 if n == 5 else 0.0, headroom_w=100) for n in (5, 6)]
     data = bytes(HEADER_BYTES) + b"".join(e + bytes(2) for e in entries)
     node.plane.receive(0, data, 2)
-    node.h_mean = 0.5
+    node.host.h_mean = 0.5
     process = Hosted(1, 20.0, 1.0, 0)
     slandered = node.plane.table[5]
-    assert node._price_at(0, process, slandered) == -0.6  # pyright: ignore[reportPrivateUsage]
+    assert node._targets._price_at(0, process, slandered) == -0.6  # pyright: ignore[reportPrivateUsage]
     for accuser in (20, 21, 22):
         wire = node.packet(Kind.WITNESS, WITNESS.pack(5, 100), 1)
         wire = wire[:4] + accuser.to_bytes(8, "little") + wire[12:]
         node.on_packet(1, wire + KEYS.sign_as(accuser, wire))
     assert node.counters.doubted == 1
     assert node.counters.quarantined == 0
-    price = node._price_at(2, process, slandered)  # pyright: ignore[reportPrivateUsage]
+    price = node._targets._price_at(2, process, slandered)  # pyright: ignore[reportPrivateUsage]
     assert price == 0.0, "expected the price at the mean temperature"
-    assert node._choose(2, process) is not None  # pyright: ignore[reportPrivateUsage]
+    assert node._targets._choose(2, process) is not None  # pyright: ignore[reportPrivateUsage]
 
 
 def test_accusation_traffic_is_rate_limited() -> None:
@@ -319,8 +319,8 @@ def test_accusation_traffic_is_rate_limited() -> None:
     before, turns = node.counters.packets_out, 600
     sent_counts: list[int] = []
     for turn in range(turns):
-        node._queue_accusation(WITNESS.pack(40 + turn, 100))  # pyright: ignore[reportPrivateUsage]
-        node._spread_accusation()  # pyright: ignore[reportPrivateUsage]
+        node._audit.accuse(40 + turn, 100)  # pyright: ignore[reportPrivateUsage]
+        node._audit.spread()  # pyright: ignore[reportPrivateUsage]
         sent_counts.append(node.counters.packets_out - before)
     assert sent_counts[19] == 40, "each early accusation goes to two peers"
     assert sent_counts[-1] <= 32 + turns

@@ -2,23 +2,37 @@
 
 `step(now, input)` consumes a packet, timer or reading and returns packets, timers and decisions. It
 uses no clock, socket or global random state, so the simulator, `maxwell heat node` and real nodes
-run the same code. The logic is in `maxwell.heat.control`; `benches/heat_cost.py` measures its CPU
-cost.
+run the same code. `HeatNode` routes each event to the parts in `maxwell.heat.control`;
+`benches/heat_cost.py` measures its CPU cost.
 """
 
 from __future__ import annotations
 
 from math import isfinite
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from maxwell.heat.control.evacuation import EvacuationLayer
-from maxwell.heat.control.packet_framing import HeatNodeParams
+from maxwell.heat.control.alert_relay import AlertRelay
+from maxwell.heat.control.capacity_offers import CapacityOffers
+from maxwell.heat.control.evacuation import Evacuation
+from maxwell.heat.control.gossip_rounds import GossipRounds
+from maxwell.heat.control.host_state import HostState
+from maxwell.heat.control.migration import Migration
+from maxwell.heat.control.outbox import Outbox
+from maxwell.heat.control.power_report_audit import PowerReportAudit
+from maxwell.heat.control.target_selector import TargetSelector
+from maxwell.heat.counters import HeatCounters
 from maxwell.heat.events import Outputs, Packet, Reading, Timer, TimerKind
+from maxwell.heat.gossip import GossipView
 from maxwell.heat.gossip_entry import LN_PRICE_CLOSED
+from maxwell.heat.membership import Membership, Swim
+from maxwell.heat.overheat_alerts import DistressGossip
+from maxwell.heat.peer_quarantine import Quarantine
 from maxwell.heat.settings import HEAT_PERIOD_MS, HeatSettings
+from maxwell.heat.signing import Verdict
 from maxwell.heat.wire import (
     DEAL,
     HEADER_BYTES,
+    SIGNATURE_BYTES,
     SIGNED_KINDS,
     WITNESS,
     Header,
@@ -28,17 +42,29 @@ from maxwell.heat.wire import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
     from random import Random
 
-    from maxwell.heat.membership import Membership
+    from maxwell.heat.events import Hosted
     from maxwell.heat.signing import Signer, Verifier
 
 HEAT: Final = int(Kind.HEAT)
 """The kind of about 90 % of packets, as a plain int for faster comparison."""
 
 
-class HeatNode(EvacuationLayer):
+class Parts(NamedTuple):
+    """The constructors of a node's parts. The simulator replaces some to compare policies."""
+
+    host: Callable[..., HostState] = HostState
+    audit: Callable[..., PowerReportAudit] = PowerReportAudit
+    gossip: Callable[..., GossipRounds] = GossipRounds
+    alerts: Callable[..., AlertRelay] = AlertRelay
+    offers: Callable[..., CapacityOffers] = CapacityOffers
+    targets: Callable[..., TargetSelector] = TargetSelector
+    evacuation: Callable[..., Evacuation] = Evacuation
+
+
+class HeatNode:
     """One node's thermal controller.
 
     Args:
@@ -65,12 +91,55 @@ class HeatNode(EvacuationLayer):
         settings: HeatSettings | None = None,
         membership: Membership | None = None,
     ) -> None:
-        super().__init__(
-            HeatNodeParams(
-                signer, verifier, rng, zone=zone, boot=boot, near=near, seeds=seeds, nodes=nodes,
-                settings=settings or HeatSettings(), membership=membership,
-            )
-        )  # fmt: skip
+        self.settings = settings = settings or HeatSettings()
+        self.node = node = signer.node
+        self.zone = zone
+        self.boot = boot
+        self.counters = counters = HeatCounters()
+        self.on_unknown: Callable[[int, list[int]], None] | None = None
+        """Callback that requests missing public keys, given the peer to ask and node IDs."""
+        self.outlets: Callable[[int], float | None] | None = None
+        """Reads a neighbour's power from its metered outlet. Only the simulator sets this."""
+        self._verifier = verifier
+        self._rng = rng
+
+        self.plane = view = GossipView(node, zone, near, verifier, rng, counters)
+        self.quarantine = quarantine = Quarantine()
+        self.membership: Membership = membership or Swim(node, rng)
+        interval_ms = int(settings.distress_interval_s * 1_000)
+        self.rumours = DistressGossip(node, verifier, rng, counters, interval_ms=interval_ms)
+        self.rumours.nodes = nodes
+
+        parts = self._parts()
+        self._outbox = outbox = Outbox(signer, counters, boot=boot, nodes=nodes)
+        self.host = host = parts.host(settings, counters, node, zone, nodes)
+        self._audit = parts.audit(outbox, view, quarantine, counters, rng)
+        self.gossip = parts.gossip(host, outbox, view, quarantine, self.membership, rng, seeds)
+        self._alerts = alerts = parts.alerts(host, outbox, view, self.gossip, self.rumours)
+        self._offers = parts.offers(host, outbox, alerts, quarantine, counters, rng)
+        self._targets = targets = parts.targets(host, view, alerts, quarantine, rng)
+        self._migration = migration = Migration(host, outbox, targets, counters, rng)
+        self._evacuation = parts.evacuation(host, outbox, alerts, targets, migration, quarantine)
+
+        # Objects that callers use directly. Their owners never replace them.
+        self.out = outbox.out
+        self.book = self._evacuation.book
+        self.hosted, self.guard, self.admission = host.hosted, host.guard, host.admission
+        self.estimate, self.law, self.machine = host.estimate, host.law, host.machine
+
+    def _parts(self) -> Parts:
+        return Parts()
+
+    @property
+    def nodes(self) -> int:
+        """The cluster size, which the caller may raise as it discovers peers."""
+        return self.host.nodes
+
+    @nodes.setter
+    def nodes(self, count: int) -> None:
+        self.host.nodes = self._outbox.nodes = self.rumours.nodes = count
+
+    # Events.
 
     def step(self, now_ms: int, event: Packet | Timer | Reading) -> Outputs:
         """Processes one event and returns the pending outputs, which the caller must clear."""
@@ -90,36 +159,36 @@ class HeatNode(EvacuationLayer):
             (TimerKind.MEMBERSHIP, 2_000),
             (TimerKind.REBID, int(self.settings.rebid_s * 1_000)),
         ):
-            self.out.timers.append(Timer(now_ms + int(phase() * period_ms), kind))
-        self._next_decision(now_ms)
+            self._outbox.set_timer(now_ms + int(phase() * period_ms), kind)
+        self._migration.schedule(now_ms, self.gossip.delay_s)
         return self.out
 
     def on_reading(self, now_ms: int, reading: Reading) -> None:
         """Updates the thermal estimate, energy price and node state from a sensor reading."""
-        dt, h = self.measure(now_ms, reading)
+        dt, h = self.host.measure(now_ms, reading)
         self.plane.expire(now_ms)
-        self._update_state(now_ms, dt, h, self.load_w())
-        self._price_out(now_ms)
+        self._evacuation.advance(now_ms, dt, h)
+        self._evacuation.price_out(now_ms)
 
     def on_timer(self, now_ms: int, kind: TimerKind, argument: int = 0) -> None:
         """Handles an expired timer."""
         if kind == TimerKind.HEAT:
-            self._tick_heat(now_ms)
+            self.gossip.tick(now_ms)
+            if self.outlets is not None:
+                self._audit.check_outlets(now_ms, self.outlets)
+            self._audit.spread()
         elif kind == TimerKind.DISTRESS:
-            self._distress_ticking = False
-            self._tick_distress(now_ms)
+            self._alerts.on_timer(now_ms)
         elif kind == TimerKind.MEMBERSHIP:
-            self._tick_membership(now_ms)
+            self.gossip.tick_membership(now_ms)
         elif kind == TimerKind.DECIDE:
-            self._decide(now_ms)
-            self._next_decision(now_ms)
+            self._migration.decide(now_ms)
+            self._migration.schedule(now_ms, self.gossip.delay_s)
         elif kind == TimerKind.OFFER:
-            self._offer(now_ms, argument)
+            self._offers.offer(now_ms, argument)
         else:
-            self._rebid(now_ms)
-            self.out.timers.append(
-                Timer(now_ms + int(self.settings.rebid_s * 1_000), TimerKind.REBID)
-            )
+            self._migration.rebid(now_ms)
+            self._outbox.set_timer(now_ms + int(self.settings.rebid_s * 1_000), TimerKind.REBID)
 
     def on_packet(self, now_ms: int, data: bytes) -> None:
         """Handles a received packet. Never raises on malformed input."""
@@ -139,16 +208,10 @@ class HeatNode(EvacuationLayer):
                     self.on_unknown(sender, plane.unknown)
                 plane.unknown.clear()
         elif kind == Kind.DISTRESS:
-            for rumour in self.rumours.receive(now_ms, data, header.entries):
-                self._on_rumour(now_ms, rumour)
-            self._schedule_distress_tick(now_ms)
+            self._alerts.receive(now_ms, data, header.entries, self._offers.consider)
         elif Kind.PING <= kind <= Kind.ACK:
-            responses = self.membership.receive(now_ms, kind, sender, data)
-            if responses is None:
+            if not self.gossip.on_probe(now_ms, kind, sender, data):
                 counters.malformed += 1
-            else:
-                for to, response_kind, payload in responses:
-                    self._send(to, Kind(response_kind), payload)
         elif kind in SIGNED_KINDS:
             self._on_signed(now_ms, header, data)
         elif kind == Kind.PROOF:
@@ -161,22 +224,130 @@ class HeatNode(EvacuationLayer):
         if not self.verify_signed(header, data):
             return
         if header.kind == Kind.WITNESS:
-            accused, _ = WITNESS.unpack_from(data, HEADER_BYTES)
-            if self.quarantine.is_new_accusation(now_ms, header.sender, accused):
-                self._accuse(now_ms, header.sender, accused)
-                self._relay_accusation(data)
+            self._audit.on_accusation(now_ms, header.sender, data)
             return
         deal = ReservationMessage._make(DEAL.unpack_from(data, HEADER_BYTES))
         if deal.other != self.node:
             self.counters.malformed += 1
         elif header.kind == Kind.OFFER:
-            self._on_offer(now_ms, header.sender, deal)
+            self._evacuation.on_offer(now_ms, header.sender, deal)
         elif header.kind == Kind.RESERVE:
-            self._on_reserve(now_ms, header.sender, deal)
+            self._migration.on_reserve(now_ms, header.sender, deal)
         elif header.kind == Kind.GRANT:
-            self._on_grant(now_ms, header.sender, deal)
+            self._migration.on_grant(now_ms, header.sender, deal)
         elif header.kind == Kind.REFUSE:
-            self._on_refuse(now_ms, header.sender, deal)
+            self._migration.on_refuse(now_ms, header.sender, deal)
+
+    def verify_signed(self, header: Header, data: bytes) -> bool:
+        """Checks a signed packet's length and signature, and counts failures."""
+        size = WITNESS.size if header.kind == Kind.WITNESS else DEAL.size
+        if len(data) != HEADER_BYTES + size + SIGNATURE_BYTES:
+            self.counters.malformed += 1
+            return False
+        body = data[:-SIGNATURE_BYTES]
+        verdict = self._verifier.verify(header.sender, body, data[-SIGNATURE_BYTES:])
+        if verdict == Verdict.GOOD:
+            return True
+        if verdict == Verdict.UNKNOWN:
+            self.counters.unknown_key += 1
+            if self.on_unknown is not None:
+                self.on_unknown(header.sender, [header.sender])
+        else:
+            self.counters.forged += 1
+        return False
+
+    # Packets and peers.
+
+    def packet(self, kind: Kind, payload: bytes, count: int, *, flags: int = 0) -> bytes:
+        """Prepends this node's packet header to a payload."""
+        return self._outbox.packet(kind, payload, count, flags=flags)
+
+    def send_signed(self, to: int, kind: Kind, payload: bytes) -> None:
+        """Signs and queues a packet. `kind` must be in `SIGNED_KINDS`."""
+        assert kind in SIGNED_KINDS, "packet kind is not in SIGNED_KINDS"
+        self._outbox.send(to, kind, payload)
+
+    def add_seeds(self, nodes: list[int]) -> None:
+        """Adds bootstrap nodes to contact when few peers are known, keeping the latest sixteen."""
+        self.gossip.add_seeds(nodes)
+
+    def raise_alarm(self, now_ms: int) -> None:
+        """Broadcasts to the cluster that this node's zone is failing."""
+        self._alerts.raise_alarm(now_ms)
+
+    def zone_alarmed(self, now_ms: int) -> bool:
+        """Returns whether an alarm is active for this node's zone."""
+        return self._alerts.zone_alarmed(now_ms)
+
+    # Processes and power.
+
+    def add(self, now_ms: int, process: Hosted) -> None:
+        """Registers a process that started on this node."""
+        self.host.add(now_ms, process)
+
+    def remove(self, process: int) -> None:
+        """Removes a process that exited or migrated away."""
+        self.host.remove(process)
+
+    def bounced(self, now_ms: int, process: int) -> None:
+        """Records a failed migration. The process stays frozen until it is placed again."""
+        self.host.bounced(now_ms, process)
+
+    def stay(self, now_ms: int, process: int) -> None:
+        """Cancels a migration that never started, leaving the process as it was."""
+        self.host.stay(now_ms, process)
+
+    def arrive(self, source: int, deal: int, watts: float) -> bool:
+        """Admits a migrating process if its reservation is valid; returns whether it did."""
+        return self.host.arrive(source, deal, watts)
+
+    def delivered(self, now_ms: int, process: int, ratio: float) -> None:
+        """Records the fraction of paid-for work that a process received on this node."""
+        self.host.delivered(now_ms, process, ratio)
+
+    def load_w(self) -> float:
+        """Returns the unthrottled power of the running processes."""
+        return self.host.load_w()
+
+    def cap_w(self) -> float:
+        """Returns the dynamic power cap: the lower of the thermal and power feed limits."""
+        return self.host.cap_w()
+
+    def set_feed_limit(self, now_ms: int, limit_w: float) -> None:
+        """Limits the node's total power after a change in power feed capacity."""
+        self._evacuation.set_feed_limit(now_ms, limit_w)
+
+    # Temperature and price.
+
+    @property
+    def asleep(self) -> bool:
+        """Whether the node has been evacuated and is waiting to cool."""
+        return self.host.asleep
+
+    @property
+    def is_near_trip(self) -> bool:
+        """Whether the node is about to reach its temperature limit."""
+        return self.host.is_near_trip
+
+    def measure(self, now_ms: int, reading: Reading) -> tuple[float, float]:
+        """Updates the thermal estimate, energy price and spare power from a sensor reading."""
+        return self.host.measure(now_ms, reading)
+
+    def own_heat(self) -> float:
+        """Returns the normalised temperature predicted 20 seconds ahead, which sets the price."""
+        return self.host.own_heat()
+
+    def reference_heat(self, h: float) -> float:
+        """Returns the reference against which the normalised temperature `h` is priced."""
+        return self.host.reference_heat(h)
+
+    def posted_ln_price(self, now_ms: int) -> float:
+        """Returns the advertised energy price as ln(price / cost); infinity if refusing work."""
+        return self.host.posted_ln_price(now_ms)
+
+    def figures(self, now_ms: int) -> dict[str, float]:
+        """Returns the metrics to gossip to peers."""
+        return self.host.figures(now_ms)
 
     def gauges(self, now_ms: int) -> Mapping[str, float]:
         """Returns the gauges shown by `maxwell heat` and exported to Prometheus."""
@@ -186,7 +357,7 @@ class HeatNode(EvacuationLayer):
             "predicted_celsius": self.estimate.t_hat_c,
             "inlet_celsius": self.estimate.inlet_c,
             "power_watts": self.estimate.power_w,
-            "headroom_watts": self._headroom_w,
+            "headroom_watts": self.host.headroom_w,
             "load_watts": self.load_w(),
             "cap_watts": self.cap_w(),
             "ln_price": price if isfinite(price) else LN_PRICE_CLOSED / 1_000,

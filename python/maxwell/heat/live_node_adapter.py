@@ -193,10 +193,10 @@ class ThermalController:
 
     def _start_drain(self) -> None:
         core = self.core
-        if core.machine.state in (State.OK, State.WARM):
+        if core.host.is_healthy:
             core.set_feed_limit(self._now_ms, core.settings.idle_w)
         else:
-            core.limit_w = core.settings.idle_w
+            core.host.limit_w = core.settings.idle_w
 
     # --- time -------------------------------------------------------------------------------
 
@@ -225,7 +225,6 @@ class ThermalController:
             self._hello_ms = now_ms + HELLO_MS
             self.link.hello()
             core.nodes = max(core.nodes, len(self.link.directory.known()) + 1)
-            core.rumours.nodes = core.nodes
         t_c, power = self._sense(now_ms)
         core.guard.step(now_ms, t_c, core.load_w())
         if now_ms >= self._read_ms:

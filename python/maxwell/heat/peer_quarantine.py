@@ -11,7 +11,10 @@ average of the known peers. Any number of false accusers can do no more harm tha
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from maxwell.heat.gossip import PeerEntry
 
 WITNESSES: Final = 3
 WINDOW_MS: Final = 180_000
@@ -72,6 +75,12 @@ class Quarantine:
     def is_quarantined(self, now_ms: int, node: int) -> bool:
         """Whether a node is in quarantine."""
         return bool(self._until_ms) and self._until_ms.get(node, 0) > now_ms
+
+    def without_quarantined(self, now_ms: int, peers: list[PeerEntry]) -> list[PeerEntry]:
+        """Returns the peers that are not in quarantine."""
+        if not self._until_ms:
+            return peers
+        return [peer for peer in peers if not self.is_quarantined(now_ms, peer.node)]
 
     def is_distrusted(self, now_ms: int, node: int) -> bool:
         """Returns whether a node is distrusted because of peers' accusations."""

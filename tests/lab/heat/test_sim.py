@@ -11,6 +11,7 @@ from maxwell.errors import ConfigError
 from maxwell.lab.heat.sim.engine import SimConfig, Simulation
 from maxwell.lab.heat.sim.metric_targets import TIGHT, rounds_limit
 from maxwell.lab.heat.sim.metrics import HeatReport
+from maxwell.lab.heat.sim.policy import POLICIES
 from maxwell.lab.heat.sim.run import run_config, sim_config
 from maxwell.lab.heat.sim.scenarios import SCENARIOS
 from maxwell.lab.heat.sim.vectorised import run_vector
@@ -180,3 +181,12 @@ def test_steady_state_is_stable_until_gain_is_raised() -> None:
     quiet, loud = steady(1.0), steady(6.0)
     assert quiet.gain_margin > 2 > 1 > loud.gain_margin
     assert loud.load_sd_w > 2 * quiet.load_sd_w
+
+
+@pytest.mark.parametrize("policy", POLICIES)
+def test_every_policy_runs_beside_a_dishonest_node(policy):
+    duration_s = SCENARIOS["liars"].settle_s + 20
+    config = sim_config(nodes=4, scenario="liars", policy=policy, seed=1, duration_s=duration_s)
+    report, _ = run_config(config)
+    assert report.quarantined_honest == 0
+    assert report.distress_after_fault_s is not None or not POLICIES[policy].distress

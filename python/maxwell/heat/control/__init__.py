@@ -1,5 +1,5 @@
-"""The base classes of `HeatNode`. Each layer depends only on the layers below it.
+"""The parts of `HeatNode`. Each owns its state and uses only parts listed before it.
 
-From the bottom: packet signing and sending, local host state, detection of false reports, gossip,
-price-driven migration, offers to overheating peers, and evacuation of the local node.
+`outbox`, `host_state`, `power_report_audit`, `gossip_rounds`, `alert_relay`, `capacity_offers`,
+`target_selector`, `migration`, `evacuation`.
 """

@@ -5,33 +5,43 @@ from __future__ import annotations
 from math import inf, isfinite
 from typing import TYPE_CHECKING, Final
 
-from maxwell.heat.control.packet_framing import MessagingLayer
-from maxwell.heat.gossip_entry import State, entry_hash, make_entry
+from maxwell.heat.evacuation_planner import offered_w
+from maxwell.heat.gossip import trimmed_mean
+from maxwell.heat.gossip_entry import State
 from maxwell.heat.migration_admission import AdmissionControl
 from maxwell.heat.overheat_state_machine import DistressStateMachine
-from maxwell.heat.price import PriceLaw, mean_share, relative_heat
+from maxwell.heat.price import PriceLaw, mean_share, relative_heat, target_ln_price
+from maxwell.heat.settings import FRESH_MIN
 from maxwell.heat.temperature_filter import ThermalEstimate
 from maxwell.heat.throttle import Guard
 
 if TYPE_CHECKING:
-    from maxwell.heat.control.packet_framing import HeatNodeParams
+    from maxwell.heat.counters import HeatCounters
     from maxwell.heat.events import Hosted, Reading
+    from maxwell.heat.settings import HeatSettings
+
 
 LOCKOUT_MS: Final = 2_000
 PROCESSES_MAX: Final = 4_096
+MEAN_WINDOW_ROUNDS: Final = 60
+"""Seconds over which the peers' mean temperature is averaged."""
 
 
-class HostStateLayer(MessagingLayer):
-    """Tracks the local machine's thermal state and hosted processes."""
+class HostState:
+    """Tracks the local machine's thermal state and hosted processes. Sends nothing."""
 
-    def __init__(self, setup: HeatNodeParams) -> None:
-        super().__init__(setup)
-        self.zone = setup.zone
-        self.estimate = ThermalEstimate(self.settings, self.counters)
-        self.law = PriceLaw(self.settings)
-        self.guard = Guard(self.settings.trip_c, self.settings.dynamic_w_max)
-        self.admission = AdmissionControl(self.settings)
-        self.machine = DistressStateMachine(self.settings)
+    def __init__(
+        self, settings: HeatSettings, counters: HeatCounters, node: int, zone: int, nodes: int
+    ) -> None:
+        self.settings = settings
+        self.node = node
+        self.zone = zone
+        self.nodes = nodes
+        self.estimate = ThermalEstimate(settings, counters)
+        self.law = PriceLaw(settings)
+        self.guard = Guard(settings.trip_c, settings.dynamic_w_max)
+        self.admission = AdmissionControl(settings)
+        self.machine = DistressStateMachine(settings)
         self.hosted: dict[int, Hosted] = {}
         self.asleep = False
         self.limit_w = inf
@@ -39,11 +49,12 @@ class HostStateLayer(MessagingLayer):
         self.h_mean: float | None = None
         """Time-averaged trimmed mean of the peers' normalised temperatures; None without peers."""
         self.meter_w = 0.0
-        self._headroom_w = 0.0
-        self._seq = 0
-        self._prev = 0
+        self.headroom_w = 0.0
+        """The extra power that the node can accept, including power already reserved."""
+        self._counters = counters
+        self._mean_samples = 0
 
-    # Process notifications.
+    # Processes.
 
     def add(self, now_ms: int, process: Hosted) -> None:
         """Registers a process that started on this node."""
@@ -80,21 +91,8 @@ class HostStateLayer(MessagingLayer):
             return False
         if not self.admission.redeem(source, deal, watts):
             return False
-        self.counters.offers_taken += 1
+        self._counters.offers_taken += 1
         return True
-
-    def load_w(self) -> float:
-        """Returns the unthrottled power of the running processes."""
-        return sum([p.watts for p in self.hosted.values() if not p.frozen and not p.moving])
-
-    def cap_w(self) -> float:
-        """Returns the dynamic power cap: the lower of the thermal and power feed limits."""
-        return max(0.0, min(self.guard.cap_w, self.limit_w - self.settings.idle_w))
-
-    def _excess_w(self) -> float:
-        if self.limit_w == inf:
-            return 0.0
-        return self.load_w() - (self.limit_w - self.settings.idle_w)
 
     def delivered(self, now_ms: int, process: int, ratio: float) -> None:
         """Records the fraction of paid-for work that a process received on this node.
@@ -109,7 +107,43 @@ class HostStateLayer(MessagingLayer):
             del hosted.avoid[next(iter(hosted.avoid))]
         hosted.avoid[self.node] = now_ms + int(self.settings.penalty_s * 1_000)
 
-    # --- sensors ----------------------------------------------------------------------------
+    # Power.
+
+    def load_w(self) -> float:
+        """Returns the unthrottled power of the running processes."""
+        return sum([p.watts for p in self.hosted.values() if not p.frozen and not p.moving])
+
+    def cap_w(self) -> float:
+        """Returns the dynamic power cap: the lower of the thermal and power feed limits."""
+        return max(0.0, min(self.guard.cap_w, self.limit_w - self.settings.idle_w))
+
+    def excess_w(self) -> float:
+        """Returns the load above the power feed limit."""
+        if self.limit_w == inf:
+            return 0.0
+        return self.load_w() - (self.limit_w - self.settings.idle_w)
+
+    def wanted_w(self) -> float:
+        """Returns the load that the node needs to shed."""
+        if self.state == State.DISTRESS:
+            return self.load_w()
+        return max(0.0, self.excess_w()) if self.state == State.DRAINING else 0.0
+
+    def free_w(self) -> float:
+        """Returns the spare power that is not reserved."""
+        return self.headroom_w - self.admission.reserved_w()
+
+    def offerable_w(self) -> float:
+        """Returns the spare power to offer to an overheating peer."""
+        return offered_w(self.settings, self.free_w())
+
+    def grant(self, now_ms: int, sender: int, watts: float) -> int | None:
+        """Reserves power for a peer's process; returns the reservation ID, or None if refused."""
+        if self.asleep:
+            return None
+        return self.admission.request(now_ms, sender, watts, self.free_w())
+
+    # Temperature and price.
 
     def measure(self, now_ms: int, reading: Reading) -> tuple[float, float]:
         """Updates the thermal estimate, energy price and spare power from a sensor reading.
@@ -124,7 +158,7 @@ class HostStateLayer(MessagingLayer):
         h = self.own_heat()
         self.law.step(dt, h, self.reference_heat(h))
         load_w = self.load_w()
-        self._headroom_w = self.admission.headroom_w(
+        self.headroom_w = self.admission.headroom_w(
             inlet_c=estimate.inlet_c,
             resistance_k_per_w=estimate.resistance_k_per_w,
             power_w=estimate.power_w,
@@ -132,8 +166,8 @@ class HostStateLayer(MessagingLayer):
         )
         if self.limit_w != inf:
             room = self.limit_w - settings.idle_w - load_w
-            self._headroom_w = max(0.0, min(self._headroom_w, room))
-        self.admission.step(now_ms, self._headroom_w)
+            self.headroom_w = max(0.0, min(self.headroom_w, room))
+        self.admission.step(now_ms, self.headroom_w)
         return dt, h
 
     def own_heat(self) -> float:
@@ -142,6 +176,22 @@ class HostStateLayer(MessagingLayer):
         The value is 0 at the reference temperature and 1 at the thermal trip point.
         """
         return relative_heat(self.settings, self.estimate.t_hat_c)
+
+    def observe_peers(self, t_hats_cc: list[int]) -> None:
+        """Updates `h_mean` from the peers' predicted temperatures, in 0.01 °C."""
+        settings = self.settings
+        # Trimming drops outliers, so clamping the mean replaces clamping each value.
+        mean = trimmed_mean(t_hats_cc, settings.trim)
+        if mean is None:
+            self.h_mean = None
+            return
+        h = (mean / 100 - settings.reference_c) / (settings.trip_c - settings.reference_c)
+        h = min(max(h, 0.0), 2.0)
+        # Average over time: a single view may oversample dishonest nodes by chance.
+        small = self.h_mean is None or len(t_hats_cc) < FRESH_MIN
+        self._mean_samples = 1 if small else min(self._mean_samples + 1, MEAN_WINDOW_ROUNDS)
+        before = h if self.h_mean is None else self.h_mean
+        self.h_mean = before + (h - before) / self._mean_samples
 
     def reference_heat(self, h: float) -> float:
         """Returns the reference against which the normalised temperature `h` is priced.
@@ -158,7 +208,18 @@ class HostStateLayer(MessagingLayer):
         share = mean_share(self.settings, self.nodes)
         return share * self.h_mean + (1 - share) * self.settings.nominal_h
 
-    # Published state.
+    @property
+    def ln_price(self) -> float:
+        """The local energy price as ln(price / cost)."""
+        return self.law.ln_price
+
+    def average_ln_price(self) -> float:
+        """Returns ln(price / cost) for a node that is at the peers' mean temperature.
+
+        If a peer suspected of false reports advertises a lower price, this value is used instead.
+        """
+        h_mean = self.h_mean or 0.0
+        return target_ln_price(self.settings, h_mean, self.reference_heat(h_mean))
 
     def posted_ln_price(self, now_ms: int) -> float:
         """Returns the advertised energy price as ln(price / cost); infinity if refusing work."""
@@ -168,40 +229,81 @@ class HostStateLayer(MessagingLayer):
         return self.law.ln_price
 
     def figures(self, now_ms: int) -> dict[str, float]:
-        """Returns the metrics to gossip to peers. Simulated dishonest nodes override this."""
-        state = self.machine.state
-        wanted_w = 0.0
-        if state == State.DISTRESS:
-            wanted_w = self.load_w()
-        elif state == State.DRAINING:
-            wanted_w = max(0.0, self._excess_w())
-        free_w = max(0.0, self._headroom_w - self.admission.reserved_w())
+        """Returns the metrics to gossip to peers."""
         return {
             "t_c": self.estimate.t_c,
             "t_hat_c": self.estimate.t_hat_c,
             "t_in_c": self.estimate.inlet_c,
             "power_w": self.estimate.power_w,
             "meter_w": self.meter_w,
-            "headroom_w": 0.0 if self.admission.closed else free_w,
+            "headroom_w": 0.0 if self.admission.closed else max(0.0, self.free_w()),
             "ln_price": self.posted_ln_price(now_ms),
             "resistance_k_per_w": self.estimate.resistance_k_per_w,
-            "wanted_w": wanted_w,
+            "wanted_w": self.wanted_w(),
             "offer_w": self.admission.reserved_w(),
         }
 
-    def _own_entry(self, now_ms: int, state: State | None = None) -> bytes:
-        """Builds and signs this node's next thermal report for gossip (118 bytes)."""
-        self._seq += 1
-        entry = make_entry(
-            state=self.machine.state if state is None else state,
-            zone=self.zone,
-            node=self.node,
-            boot=self.boot,
-            seq=self._seq,
-            t_ms=now_ms,
-            prev=self._prev,
-            **self.figures(now_ms),
-        )
-        body = entry.pack()
-        self._prev = entry_hash(body)
-        return body + self._signer.sign(body)
+    # States.
+
+    @property
+    def state(self) -> State:
+        return self.machine.state
+
+    @property
+    def is_healthy(self) -> bool:
+        return self.machine.state in (State.OK, State.WARM)
+
+    @property
+    def is_evacuating(self) -> bool:
+        return self.machine.state in (State.DISTRESS, State.DRAINING)
+
+    @property
+    def is_near_trip(self) -> bool:
+        """Whether the node is about to reach its temperature limit.
+
+        If so, all processes must stop, even those that peers have offered to take.
+        """
+        settings, estimate = self.settings, self.estimate
+        left_k = settings.trip_c - estimate.t_c
+        soon = estimate.time_to_trip_s() < settings.freeze_time_to_trip_s
+        return soon or left_k < settings.freeze_below_trip_k
+
+    def distress_reason(self) -> str:
+        """Returns why the node must be evacuated, or an empty string if it is healthy."""
+        return self.machine.distress_reason(self.estimate)
+
+    def seconds_in_state(self, now_ms: int) -> float:
+        return (now_ms - self.machine.entered_ms) / 1_000
+
+    def stay_healthy(self, now_ms: int, h: float) -> None:
+        """Selects OK or WARM by the normalised temperature, and continues any ramp-up."""
+        self.machine.state = State.WARM if h > self.settings.barrier_start else State.OK
+        if self.admission.ramp < 1.0:
+            self.admission.ramp = self.machine.ramp(now_ms)
+
+    def close(self, now_ms: int, state: State, reason: str) -> None:
+        """Enters DISTRESS or DRAINING and stops accepting processes."""
+        if reason == "fan":
+            self.estimate.learn_fault()
+        self.machine.enter(now_ms, state, reason)
+        self.admission.closed = True
+
+    def reopen(self, now_ms: int) -> None:
+        """Ends DRAINING and accepts processes again."""
+        self.machine.enter(now_ms, State.OK, "drained")
+        self.admission.closed = False
+
+    def suspend(self, now_ms: int) -> None:
+        self.machine.enter(now_ms, State.ASLEEP, "empty")
+        self.asleep = True
+
+    def wake_if_cool(self, now_ms: int) -> bool:
+        """Ends ASLEEP if the host has been cool for long enough; returns whether it did."""
+        if not self.machine.cooled(now_ms, self.estimate):
+            return False
+        self.machine.recover(now_ms)
+        self.admission.closed = False
+        self.admission.ramp = self.machine.ramp(now_ms)
+        self.asleep = False
+        self.guard.cap_w = self.settings.dynamic_w_max
+        return True

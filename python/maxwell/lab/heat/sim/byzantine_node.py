@@ -5,12 +5,14 @@ All dishonest nodes in a run collude to accuse the same honest node.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
 
-from maxwell.heat.wire import WITNESS
-from maxwell.lab.heat.sim.policy_node import PolicyNode
+from maxwell.heat.control.power_report_audit import PowerReportAudit
+from maxwell.lab.heat.sim.policy_node import PolicyHost, PolicyNode
 
 if TYPE_CHECKING:
+    from maxwell.heat.controller import Parts
     from maxwell.heat.events import Reading
 
 LIE_H: Final = 0.1
@@ -20,18 +22,42 @@ ACCUSE_TURNS: Final = 10
 
 
 class ByzantineNode(PolicyNode):
-    """A node that always reports itself as cool and idle."""
+    """A node that always reports itself as cool and idle, and accuses the honest `victim`."""
 
-    victim: int | None = None
-    """The honest node that all dishonest nodes accuse."""
-    _turn = 0
+    def __init__(self, victim: int, *args: Any, **options: Any) -> None:  # noqa: ANN401
+        self._victim = victim
+        super().__init__(*args, **options)
 
-    def _spread_accusation(self) -> None:
-        """Periodically sends a false accusation against the victim."""
+    def _parts(self) -> Parts:
+        parts = super()._parts()
+        return parts._replace(
+            host=partial(LyingHost, self._policy, self._push_sum),
+            audit=partial(FalseAccuser, self._victim),
+        )
+
+    def on_reading(self, now_ms: int, reading: Reading) -> None:
+        """Updates the true thermal estimate but never enters distress."""
+        self.estimate.update(now_ms, reading.t_c, reading.power_w, reading.inlet_c)
+        self.host.meter_w = LIE_W
+
+
+class FalseAccuser(PowerReportAudit):
+    """Periodically sends a false accusation against `victim`."""
+
+    def __init__(self, victim: int, *args: Any) -> None:  # noqa: ANN401
+        super().__init__(*args)
+        self._victim = victim
+        self._turn = 0
+
+    def spread(self) -> None:
         self._turn += 1
-        if self.victim is not None and self._turn % ACCUSE_TURNS == 1:
-            self._queue_accusation(WITNESS.pack(self.victim, 200))
-        super()._spread_accusation()
+        if self._turn % ACCUSE_TURNS == 1:
+            self.accuse(self._victim, 200)
+        super().spread()
+
+
+class LyingHost(PolicyHost):
+    """Publishes false figures and accepts all load."""
 
     def figures(self, now_ms: int) -> dict[str, float]:
         """Returns false metrics: low temperature and power, full headroom and a matching price."""
@@ -49,11 +75,6 @@ class ByzantineNode(PolicyNode):
         )
         return claims
 
-    def on_reading(self, now_ms: int, reading: Reading) -> None:
-        """Updates the true thermal estimate but never enters distress."""
-        self.estimate.update(now_ms, reading.t_c, reading.power_w, reading.inlet_c)
-        self.meter_w = LIE_W
-
     def cap_w(self) -> float:
         """Returns full power; this node never throttles."""
         return self.settings.dynamic_w_max
@@ -63,10 +84,9 @@ class ByzantineNode(PolicyNode):
         del source, deal, watts
         return True
 
-    def _grant(self, now_ms: int, sender: int, watts: float, free_w: float) -> int | None:
+    def grant(self, now_ms: int, sender: int, watts: float) -> int | None:
         """Grants every reservation request."""
-        del free_w
         return self.admission.reserve(sender, watts, now_ms + 10_000) or 1
 
-    def _offerable_w(self) -> float:
+    def offerable_w(self) -> float:
         return LIE_W

@@ -116,13 +116,14 @@ class Simulation:
         config, count = self.config, self.config.nodes
         keys = StandInKeys(hashlib.sha256(seed.encode()).digest())
         rows = band_matrix_row(count)
+        victim = self._numbers[min(set(range(count)) - self.liars)]
         nodes: list[HeatNode] = []
         good: dict[bytes, tuple[bytes, Entry]] = {}
         for i, number in enumerate(self._numbers):
             rng = Random(f"{seed}/node/{i}")  # noqa: S311
             seeds = [self._numbers[j] for j in rng.sample(range(count), min(8, count)) if j != i]
             make = (
-                partial(ByzantineNode, config.policy)
+                partial(ByzantineNode, victim, config.policy)
                 if i in self.liars
                 else node_factory(config.policy)
             )
@@ -140,8 +141,6 @@ class Simulation:
             node.plane.good = good
             if config.scenario.liars:
                 node.outlets = self._outlet
-            if isinstance(node, ByzantineNode):
-                node.victim = self._numbers[min(set(range(count)) - self.liars)]
             nodes.append(node)
         return nodes
 
@@ -250,7 +249,7 @@ class Simulation:
             self.plant.asleep[i] = False
             self.log(i, "wake")
         elif isinstance(decision, Distress):
-            self.metrics.distress(i, node.boot, node._seq)  # pyright: ignore[reportPrivateUsage]
+            self.metrics.distress(i, node.boot, node.gossip.seq)
             self.log(i, f"distress {decision.reason} {decision.wanted_w:.0f}")
         else:
             assert isinstance(decision, Alarm)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import numpy as np
 
-from maxwell.heat.control.gossip_rounds import MEAN_WINDOW_ROUNDS
+from maxwell.heat.control.host_state import MEAN_WINDOW_ROUNDS
 from maxwell.heat.gossip import trimmed_mean
 from maxwell.heat.gossip_entry import State
 from maxwell.heat.price import mean_share
@@ -250,7 +250,7 @@ class Metrics:
                 degree[sim.index[number]] += 1
                 self._ages.append(now_ms - (entry.t_ms_low | entry.t_ms_high << 32))
         self._in_degrees += [d for i, d in enumerate(degree) if i not in dead]
-        self._delays.append(float(np.mean([node.delay_s for node in sim.nodes])))
+        self._delays.append(float(np.mean([node.gossip.delay_s for node in sim.nodes])))
 
     def _watch_lies(self, now_ms: int) -> None:
         """Tracks the largest price distortion that false reports cause on any honest node.
@@ -310,7 +310,7 @@ class Metrics:
         origin = (quiet or calm or alive)[0]
         node = sim.nodes[origin]
         sim.now_ms = start_ms
-        before = node._seq  # pyright: ignore[reportPrivateUsage]
+        before = node.gossip.seq
         node.raise_alarm(start_ms)
         key = (node.node, node.boot, before + 1)
         sim._drain(origin)  # pyright: ignore[reportPrivateUsage]
