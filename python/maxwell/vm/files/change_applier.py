@@ -10,15 +10,16 @@ from typing import TYPE_CHECKING, Final
 from maxwell.errors import VmError
 from maxwell.util.archive.skipped_paths import SkippedPaths
 from maxwell.util.user_file_io import size_text
+from maxwell.util.write_back.report import NOT_WRITTEN, PROTECTED
 from maxwell.vm.files.share_tree import ENTRIES_MAX
 from maxwell.vm.files.stream import Kind, invalid_stream
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator
+    from collections.abc import Generator
 
-    from maxwell.vm.files.staged_file import StagedFile
+    from maxwell.util.write_back.staged_file import StagedFile
+    from maxwell.util.write_back.writer import WriteBack
     from maxwell.vm.files.stream import Record
-    from maxwell.vm.files.write_back import WriteBack
 
 WRITTEN_MAX: Final = 2 * ENTRIES_MAX
 """Limit on the entries that a guest has created or changed and not deleted."""
@@ -26,20 +27,16 @@ RECORDS_MAX: Final = 2 * WRITTEN_MAX
 """Limit on the records of one change set, in which each of those entries may be renamed."""
 PATH_BYTES_MAX: Final = 24 << 20
 """Limit on the total length of their paths, which the host keeps in memory: 125 bytes each."""
-_PROTECTED: Final = "not copied back, because the path is protected"
 
 
 class ChangeApplier:
     """Applies change sets to the writable shares, by index. Implements `RecordHandler`."""
 
-    def __init__(
-        self, writers: dict[int, WriteBack], limit_bytes: int, warn: Callable[[str, str], None]
-    ) -> None:
+    def __init__(self, writers: dict[int, WriteBack], limit_bytes: int) -> None:
         self.completed = 0
         self.failure = ""
         self._writers = writers
         self._limit_bytes = limit_bytes
-        self._warn = warn
         self._writer: WriteBack | None = None
         self._file: tuple[WriteBack, Record, StagedFile] | None = None
         self._failures = SkippedPaths()
@@ -65,7 +62,7 @@ class ChangeApplier:
         elif record.kind == Kind.EXCLUDED or writer.is_protected(
             record.path, is_directory=record.kind == Kind.DIRECTORY
         ):
-            self._warn(record.path, _PROTECTED)
+            writer.report.add(NOT_WRITTEN, PROTECTED, record.path)
         else:
             with self._collect_failure(record):
                 self._apply(writer, record, target)
@@ -80,7 +77,7 @@ class ChangeApplier:
         if self._file is not None and is_complete:
             writer, record, file = self._file
             with self._collect_failure(record):
-                writer.put_file(record, file)
+                writer.put_file(record.path, file, record.mode, record.mtime_ns)
         self.discard_file()
 
     def discard_file(self) -> None:
@@ -92,11 +89,11 @@ class ChangeApplier:
         if record.kind == Kind.FILE:
             self._file = writer, record, writer.stage_file(record.path)
         elif record.kind == Kind.DIRECTORY:
-            writer.put_directory(record)
+            writer.put_directory(record.path, record.mode)
         elif record.kind == Kind.SYMLINK:
-            writer.put_symlink(record, target)
+            writer.put_symlink(record.path, target)
         elif record.kind == Kind.METADATA:
-            writer.put_metadata(record)
+            writer.put_metadata(record.path, record.mode, record.mtime_ns)
         else:
             writer.delete(record.path)
 

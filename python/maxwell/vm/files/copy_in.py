@@ -8,7 +8,7 @@ import stat
 from pathlib import PurePath
 from typing import TYPE_CHECKING, Final
 
-from maxwell.vm.files.baseline import fingerprint
+from maxwell.util.write_back.baseline import fingerprint
 from maxwell.vm.files.share_tree import (
     SizeCounter,
     originals,
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator, Sequence
 
     from maxwell.util.archive.directory_walk import TreeEntry
-    from maxwell.vm.files.baseline import Baseline, Fingerprint
+    from maxwell.util.write_back.baseline import Baseline, Fingerprint
     from maxwell.vm.spec import Share
 
 CHUNK_BYTES: Final = 64 << 10

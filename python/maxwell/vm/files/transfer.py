@@ -8,21 +8,20 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from maxwell.errors import VmError
-from maxwell.util.archive.skipped_paths import SkippedPaths
-from maxwell.vm.files.baseline import Baseline
+from maxwell.util.write_back.baseline import Baseline
+from maxwell.util.write_back.report import NOT_COPIED, Report
+from maxwell.util.write_back.writer import Policy, WriteBack
 from maxwell.vm.files.change_applier import ChangeApplier
 from maxwell.vm.files.copy_in import CHUNK_BYTES, encode_shares
 from maxwell.vm.files.share_tree import originals, relative_paths
 from maxwell.vm.files.stream import ChangeParser
-from maxwell.vm.files.write_back import WriteBack
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from maxwell.vm.spec import Share
 
-_WARNED_MAX: Final = 1_000
-"""Limit on the warnings that are remembered so that later change sets do not repeat them."""
+_POLICY: Final = Policy("vm", protected_names=frozenset({b".git"}))
 
 
 class FileTransfer:
@@ -45,16 +44,15 @@ class FileTransfer:
         self._shares = shares
         self._limit_bytes = limit_bytes
         self._baselines = _decode_state(state, shares) if state else [Baseline() for _ in shares]
-        self._warnings = SkippedPaths()
-        self._warned: set[tuple[str, str]] = set()
+        self._report = Report()
         writers: dict[int, WriteBack] = {}
         for index in originals(shares).values():
             share, baseline = shares[index], self._baselines[index]
             protected = relative_paths(share, (*share.excluded, *dict(share.replaced)))
             baseline.protected |= {os.fsencode(path.lower()) for path in protected}
             if not share.read_only:
-                writers[index] = WriteBack(share.host, baseline, self._warn)
-        self._applier = ChangeApplier(writers, limit_bytes, self._warn)
+                writers[index] = WriteBack(share.host, baseline, _POLICY, self._report)
+        self._applier = ChangeApplier(writers, limit_bytes)
         self._parser = ChangeParser(self._applier)
         self._error: VmError | None = None
 
@@ -71,7 +69,7 @@ class FileTransfer:
         """
 
         def skip(path: str, error: OSError) -> None:
-            self._warn(path, f"not copied in: {error.strerror}")
+            self._report.add(NOT_COPIED, str(error.strerror), path)
 
         buffer = bytearray()
         for piece in encode_shares(self._shares, self._baselines, self._limit_bytes, skip):
@@ -108,8 +106,7 @@ class FileTransfer:
 
     def take_warnings(self) -> list[str]:
         """Returns the warnings since the last call."""
-        warnings, self._warnings = self._warnings, SkippedPaths()
-        return warnings.warnings("VM files")
+        return self._report.take()
 
     def state(self) -> bytes:
         """Returns the state for a checkpoint. Call it only between change sets."""
@@ -118,12 +115,6 @@ class FileTransfer:
     def close(self) -> None:
         """Discards an unfinished file."""
         self._applier.discard_file()
-
-    def _warn(self, path: str, reason: str) -> None:
-        if (path, reason) not in self._warned:
-            if len(self._warned) < _WARNED_MAX:
-                self._warned.add((path, reason))
-            self._warnings.add(path, OSError(0, reason))
 
 
 def _decode_state(state: bytes, shares: Sequence[Share]) -> list[Baseline]:

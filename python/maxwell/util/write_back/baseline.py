@@ -1,4 +1,4 @@
-"""Records the versions of host files that a guest may replace or delete."""
+"""Records the versions of host files that a job may replace or delete."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def read_fingerprint(name: str, parent_fd: int) -> Fingerprint | None:
 
 
 class Baseline(msgspec.Struct):
-    """The versions of a share's entries that the guest has received or sent, by relative path."""
+    """The versions of a directory's entries that the job has received or sent, by relative path."""
 
     copied: dict[bytes, Fingerprint] = {}
     """The entries that were copied in."""
@@ -67,7 +67,7 @@ class Baseline(msgspec.Struct):
     """The paths that are never written back, in lower case for case-insensitive file systems."""
 
     def is_unchanged(self, path: str, current: Fingerprint) -> bool:
-        """Returns whether a host entry is a version that the guest has seen.
+        """Returns whether a host entry is a version that the job has seen.
 
         Python's bytecode caches are always replaceable, since parallel jobs write the same ones.
         """
@@ -77,12 +77,12 @@ class Baseline(msgspec.Struct):
         return current.matches(self.written.get(key)) or current.matches(self.copied.get(key))
 
     def versions(self, path: str) -> list[Fingerprint]:
-        """Returns the versions of an entry that the guest has seen, newest first."""
+        """Returns the versions of an entry that the job has seen, newest first."""
         key = os.fsencode(path)
         return [known[key] for known in (self.written, self.copied) if key in known]
 
     def host_path(self, path: str) -> str:
-        """Returns where a guest's entry is stored, which differs below a conflict."""
+        """Returns where a job's entry is stored, which differs below a conflict."""
         if not self.renamed:
             return path
         parts = os.fsencode(path).split(b"/")

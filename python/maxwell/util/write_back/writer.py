@@ -1,8 +1,8 @@
-"""Applies a guest's changes to one host directory.
+"""Applies a job's changes to one host directory.
 
 No symlink is followed, and each file is replaced atomically. Deletions wait for the end of the
 change set, so a renamed file always exists under at least one name. If an entry has also changed on
-the host, the host's version stays and the guest's is saved as `NAME.vm`.
+the host, the host's version stays and the job's is saved as `NAME.SUFFIX`.
 """
 
 from __future__ import annotations
@@ -12,32 +12,42 @@ import itertools
 import os
 import stat
 from contextlib import ExitStack, contextmanager, suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.util.archive.directory_walk import is_identical, open_directory, open_parent
-from maxwell.vm.files.baseline import Fingerprint, read_fingerprint
-from maxwell.vm.files.staged_file import StagedFile, temporary_name
+from maxwell.util.write_back.baseline import Fingerprint, read_fingerprint
+from maxwell.util.write_back.report import NOT_DELETED, RENAMED
+from maxwell.util.write_back.staged_file import StagedFile, temporary_name
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator
+    from collections.abc import Generator
 
-    from maxwell.vm.files.baseline import Baseline
-    from maxwell.vm.files.stream import Record
+    from maxwell.util.write_back.baseline import Baseline
+    from maxwell.util.write_back.report import Report
 
-_CONFLICT: Final = "also changed on the host, so the VM's version has this name"
-_KEPT: Final = "changed on the host, so the host's version was kept"
-_NOT_EMPTY: Final = "not deleted, because it contains files that the VM does not have"
-_STEM_BYTES_MAX: Final = 240
-"""Leaves room for a suffix in a name of 255 bytes."""
+_NAME_BYTES_MAX: Final = 255
+_CHANGED: Final = "also changed locally or by another job"
+
+
+class Policy(NamedTuple):
+    """The rules that differ between kinds of job."""
+
+    suffix: str
+    """Appended to the name of the job's version in a conflict."""
+    protected_names: frozenset[bytes] = frozenset()
+    """Lower-case names that are never written at any depth, besides `Baseline.protected`."""
 
 
 class WriteBack:
-    """Applies changes to one share. Methods raise OSError if one entry cannot be written.
+    """Applies changes to one directory. Methods raise OSError if one entry cannot be written.
+
+    A directory must be put before its content, unless the baseline has it.
 
     Args:
-        root: the share's host directory.
-        baseline: the share's baseline, which is kept up to date.
-        warn: called with a path and the reason why it was not changed as in the guest.
+        root: the host directory.
+        baseline: what the job received, which is kept up to date.
+        policy: the rules for this kind of job.
+        report: receives the entries that were not changed as in the job's copy.
 
     Attributes:
         added_bytes: the net growth of the directory.
@@ -45,13 +55,14 @@ class WriteBack:
         path_bytes: the total length of the paths in `baseline.written`.
     """
 
-    def __init__(self, root: str, baseline: Baseline, warn: Callable[[str, str], None]) -> None:
+    def __init__(self, root: str, baseline: Baseline, policy: Policy, report: Report) -> None:
         self.root = root
         self.baseline = baseline
         self.added_bytes = 0
         self.added_entries = 0
         self.path_bytes = sum(map(len, baseline.written))
-        self._warn = warn
+        self.policy = policy
+        self.report = report
         self._deleted: set[str] = set()
         self._displaced: dict[str, tuple[str, Fingerprint]] = {}
         """The old name and version of entries that change from or to a directory."""
@@ -68,7 +79,7 @@ class WriteBack:
         parts = key.split(b"/")
         prefixes = (b"/".join(parts[: n + 1]) for n in range(len(parts)))
         return (
-            b".git" in parts
+            not self.policy.protected_names.isdisjoint(parts)
             or not self.baseline.protected.isdisjoint(prefixes)
             or (not is_directory and key in self._protected_parents)
         )
@@ -78,61 +89,61 @@ class WriteBack:
         with self._parent(path) as (fd, _):
             return StagedFile(fd)
 
-    def put_file(self, record: Record, file: StagedFile) -> None:
-        name, mode = os.path.basename(self.baseline.host_path(record.path)), record.mode
+    def put_file(self, path: str, file: StagedFile, mode: int, mtime_ns: int) -> None:
+        name = os.path.basename(self.baseline.host_path(path))
         current = read_fingerprint(name, file.parent_fd)
         if current is not None and stat.S_ISREG(current.mode):
             file.inherit(name)
-            mode = self._merge_mode(record, current)
-        self._install(record.path, file.parent_fd, file.finish(mode, record.mtime_ns), name)
+            mode = self._merge_mode(path, mode, current)
+        self._install(path, file.parent_fd, file.finish(mode, mtime_ns), name)
 
-    def put_symlink(self, record: Record, target: bytes) -> None:
-        with self._parent(record.path) as (fd, name):
+    def put_symlink(self, path: str, target: bytes) -> None:
+        with self._parent(path) as (fd, name):
             temporary = temporary_name()
             os.symlink(target, temporary, dir_fd=fd)
             try:
-                self._install(record.path, fd, temporary, name)
+                self._install(path, fd, temporary, name)
             finally:
                 with suppress(FileNotFoundError):
                     os.unlink(temporary, dir_fd=fd)
 
-    def put_directory(self, record: Record) -> None:
+    def put_directory(self, path: str, mode: int) -> None:
         # The owner keeps full access, which later changes inside the directory need.
-        mode = record.mode | stat.S_IRWXU
-        with self._parent(record.path) as (fd, name):
+        mode |= stat.S_IRWXU
+        with self._parent(path) as (fd, name):
             with suppress(FileExistsError):
                 os.mkdir(name, mode, dir_fd=fd)
                 self.added_entries += 1
             current = read_fingerprint(name, fd)
             if current is not None and not stat.S_ISDIR(current.mode):
-                other = self._unused_name(record.path, fd)
+                other = self._unused_name(path, fd)
                 os.mkdir(other, mode, dir_fd=fd)
                 self.added_entries += 1
-                self._set_aside(record.path, name, current, other)
+                self._set_aside(path, name, current, other)
                 name = other
             with open_directory(name, fd) as directory, suppress(PermissionError):
                 os.fchmod(directory, os.fstat(directory).st_mode & 0o7000 | mode)
-            self._record(record.path, Fingerprint(stat.S_IFDIR | mode))
+            self._record(path, Fingerprint(stat.S_IFDIR | mode))
 
-    def put_metadata(self, record: Record) -> None:
+    def put_metadata(self, path: str, mode: int, mtime_ns: int) -> None:
         with (
             suppress(FileNotFoundError),
-            self._parent(record.path, create=False) as (fd, name),
+            self._parent(path, create=False) as (fd, name),
         ):
             current = read_fingerprint(name, fd)
             if current is None or not stat.S_ISREG(current.mode):
                 return
-            if not self.baseline.is_unchanged(record.path, current):
-                self._warn(record.path, _KEPT)
+            if not self.baseline.is_unchanged(path, current):
+                self.report.add("mode and time not written back", _CHANGED, path)
                 return
             # Changing the file by name would follow a symlink that replaced it.
             file = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=fd)
             try:
-                os.chmod(f"/proc/self/fd/{file}", self._merge_mode(record, current))
-                os.utime(f"/proc/self/fd/{file}", ns=(record.mtime_ns, record.mtime_ns))
+                os.chmod(f"/proc/self/fd/{file}", self._merge_mode(path, mode, current))
+                os.utime(f"/proc/self/fd/{file}", ns=(mtime_ns, mtime_ns))
             finally:
                 os.close(file)
-            self._record(record.path, read_fingerprint(name, fd))
+            self._record(path, read_fingerprint(name, fd))
 
     def delete(self, path: str) -> None:
         """Schedules a deletion for `commit`."""
@@ -164,7 +175,7 @@ class WriteBack:
                     os.rename(new_name, name, src_dir_fd=fd, dst_dir_fd=fd)
             except OSError:
                 self._rename(path, new_name)
-                self._warn(self.baseline.host_path(path), _CONFLICT)
+                self.report.add(RENAMED, _CHANGED, self.baseline.host_path(path))
 
     def _delete(self, path: str) -> None:
         try:
@@ -174,14 +185,15 @@ class WriteBack:
             ):
                 if (current := read_fingerprint(name, fd)) is not None:
                     if not self.baseline.is_unchanged(path, current):
-                        self._warn(path, _KEPT)
+                        self.report.add(NOT_DELETED, _CHANGED, path)
                         return
                     self._remove(name, fd, current)
                 self._record(path, None)
                 self.baseline.renamed.pop(os.fsencode(path), None)
         except OSError as error:
             is_in_use = error.errno == errno.ENOTEMPTY
-            self._warn(path, _NOT_EMPTY if is_in_use else f"not deleted: {error.strerror}")
+            reason = "contains files that the job does not have" if is_in_use else error.strerror
+            self.report.add(NOT_DELETED, str(reason), path)
 
     def _install(self, path: str, fd: int, temporary: str, name: str) -> None:
         """Renames a new file or symlink to its name, or to another name in case of a conflict."""
@@ -202,30 +214,34 @@ class WriteBack:
         self._record(path, version)
 
     def _set_aside(self, path: str, name: str, current: Fingerprint, other: str) -> None:
-        """Notes that the guest's entry was created as `other`, because `name` is in use."""
+        """Notes that the job's entry was created as `other`, because `name` is in use."""
         self._rename(path, other)
         if not self.baseline.is_unchanged(path, current):
-            self._warn(self.baseline.host_path(path), _CONFLICT)
+            self.report.add(RENAMED, _CHANGED, self.baseline.host_path(path))
             return
         if path in self._displaced:
             raise OSError(errno.EINVAL, "sent more than once")
         self._displaced[path] = (name, current)
 
     def _unused_name(self, path: str, fd: int) -> str:
-        parent, name = os.path.split(path)
-        stem = os.fsdecode(os.fsencode(name)[:_STEM_BYTES_MAX])
-        names = (f"{stem}.vm" if n == 1 else f"{stem}.vm-{n}" for n in itertools.count(1))
         return next(
-            name
-            for name in names
-            if read_fingerprint(name, fd) is None
-            and not self.is_protected(os.path.join(parent, name), is_directory=False)
+            name for name in self._conflict_names(path) if read_fingerprint(name, fd) is None
         )
 
-    def _merge_mode(self, record: Record, current: Fingerprint) -> int:
-        """Returns the guest's permissions if it has changed them, and otherwise the host's."""
-        modes = {version.mode & 0o777 for version in self.baseline.versions(record.path)}
-        return current.mode & 0o777 if modes == {record.mode} else record.mode
+    def _conflict_names(self, path: str) -> Generator[str]:
+        parent, stem = os.path.split(path)
+        for number in itertools.count(1):
+            tail = f".{self.policy.suffix}" + (f"-{number}" if number > 1 else "")
+            while stem and len(os.fsencode(stem + tail)) > _NAME_BYTES_MAX:
+                stem = stem[:-1]
+            other = os.path.join(parent, stem + tail)
+            if other != path and not self.is_protected(other, is_directory=False):
+                yield stem + tail
+
+    def _merge_mode(self, path: str, mode: int, current: Fingerprint) -> int:
+        """Returns the job's permissions if it has changed them, and otherwise the host's."""
+        modes = {version.mode & 0o777 for version in self.baseline.versions(path)}
+        return current.mode & 0o777 if modes == {mode} else mode
 
     def _remove(self, name: str, parent_fd: int, version: Fingerprint) -> None:
         (os.rmdir if stat.S_ISDIR(version.mode) else os.unlink)(name, dir_fd=parent_fd)

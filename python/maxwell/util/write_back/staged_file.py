@@ -9,7 +9,7 @@ from typing import Final
 
 _TMPFILE_UNSUPPORTED: Final = frozenset({errno.EOPNOTSUPP, errno.EISDIR, errno.EINVAL})
 _COPIED_ATTRIBUTES: Final = ("user.", "system.posix_acl_access")
-"""Other attributes, such as capabilities, must not apply to content from a guest."""
+"""Other attributes, such as capabilities, must not apply to content from a job."""
 
 
 def temporary_name() -> str:

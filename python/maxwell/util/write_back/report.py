@@ -1,0 +1,36 @@
+"""The warnings of a write-back, which are the same for every kind of job."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import Final
+
+from maxwell.util.archive.skipped_paths import SkippedPaths
+
+NOT_COPIED: Final = "not copied to the job"
+NOT_WRITTEN: Final = "not written back"
+NOT_DELETED: Final = "not deleted"
+RENAMED: Final = "conflicting results saved under new names"
+PROTECTED: Final = "the path is protected"
+_REMEMBERED_MAX: Final = 1_000
+"""Limit on the warnings that are remembered so that later change sets do not repeat them."""
+
+
+class Report:
+    """Collects warnings of the form `OUTCOME (REASON): PATHS`."""
+
+    def __init__(self) -> None:
+        self._paths = defaultdict[str, SkippedPaths](SkippedPaths)
+        self._seen: set[tuple[str, str, str]] = set()
+
+    def add(self, outcome: str, reason: str, path: str) -> None:
+        if (outcome, reason, path) not in self._seen:
+            if len(self._seen) < _REMEMBERED_MAX:
+                self._seen.add((outcome, reason, path))
+            self._paths[outcome].add(path, OSError(0, reason))
+
+    def take(self) -> list[str]:
+        """Returns the warnings since the last call."""
+        lines = [line for outcome, paths in self._paths.items() for line in paths.warnings(outcome)]
+        self._paths.clear()
+        return lines
