@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import json
 import os
 import stat
 import tarfile
@@ -20,15 +21,18 @@ from maxwell.util.archive.directory_tarball import (
     is_larger_than,
     write_archive,
 )
-from maxwell.util.archive.extract import Fingerprint, extract_changes
 from maxwell.util.archive.skipped_paths import OUTSIDE_LINK
 from maxwell.util.user_file_io import size_text
+from maxwell.util.write_back.archive_reader import Manifest, extract_changes
+from maxwell.util.write_back.writer import Policy
 
 if TYPE_CHECKING:
     from maxwell.api.models import Submission
     from maxwell.util.archive.directory_walk import TreeEntry
 
 _HINT: Final = "run the command from a project directory, or an empty one"
+_PROTECTED_NAMES: Final = frozenset({b".git", b".venv"})
+"""Where other tools would run what the job wrote."""
 
 
 def local_directory(work: Submission) -> Path:
@@ -95,23 +99,22 @@ def write_results(
     Raises:
         ConfigError: MX2022 if the directory cannot be written or the download is invalid.
     """
+    policy = Policy(
+        file_name(job),
+        _PROTECTED_NAMES,
+        applies_deletions=False,
+        allows_outside_links=False,
+        reuses_conflict_copies=True,
+    )
     try:
-        before = msgspec.json.decode(manifest, type=dict[str, Fingerprint])
+        # msgspec's decoder rejects the lone surrogates of a name that is not UTF-8.
+        before = msgspec.convert(json.loads(manifest), Manifest)
         directory.mkdir(parents=True, exist_ok=True)
-        skipped, copies = extract_changes(
-            archive, before, directory.resolve(), file_name(job), is_protected=_is_protected
-        )
-    except (OSError, tarfile.TarError, msgspec.DecodeError) as error:
+        return extract_changes(archive, before, directory.resolve(), policy)
+    except (OSError, tarfile.TarError, ValueError, msgspec.ValidationError) as error:
         reason = error.strerror if isinstance(error, OSError) else error
         raise ConfigError(
             f"failed to write the results of {job} to {directory}: {reason}",
             code="MX2022",
             hint=f"try again with `maxwell wait {job} --download DIR`",
         ) from error
-    warnings = copies.warnings("conflicting results saved under new names")
-    return warnings + skipped.warnings("not written back"), not skipped.has_data
-
-
-def _is_protected(path: str) -> bool:
-    """Returns whether a path is one where other tools would run what the job wrote."""
-    return not {".git", ".venv"}.isdisjoint(path.split("/"))

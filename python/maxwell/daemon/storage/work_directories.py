@@ -25,10 +25,10 @@ from maxwell.daemon.storage.uploads import BYTES_MAX, InsufficientStorage, Uploa
 from maxwell.errors import NodeError
 from maxwell.util.archive.directory_tarball import write_archive
 from maxwell.util.archive.directory_walk import open_directory, remove_tree, walk
-from maxwell.util.archive.extract import extract_all, local_fingerprint
 from maxwell.util.archive.skipped_paths import SkippedPaths
 from maxwell.util.archive.untrusted import ENTRY_BYTES, check_archive
 from maxwell.util.user_file_io import size_text
+from maxwell.util.write_back.archive_reader import extract_all, manifest_entry
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -90,7 +90,7 @@ class WorkDirectories:
         return directory_id
 
     def manifest(self, directory_id: str) -> bytes:
-        """Returns the fingerprint of each uploaded path as JSON; raises `NodeError` (MX2002)."""
+        """Returns the description of each uploaded path as JSON; raises `NodeError` (MX2002)."""
         try:
             return (self._root / directory_id / _MANIFEST).read_bytes()
         except FileNotFoundError:
@@ -109,7 +109,7 @@ class WorkDirectories:
         before: dict[str, list[object]] = json.loads(self.manifest(directory_id))
 
         def is_unchanged(entry: TreeEntry) -> bool:
-            is_same = before.get(entry.path) == list(local_fingerprint(entry))
+            is_same = before.get(entry.path) == list(manifest_entry(entry))
             return is_same and not stat.S_ISDIR(entry.status.st_mode)
 
         bytes_max = min(BYTES_MAX, shutil.disk_usage(self._root).free - FREE_BYTES_MIN)

@@ -9,7 +9,7 @@ import stat
 import tarfile
 from typing import IO, TYPE_CHECKING, Final
 
-from maxwell.util.archive.directory_walk import TreeEntry, open_directory, walk
+from maxwell.util.archive.directory_walk import TreeEntry, is_internal_link, open_directory, walk
 from maxwell.util.archive.skipped_paths import OUTSIDE_LINK, SPECIAL_FILE, SkippedPaths
 from maxwell.util.user_file_io import CHUNK_BYTES, size_text
 
@@ -90,19 +90,6 @@ def is_larger_than(
             for entry in walk(fd, SkippedPaths().add, state=state, is_excluded=is_excluded)
         )
         return any(total > bytes_max for total in itertools.accumulate(sizes))
-
-
-def is_internal_link(path: str, target: str) -> bool:
-    """Returns whether a symlink stays inside its tree.
-
-    `..` is accepted only at the start: after another symlink it could lead anywhere.
-
-    >>> [is_internal_link("a/b", to) for to in ("../c", "../../c", "/c", "link/../c")]
-    [True, False, False, False]
-    """
-    parts = [part for part in target.split("/") if part not in ("", ".")]
-    levels = parts.count("..")
-    return not os.path.isabs(target) and levels <= path.count("/") and ".." not in parts[levels:]
 
 
 def _member(entry: TreeEntry, root: str) -> tarfile.TarInfo:

@@ -97,6 +97,19 @@ def walk(
             on_error(path, error)
 
 
+def is_internal_link(path: str, target: str) -> bool:
+    """Returns whether a symlink stays inside its tree.
+
+    `..` is accepted only at the start: after another symlink it could lead anywhere.
+
+    >>> [is_internal_link("a/b", to) for to in ("../c", "../../c", "/c", "link/../c")]
+    [True, False, False, False]
+    """
+    parts = [part for part in target.split("/") if part not in ("", ".")]
+    levels = parts.count("..")
+    return not os.path.isabs(target) and levels <= path.count("/") and ".." not in parts[levels:]
+
+
 def is_identical(parent_fd: int, first: str, second: str) -> bool:
     """Returns whether two files or symlinks have the same content and executable bit."""
 

@@ -17,10 +17,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from maxwell.util.archive.directory_tarball import is_internal_link
 from maxwell.util.archive.directory_walk import (
     TreeEntry,
     is_identical,
+    is_internal_link,
     open_directory,
     open_parent,
     walk,

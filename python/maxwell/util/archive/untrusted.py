@@ -7,8 +7,7 @@ import re
 import tarfile
 from typing import TYPE_CHECKING, Final
 
-from maxwell.util.archive.directory_tarball import is_internal_link
-from maxwell.util.archive.directory_walk import DEPTH_MAX
+from maxwell.util.archive.directory_walk import DEPTH_MAX, is_internal_link
 from maxwell.util.archive.skipped_paths import OUTSIDE_LINK
 from maxwell.util.user_file_io import size_text
 

@@ -14,7 +14,14 @@ import stat
 from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from maxwell.util.archive.directory_walk import is_identical, open_directory, open_parent
+from maxwell.util.archive.directory_walk import (
+    is_identical,
+    is_internal_link,
+    open_directory,
+    open_parent,
+    walk,
+)
+from maxwell.util.archive.skipped_paths import OUTSIDE_LINK
 from maxwell.util.write_back.baseline import Fingerprint, read_fingerprint
 from maxwell.util.write_back.report import NOT_DELETED, RENAMED
 from maxwell.util.write_back.staged_file import StagedFile, temporary_name
@@ -36,6 +43,11 @@ class Policy(NamedTuple):
     """Appended to the name of the job's version in a conflict."""
     protected_names: frozenset[bytes] = frozenset()
     """Lower-case names that are never written at any depth, besides `Baseline.protected`."""
+    applies_deletions: bool = True
+    allows_outside_links: bool = True
+    reuses_conflict_copies: bool = False
+    """Whether an identical earlier copy serves for a conflict, so that a delivery can be repeated.
+    Unsafe if more change sets follow, since they would overwrite that copy."""
 
 
 class WriteBack:
@@ -98,6 +110,8 @@ class WriteBack:
         self._install(path, file.parent_fd, file.finish(mode, mtime_ns), name)
 
     def put_symlink(self, path: str, target: bytes) -> None:
+        if not (self.policy.allows_outside_links or is_internal_link(path, os.fsdecode(target))):
+            raise OSError(errno.EINVAL, OUTSIDE_LINK)
         with self._parent(path) as (fd, name):
             temporary = temporary_name()
             os.symlink(target, temporary, dir_fd=fd)
@@ -107,7 +121,8 @@ class WriteBack:
                 with suppress(FileNotFoundError):
                     os.unlink(temporary, dir_fd=fd)
 
-    def put_directory(self, path: str, mode: int) -> None:
+    def put_directory(self, path: str, mode: int, *, is_exact: bool = False) -> None:
+        """Creates a directory. `is_exact` ignores the umask and also changes an existing one."""
         # The owner keeps full access, which later changes inside the directory need.
         mode |= stat.S_IRWXU
         with self._parent(path) as (fd, name):
@@ -116,13 +131,14 @@ class WriteBack:
                 self.added_entries += 1
             current = read_fingerprint(name, fd)
             if current is not None and not stat.S_ISDIR(current.mode):
-                other = self._unused_name(path, fd)
+                other = next(n for n in self._conflict_names(path) if not read_fingerprint(n, fd))
                 os.mkdir(other, mode, dir_fd=fd)
                 self.added_entries += 1
                 self._set_aside(path, name, current, other)
                 name = other
-            with open_directory(name, fd) as directory, suppress(PermissionError):
-                os.fchmod(directory, os.fstat(directory).st_mode & 0o7000 | mode)
+            if is_exact:
+                with open_directory(name, fd) as directory, suppress(PermissionError):
+                    os.fchmod(directory, os.fstat(directory).st_mode & 0o7000 | mode)
             self._record(path, Fingerprint(stat.S_IFDIR | mode))
 
     def put_metadata(self, path: str, mode: int, mtime_ns: int) -> None:
@@ -154,13 +170,15 @@ class WriteBack:
         """Forgets the deletions of a change set that could not be written completely."""
         self._deleted.clear()
 
-    def commit(self) -> None:
-        """Applies the deletions and type changes of a change set that was written completely."""
+    def commit(self, *, is_complete: bool = True) -> None:
+        """Applies the type changes of a change set, and its deletions if nothing in it failed."""
         displaced, self._displaced = self._displaced, {}
         new_names = {path: self.baseline.renamed[os.fsencode(path)] for path in displaced}
         # Deletions refer to the content of the old entries.
         for path, (name, _) in displaced.items():
             self._rename(path, name)
+        if not (is_complete and self.policy.applies_deletions):
+            self._deleted = {below for path in displaced for below in self._unchanged_content(path)}
         for path in sorted(self._deleted - displaced.keys(), reverse=True):
             self._delete(path)
         self._deleted.clear()
@@ -176,6 +194,26 @@ class WriteBack:
             except OSError:
                 self._rename(path, new_name)
                 self.report.add(RENAMED, _CHANGED, self.baseline.host_path(path))
+
+    def _unchanged_content(self, path: str) -> list[str]:
+        """Returns everything below a directory, or nothing if any of it changed on the host."""
+
+        def fail(_path: str, error: OSError) -> None:
+            raise error
+
+        paths: list[str] = []
+        with (
+            suppress(OSError),
+            self._parent(path, create=False) as (fd, name),
+            open_directory(name, fd) as directory,
+        ):
+            for entry in walk(directory, fail, prefix=f"{path}/"):
+                current = read_fingerprint(entry.name, entry.parent_fd)
+                if current is None or not self.baseline.is_unchanged(entry.path, current):
+                    return []
+                paths.append(entry.path)
+            return paths
+        return []
 
     def _delete(self, path: str) -> None:
         try:
@@ -199,18 +237,22 @@ class WriteBack:
         """Renames a new file or symlink to its name, or to another name in case of a conflict."""
         version = read_fingerprint(temporary, fd)
         current = read_fingerprint(name, fd)
-        if current is None or (
-            not stat.S_ISDIR(current.mode) and self.baseline.is_unchanged(path, current)
-        ):
+        is_known = current is not None and self.baseline.is_unchanged(path, current)
+        if current is None or (is_known and not stat.S_ISDIR(current.mode)):
             os.rename(temporary, name, src_dir_fd=fd, dst_dir_fd=fd)
             self._count(current, version)
         elif _is_identical(fd, temporary, name):
             version = current
         else:
-            other = self._unused_name(path, fd)
-            os.rename(temporary, other, src_dir_fd=fd, dst_dir_fd=fd)
-            self._count(None, version)
-            self._set_aside(path, name, current, other)
+            may_reuse = self.policy.reuses_conflict_copies and not is_known
+            for other in self._conflict_names(path):
+                if read_fingerprint(other, fd) is None:
+                    os.rename(temporary, other, src_dir_fd=fd, dst_dir_fd=fd)
+                    self._count(None, version)
+                elif not (may_reuse and _is_identical(fd, temporary, other)):
+                    continue
+                self._set_aside(path, name, current, other)
+                break
         self._record(path, version)
 
     def _set_aside(self, path: str, name: str, current: Fingerprint, other: str) -> None:
@@ -222,11 +264,6 @@ class WriteBack:
         if path in self._displaced:
             raise OSError(errno.EINVAL, "sent more than once")
         self._displaced[path] = (name, current)
-
-    def _unused_name(self, path: str, fd: int) -> str:
-        return next(
-            name for name in self._conflict_names(path) if read_fingerprint(name, fd) is None
-        )
 
     def _conflict_names(self, path: str) -> Generator[str]:
         parent, stem = os.path.split(path)

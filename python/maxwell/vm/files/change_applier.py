@@ -89,7 +89,7 @@ class ChangeApplier:
         if record.kind == Kind.FILE:
             self._file = writer, record, writer.stage_file(record.path)
         elif record.kind == Kind.DIRECTORY:
-            writer.put_directory(record.path, record.mode)
+            writer.put_directory(record.path, record.mode, is_exact=True)
         elif record.kind == Kind.SYMLINK:
             writer.put_symlink(record.path, target)
         elif record.kind == Kind.METADATA:

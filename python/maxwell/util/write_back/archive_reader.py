@@ -1,0 +1,171 @@
+"""Feeds a tar archive to a `WriteBack`.
+
+`TarFile.extractall` is unsuitable: its `data` filter rejects the absolute symlinks of a virtual
+environment, it blocks on a FIFO at the destination, and a failed write truncates the old file.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+import tarfile
+import zlib
+from contextlib import closing
+from typing import TYPE_CHECKING, TypeAlias
+
+from maxwell.util.archive.directory_walk import open_directory
+from maxwell.util.archive.skipped_paths import SPECIAL_FILE, SkippedPaths
+from maxwell.util.user_file_io import CHUNK_BYTES
+from maxwell.util.write_back.baseline import Baseline, Fingerprint
+from maxwell.util.write_back.report import NOT_WRITTEN, PROTECTED, Report
+from maxwell.util.write_back.writer import Policy, WriteBack
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+    from pathlib import Path
+
+    from maxwell.util.archive.directory_walk import TreeEntry
+
+ManifestEntry: TypeAlias = tuple[int | float | str, ...]
+"""`(TYPE,)`, `(TYPE, TARGET)` or `(TYPE, SIZE, MTIME, MODE)`, as the HTTP API sends it."""
+Manifest: TypeAlias = dict[str, ManifestEntry]
+"""The entries of an archive, by path."""
+
+
+def extract_all(source: Path, root: Path) -> Manifest:
+    """Extracts an archive into an empty directory.
+
+    Raises:
+        OSError: an entry cannot be written; `filename` is its path in the archive.
+        tarfile.TarError: the archive is invalid.
+    """
+    writer = WriteBack(str(root), Baseline(), Policy("new", applies_deletions=False), Report())
+    with tarfile.open(source, "r:") as archive:
+        for path, error in _put_changes(archive, {}, writer):
+            error.filename = path
+            raise error
+        writer.commit()
+        return _manifest(archive)
+
+
+def extract_changes(
+    source: Path,
+    before: Path | Manifest,
+    root: Path,
+    policy: Policy,
+    protected: Iterable[str] = (),
+) -> tuple[list[str], bool]:
+    """Writes back the differences between a job's final archive and the one that it received.
+
+    Returns:
+        Warnings, and whether the content of every file was written.
+
+    Raises:
+        OSError: the directory or an archive cannot be opened.
+        tarfile.TarError: an archive is invalid. Nothing has been written.
+        ValueError: the manifest is invalid.
+    """
+    if not isinstance(before, dict):
+        with tarfile.open(before, "r:") as archive:
+            before = _manifest(archive)
+    baseline = Baseline(
+        copied={os.fsencode(path): _fingerprint(entry) for path, entry in before.items()},
+        protected={os.fsencode(path.lower()) for path in protected},
+    )
+    writer, failed = WriteBack(str(root), baseline, policy, Report()), SkippedPaths()
+    with source.open("rb") as file, tarfile.open(None, "r:", file) as archive, open_directory(root):
+        deleted = before.keys() - _manifest(archive).keys()
+        # `tarfile` takes a truncated header for the end, and the rest would look deleted.
+        if os.pread(file.fileno(), tarfile.BLOCKSIZE, archive.offset) != bytes(tarfile.BLOCKSIZE):
+            raise tarfile.ReadError("truncated archive")
+        for path, error in _put_changes(archive, before, writer):
+            failed.add(path, error)
+    for path in deleted:
+        if not writer.is_protected(path, is_directory=False):
+            writer.delete(path)
+    writer.commit(is_complete=not failed.has_data)
+    return writer.report.take() + failed.warnings(NOT_WRITTEN), not failed.has_data
+
+
+def manifest_entry(entry: TreeEntry) -> ManifestEntry:
+    """Returns the description that a directory entry would have in a manifest."""
+    status = entry.status
+    kind = stat.S_IFMT(status.st_mode)
+    if kind == stat.S_IFLNK:
+        return (kind, os.readlink(entry.name, dir_fd=entry.parent_fd))
+    if kind == stat.S_IFREG:
+        return (kind, status.st_size, status.st_mtime, _file_mode(status.st_mode))
+    return (kind,)
+
+
+def _put_changes(
+    archive: tarfile.TarFile, before: Manifest, writer: WriteBack
+) -> Iterator[tuple[str, OSError]]:
+    """Writes the new and changed members, and yields those that fail."""
+    for path, member in _members(archive):
+        if before.get(path) != _describe(member):
+            try:
+                _put(archive, member, path, writer)
+            except OSError as error:
+                yield path, error
+
+
+def _put(archive: tarfile.TarFile, member: tarfile.TarInfo, path: str, writer: WriteBack) -> None:
+    if writer.is_protected(path, is_directory=member.isdir()):
+        raise OSError(errno.EPERM, PROTECTED)
+    # An archive from another program need not list directories.
+    parts = path.split("/")
+    for parent in ("/".join(parts[:end]) for end in range(1, len(parts))):
+        if not writer.baseline.versions(parent):
+            writer.put_directory(parent, 0o777)
+    if member.isdir():
+        writer.put_directory(path, member.mode & 0o777)
+    elif member.issym():
+        writer.put_symlink(path, os.fsencode(member.linkname))
+    elif content := archive.extractfile(member):  # Also resolves hard links in older archives.
+        with content, closing(writer.stage_file(path)) as file:
+            while chunk := content.read(CHUNK_BYTES):
+                file.write(memoryview(chunk))
+            writer.put_file(path, file, _file_mode(member.mode), _nanoseconds(member.mtime))
+    else:
+        raise OSError(errno.EINVAL, SPECIAL_FILE)
+
+
+def _members(archive: tarfile.TarFile) -> Iterator[tuple[str, tarfile.TarInfo]]:
+    return ((member.name.removeprefix("./"), member) for member in archive if member.name != ".")
+
+
+def _manifest(archive: tarfile.TarFile) -> Manifest:
+    return {path: _describe(member) for path, member in _members(archive)}
+
+
+def _describe(member: tarfile.TarInfo) -> ManifestEntry:
+    if member.isdir():
+        return (stat.S_IFDIR,)
+    if member.issym():
+        return (stat.S_IFLNK, member.linkname)
+    return (stat.S_IFREG, member.size, member.mtime, _file_mode(member.mode))
+
+
+def _fingerprint(entry: ManifestEntry) -> Fingerprint:
+    match entry:
+        case (int(kind), int(size), int(mtime) | float(mtime), int(mode)):
+            return Fingerprint(kind | mode, size, _nanoseconds(mtime))
+        case (int(kind), str(text)):
+            target = os.fsencode(text)
+            return Fingerprint(kind, len(target), 0, zlib.crc32(target))
+        case (int(kind),):
+            return Fingerprint(kind)
+        case _:
+            raise ValueError("invalid list of uploaded files")
+
+
+def _file_mode(mode: int) -> int:
+    return mode & 0o755 | 0o600
+
+
+def _nanoseconds(seconds: float) -> int:
+    """Converts a time so that a file with it has the same `st_mtime` again."""
+    whole, fraction = divmod(max(-(2**40), min(seconds, 2**40)), 1)
+    return int(whole) * 10**9 + round(fraction * 1e9)
