@@ -102,19 +102,26 @@ def test_files_and_directories_replace_each_other(job):
 
 
 @pytest.mark.parametrize(
-    ("local", "remote"),
+    ("local", "remote", "copy"),
     [
-        ("touch d/mine", "rm -r d; touch d"),
-        ("rm -r d; ln -s ../outside d", "touch d/x"),
-        ("ln -s ../../outside/x d/x", "touch d/x"),
-        ("mkfifo d/x", "touch d/x"),
+        ("touch d/mine", "rm -r d; touch d", "d.j"),
+        ("ln -s ../../outside/x d/x", "touch d/x", "d/x.j"),
+        ("mkfifo d/x", "touch d/x", "d/x.j"),
     ],
 )
-def test_conflicting_local_changes_are_preserved(job, local, remote):
+def test_conflicting_local_changes_are_preserved(job, local, remote, copy):
     job.start("mkdir d")
     sh(job.home, local)
     before = snapshot(job.home)
-    warnings = job.finish(f"{remote}; touch res")
+    assert job.finish(f"{remote}; touch res").endswith(f"): {copy!r}")
+    assert snapshot(job.home) == before | {"res": b"", copy: b""}
+
+
+def test_results_below_a_local_symlink_are_retained(job):
+    job.start("mkdir d")
+    sh(job.home, "rm -r d; ln -s ../outside d")
+    before = snapshot(job.home)
+    warnings = job.finish("touch d/x res")
     assert snapshot(job.home) == before | {"res": b""}
     assert "): 'd" in warnings
     with tarfile.open(warnings.split()[-1]) as retained:
@@ -308,9 +315,20 @@ def test_identical_changes_and_bytecode_caches_do_not_conflict(job):
     assert snapshot(job.home).keys() == paths
 
 
-def test_conflicting_file_with_no_room_for_a_suffix_is_retained(job):
+def test_conflicting_file_with_no_room_for_a_suffix_gets_a_shorter_name(job):
     name = "x" * 255
     job.start()
     sh(job.home, f"echo mine > {name}")
-    assert "results are kept" in job.finish(f"echo job > {name}")
-    assert snapshot(job.home) == {name: b"mine\n"}
+    assert job.finish(f"echo job > {name}").endswith("x.j'")
+    assert snapshot(job.home) == {name: b"mine\n", f"{name[2:]}.j": b"job\n"}
+
+
+def test_repeated_delivery_makes_no_second_conflict_copy(job):
+    job.start("echo old > f")
+    sh(job.home, "echo mine > f")
+    sh(job.work, "echo job > f; echo new > n")
+    digest = job.directories.save("j.1").digest
+    for _ in range(2):
+        (warning,) = job.directories.write_back(digest, job.sent, job.home, "j")
+        assert warning.endswith(": 'f.j'")
+        assert snapshot(job.home) == {"f": b"mine\n", "f.j": b"job\n", "n": b"new\n"}

@@ -159,7 +159,11 @@ def names(directory: Path) -> list[str]:
 
 def test_deletions_and_symlinks_are_written_back(job):
     setup = f"mkdir a b; touch a/old b/edited; echo OPENAI_API_KEY={KEY} > .env"
-    assert not run(job, setup, "rm -r a b .env; ln -s /usr/bin link", "echo new > b/edited")
+    warnings = run(job, setup, "rm -r a b .env; ln -s /usr/bin link", "echo new > b/edited")
+    assert warnings == [
+        "not deleted (also changed locally or by another job): 'b/edited', '.env'",
+        "not deleted (contains files that the job does not have): 'b'",
+    ]
     assert names(job.home) == [".env", "b", "b/edited", "link"]
     assert (job.home / "link").readlink() == Path("/usr/bin")
 
@@ -172,6 +176,6 @@ def test_nothing_is_deleted_if_results_are_incomplete(job):
 def test_results_never_replace_environments_or_keys(job):
     setup = f"mkdir env; touch env/pyvenv.cfg; echo OPENAI_API_KEY={KEY} > .env"
     warnings = run(job, setup, "mkdir env; touch env/evil.pth; echo > .env")
-    assert "protected directory" in "".join(warnings)
+    assert "the path is protected" in "".join(warnings)
     assert names(job.home / "env") == ["pyvenv.cfg"]
     assert KEY in (job.home / ".env").read_text()

@@ -18,8 +18,9 @@ from maxwell.errors import ConfigError, NodeError
 from maxwell.records.run_directory import file_name
 from maxwell.util.archive.directory_tarball import is_larger_than, write_archive
 from maxwell.util.archive.directory_walk import remove_tree
-from maxwell.util.archive.extract import apply_deletions, extract_all, extract_changes
 from maxwell.util.user_file_io import size_text
+from maxwell.util.write_back.archive_reader import extract_all, extract_changes
+from maxwell.util.write_back.writer import Policy
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -150,23 +151,20 @@ class JobDirectories:
                 directory.mkdir(mode=0o700)
                 warnings.append(f"{directory} no longer existed and was recreated for the results")
             submitted = self._uploads.link_as(baseline, "submitted.tar")
-            protected = tuple(f"{path.lower()}/" for path in (vm.excluded if vm else ()))
-            skipped, copies = extract_changes(
-                source,
-                submitted,
-                directory,
+            policy = Policy(
                 file_name(job),
-                is_protected=lambda path: f"{path.lower()}/".startswith(protected),
+                protected_names=frozenset({b".git"} if vm else ()),
+                applies_deletions=vm is not None and not vm.has_unsaved_files,
                 allows_outside_links=vm is not None,
+                reuses_conflict_copies=True,
             )
-            if vm is not None and not (vm.has_unsaved_files or skipped.has_data):
-                apply_deletions(source, submitted, directory)
+            reported, is_complete = extract_changes(
+                source, submitted, directory, policy, vm.excluded if vm else ()
+            )
         except Exception as error:
             reason = as_job_error(error).message
             return [f"results not written back: {reason}", *self._retain(source)]
-        retained = self._retain(source) if skipped.has_data else []
-        warnings += copies.warnings("conflicting results saved under new names")
-        return [*warnings, *skipped.warnings("not written back"), *retained]
+        return warnings + reported + ([] if is_complete else self._retain(source))
 
     def expire(self) -> None:
         """Deletes undelivered results that are too old or whose space is needed, oldest first."""
