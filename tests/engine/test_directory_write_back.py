@@ -19,6 +19,7 @@ import pytest
 
 from maxwell.engine.drivers.wasm.dir_copies import DirectoryCopies
 from maxwell.records.status_snapshot import NodeView
+from maxwell.util.write_back.report import RENAMED
 from support.file_guest import file_guest
 from support.fleets import Run, process, run
 from support.guests import write
@@ -157,8 +158,7 @@ def test_conflicting_writes_keep_both_versions(tmp_path: Path, shared: Path) -> 
         assert (shared / "f.late").read_text() == "late"
         assert (shared / "g").read_text() == "=="
         assert (shared / "removed").read_text() == "used"
-        assert "f (f.late" in warnings(result)
-        assert "written by 'soon' and by 'late'" in warnings(result)
+        assert f"late: shared: {RENAMED} (also changed by 'soon'): 'f.late" in warnings(result)
         assert (shared / "f.late-2").exists() == (number == 2)
 
 
@@ -185,8 +185,10 @@ def test_concurrent_user_changes_are_preserved(tmp_path: Path, shared: Path) -> 
         "link": "-> same",
         "sub/inner": "guest's",
     }
-    assert "shared: changed (changed.w), new (new.w)" in warnings(result)
-    assert "removed: changed during the run, so kept" in warnings(result)
+    assert warnings(result).splitlines() == [
+        f"w: shared: {RENAMED} (also changed locally or by another job): 'changed.w', 'new.w'",
+        "w: shared: not deleted (also changed locally or by another job): 'removed'",
+    ]
 
 
 def test_write_back_does_not_follow_symlinks(
@@ -206,7 +208,7 @@ def test_write_back_does_not_follow_symlinks(
     steps = [("write", "sub/new", "guest's"), ("unlink", "sub/inner"), ("sleep", "500")]
     result = run([guest(tmp_path, "w", *steps)], base=tmp_path, on_view=once(work))
     assert contents(outside) == {"inner": "precious"}
-    recovery_dir = Path(warnings(result).split("what 'w' made of it is in ")[1].splitlines()[0])
+    recovery_dir = Path(warnings(result).split("are kept in ")[1].splitlines()[0])
     assert (recovery_dir / "sub/new").read_text() == "guest's"
 
 
@@ -224,7 +226,7 @@ def test_inaccessible_directory_loses_no_changes(
              ("sleep", "500")]  # fmt: skip
     result = run([guest(tmp_path, "w", *steps)], base=tmp_path, on_view=once(work))
     assert (shared / "last").read_text() == "too"
-    recovery_dir = Path(warnings(result).split("what 'w' made of it is in ")[1].splitlines()[0])
+    recovery_dir = Path(warnings(result).split("are kept in ")[1].splitlines()[0])
     assert (recovery_dir / "sub/new").read_text() == "guest's"
 
 
@@ -233,7 +235,7 @@ def test_special_files_are_skipped_with_warning(tmp_path: Path, shared: Path) ->
     with socket.socket(socket.AF_UNIX) as server:
         server.bind(str(shared / "socket"))
         result = run([guest(tmp_path, "w", ("write", "f", "text"))], base=tmp_path)
-    assert "pipe, socket: not seen by guests" in warnings(result)
+    assert "not copied to the job (FIFO, socket or device): 'pipe', 'socket'" in warnings(result)
     assert (shared / "f").read_text() == "text"
     assert (shared / "pipe").is_fifo()
     assert (shared / "socket").is_socket()
@@ -267,9 +269,9 @@ def test_a_full_disk_leaves_both_versions(tmp_path: Path, shared: Path) -> None:
         "same": "old same", "changed": "old changed", "removed": "old removed",
         "sub/inner": "old sub/inner", "link": "-> same", "small": "fits",
     }  # fmt: skip
-    assert len(logged) == 1
-    assert "changed, new, same: not written (File too large)" in logged[0]
-    recovery_dir = Path(logged[0].rsplit(" ", 1)[1])
+    assert len(logged) == 2
+    assert logged[0] == "w: shared: not written back (File too large): 'changed', 'new', 'same'"
+    recovery_dir = Path(logged[1].rsplit(" ", 1)[1])
     assert contents(recovery_dir) == dict.fromkeys(("same", "changed", "new"), "x" * 10_000)
 
 

@@ -83,7 +83,7 @@ def test_non_utf8_directory_names_are_supported(tmp_path: Path, mode: tuple[str,
     assert code == 0, errors
     assert (directory / "out").read_bytes() == b"done"
     # The deterministic mode's directory copy skips the FIFO with a warning.
-    assert ("caf\\xe9: hidden from guests" in errors) == bool(mode)
+    assert ("(FIFO, socket or device): 'caf\\xe9'" in errors) == bool(mode)
     (directory / "fleet.toml").write_text(
         f'[[process]]\nname = "p"\nmodule = "{STREAMER}"\nargs = ["sorted"]\nstdin = "in"\n'
     )

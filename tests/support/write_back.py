@@ -29,6 +29,7 @@ JOB = "job"
 
 class Row:
     suffix = JOB
+    prefix = ""
     applies_deletions = True
 
     def __init__(self, root: Path) -> None:
@@ -47,7 +48,7 @@ class Row:
 
 
 class Module(Row):
-    name = "module"
+    name, prefix = "module", f"{JOB}: home: "
 
     def start(self) -> None:
         self._warnings = []

@@ -28,23 +28,12 @@ from support.write_back import ROWS, Module
 TREE = {"a": "old", "d": None, "d/b": "old"}
 LONG = "n" * 255
 GONE = "(gone)"
-
-EXPECTED_FAILURES = {
-    "test_changes_merge_without_a_warning[module-bytecode]",
-    "test_conflict_keeps_both_versions[module-directory-meets-edit]",
-    "test_conflict_keeps_both_versions[module-file-meets-edit-below]",
-    "test_conflict_name_is_shortened_to_fit[module]",
-    "test_replaced_directory_with_a_new_file_stays[module]",
-    "test_no_version_is_lost_without_a_report[module-few]",
-    "test_no_version_is_lost_without_a_report[module-many]",
-}
+RENAMED = "conflicting results saved under new names"
 
 
 @pytest.fixture(params=ROWS, ids=lambda row: row.name)
 def start(request):
     """Returns a function that starts a job. Nothing may change in `../outside` or be left over."""
-    if request.node.name in EXPECTED_FAILURES:
-        request.applymarker(pytest.mark.xfail(reason="differs from the other kinds of job"))
     with ExitStack() as stack:
 
         def start_job(setup=":", tree=TREE):
@@ -146,6 +135,7 @@ def test_conflict_keeps_both_versions(start, case):
     row = start()
     report = run(row, job, user)
     assert read_tree(row.home) == changed(row, changes)
+    assert f"{row.prefix}{RENAMED} (also changed locally or by another job): " in report
     assert f".{row.suffix}" in report
 
 
@@ -270,7 +260,7 @@ def test_names_that_are_not_utf8(start):
     row = start(tree=TREE | {old: "old"})
     write_tree(row.work, {old: "job", new: "job"})
     write_tree(row.home, {new: "user"})
-    assert row.finish()
+    assert row.finish().endswith(f"'\\xfe\\x1b.{row.suffix}'")
     assert read_tree(row.home) == changed(row, {old: "job", new: "user", f"{new}.$S": "job"})
 
 
@@ -388,7 +378,8 @@ def test_no_version_is_lost_without_a_report(start, seeds, tmp_path):
                 (copy,) = (other for other in found if found[other] == text)
                 assert copy[: copy.index(".")] + f".{row.suffix}" in report, (seed, path)
             else:
-                assert path in report, (seed, path)
+                names = (path, *map(str, Path(path).parents))
+                assert any(repr(name) in report for name in names), (seed, path)
         for path, text in base.items():
             if path not in user and job.get(path, GONE) == text and text is not None:
                 assert path not in found, (seed, path)

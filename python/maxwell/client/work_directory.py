@@ -24,6 +24,7 @@ from maxwell.util.archive.directory_tarball import (
 from maxwell.util.archive.skipped_paths import OUTSIDE_LINK
 from maxwell.util.user_file_io import size_text
 from maxwell.util.write_back.archive_reader import Manifest, extract_changes
+from maxwell.util.write_back.report import NOT_COPIED
 from maxwell.util.write_back.writer import Policy
 
 if TYPE_CHECKING:
@@ -69,7 +70,7 @@ def pack_directory(work: Submission, out: IO[bytes]) -> tuple[Submission, Upload
     digest, size = digest_and_size(Path(out.name))
     process = {key: value for key, value in (work.process or {}).items() if key != "folder"}
     work = replace(work, process=process, directory=digest, masked_files=[])
-    return work, UploadFile(Path(out.name), size), skipped.warnings("not uploaded")
+    return work, UploadFile(Path(out.name), size), skipped.warnings(NOT_COPIED)
 
 
 def _check_entry(entry: TreeEntry) -> bool:

@@ -166,7 +166,7 @@ def _replace(
                 _copy_metadata(descriptor, target, existing)
             if secret:
                 os.fchmod(descriptor, mode)
-            _write_content(source, descriptor)
+            write_content(source, descriptor)
             if secret or sync:
                 os.fsync(descriptor)
         finally:
@@ -193,7 +193,7 @@ def _overwrite(target: Path, source: Source) -> None:
             if error.errno not in {errno.EOPNOTSUPP, errno.EINVAL}:
                 os.ftruncate(descriptor, size_before)
                 raise
-        _write_content(source, descriptor)
+        write_content(source, descriptor)
     finally:
         os.close(descriptor)
 
@@ -228,7 +228,7 @@ def _write_through(path: Path, data: bytes, *, wait: bool) -> None:
         os.close(descriptor)
 
 
-def _write_content(source: Source, descriptor: int) -> None:
+def write_content(source: Source, descriptor: int) -> None:
     """Writes `source` to a regular file and truncates the file to that length."""
     if isinstance(source, bytes):
         _write_all(descriptor, source)

@@ -20,6 +20,7 @@ from maxwell.util.archive.directory_tarball import is_larger_than, write_archive
 from maxwell.util.archive.directory_walk import remove_tree
 from maxwell.util.user_file_io import size_text
 from maxwell.util.write_back.archive_reader import extract_all, extract_changes
+from maxwell.util.write_back.report import NOT_COPIED
 from maxwell.util.write_back.writer import Policy
 
 if TYPE_CHECKING:
@@ -93,7 +94,7 @@ class JobDirectories:
             raise ConfigError(
                 f"failed to archive {directory}: {error.strerror}", code=code
             ) from error
-        return PackedDirectory(digest, skipped.warnings("not sent with the job"))
+        return PackedDirectory(digest, skipped.warnings(NOT_COPIED))
 
     def unpack(self, digest: str, name: str) -> Path:
         """Creates a fresh working directory for one attempt of a job.

@@ -20,13 +20,13 @@ class SkippedPaths:
         self._counts = Counter[str]()
 
     def add(self, path: str, error: OSError) -> None:
-        """Records a skipped path."""
+        """Records a skipped path. Bytes that are not UTF-8 are shown in hexadecimal."""
         reason = error.strerror or str(error)
         self._counts[reason] += 1
         if self._counts[reason] <= LISTED_MAX:
             half = _SHOWN_CHARS_MAX // 2
             shown = path if len(path) <= _SHOWN_CHARS_MAX else f"{path[:half]}...{path[-half:]}"
-            self._paths.setdefault(reason, []).append(repr(shown))
+            self._paths.setdefault(reason, []).append(repr(shown).replace("\\udc", "\\x"))
 
     @property
     def has_data(self) -> bool:

@@ -5,51 +5,54 @@ from __future__ import annotations
 import os
 import stat
 import zlib
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 _TIME_TOLERANCE_NS: Final = 1_000
 """A job's archive stores times as floats, which changes them by a fraction of this."""
 
 
 class Fingerprint(NamedTuple):
-    """Identifies a version of an entry.
-
-    It has no inode number, so it also matches a copy of the directory on another node.
-    """
+    """Identifies a version of an entry. Checkpoints store the fields in this order."""
 
     mode: int
     size: int = 0
     mtime_ns: int = 0
-    target_checksum: int = 0
+    identity: int = 0
+    """The checksum of a symlink's target. For a file, the inode number, or 0 if the fingerprint
+    must also match a copy of the directory on another node."""
 
     def matches(self, other: Fingerprint | None) -> bool:
         """Returns whether the type and content are the same. Permissions are ignored."""
         return (
             other is not None
             and stat.S_IFMT(self.mode) == stat.S_IFMT(other.mode)
-            and (self.size, self.target_checksum) == (other.size, other.target_checksum)
+            and (self.size, self.identity) == (other.size, other.identity)
             and abs(self.mtime_ns - other.mtime_ns) < _TIME_TOLERANCE_NS
         )
 
 
-def fingerprint(status: os.stat_result, target: bytes = b"") -> Fingerprint:
+def fingerprint(status: os.stat_result, target: bytes = b"", *, inode: bool = False) -> Fingerprint:
     """Returns the fingerprint of an entry. `target` is the target of a symlink."""
     if stat.S_ISREG(status.st_mode):
         mtime_ns = max(-(1 << 63), min(status.st_mtime_ns, (1 << 63) - 1))
-        return Fingerprint(status.st_mode, status.st_size, mtime_ns)
+        return Fingerprint(status.st_mode, status.st_size, mtime_ns, status.st_ino if inode else 0)
     return Fingerprint(status.st_mode, len(target), 0, zlib.crc32(target))
 
 
-def read_fingerprint(name: str, parent_fd: int) -> Fingerprint | None:
+def read_fingerprint(
+    name: str | Path, parent_fd: int | None = None, *, inode: bool = False
+) -> Fingerprint | None:
     """Returns the fingerprint of a directory entry, or None if it does not exist."""
     try:
         status = os.lstat(name, dir_fd=parent_fd)
         is_link = stat.S_ISLNK(status.st_mode)
-        return fingerprint(
-            status, os.readlink(os.fsencode(name), dir_fd=parent_fd) if is_link else b""
-        )
+        target = os.readlink(os.fsencode(name), dir_fd=parent_fd) if is_link else b""
+        return fingerprint(status, target, inode=inode)
     except FileNotFoundError:
         return None
 

@@ -5,7 +5,12 @@ from __future__ import annotations
 import errno
 import os
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+from maxwell.util.user_file_io import write_content
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 _TMPFILE_UNSUPPORTED: Final = frozenset({errno.EOPNOTSUPP, errno.EISDIR, errno.EINVAL})
 _COPIED_ATTRIBUTES: Final = ("user.", "system.posix_acl_access")
@@ -49,6 +54,10 @@ class StagedFile:
     def write(self, data: memoryview) -> None:
         while data:
             data = data[os.write(self._fd, data) :]
+
+    def copy(self, source: Path) -> None:
+        """Takes the content of a file, preserving sparse regions."""
+        write_content(source, self._fd)
 
     def inherit(self, name: str) -> None:
         """Copies the owner and access control list of the file that this one will replace."""

@@ -11,7 +11,8 @@ import errno
 import itertools
 import os
 import stat
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from maxwell.util.archive.directory_walk import (
@@ -22,6 +23,7 @@ from maxwell.util.archive.directory_walk import (
     walk,
 )
 from maxwell.util.archive.skipped_paths import OUTSIDE_LINK
+from maxwell.util.user_file_io import put_file
 from maxwell.util.write_back.baseline import Fingerprint, read_fingerprint
 from maxwell.util.write_back.report import NOT_DELETED, RENAMED
 from maxwell.util.write_back.staged_file import StagedFile, temporary_name
@@ -33,7 +35,6 @@ if TYPE_CHECKING:
     from maxwell.util.write_back.report import Report
 
 _NAME_BYTES_MAX: Final = 255
-_CHANGED: Final = "also changed locally or by another job"
 
 
 class Policy(NamedTuple):
@@ -48,6 +49,8 @@ class Policy(NamedTuple):
     reuses_conflict_copies: bool = False
     """Whether an identical earlier copy serves for a conflict, so that a delivery can be repeated.
     Unsafe if more change sets follow, since they would overwrite that copy."""
+    compares_inodes: bool = False
+    """Whether the baseline's fingerprints have inode numbers."""
 
 
 class WriteBack:
@@ -65,6 +68,7 @@ class WriteBack:
         added_bytes: the net growth of the directory.
         added_entries: the net increase in its entries.
         path_bytes: the total length of the paths in `baseline.written`.
+        other_jobs: the jobs that are known to have changed host paths, which warnings name.
     """
 
     def __init__(self, root: str, baseline: Baseline, policy: Policy, report: Report) -> None:
@@ -75,6 +79,7 @@ class WriteBack:
         self.path_bytes = sum(map(len, baseline.written))
         self.policy = policy
         self.report = report
+        self.other_jobs: dict[str, str] = {}
         self._deleted: set[str] = set()
         self._displaced: dict[str, tuple[str, Fingerprint]] = {}
         """The old name and version of entries that change from or to a directory."""
@@ -103,11 +108,28 @@ class WriteBack:
 
     def put_file(self, path: str, file: StagedFile, mode: int, mtime_ns: int) -> None:
         name = os.path.basename(self.baseline.host_path(path))
-        current = read_fingerprint(name, file.parent_fd)
+        current = self._read(name, file.parent_fd)
         if current is not None and stat.S_ISREG(current.mode):
             file.inherit(name)
             mode = self._merge_mode(path, mode, current)
         self._install(path, file.parent_fd, file.finish(mode, mtime_ns), name)
+
+    def copy_file(self, path: str, source: Path, mode: int, mtime_ns: int) -> None:
+        """Like `put_file`, but an existing file keeps its mode and hard links.
+
+        A file with several links, or in a read-only directory, is overwritten in place.
+        """
+        with self._parent(path) as (fd, name):
+            current = self._read(name, fd)
+            if current and stat.S_ISREG(current.mode) and self.baseline.is_unchanged(path, current):
+                put_file(Path(f"/proc/self/fd/{fd}/{name}"), source)
+                with suppress(PermissionError):  # The file belongs to another user.
+                    os.utime(name, ns=(mtime_ns, mtime_ns), dir_fd=fd, follow_symlinks=False)
+                self._record(path, self._read(name, fd))
+                return
+            with closing(StagedFile(fd)) as file:
+                file.copy(source)
+                self.put_file(path, file, mode, mtime_ns)
 
     def put_symlink(self, path: str, target: bytes) -> None:
         if not (self.policy.allows_outside_links or is_internal_link(path, os.fsdecode(target))):
@@ -129,9 +151,9 @@ class WriteBack:
             with suppress(FileExistsError):
                 os.mkdir(name, mode, dir_fd=fd)
                 self.added_entries += 1
-            current = read_fingerprint(name, fd)
+            current = self._read(name, fd)
             if current is not None and not stat.S_ISDIR(current.mode):
-                other = next(n for n in self._conflict_names(path) if not read_fingerprint(n, fd))
+                other = next(n for n in self._conflict_names(path) if not self._read(n, fd))
                 os.mkdir(other, mode, dir_fd=fd)
                 self.added_entries += 1
                 self._set_aside(path, name, current, other)
@@ -146,11 +168,11 @@ class WriteBack:
             suppress(FileNotFoundError),
             self._parent(path, create=False) as (fd, name),
         ):
-            current = read_fingerprint(name, fd)
+            current = self._read(name, fd)
             if current is None or not stat.S_ISREG(current.mode):
                 return
             if not self.baseline.is_unchanged(path, current):
-                self.report.add("mode and time not written back", _CHANGED, path)
+                self.report.add("mode and time not written back", self._reason(path), path)
                 return
             # Changing the file by name would follow a symlink that replaced it.
             file = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=fd)
@@ -159,7 +181,7 @@ class WriteBack:
                 os.utime(f"/proc/self/fd/{file}", ns=(mtime_ns, mtime_ns))
             finally:
                 os.close(file)
-            self._record(path, read_fingerprint(name, fd))
+            self._record(path, self._read(name, fd))
 
     def delete(self, path: str) -> None:
         """Schedules a deletion for `commit`."""
@@ -186,14 +208,14 @@ class WriteBack:
             new_name = os.fsdecode(new_names[path])
             try:
                 with self._parent(path, create=False) as (fd, name):
-                    if (current := read_fingerprint(name, fd)) is not None:
+                    if (current := self._read(name, fd)) is not None:
                         if not current.matches(old):
                             raise FileExistsError
                         self._remove(name, fd, current)
                     os.rename(new_name, name, src_dir_fd=fd, dst_dir_fd=fd)
             except OSError:
                 self._rename(path, new_name)
-                self.report.add(RENAMED, _CHANGED, self.baseline.host_path(path))
+                self.report.add(RENAMED, self._reason(path), self.baseline.host_path(path))
 
     def _unchanged_content(self, path: str) -> list[str]:
         """Returns everything below a directory, or nothing if any of it changed on the host."""
@@ -208,7 +230,7 @@ class WriteBack:
             open_directory(name, fd) as directory,
         ):
             for entry in walk(directory, fail, prefix=f"{path}/"):
-                current = read_fingerprint(entry.name, entry.parent_fd)
+                current = self._read(entry.name, entry.parent_fd)
                 if current is None or not self.baseline.is_unchanged(entry.path, current):
                     return []
                 paths.append(entry.path)
@@ -221,9 +243,9 @@ class WriteBack:
                 suppress(FileNotFoundError, NotADirectoryError),
                 self._parent(path, create=False) as (fd, name),
             ):
-                if (current := read_fingerprint(name, fd)) is not None:
+                if (current := self._read(name, fd)) is not None:
                     if not self.baseline.is_unchanged(path, current):
-                        self.report.add(NOT_DELETED, _CHANGED, path)
+                        self.report.add(NOT_DELETED, self._reason(path), path)
                         return
                     self._remove(name, fd, current)
                 self._record(path, None)
@@ -235,8 +257,8 @@ class WriteBack:
 
     def _install(self, path: str, fd: int, temporary: str, name: str) -> None:
         """Renames a new file or symlink to its name, or to another name in case of a conflict."""
-        version = read_fingerprint(temporary, fd)
-        current = read_fingerprint(name, fd)
+        version = self._read(temporary, fd)
+        current = self._read(name, fd)
         is_known = current is not None and self.baseline.is_unchanged(path, current)
         if current is None or (is_known and not stat.S_ISDIR(current.mode)):
             os.rename(temporary, name, src_dir_fd=fd, dst_dir_fd=fd)
@@ -246,7 +268,7 @@ class WriteBack:
         else:
             may_reuse = self.policy.reuses_conflict_copies and not is_known
             for other in self._conflict_names(path):
-                if read_fingerprint(other, fd) is None:
+                if self._read(other, fd) is None:
                     os.rename(temporary, other, src_dir_fd=fd, dst_dir_fd=fd)
                     self._count(None, version)
                 elif not (may_reuse and _is_identical(fd, temporary, other)):
@@ -259,7 +281,7 @@ class WriteBack:
         """Notes that the job's entry was created as `other`, because `name` is in use."""
         self._rename(path, other)
         if not self.baseline.is_unchanged(path, current):
-            self.report.add(RENAMED, _CHANGED, self.baseline.host_path(path))
+            self.report.add(RENAMED, self._reason(path), self.baseline.host_path(path))
             return
         if path in self._displaced:
             raise OSError(errno.EINVAL, "sent more than once")
@@ -274,6 +296,13 @@ class WriteBack:
             other = os.path.join(parent, stem + tail)
             if other != path and not self.is_protected(other, is_directory=False):
                 yield stem + tail
+
+    def _reason(self, path: str) -> str:
+        job = self.other_jobs.get(os.path.join(self.root, path))
+        return f"also changed by {job!r}" if job else "also changed locally or by another job"
+
+    def _read(self, name: str, parent_fd: int) -> Fingerprint | None:
+        return read_fingerprint(name, parent_fd, inode=self.policy.compares_inodes)
 
     def _merge_mode(self, path: str, mode: int, current: Fingerprint) -> int:
         """Returns the job's permissions if it has changed them, and otherwise the host's."""

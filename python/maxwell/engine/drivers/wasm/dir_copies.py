@@ -14,16 +14,12 @@ import shutil
 import stat
 from typing import TYPE_CHECKING
 
-from maxwell.engine.drivers.wasm.write_back import (
-    UNTOUCHED_NS,
-    DirectoryCopy,
-    FingerprintPair,
-    WriteBack,
-    fingerprint,
-    format_paths,
-)
+from maxwell.engine.drivers.wasm.write_back import UNTOUCHED_NS, DirectoryCopy, write_back
 from maxwell.errors import MaxwellError
+from maxwell.util.archive.skipped_paths import SPECIAL_FILE
 from maxwell.util.user_file_io import copy_content
+from maxwell.util.write_back.baseline import Baseline, read_fingerprint
+from maxwell.util.write_back.report import NOT_COPIED, Report
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -56,7 +52,7 @@ class DirectoryCopies:
         self._warn = warn
         self._copies: dict[tuple[str, Path], DirectoryCopy] = {}
         self._copy_count = 0
-        self._writers: dict[Path, str] = {}
+        self._writers: dict[str, str] = {}
 
     def copy_of(self, process: str, host: Path) -> Path:
         """Returns a process's copy of a directory, creating it on first use.
@@ -73,8 +69,9 @@ class DirectoryCopies:
         display_name = str(
             host.relative_to(self._base) if host.is_relative_to(self._base) else host
         )
+        copy = DirectoryCopy(process, display_name, host, directory, Baseline(), {})
         try:
-            fingerprints = self._copy(host, display_name, directory)
+            self._warn_about(copy, self._fill(copy))
         except OSError as error:
             raise MaxwellError(
                 f"failed to create a private copy of {host}: {error.strerror or error}",
@@ -82,17 +79,14 @@ class DirectoryCopies:
                 hint=f"free up space in {self._work_dir.parent}, set TMPDIR to another "
                 "directory, or mount the directory with `:ro` so that it is not copied",
             ) from error
-        self._copies[process, host] = DirectoryCopy(
-            process, display_name, host, directory, fingerprints
-        )
+        self._copies[process, host] = copy
         return directory
 
     def write_back(self, process: str) -> None:
         """Writes an exited process's changes back to the original directories."""
         for key in [key for key in self._copies if key[0] == process]:
             copy = self._copies.pop(key)
-            for text in WriteBack(copy, self._work_dir, self._writers).run():
-                self._warn(text)
+            self._warn_about(copy, write_back(copy, self._work_dir, self._writers))
             shutil.rmtree(copy.directory, ignore_errors=True)
 
     def close(self) -> None:
@@ -104,50 +98,45 @@ class DirectoryCopies:
         for process in {process: None for process, _ in self._copies}:
             self.write_back(process)
 
-    def _copy(self, host: Path, display_name: str, copy: Path) -> dict[str, FingerprintPair]:
-        """Copies a directory, skipping special and unreadable files."""
-        fingerprints: dict[str, FingerprintPair] = {}
-        skipped: list[str] = []
+    def _warn_about(self, copy: DirectoryCopy, warnings: list[str]) -> None:
+        for text in warnings:
+            self._warn(f"{copy.process}: {copy.display_name}: {text}")
+
+    def _fill(self, copy: DirectoryCopy) -> list[str]:
+        """Copies a directory, and returns warnings about skipped special and unreadable files."""
+        report = Report()
         modes: list[tuple[Path, int]] = []
-        copy.mkdir(parents=True)
+        copy.directory.mkdir(parents=True)
         pending = [""]
         while pending:
             parent = pending.pop()
-            for name in sorted(os.listdir(host / parent)):
+            for name in sorted(os.listdir(copy.host / parent)):
                 path = os.path.join(parent, name)
-                source, target = host / path, copy / path
-                before = fingerprint(source)
+                source, target = copy.host / path, copy.directory / path
+                before = read_fingerprint(source, inode=True)
                 if before is None or source == self._work_dir:
                     continue  # The entry was deleted, or contains the copy itself.
                 try:
-                    if before[0] == stat.S_IFDIR:
+                    if stat.S_ISDIR(before.mode):
                         os.listdir(source)
                         target.mkdir()
-                        modes.append((target, stat.S_IMODE(source.stat().st_mode)))
+                        modes.append((target, stat.S_IMODE(before.mode)))
                         pending.append(path)
-                    elif before[0] == stat.S_IFLNK:
-                        target.symlink_to(str(before[1]))
-                    elif before[0] == stat.S_IFREG:
+                    elif stat.S_ISLNK(before.mode):
+                        target.symlink_to(os.readlink(source))
+                    elif stat.S_ISREG(before.mode):
                         copy_content(source, target, is_cancelled=self._is_cancelled)
                         shutil.copymode(source, target)
                         os.utime(target, ns=(UNTOUCHED_NS, UNTOUCHED_NS))
                     else:
-                        raise PermissionError(
-                            errno.EACCES, "not a regular file, directory or symlink"
-                        )
-                except (FileNotFoundError, PermissionError):
-                    skipped.append(path)
+                        raise PermissionError(errno.EACCES, SPECIAL_FILE)
+                except (FileNotFoundError, PermissionError) as error:
+                    report.add(NOT_COPIED, str(error.strerror), path)
                     continue
-                copied = fingerprint(target)
+                copied = read_fingerprint(target, inode=True)
                 assert copied is not None, f"BUG: the copy of {path} vanished; please report"
-                fingerprints[path] = FingerprintPair(before, copied)
+                copy.baseline.copied[os.fsencode(path)], copy.initial[path] = before, copied
         # Set modes last, deepest first, since a read-only directory cannot be populated.
         for target, mode in reversed(modes):
             target.chmod(mode)
-        if skipped:
-            self._warn(
-                f"{display_name}: {format_paths(skipped)}: not seen by guests of this "
-                f"deterministic run, since "
-                "it cannot be copied: neither file, folder nor link, or closed to this user"
-            )
-        return fingerprints
+        return report.take()
