@@ -80,6 +80,16 @@ def test_only_changes_are_downloaded_and_local_edits_survive(store, tmp_path):
         assert "./same" not in results.getnames()
 
 
+def test_files_missing_from_another_directory_were_not_deleted(store, tmp_path):
+    (local := tmp_path / "local/sub").mkdir(parents=True)
+    (local / "file").write_text("old")
+    pack(local.parent, tmp_path / "upload.tar")
+    directory_id = store.create("alice", tmp_path / "upload.tar")
+    (store.path(directory_id) / "sub/file").write_text("remote")
+    assert download(store, directory_id, tmp_path / "other", tmp_path) == ([], True)
+    assert (tmp_path / "other/sub/file").read_text() == "remote"
+
+
 def test_secrets_and_host_specific_files_are_not_uploaded(store, tmp_path):
     local = tmp_path / "local"
     for name in (".env", ".env.local", ".git/config", "venv/pyvenv.cfg", "agent.py"):

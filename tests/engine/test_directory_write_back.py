@@ -153,11 +153,14 @@ def test_conflicting_writes_keep_both_versions(tmp_path: Path, shared: Path) -> 
         guest(tmp_path, "last", ("write", "removed", "used"), ("sleep", "700")),
     ]
     for number in (1, 2):
+        (shared / "removed").write_text("old")
         result = run(tables, base=tmp_path)
         assert (shared / "f").read_text() == "soon"
         assert (shared / "f.late").read_text() == "late"
         assert (shared / "g").read_text() == "=="
-        assert (shared / "removed").read_text() == "used"
+        assert not (shared / "removed").exists()
+        assert (shared / "removed.last").read_text() == "used"
+        assert f"last: shared: {RENAMED} (deleted by 'soon'): 'removed.last" in warnings(result)
         assert f"late: shared: {RENAMED} (also changed by 'soon'): 'f.late" in warnings(result)
         assert (shared / "f.late-2").exists() == (number == 2)
 

@@ -139,6 +139,36 @@ def test_conflict_keeps_both_versions(start, case):
     assert f".{row.suffix}" in report
 
 
+DELETED = {
+    "file": ("put a job", "rm a", {"a": GONE, "a.$S": "job"}, "a"),
+    "symlink": ("ln -sf d a", "rm a", {"a": GONE, "a.$S": "-> d"}, "a"),
+    "moved": ("put a job", "mv a m", {"a": GONE, "m": "old", "a.$S": "job"}, "a"),
+    "directory": ("put d/b job", "rm -r d", {"d/b": GONE, "d/b.$S": "job"}, "d/b"),
+}
+
+
+@pytest.mark.parametrize("case", DELETED)
+def test_file_that_the_user_deleted_and_the_job_changed_is_a_conflict(start, case):
+    job, user, changes, path = DELETED[case]
+    row = start()
+    report = run(row, job, user)
+    assert read_tree(row.home) == changed(row, changes)
+    assert f"{RENAMED} (deleted locally or by another job): '{path}.{row.suffix}'" in report
+
+
+def test_deleted_directory_returns_only_for_new_results_and_with_a_warning(start):
+    row = start("mkdir e")
+    report = run(row, "put d/n job; chmod 700 e", "rm -r d e")
+    assert read_tree(row.home) == {"a": "old", "d": None, "d/n": "job"}
+    assert report == f"{row.prefix}recreated for results (deleted locally or by another job): 'd'"
+
+
+def test_deleted_bytecode_cache_is_not_a_conflict(start):
+    row = start(tree={"__pycache__/m.pyc": "old"})
+    assert run(row, "put __pycache__/m.pyc job", "rm -r __pycache__") == ""
+    assert read_tree(row.home) == {"__pycache__": None, "__pycache__/m.pyc": "job"}
+
+
 def test_conflict_name_is_shortened_to_fit(start):
     row = start()
     report = run(row, f"put {LONG} job", f"put {LONG} user")
@@ -381,7 +411,7 @@ def test_no_version_is_lost_without_a_report(start, seeds, tmp_path):
                 names = (path, *map(str, Path(path).parents))
                 assert any(repr(name) in report for name in names), (seed, path)
         for path, text in base.items():
-            if path not in user and job.get(path, GONE) == text and text is not None:
+            if path not in user and text is not None and job.get(path, GONE) is not None:
                 assert path not in found, (seed, path)
         if user == base:
             assert report == "", seed

@@ -109,6 +109,22 @@ def test_migration_to_an_extracted_archive_keeps_all_changes(tmp_path, work, sta
     assert read_tree(target) == {"kept": "old", "early": "new", "late": "new", "conflict": "new"}
 
 
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_only_the_users_deletions_conflict_with_later_changes(work, start, is_restored):
+    guest = start(write_tree(work, {"users": "old", "d/guests": "old"}))
+    remove_tree(guest.cwd / "d")
+    guest.sync()
+    (work / "users").unlink()
+    if is_restored:
+        guest.restore(work)
+    for text in ("first", "second"):
+        write_tree(guest.cwd, {"users": text, "d/guests": text})
+        guest.sync()
+        assert read_tree(work) == {"users.vm": text, "d": None, "d/guests": text}
+    (warning,) = guest.transfer.take_warnings()
+    assert warning.endswith("(deleted locally or by another job): 'users.vm'")
+
+
 def test_only_changed_content_is_sent(work, start):
     guest = start(write_tree(work, dict.fromkeys(["read", "chmod", "write"], "." * 10_000)))
     (guest.cwd / "read").read_text()

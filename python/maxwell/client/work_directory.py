@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import hashlib
 import json
 import os
 import stat
@@ -23,7 +24,7 @@ from maxwell.util.archive.directory_tarball import (
 )
 from maxwell.util.archive.skipped_paths import OUTSIDE_LINK
 from maxwell.util.user_file_io import size_text
-from maxwell.util.write_back.archive_reader import Manifest, extract_changes
+from maxwell.util.write_back.archive_reader import ORIGIN, Manifest, extract_changes
 from maxwell.util.write_back.report import NOT_COPIED
 from maxwell.util.write_back.writer import Policy
 
@@ -62,6 +63,10 @@ def pack_directory(work: Submission, out: IO[bytes]) -> tuple[Submission, Upload
                 code="MX2022",
                 hint=_HINT,
             )
+        origin = tarfile.TarInfo(ORIGIN)
+        origin.type, origin.mode = tarfile.DIRTYPE, 0o700
+        origin.pax_headers = {"comment": _origin(directory)}
+        out.write(origin.tobuf(tarfile.PAX_FORMAT))
         skipped = write_archive(directory, out, DIRECTORY_BYTES_MAX, is_excluded=_check_entry)
     except OSError as error:
         raise ConfigError(
@@ -71,6 +76,11 @@ def pack_directory(work: Submission, out: IO[bytes]) -> tuple[Submission, Upload
     process = {key: value for key, value in (work.process or {}).items() if key != "folder"}
     work = replace(work, process=process, directory=digest, masked_files=[])
     return work, UploadFile(Path(out.name), size), skipped.warnings(NOT_COPIED)
+
+
+def _origin(directory: Path) -> str:
+    """Identifies a directory, so that a download can tell whether it goes back to the same one."""
+    return hashlib.sha256(os.fsencode(os.path.realpath(directory))).hexdigest()
 
 
 def _check_entry(entry: TreeEntry) -> bool:
@@ -92,7 +102,7 @@ def _check_entry(entry: TreeEntry) -> bool:
 def write_results(
     archive: Path, manifest: bytes, directory: Path, job: str
 ) -> tuple[list[str], bool]:
-    """Extracts a job's changes. A file that also changed locally is saved as `NAME.JOB`.
+    """Extracts a job's changes. A file that was changed or deleted locally is saved as `NAME.JOB`.
 
     Returns:
         Warnings, and whether the content of every file was written.
@@ -111,7 +121,8 @@ def write_results(
         # msgspec's decoder rejects the lone surrogates of a name that is not UTF-8.
         before = msgspec.convert(json.loads(manifest), Manifest)
         directory.mkdir(parents=True, exist_ok=True)
-        return extract_changes(archive, before, directory.resolve(), policy)
+        is_origin = before.pop(ORIGIN, None) == (stat.S_IFDIR, _origin(directory))
+        return extract_changes(archive, before, directory.resolve(), policy, is_origin=is_origin)
     except (OSError, tarfile.TarError, ValueError, msgspec.ValidationError) as error:
         reason = error.strerror if isinstance(error, OSError) else error
         raise ConfigError(

@@ -160,7 +160,7 @@ class JobDirectories:
                 reuses_conflict_copies=True,
             )
             reported, is_complete = extract_changes(
-                source, submitted, directory, policy, vm.excluded if vm else ()
+                source, submitted, directory, policy, protected=vm.excluded if vm else ()
             )
         except Exception as error:
             reason = as_job_error(error).message

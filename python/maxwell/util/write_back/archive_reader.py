@@ -12,7 +12,7 @@ import stat
 import tarfile
 import zlib
 from contextlib import closing
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from maxwell.util.archive.directory_walk import open_directory
 from maxwell.util.archive.skipped_paths import SPECIAL_FILE, SkippedPaths
@@ -31,6 +31,8 @@ ManifestEntry: TypeAlias = tuple[int | float | str, ...]
 """`(TYPE,)`, `(TYPE, TARGET)` or `(TYPE, SIZE, MTIME, MODE)`, as the HTTP API sends it."""
 Manifest: TypeAlias = dict[str, ManifestEntry]
 """The entries of an archive, by path."""
+ORIGIN: Final = "."
+"""The member, and the manifest entry, whose comment identifies the archived directory."""
 
 
 def extract_all(source: Path, root: Path) -> Manifest:
@@ -46,7 +48,11 @@ def extract_all(source: Path, root: Path) -> Manifest:
             error.filename = path
             raise error
         writer.commit()
-        return _manifest(archive)
+        manifest = _manifest(archive)
+        for member in archive:
+            if member.name == ORIGIN and "comment" in member.pax_headers:
+                manifest[ORIGIN] = (stat.S_IFDIR, member.pax_headers["comment"])
+        return manifest
 
 
 def extract_changes(
@@ -54,9 +60,14 @@ def extract_changes(
     before: Path | Manifest,
     root: Path,
     policy: Policy,
+    *,
     protected: Iterable[str] = (),
+    is_origin: bool = True,
 ) -> tuple[list[str], bool]:
     """Writes back the differences between a job's final archive and the one that it received.
+
+    Unless `root` is the directory that was archived (`is_origin`), a file that is missing from it
+    does not count as deleted.
 
     Returns:
         Warnings, and whether the content of every file was written.
@@ -73,6 +84,8 @@ def extract_changes(
         copied={os.fsencode(path): _fingerprint(entry) for path, entry in before.items()},
         protected={os.fsencode(path.lower()) for path in protected},
     )
+    if not is_origin:
+        baseline.absent = set(baseline.copied)
     writer, failed = WriteBack(str(root), baseline, policy, Report()), SkippedPaths()
     with source.open("rb") as file, tarfile.open(None, "r:", file) as archive, open_directory(root):
         deleted = before.keys() - _manifest(archive).keys()

@@ -57,6 +57,11 @@ def read_fingerprint(
         return None
 
 
+def is_bytecode_cache(path: str) -> bool:
+    """Returns whether a path is a `__pycache__` directory or an entry of one."""
+    return "__pycache__" in path.split("/")[-2:]
+
+
 class Baseline(msgspec.Struct):
     """The versions of a directory's entries that the job has received or sent, by relative path."""
 
@@ -68,16 +73,30 @@ class Baseline(msgspec.Struct):
     """The host names of entries that were saved under another name because of a conflict."""
     protected: set[bytes] = set()
     """The paths that are never written back, in lower case for case-insensitive file systems."""
+    absent: set[bytes] = set()
+    """The copied or written entries that may be missing without the user having deleted them."""
+    lists_absent: bool = False
+    """False in a checkpoint of a release that did not record `absent`."""
 
     def is_unchanged(self, path: str, current: Fingerprint) -> bool:
         """Returns whether a host entry is a version that the job has seen.
 
         Python's bytecode caches are always replaceable, since parallel jobs write the same ones.
         """
-        if path.endswith(".pyc") and "__pycache__" in path.split("/")[-2:]:
+        if path.endswith(".pyc") and is_bytecode_cache(path):
             return True
         key = os.fsencode(path)
         return current.matches(self.written.get(key)) or current.matches(self.copied.get(key))
+
+    def expects(self, path: str, *, is_directory: bool) -> bool:
+        """Returns whether the host has such an entry, unless the user or another job deleted it."""
+        versions = self.versions(path)
+        return (
+            bool(versions)
+            and stat.S_ISDIR(versions[0].mode) == is_directory
+            and os.fsencode(path) not in self.absent
+            and not is_bytecode_cache(path)
+        )
 
     def versions(self, path: str) -> list[Fingerprint]:
         """Returns the versions of an entry that the job has seen, newest first."""
@@ -92,8 +111,16 @@ class Baseline(msgspec.Struct):
         names = (self.renamed.get(b"/".join(parts[: n + 1]), name) for n, name in enumerate(parts))
         return os.fsdecode(b"/".join(names))
 
-    def forget_missing_conflicts(self, root: str) -> None:
-        """Drops the conflict copies that do not exist, as in a fresh copy of the directory."""
+    def exists(self, root: str, path: str) -> bool:
+        """Returns whether the host has anything where a job's entry is stored."""
+        return os.path.lexists(os.path.join(root, self.host_path(path)))
+
+    def resume(self, root: str) -> None:
+        """Adapts to a directory that may be a fresh copy, without what has been written back."""
         for key in sorted(self.renamed):
-            if not os.path.lexists(os.path.join(root, self.host_path(os.fsdecode(key)))):
+            if not self.exists(root, os.fsdecode(key)):
                 del self.renamed[key]
+        written, copied = self.written.keys(), self.copied.keys()
+        uncertain = written - copied if self.lists_absent else written | copied
+        self.absent |= {key for key in uncertain if not self.exists(root, os.fsdecode(key))}
+        self.lists_absent = True

@@ -11,6 +11,7 @@ NOT_COPIED: Final = "not copied to the job"
 NOT_WRITTEN: Final = "not written back"
 NOT_DELETED: Final = "not deleted"
 RENAMED: Final = "conflicting results saved under new names"
+RECREATED: Final = "recreated for results"
 PROTECTED: Final = "the path is protected"
 _REMEMBERED_MAX: Final = 1_000
 """Limit on the warnings that are remembered so that later change sets do not repeat them."""

@@ -1,8 +1,8 @@
 """Applies a job's changes to one host directory.
 
 No symlink is followed, and each file is replaced atomically. Deletions wait for the end of the
-change set, so a renamed file always exists under at least one name. If an entry has also changed on
-the host, the host's version stays and the job's is saved as `NAME.SUFFIX`.
+change set, so a renamed file always exists under at least one name. If the host has also changed or
+deleted an entry, the host's state stays and the job's version is saved as `NAME.SUFFIX`.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from maxwell.util.archive.directory_walk import (
 from maxwell.util.archive.skipped_paths import OUTSIDE_LINK
 from maxwell.util.user_file_io import put_file
 from maxwell.util.write_back.baseline import Fingerprint, read_fingerprint
-from maxwell.util.write_back.report import NOT_DELETED, RENAMED
+from maxwell.util.write_back.report import NOT_DELETED, RECREATED, RENAMED
 from maxwell.util.write_back.staged_file import StagedFile, temporary_name
 
 if TYPE_CHECKING:
@@ -145,6 +145,9 @@ class WriteBack:
 
     def put_directory(self, path: str, mode: int, *, is_exact: bool = False) -> None:
         """Creates a directory. `is_exact` ignores the umask and also changes an existing one."""
+        is_expected = self.baseline.expects(path, is_directory=True)
+        if is_expected and not self.baseline.exists(self.root, path):
+            return  # The user has deleted it. `_parent` recreates it if a result needs it.
         # The owner keeps full access, which later changes inside the directory need.
         mode |= stat.S_IRWXU
         with self._parent(path) as (fd, name):
@@ -248,8 +251,8 @@ class WriteBack:
                         self.report.add(NOT_DELETED, self._reason(path), path)
                         return
                     self._remove(name, fd, current)
-                self._record(path, None)
-                self.baseline.renamed.pop(os.fsencode(path), None)
+            self._record(path, None)
+            self.baseline.renamed.pop(os.fsencode(path), None)
         except OSError as error:
             is_in_use = error.errno == errno.ENOTEMPTY
             reason = "contains files that the job does not have" if is_in_use else error.strerror
@@ -260,7 +263,11 @@ class WriteBack:
         version = self._read(temporary, fd)
         current = self._read(name, fd)
         is_known = current is not None and self.baseline.is_unchanged(path, current)
-        if current is None or (is_known and not stat.S_ISDIR(current.mode)):
+        if current is None:
+            is_free = not self.baseline.expects(path, is_directory=False)
+        else:
+            is_free = is_known and not stat.S_ISDIR(current.mode)
+        if is_free:
             os.rename(temporary, name, src_dir_fd=fd, dst_dir_fd=fd)
             self._count(current, version)
         elif _is_identical(fd, temporary, name):
@@ -277,11 +284,12 @@ class WriteBack:
                 break
         self._record(path, version)
 
-    def _set_aside(self, path: str, name: str, current: Fingerprint, other: str) -> None:
-        """Notes that the job's entry was created as `other`, because `name` is in use."""
+    def _set_aside(self, path: str, name: str, current: Fingerprint | None, other: str) -> None:
+        """Notes that the job's entry was created as `other`, because it cannot have `name`."""
         self._rename(path, other)
-        if not self.baseline.is_unchanged(path, current):
-            self.report.add(RENAMED, self._reason(path), self.baseline.host_path(path))
+        if current is None or not self.baseline.is_unchanged(path, current):
+            reason = self._reason(path, is_deleted=current is None)
+            self.report.add(RENAMED, reason, self.baseline.host_path(path))
             return
         if path in self._displaced:
             raise OSError(errno.EINVAL, "sent more than once")
@@ -297,9 +305,10 @@ class WriteBack:
             if other != path and not self.is_protected(other, is_directory=False):
                 yield stem + tail
 
-    def _reason(self, path: str) -> str:
+    def _reason(self, path: str, *, is_deleted: bool = False) -> str:
         job = self.other_jobs.get(os.path.join(self.root, path))
-        return f"also changed by {job!r}" if job else "also changed locally or by another job"
+        author = f"by {job!r}" if job else "locally or by another job"
+        return f"{'deleted' if is_deleted else 'also changed'} {author}"
 
     def _read(self, name: str, parent_fd: int) -> Fingerprint | None:
         return read_fingerprint(name, parent_fd, inode=self.policy.compares_inodes)
@@ -330,11 +339,16 @@ class WriteBack:
         if version is not None:
             self.baseline.written[key] = version
             self.path_bytes += len(key)
+        if version is None and key in self.baseline.copied:
+            self.baseline.absent.add(key)
+        else:
+            self.baseline.absent.discard(key)
 
     @contextmanager
     def _parent(self, path: str, *, create: bool = True) -> Generator[tuple[int, str]]:
         """Opens the directory of an entry, and yields it with the entry's name on the host."""
-        if create and (parent := os.path.dirname(path)):
+        parent = os.path.dirname(path)
+        if create and parent:
             versions = self.baseline.versions(parent)
             if not versions or not stat.S_ISDIR(versions[0].mode):
                 raise OSError(errno.ENOTDIR, "its parent is not a directory")
@@ -345,9 +359,11 @@ class WriteBack:
             except FileNotFoundError:
                 if not create:
                     raise
-                # The user has removed the directory.
                 self.added_entries += path.count("/")
                 fd = stack.enter_context(open_parent(root, path))
+                if self.baseline.expects(parent, is_directory=True):
+                    reason = self._reason(parent, is_deleted=True)
+                    self.report.add(RECREATED, reason, os.path.dirname(path))
             yield fd, os.path.basename(path)
 
 

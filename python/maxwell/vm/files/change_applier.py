@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.errors import VmError
 from maxwell.util.archive.skipped_paths import SkippedPaths
 from maxwell.util.user_file_io import size_text
+from maxwell.util.write_back.baseline import is_bytecode_cache
 from maxwell.util.write_back.report import NOT_WRITTEN, PROTECTED
 from maxwell.vm.files.share_tree import ENTRIES_MAX
 from maxwell.vm.files.stream import Kind, invalid_stream
@@ -104,7 +105,7 @@ class ChangeApplier:
             yield
         except OSError as error:
             # Python runs without its bytecode cache in a directory that is not writable.
-            if "__pycache__" not in record.path.split("/")[-2:]:
+            if not is_bytecode_cache(record.path):
                 self._failures.add(record.path, error)
             self.discard_file()
 

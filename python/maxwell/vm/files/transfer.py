@@ -43,7 +43,9 @@ class FileTransfer:
     ) -> None:
         self._shares = shares
         self._limit_bytes = limit_bytes
-        self._baselines = _decode_state(state, shares) if state else [Baseline() for _ in shares]
+        self._baselines = (
+            _decode_state(state, shares) if state else [Baseline(lists_absent=True) for _ in shares]
+        )
         self._report = Report()
         writers: dict[int, WriteBack] = {}
         for index in originals(shares).values():
@@ -125,7 +127,7 @@ def _decode_state(state: bytes, shares: Sequence[Share]) -> list[Baseline]:
     else:
         if len(baselines) == len(shares):
             for share, baseline in zip(shares, baselines, strict=True):
-                baseline.forget_missing_conflicts(share.host)
+                baseline.resume(share.host)
             return baselines
         problem = f"it has {len(baselines)} directories, but the job has {len(shares)}"
     raise VmError(

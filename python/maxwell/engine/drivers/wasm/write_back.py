@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from maxwell.records.run_directory import file_name
 from maxwell.util.write_back.baseline import Baseline, Fingerprint, read_fingerprint
-from maxwell.util.write_back.report import NOT_WRITTEN, Report
+from maxwell.util.write_back.report import NOT_WRITTEN, RECREATED, Report
 from maxwell.util.write_back.writer import Policy, WriteBack
 
 UNTOUCHED_NS: Final = 1
@@ -73,7 +73,8 @@ def write_back(copy: DirectoryCopy, work_dir: Path, writers: dict[str, str]) -> 
     for path in copy.initial.keys() - current.keys():
         writer.delete(path)
     writer.commit(is_complete=is_complete)
-    for key in copy.baseline.written.keys() - copy.baseline.renamed.keys():
+    baseline = copy.baseline
+    for key in (baseline.written.keys() | baseline.absent) - baseline.renamed.keys():
         writers[os.path.join(copy.host, os.fsdecode(key))] = copy.process
     kept = [f"the results that were {NOT_WRITTEN} are kept in {recovery_dir}"]
     return report.take() + (kept if recovery_dir else [])
@@ -105,7 +106,9 @@ def _is_untouched(state: Fingerprint, initial: Fingerprint | None) -> bool:
 def _put(writer: WriteBack, path: str, source: Path, state: Fingerprint) -> None:
     if os.path.realpath(writer.root) != writer.root:
         raise OSError(errno.ENOTDIR, "the directory was replaced by a symlink")
-    os.makedirs(writer.root, exist_ok=True)
+    if not os.path.lexists(writer.root):
+        os.makedirs(writer.root)
+        writer.report.add(RECREATED, "deleted during the run", ".")
     if stat.S_ISDIR(state.mode):
         writer.put_directory(path, 0o777)
     elif stat.S_ISLNK(state.mode):
