@@ -343,7 +343,8 @@ class AsyncProcess(Handle):
     ) -> None:
         """Writes the files that a remote VM created or changed to a local directory.
 
-        A file that also changed locally is saved as `NAME.JOB`. Deletions are not applied.
+        A file that was changed or deleted locally is saved as `NAME.JOB`. The job's deletions are
+        not applied.
 
         Args:
             directory: the destination, usually the directory that was uploaded.

@@ -7,6 +7,7 @@ environment, it blocks on a FIFO at the destination, and a failed write truncate
 from __future__ import annotations
 
 import errno
+import itertools
 import os
 import stat
 import tarfile
@@ -127,11 +128,11 @@ def _put_changes(
 def _put(archive: tarfile.TarFile, member: tarfile.TarInfo, path: str, writer: WriteBack) -> None:
     if writer.is_protected(path, is_directory=member.isdir()):
         raise OSError(errno.EPERM, PROTECTED)
-    # An archive from another program need not list directories.
-    parts = path.split("/")
-    for parent in ("/".join(parts[:end]) for end in range(1, len(parts))):
-        if not writer.baseline.versions(parent):
-            writer.put_directory(parent, 0o777)
+    if "/" in path and not writer.baseline.versions(os.path.dirname(path)):
+        # An archive from another program need not list directories.
+        for parent in itertools.accumulate(path.split("/")[:-1], "{}/{}".format):
+            if not writer.baseline.versions(parent):
+                writer.put_directory(parent, 0o777)
     if member.isdir():
         writer.put_directory(path, member.mode & 0o777)
     elif member.issym():

@@ -1,0 +1,20 @@
+"""Results reach the submitted directory. `tests/util/test_write_back.py` checks every rule."""
+
+import pytest
+
+from conformance import only
+from conformance.test_vms import ShellJob
+
+
+@pytest.mark.extended
+@only("cluster")
+def test_file_deleted_after_submission_is_a_conflict(mode):
+    # The nodes share a machine, so the job itself can delete the submitter's files while it runs.
+    script = f"echo job > changed.txt; cd {mode.root}; rm job*/changed.txt job*/unchanged.txt"
+    files = {"script": script, "changed.txt": "old", "unchanged.txt": "old"}
+    result = mode.run(ShellJob(files=files, services=()))
+    assert result.record["exit_code"] == 0
+    copy = f"changed.txt.{result.run.name}"
+    found = {path.name: path.read_text() for path in result.run.directory.glob("*changed.txt*")}
+    assert found == {copy: "job\n"}
+    assert f"(deleted locally or by another job): '{copy}'" in result.done.err
