@@ -15,13 +15,12 @@ from maxwell.config.proof_reward_options import (
     text_option,
 )
 from maxwell.errors import ConfigError, choices_hint
+from maxwell.proofs.transformers.limits import CONTEXT_LENGTH_MAX
 from maxwell.units import NS_PER_S, PPM, format_energy, parse_energy_uj
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-TOKENS_MAX: Final = 8_192
-"""The longest context of the transformer format."""
 STAKE_CREDITS_MAX: Final = 1 << 60
 """Leaves room for sums of stakes in the 64-bit counters of a process."""
 _EXPIRES_NS: Final = 600 * NS_PER_S
@@ -127,7 +126,9 @@ def parse_replies(options: Mapping[str, object], *, pays_credits: int, what: str
     return ReplyOptions(
         model=text_option(options, "model", "specify the name of a [[model]]", what),
         prompts=text_option(options, "prompts", 'specify a file, such as "prompts.txt"', what),
-        max_tokens=integer_option(options, "max_tokens", _MAX_TOKENS_DEFAULT, TOKENS_MAX, what),
+        max_tokens=integer_option(
+            options, "max_tokens", _MAX_TOKENS_DEFAULT, CONTEXT_LENGTH_MAX, what
+        ),
         chat=chat,
         tier=str(tier),
         rounds=integer_option(options, "rounds", 1, ROUNDS_MAX, what),

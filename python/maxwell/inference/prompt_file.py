@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 
-from maxwell.config.reply_reward_options import TOKENS_MAX
 from maxwell.config.text_file import read_text
 from maxwell.errors import ConfigError
 from maxwell.inference.prompt_file_formats import describe_structure
+from maxwell.proofs.transformers.limits import CONTEXT_LENGTH_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 PROMPTS_MAX: Final = 16_384
 """Bounds the start-up time, because every prompt is tokenized before the first order."""
-LINE_LENGTH_MAX: Final = 16 * TOKENS_MAX
+LINE_LENGTH_MAX: Final = 16 * CONTEXT_LENGTH_MAX
 """Four times the characters that typically fill the longest context."""
 _JSON_SUFFIXES: Final = (".jsonl", ".ndjson", ".json")
 _OBJECT_START: Final = re.compile(r'\s*+\{[^\S\n]*+"')
@@ -47,7 +47,7 @@ class _Line(msgspec.Struct):
 
     prompt: str | None = None
     messages: list[_Message] | None = None
-    max_tokens: Annotated[int, msgspec.Meta(ge=1, le=TOKENS_MAX)] | None = None
+    max_tokens: Annotated[int, msgspec.Meta(ge=1, le=CONTEXT_LENGTH_MAX)] | None = None
     temperature: float | None = None
 
 

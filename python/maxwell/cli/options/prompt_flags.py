@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from maxwell.errors import ProofError
+from maxwell.proofs.transformers.limits import CONTEXT_LENGTH_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -34,7 +35,8 @@ def prompt_options(
             help="Skip the chat template, and allow special tokens in the prompt.",
         ),
         click.option(
-            "--max-tokens", type=click.IntRange(1, 8_192), metavar="N", help=max_tokens_help
+            "--max-tokens", type=click.IntRange(1, CONTEXT_LENGTH_MAX), metavar="N",
+            help=max_tokens_help,
         ),
     )  # fmt: skip
 

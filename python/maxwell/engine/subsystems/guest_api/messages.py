@@ -8,6 +8,8 @@ from typing import Annotated, Final, TypeAlias
 import msgspec
 from msgspec import Meta
 
+from maxwell.proofs.transformers.limits import CONTEXT_LENGTH_MAX
+
 RESULTS_MAX: Final = 256
 """Limit on the results of one request, so that verifying them cannot starve the event loop."""
 _STATUSES: Final = {
@@ -100,7 +102,9 @@ class Commit(Request, frozen=True, kw_only=True):
     """Commits to the tokens of a language model's reply."""
 
     order: OrderNumber
-    reply_tokens: Annotated[list[Annotated[int, Meta(ge=0, lt=1 << 31)]], Meta(max_length=8_192)]
+    reply_tokens: Annotated[
+        list[Annotated[int, Meta(ge=0, lt=1 << 31)]], Meta(max_length=CONTEXT_LENGTH_MAX)
+    ]
 
 
 class Deliver(Request, frozen=True, kw_only=True):
