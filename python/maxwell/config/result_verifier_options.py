@@ -292,23 +292,30 @@ def _baseline_option(options: Mapping[str, object], *, what: str) -> str | None:
 def _compile(pattern: object, *, what: str) -> regex.Pattern[str]:
     if not isinstance(pattern, str) or len(pattern) > LINE_BYTES_MAX:
         raise ConfigError(f"{what}: pattern: expected a string of at most 4 KiB", code="MX1012")
+    hint = (
+        "capture the number in exactly one group, use (?:…) for other groups, and use single "
+        "quotes in TOML to keep backslashes: pattern = 'wirelen = ([0-9]+)'"
+    )
+    return compile_number_pattern(pattern, what=what, code="MX1012", hint=hint)
+
+
+def compile_number_pattern(text: str, *, what: str, code: str, hint: str) -> regex.Pattern[str]:
+    """Compiles a regular expression whose only group captures a number.
+
+    Raises:
+        ConfigError: with `code` and `hint`.
+    """
     import regex
 
     try:
-        compiled = regex.compile(pattern)
+        pattern = regex.compile(text)
     except (regex.error, RecursionError, OverflowError) as error:
-        raise ConfigError(
-            f"{what}: invalid pattern {pattern[:80]!r}: {error}",
-            code="MX1012",
-            hint="use single quotes in TOML to keep backslashes: pattern = 'wirelen = ([0-9]+)'",
-        ) from error
-    if compiled.groups != 1:
-        raise ConfigError(
-            f"{what}: pattern has {compiled.groups} capture groups: {pattern[:80]!r}",
-            code="MX1012",
-            hint="capture the number in exactly one group, and use (?:…) for other groups",
-        )
-    return compiled
+        message = f"{what}: invalid pattern {text[:80]!r}: {error}"
+        raise ConfigError(message, code=code, hint=hint) from error
+    if pattern.groups != 1:
+        message = f"{what}: pattern has {pattern.groups} capture groups: {text[:80]!r}"
+        raise ConfigError(message, code=code, hint=hint)
+    return pattern
 
 
 def parse_decimal(text: str) -> Fraction | None:

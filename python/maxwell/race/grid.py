@@ -56,12 +56,14 @@ def parse_vary(texts: Iterable[str]) -> dict[str, list[str]]:
             fields = [""]
         values = [field.strip() for field in fields]
         if not (equals and values and all(values)):
-            raise _error(
+            raise race_error(
                 f"--vary: expected NAME=VALUE,VALUE, got {text[:80]!r}",
                 'separate non-empty values with commas, such as lr=0.01,0.1 or layers="8,8",16',
             )
         if name in vary:
-            raise _error(f"--vary: {name!r} is given twice", "list all its values in one --vary")
+            raise race_error(
+                f"--vary: {name!r} is given twice", "list all its values in one --vary"
+            )
         vary[name] = values
     return vary
 
@@ -80,7 +82,7 @@ def read_commands(file: Path) -> list[str]:
     )
     commands = split_commands(text, name=str(file))
     if not commands:
-        raise _error(f"{file} contains no commands", "write one shell command on each line")
+        raise race_error(f"{file} contains no commands", "write one shell command on each line")
     return commands
 
 
@@ -103,14 +105,16 @@ def expand(
         ConfigError: MX1070.
     """
     if not commands or not all(commands):
-        raise _error("the command is empty", "pass a command after `--`, or use --commands FILE")
+        raise race_error(
+            "the command is empty", "pass a command after `--`, or use --commands FILE"
+        )
     templates = [directory or "", judge or "", *env.values()]
     for command in commands:
         templates += [command] if isinstance(command, str) else command
     axes = _read_axes(vary, {name for text in templates for name in _PLACEHOLDER.findall(text)})
     count = len(commands) * math.prod(map(len, axes.values()))
     if count > TRIALS_MAX:
-        raise _error(
+        raise race_error(
             f"the race would have {count:,} trials, but the limit is {TRIALS_MAX:,}",
             "vary fewer values",
         )
@@ -142,17 +146,17 @@ def _read_axes(vary: Mapping[str, Iterable[object]], used: set[str]) -> dict[str
     axes: dict[str, list[str]] = {}
     for name, values in vary.items():
         if not _NAME.fullmatch(name):
-            raise _error(
+            raise race_error(
                 f"--vary: invalid name {name[:80]!r}", "use a name such as lr or max_depth"
             )
         if name not in used:
-            raise _error(
+            raise race_error(
                 f"--vary {name}: the placeholder {{{name}}} is not used",
-                f"put {{{name}}} in the command, --judge, --folder or --env",
+                f"put {{{name}}} in the command, --judge, --workdir or --env",
             )
         axes[name] = [values] if isinstance(values, str) else [str(value) for value in values]
         if not axes[name]:
-            raise _error(f"--vary {name}: no values", "list at least one value")
+            raise race_error(f"--vary {name}: no values", "list at least one value")
     return axes
 
 
@@ -162,5 +166,6 @@ def _fill(template: str, values: Mapping[str, str], quote: Callable[[str], str] 
     )
 
 
-def _error(message: str, hint: str) -> ConfigError:
+def race_error(message: str, hint: str | None = None) -> ConfigError:
+    """Returns the error for an invalid option of a race."""
     return ConfigError(message, code="MX1070", hint=hint)

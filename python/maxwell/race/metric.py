@@ -7,6 +7,7 @@ import re
 from collections import defaultdict
 from typing import TYPE_CHECKING, Final
 
+from maxwell.config.result_verifier_options import compile_number_pattern
 from maxwell.errors import ConfigError
 from maxwell.market.line_splitter import LineSplitter
 
@@ -38,20 +39,8 @@ def compile_pattern(text: str, *, what: str) -> regex.Pattern[str]:
     Raises:
         ConfigError: MX1070.
     """
-    import regex
-
     hint = r"capture the number in exactly one group, such as 'loss=(\S+)'"
-    try:
-        pattern = regex.compile(text)
-    except (regex.error, RecursionError, OverflowError) as error:
-        raise ConfigError(
-            f"{what}: invalid regular expression {text[:80]!r}: {error}", code="MX1070", hint=hint
-        ) from error
-    if pattern.groups != 1:
-        raise ConfigError(
-            f"{what}: {text[:80]!r} has {pattern.groups} capture groups", code="MX1070", hint=hint
-        )
-    return pattern
+    return compile_number_pattern(text, what=what, code="MX1070", hint=hint)
 
 
 def parse_value(text: str) -> float | None:
