@@ -172,7 +172,16 @@ def measure_recovery(folder: Path, leases: int) -> None:
     def start(name: str) -> tuple[subprocess.Popen[bytes], float]:
         state, begin = folder / name, time.monotonic()
         process = subprocess.Popen(
-            [sys.executable, "-m", "maxwell", "up", "--state", str(state), "--no-page", "--quiet"],
+            [
+                sys.executable,
+                "-m",
+                "maxwell",
+                "up",
+                "--state",
+                str(state),
+                "--no-web-ui",
+                "--quiet",
+            ],
             env={**os.environ, "MAXWELL_NODE": str(state)},
         )
         while (card := read_connection_info(state)) is None or card.pid != process.pid:

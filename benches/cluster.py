@@ -57,7 +57,7 @@ def main() -> None:
         server = stack.enter_context(LocalServer(folder / "nats"))
         alone = stack.enter_context(LocalNode(OPTIONS))
         joined = [
-            stack.enter_context(LocalNode([*OPTIONS, "--join", server.url, "--as", name]))
+            stack.enter_context(LocalNode([*OPTIONS, "--join", server.url, "--name", name]))
             for name in NODES
         ]
         for node in joined:

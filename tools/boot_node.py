@@ -90,7 +90,7 @@ def boot(options: argparse.Namespace) -> None:
         fingerprint = wait_until_ready(qemu, directory)
         url = f"https://127.0.0.1:{port}/?token={config.token}#sha256={fingerprint}"
         argv = [str(Path(sys.executable).with_name("maxwell")), "submit", "--node", url]
-        argv += ["--wait", "--folder", "/var/lib/maxwell-work", "--", "uname", "-a"]
+        argv += ["--wait", "--workdir", "/var/lib/maxwell-work", "--", "uname", "-a"]
         try:
             report("the node is ready, and Ctrl-C shuts it down; in another terminal, run:")
             print(shlex.join(argv), flush=True)

@@ -6,6 +6,6 @@ EXAMPLE=$(cd "$(dirname "$0")" && pwd)
 work=$(mktemp -d)
 mkdir "$work/looping" "$work/productive"
 exec maxwell race --budget 100J --maximize '(\d+) passed' \
-    --vary agent=looping,productive --folder "$work/{agent}" --env "EXAMPLE=$EXAMPLE" \
+    --vary agent=looping,productive --workdir "$work/{agent}" --env "EXAMPLE=$EXAMPLE" \
     --judge 'python3 -B "$EXAMPLE/check_solution.py"' "$@" \
     -- python3 -B "$EXAMPLE/agent.py" '{agent}'

@@ -382,7 +382,7 @@ EXPLANATIONS: Final[dict[str, str]] = {
     ),
     "MX1707": (
         "The name or digest matches no model in the local store, or matches several. List models "
-        "with `maxwell model list`, or add one with `maxwell model register m.onnx`."
+        "with `maxwell model ls`, or add one with `maxwell model register m.onnx`."
     ),
     "MX1709": (
         "The ONNX file stores its weights in an external file. Maxwell does not load external "

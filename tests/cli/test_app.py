@@ -21,6 +21,9 @@ from maxwell.version import __version__
 HEAVY = ("click", "rich", "matplotlib", "numpy", "msgspec", "maxwell._native")
 
 
+LISTED = [name for name in SUBCOMMANDS if name != "mint"]
+
+
 def test_version(maxwell: Maxwell) -> None:
     for flag in ("--version", "-V"):
         assert maxwell(flag) == (0, f"maxwell {__version__}\n", "")
@@ -36,18 +39,26 @@ def test_version_imports_few_modules(tmp_path: Path) -> None:
 
 
 def test_help_imports_no_subcommand(tmp_path: Path) -> None:
-    result = subprocess_maxwell("--help", cwd=tmp_path, env={"PYTHONPROFILEIMPORTTIME": "1"})
-    assert all(name in result.stdout for name in SUBCOMMANDS)
+    result = subprocess_maxwell("help", "--all", cwd=tmp_path, env={"PYTHONPROFILEIMPORTTIME": "1"})
+    assert all(name in result.stdout for name in LISTED)
     assert "maxwell.cli.commands.run" not in result.stderr
     assert "rich" not in {line.split("|")[-1].strip() for line in result.stderr.splitlines()}
 
 
-def test_help_groups_subcommands_by_task(maxwell: Maxwell) -> None:
+@pytest.mark.parametrize(
+    ("words", "omitted"),
+    [
+        (["--help"], {"mint", "lab", "heat", "sdk", "replies", "key", "calibrate"}),
+        (["help", "--all"], {"mint"}),
+    ],
+)
+def test_help_groups_subcommands_by_task(maxwell: Maxwell, words, omitted) -> None:
     assert [name for group in SUBCOMMAND_GROUPS.values() for name in group] == list(SUBCOMMANDS)
-    sections = [" ".join(text.split()) for text in maxwell("--help").out.split("\n\n")]
+    sections = [" ".join(text.split()) for text in maxwell(*words).out.split("\n\n")]
     for heading, group in SUBCOMMAND_GROUPS.items():
-        rows = " ".join(f"{name} {subcommand.help}" for name, subcommand in group.items())
+        rows = " ".join(f"{name} {s.help}" for name, s in group.items() if name not in omitted)
         assert f"{heading}: {rows}" in sections
+    assert "maxwell help --all" in sections[-1]
 
 
 def walk_commands(path: str, command: click.Command) -> Iterator[tuple[str, click.Command]]:
@@ -109,7 +120,7 @@ def test_every_listed_subcommand_loads(name: str) -> None:
     [
         (("rnu",), "unknown subcommand 'rnu'", "did you mean `maxwell run`?"),
         (("fleet.toml",), "unknown subcommand 'fleet.toml'", "maxwell run fleet.toml"),
-        (("zzz",), "unknown subcommand 'zzz'", "available subcommands: " + ", ".join(SUBCOMMANDS)),
+        (("zzz",), "unknown subcommand 'zzz'", "available subcommands: " + ", ".join(LISTED)),
         (("stop",), "unknown subcommand 'stop'", "`maxwell kill NAME`"),
         (("exec",), "unknown subcommand 'exec'", "maxwell submit --wait"),
         (("ls",), "unknown subcommand 'ls'", "ls runs"),
@@ -161,7 +172,7 @@ def test_group_without_subcommand_prints_usage(maxwell: Maxwell) -> None:
     result = maxwell("account")
     assert (result.code, result.out) == (2, "")
     assert result.err.startswith("Usage: maxwell account ")
-    assert result.err.endswith(" Open an account.\n")
+    assert result.err.endswith(" with its power cap.\n")
 
 
 def test_help_subcommand_matches_help_flag(maxwell: Maxwell) -> None:

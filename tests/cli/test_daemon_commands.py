@@ -76,15 +76,15 @@ def test_input_path_is_relative_to_current_directory(
     (here / "x.txt").write_text("x")
     (here / "there").mkdir()
     assert maxwell("submit", "a.wasm", "--input", "x.txt").code == 0
-    assert maxwell("submit", "--folder", "there", "--input", "x.txt", "--", "cat").code == 0
+    assert maxwell("submit", "--workdir", "there", "--input", "x.txt", "--", "cat").code == 0
     module, command = (
         v.processes[0] for v in node.engine.requests if isinstance(v, messages.Submit)
     )
     assert module.stdin == command.stdin == here / "x.txt"
     assert command.folder == here / "there"
     assert command.env_only
-    refused = maxwell("submit", "--folder", "there", "a.wasm")
-    assert "--folder applies only to commands" in refused.err
+    refused = maxwell("submit", "--workdir", "there", "a.wasm")
+    assert "--workdir applies only to commands" in refused.err
 
 
 def test_a_narrow_terminal_drops_columns(
@@ -182,7 +182,7 @@ def test_submit_forwards_options(node: ApiFixture, maxwell: Maxwell, tmp_path: P
         "0.7",
         "--env",
         "A=1",
-        "--deadline",
+        "--timeout",
         "75s",
         "--top-up",
     )
@@ -210,7 +210,7 @@ def test_submit_forwards_options(node: ApiFixture, maxwell: Maxwell, tmp_path: P
         ("--retries 2 -- true", "--retries requires --restart on-failure"),
         ("--retries 0 --restart lost a.wasm", "--retries requires --restart on-failure"),
         ("--parallel 2 -- true", "--parallel requires --count"),
-        ("--pause-reserve 1J a.wasm", "--pause-reserve requires --on-broke pause"),
+        ("--pause-reserve 1J a.wasm", "--pause-reserve requires --on-exhausted pause"),
         ("--count 3 --parallel 2 --restart always -- true", "with --restart always"),
         ("--cores 1 a.wasm", "--cores applies only to commands"),
         ("--spend-max 1USD a.wasm", "--spend-max applies only to commands"),
@@ -231,8 +231,8 @@ def test_conflicting_options_are_named_as_flags(
 @pytest.mark.parametrize(
     ("arguments", "error"),
     [
-        (("f.toml", "--funds", "5J"), "--funds/--budget cannot be used with a fleet file"),
-        (("a.wasm", "--bid", "1", "--urgency", "0"), "mutually exclusive"),
+        (("f.toml", "--funds", "5J"), "--funds cannot be used with a fleet file"),
+        (("a.wasm", "--bid", "1", "--urgency", "0"), "--urgency cannot be used with --bid"),
         (("a.py",), "no such file: a.py"),
         (("a.wasm", "--confine"), "modules are always sandboxed"),
         (("--dir", "a:/a", "--", "true"), "--dir requires --confine"),

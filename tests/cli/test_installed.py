@@ -271,7 +271,7 @@ def test_installed_package_runs_a_command_a_node_job_and_a_race(
     trials = json.loads(maxwell(*race, "--", "echo", "loss={n}"))["trials"]
     assert [trial["value"] for trial in trials] == [1, 2, 3]
 
-    up = ["maxwell", "up", "--no-page", "--budget", "100kJ"]
+    up = ["maxwell", "up", "--no-web-ui", "--budget", "100kJ"]
     with subprocess.Popen(up, cwd=tmp_path, env=variables) as node:
         try:
             status = ["maxwell", "ps"]

@@ -84,7 +84,7 @@ def node(environment: dict[str, str], *options: str) -> Generator[None]:
     """Starts a daemon and points `MAXWELL_NODE` in `environment` at it."""
     with tempfile.TemporaryDirectory(prefix="mx-") as directory:
         environment["MAXWELL_NODE"] = directory
-        options = ("--state", directory, "--no-page", *options)
+        options = ("--state", directory, "--no-web-ui", *options)
         with started("up", *options, cwd=Path(directory)) as up:
             await_true("a node", lambda: read_connection_info(Path(directory)), while_runs=up)
             if "--http" in options:

@@ -158,7 +158,7 @@ def test_local_directories_and_missing_files_are_rejected(
     for line, words in (
         (("a.wasm", "--dir", "data:/data"), "--dir: cannot mount the local directory 'data:/data'"),
         (("--", "make", "test"), "requires an absolute working directory"),
-        (("--folder", "here", "--", "make"), "requires an absolute working directory"),
+        (("--workdir", "here", "--", "make"), "requires an absolute working directory"),
         (("a.py",), "cannot run local script a.py"),
         (("none.wasm",), "no such module"),
         (("a.wasm", "--input", "none.txt"), "no such file"),
@@ -182,7 +182,7 @@ def test_grant_holder_is_not_advised_to_use_forbidden_options(
     result = maxwell("submit", *line.split())
     assert "MX2023" in result.err
     assert "ask the node's owner" in " ".join(result.err.split())
-    assert "--folder" not in result.err
+    assert "--workdir" not in result.err
     assert not node.engine.requests
 
 
@@ -191,7 +191,7 @@ def test_remote_command_uses_daemon_directory_and_environment(
 ) -> None:
     monkeypatch.setenv("MINE", "1")
     monkeypatch.setenv("WANTED", "2")
-    line = ("--folder", "/tmp", "--env", "WANTED", "--env", "X=3", "--", "no-such-program", "-x")
+    line = ("--workdir", "/tmp", "--env", "WANTED", "--env", "X=3", "--", "no-such-program", "-x")
     assert maxwell("submit", *line).out == "no-such-program\n"
     (config,) = last_submission(node).processes
     assert (config.command, str(config.folder)) == (("no-such-program", "-x"), "/tmp")
@@ -212,7 +212,7 @@ def test_daemon_keeps_credentials_and_uploads_across_restart(tmp_path: Path) -> 
     addresses: set[str] = set()
     address_pattern, log = re.compile(r"MAXWELL_NODE='(.*)'"), tmp_path / "stderr"
     for number in range(2):
-        options = ("--state", str(state), "--no-page", "--cells", "1", "--http", "127.0.0.1:0")
+        options = ("--state", str(state), "--no-web-ui", "--cells", "1", "--http", "127.0.0.1:0")
         with started("up", *options, cwd=tmp_path) as up:
             await_true("a node", lambda: read_connection_info(state), while_runs=up)
             await_true(
@@ -228,7 +228,7 @@ def test_daemon_keeps_credentials_and_uploads_across_restart(tmp_path: Path) -> 
             input_options = ("--input", "data.txt:/in/x.txt")
             result = program("submit", "--wait", "show.wasm", *input_options, cwd=tmp_path, env=env)
             assert (result.code, result.out) == (0, b"3 1 2\n"), result.err
-            remote_options = ("--folder", str(tmp_path), "--input", "data.txt")
+            remote_options = ("--workdir", str(tmp_path), "--input", "data.txt")
             result = program(
                 "submit", "--wait", *remote_options, "--", "cat", cwd=tmp_path, env=env
             )

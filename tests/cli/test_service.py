@@ -24,19 +24,28 @@ def command_of(unit: str) -> str:
 
 
 def test_unit_includes_given_options(maxwell: Maxwell, here: Path) -> None:
-    options = ["--unit", "node.toml", "--power", "12W", "--no-page", "--state", "a folder", "-v"]
+    options = [
+        "--print-unit",
+        "node.toml",
+        "--power",
+        "12W",
+        "--no-web-ui",
+        "--state",
+        "a folder",
+        "-v",
+    ]
     result = maxwell("up", *options)
     assert (result.code, result.err) == (0, "")
-    words = f'{here}/node.toml --power 12W --state "{here}/a folder" --no-page'
+    words = f'{here}/node.toml --power 12W --state "{here}/a folder" --no-web-ui'
     assert command_of(result.out).endswith(f" up -v {words}")
     assert not (here / "a folder").exists()
 
 
 def test_system_unit(maxwell: Maxwell) -> None:
-    assert "\nStateDirectory=maxwell\n" in maxwell("up", "--system", "--unit").out
+    assert "\nStateDirectory=maxwell\n" in maxwell("up", "--system", "--print-unit").out
     refused = maxwell("up", "--system")
     assert (refused.code, refused.out) == (2, "")
-    assert "--unit" in refused.err
+    assert "--print-unit" in refused.err
 
 
 @pytest.mark.parametrize("uid", [0, 1_000])
@@ -44,13 +53,13 @@ def test_unit_keeps_the_scheduler_and_warns_without_root(
     maxwell: Maxwell, monkeypatch: pytest.MonkeyPatch, uid: int
 ) -> None:
     monkeypatch.setattr("os.getuid", lambda: uid)
-    result = maxwell("up", "--unit", "--scheduler", "kernel")
+    result = maxwell("up", "--print-unit", "--scheduler", "kernel")
     assert command_of(result.out).endswith(" up --scheduler kernel")
     assert ("cannot load the kernel scheduler" in result.err) == (uid != 0)
 
 
 def test_dashboard_is_printed(maxwell: Maxwell) -> None:
-    assert json.loads(maxwell("up", "--board").out)["title"] == "Maxwell"
+    assert json.loads(maxwell("up", "--print-dashboard").out)["title"] == "Maxwell"
 
 
 def test_unit_keeps_settings_from_the_environment(
@@ -58,7 +67,7 @@ def test_unit_keeps_settings_from_the_environment(
 ) -> None:
     monkeypatch.setenv("MAXWELL_JOIN", "nats://nats.test:4222")
     monkeypatch.setenv("MAXWELL_DATA_DIR", "100% $data")
-    unit = maxwell("up", "--unit").out
+    unit = maxwell("up", "--print-unit").out
     assert command_of(unit).endswith(" up --join nats://nats.test:4222")
     assert f'\nEnvironment="MAXWELL_DATA_DIR={here}/100%% $data"\n' in unit
     assert "\nEnvironmentFile=-%h/.config/maxwell.env\n" in unit
@@ -72,7 +81,7 @@ def test_unit_omits_secrets(
     url = "tls://node:hunter2@nats.test:4222"
     monkeypatch.setenv("OPENAI_API_KEY", "hunter2")
     monkeypatch.setenv("MAXWELL_JOIN", "" if is_flag else url)
-    result = maxwell("up", "--unit", "--system", *(("--join", url) if is_flag else ()))
+    result = maxwell("up", "--print-unit", "--system", *(("--join", url) if is_flag else ()))
     assert "hunter2" not in result.out + result.err
     assert "\nEnvironmentFile=/etc/maxwell.env\n" in result.out
     for name in ("MAXWELL_JOIN", "OPENAI_API_KEY", "/etc/maxwell.env"):

@@ -39,10 +39,10 @@ class Member:
     ) -> None:
         self.state = state
         self.name = state.name
-        web_options = ["--port", "0"] if has_page else ["--no-page"]
+        web_options = ["--port", "0"] if has_page else ["--no-web-ui"]
         self._argv = [*inside, sys.executable, "-m", "maxwell"]
         self._argv += ["up", "--state", str(state), *web_options, "--cells", "1", "--join", url]
-        self._argv += ["--as", state.name]
+        self._argv += ["--name", state.name]
         self._options = options or ("--budget", "100kJ")
         self._log = state.with_suffix(".log")
 

@@ -27,8 +27,8 @@ def test_node_runs_jobs_without_cluster(tmp_path: Path) -> None:
 
 def test_invalid_join_options_are_rejected(tmp_path: Path) -> None:
     assert_refused(maxwell("up", "--join", "http://host:1", cwd=tmp_path), 2, "--join")
-    options = ("--join", "nats://host:1", "--as", "a b")
-    assert_refused(maxwell("up", *options, cwd=tmp_path), 2, "--as", "'a b'")
+    options = ("--join", "nats://host:1", "--name", "a b")
+    assert_refused(maxwell("up", *options, cwd=tmp_path), 2, "--name", "'a b'")
 
 
 def test_standalone_node_imports_no_cluster_code() -> None:

@@ -80,7 +80,7 @@ def test_plain_vm_becomes_a_cluster_job(job):
         ({"allow_hosts": ["localhost:8080"]}, "loopback"),
         ({"count": 2}, "batch"),
         ({"restart": "always"}, "restarts forever"),
-        ({"on_broke": "pause"}, "--on-broke pause"),
+        ({"on_broke": "pause"}, "--on-exhausted pause"),
         ({"restart": "lost"}, "cannot reserve --funds"),
         ({"rewards": ["primes"]}, "reward"),
         ({"env": {f"V{n}": "x" * 60_000 for n in range(5)}}, "exceed 256 KiB"),

@@ -62,7 +62,7 @@ CASES: dict[str, tuple[str, str, str, str]] = {
         '[node]\nmetering = "timed"\nslice = "1 s"\n' + PROCESS,
         *("MX1006", "slice: out of range: '1 s'", "100 ms"),
     ),
-    "urgency and bid": (PROCESS + "urgency = 1\nbid_ppm = 2\n", "MX1009", "mutually exclusive", "fixed bid"),
+    "urgency and bid": (PROCESS + "urgency = 1\nbid_ppm = 2\n", "MX1009", "urgency: cannot be used with bid_ppm", "fixed bid"),
     "urgency beyond": (PROCESS + "urgency = 1.5\n", "MX1006", "urgency: out of range: 1.5", "1"),
     "urgency nan": (PROCESS + "urgency = nan\n", "MX1006", "urgency", "from 0 to 1"),
     "urgency fine": (PROCESS + "urgency = 0.12345\n", "MX1006", "too many decimal places", "1/1000"),

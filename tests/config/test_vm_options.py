@@ -30,7 +30,7 @@ def test_each_key_selects_a_confined_vm(keys):
         ({"vm": False, "image": "alpine"}, "image: cannot be used with vm = false"),
         ({"vm": False, "emulate": True}, "emulate: cannot be used with vm = false"),
         ({"vm": True, "confine": False}, "confine: cannot be false"),
-        ({"vm": True, "tty": True}, "tty: not supported in a VM"),
+        ({"vm": True, "tty": True}, "tty: cannot be used with vm"),
         ({"vm": "yes"}, "vm: "),
         ({"vm": True, "memory_max": "2000 GiB"}, "memory_max: "),
         ({"image": ""}, "image: invalid image name"),

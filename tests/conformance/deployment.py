@@ -102,7 +102,7 @@ class Daemon:
         node = {"cells": 1, "core_power": f"{CORE_POWER_MW} mW", **(node or {})}
         node = {key: value for key, value in node.items() if value is not None}
         config.write_text(toml_table("[node]", node) + tables)
-        self._arguments = ("up", config, "--state", state, "--no-page", *options)
+        self._arguments = ("up", config, "--state", state, "--no-web-ui", *options)
 
     @staticmethod
     def launch(arguments: list[str], environ: dict[str, str], log: Path) -> subprocess.Popen:
@@ -162,7 +162,8 @@ def deploy(
         if kind == "cluster":
             join = ("--join", stack.enter_context(LocalServer(root / "nats")).url)
             daemons = [
-                Daemon(root / n, *supply, *join, "--as", n, **settings) for n in ("home", "worker")
+                Daemon(root / n, *supply, *join, "--name", n, **settings)
+                for n in ("home", "worker")
             ]
         else:
             daemons = [Daemon(root / "node", *supply, **settings)]

@@ -89,7 +89,7 @@ def test_modules_receive_their_index(kind, shared_deployment, work):
 @daemons
 def test_kill_cancels_the_queue(kind, shared_deployment, work, journal):
     deployment = shared_deployment(kind)
-    flags = ("--name=long", "--count=100000", "--parallel=2", "--carry", "--folder", work)
+    flags = ("--name=long", "--count=100000", "--parallel=2", "--carry", "--workdir", work)
     command = ("sh", "-c", 'echo x >> "$0"; exec sleep 600', journal)
     assert cli("submit", "--node", deployment.home.state, *flags, "--", *command).out == b"long\n"
     await_true("two jobs run", lambda: journal.read_text() == "x\nx\n")

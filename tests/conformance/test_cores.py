@@ -54,8 +54,8 @@ def daemons(tmp_path_factory):
     root = tmp_path_factory.mktemp("cores")
     with ExitStack() as stack:
         join = (*AMPLE_SUPPLY, "--join", stack.enter_context(LocalServer(root / "nats")).url)
-        large = Daemon(root / "large", *join, "--as", "large", "--cells", "2")
-        small = Daemon(root / "small", *join, "--as", "small")
+        large = Daemon(root / "large", *join, "--name", "large", "--cells", "2")
+        small = Daemon(root / "small", *join, "--name", "small")
         for daemon in (large, small):
             daemon.start()
             stack.callback(daemon.stop)

@@ -14,7 +14,7 @@ from support.program import await_true
 def test_waiting_and_funding_report_a_paused_job(mode, tmp_path, is_batch):
     name, node = mode.prepare(Job()).name, ("--node", mode.home.state)
     job = f"{name}-1" if is_batch else name
-    flags = ["--name", name, "--funds=2J", "--on-broke=pause", "--pause-reserve=1.5J"]
+    flags = ["--name", name, "--funds=2J", "--on-exhausted=pause", "--pause-reserve=1.5J"]
     flags += ["--count=1"] if is_batch else []
     clients = []
 
@@ -34,7 +34,7 @@ def test_waiting_and_funding_report_a_paused_job(mode, tmp_path, is_batch):
             terminate(client)
 
 
-@pytest.mark.parametrize("option", ["--top-up", "--on-broke=pause", "--retries"])
+@pytest.mark.parametrize("option", ["--top-up", "--on-exhausted=pause", "--retries"])
 def test_run_identifies_options_of_submit(option):
     done = cli("run", option, "--", "true")
     assert done.code == 2

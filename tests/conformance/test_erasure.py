@@ -86,7 +86,7 @@ def test_tax_pauses_a_job_until_it_is_funded(tmp_path):
     command = (*COMMAND[:-1], FREE_128_MIB.replace("range(64)", "range(1024)"))
     with deploy("node", tmp_path, node={"command_erasure_tax": True}) as nodes:
         node = nodes.home
-        flags = ("--node", node.state, "--name", "job", "--funds", "1J", "--on-broke", "pause")
+        flags = ("--node", node.state, "--name", "job", "--funds", "1J", "--on-exhausted", "pause")
         output_of("submit", *flags, "--", *command, cwd=tmp_path)
         await_true("the job is paused", lambda: "paused" in node.request("ps"))
         node.request("fund", "job", "100J")

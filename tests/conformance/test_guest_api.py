@@ -124,7 +124,12 @@ def test_submitted_command_earns_every_type_of_reward(kind, tmp_path):
     with ExitStack() as stack:
         join = ()
         if kind == "cluster":
-            join = ("--join", stack.enter_context(LocalServer(tmp_path / "nats")).url, "--as", "a")
+            join = (
+                "--join",
+                stack.enter_context(LocalServer(tmp_path / "nats")).url,
+                "--name",
+                "a",
+            )
         daemon = Daemon(tmp_path / "a", *AMPLE_SUPPLY, *join)
         with (tmp_path / "a.toml").open("a") as config:
             config.write(tables)

@@ -1,4 +1,4 @@
-"""`--on-broke pause` freezes a job until it is funded, and `--top-up` runs it to completion."""
+"""`--on-exhausted pause` freezes a job until it is funded, and `--top-up` runs it to completion."""
 
 import json
 import signal
@@ -76,7 +76,7 @@ def test_sleeping_command_pauses_and_then_goes_bankrupt(mode):
     # Rent for 100 MiB empties the balance quickly.
     program = "import time; data = b'x' * (100 << 20); time.sleep(600)"
     run = mode.prepare(Job())
-    flags = ("--name", run.name, "--funds", "1.5J", "--on-broke", "pause")
+    flags = ("--name", run.name, "--funds", "1.5J", "--on-exhausted", "pause")
     cli("submit", "--node", mode.home.state, *flags, "--", "python3", "-ISc", program)
     await_paused(mode, run)
     record = mode.wait(run).record
@@ -113,7 +113,7 @@ def test_energy_max_ends_a_pausable_job(mode, module):
 @pytest.mark.slow
 @only("node")
 def test_deadline_ends_a_paused_job(mode):
-    flags = ("--wait", "--funds", "1J", "--on-broke", "pause", "--deadline", "3s")
+    flags = ("--wait", "--funds", "1J", "--on-exhausted", "pause", "--timeout", "3s")
     command = ("sh", "-c", "while :; do :; done")
     assert cli("submit", "--node", mode.home.state, *flags, "--", *command).code == 124
 
@@ -162,7 +162,7 @@ def test_submit_rejects_a_job_that_could_never_resume(mode, key):
     assert key in done.err.replace("-", "_")
 
 
-@pytest.mark.parametrize("arguments", [["fleet.toml"], ["--on-broke", "pause", "--", "true"]])
+@pytest.mark.parametrize("arguments", [["fleet.toml"], ["--on-exhausted", "pause", "--", "true"]])
 def test_run_rejects_pausing(arguments, tmp_path):
     process = {"name": "job", "command": ["true"], "on_broke": "pause"}
     (tmp_path / "fleet.toml").write_text(toml_table("[[process]]", process))

@@ -43,7 +43,12 @@ def node(kind, directory, configuration=""):
     with ExitStack() as stack:
         join = ()
         if kind == "cluster":
-            join = ("--join", stack.enter_context(LocalServer(directory / "nats")).url, "--as", "a")
+            join = (
+                "--join",
+                stack.enter_context(LocalServer(directory / "nats")).url,
+                "--name",
+                "a",
+            )
         daemon = Daemon(directory / "a", *AMPLE_SUPPLY, *join, tables=configuration)
         daemon.start()
         stack.callback(daemon.stop)

@@ -234,6 +234,6 @@ def test_usage_report_equals_the_bill(mode):
 def test_time_limit_stops_a_vm(mode, mode_name):
     subcommand = ("run", "--duration=2s")
     if mode_name == "node":
-        subcommand = ("submit", "--wait", "--node", mode.home.state, "--deadline=2s")
+        subcommand = ("submit", "--wait", "--node", mode.home.state, "--timeout=2s")
     directory = mode.prepare(Job()).directory
     assert cli(*subcommand, "--vm", "--budget=1kJ", "--", "sleep", "600", cwd=directory).code == 124

@@ -143,7 +143,7 @@ class CrashHarness:
         argv = [sys.executable, "-m", "maxwell", "up", file, "--state", str(self.state)]
         with (self._folder / "log").open("ab") as log:
             self._process = subprocess.Popen(
-                [*argv, "--no-page", "--cells", "1"],
+                [*argv, "--no-web-ui", "--cells", "1"],
                 env=self._environ,
                 stderr=log,
             )

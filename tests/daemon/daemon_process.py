@@ -31,7 +31,7 @@ class DaemonProcess:
         self._log = state.parent.with_name(f"{state.parent.name}.log")
 
     def __enter__(self) -> Self:
-        argv = ["up", "--state", str(self.state), "--no-page", "--budget", "1kJ", "--cells", "1"]
+        argv = ["up", "--state", str(self.state), "--no-web-ui", "--budget", "1kJ", "--cells", "1"]
         with self._log.open("wb") as log:
             self._process = subprocess.Popen(
                 [sys.executable, "-m", "maxwell", *argv, *self._options], stderr=log

@@ -28,7 +28,7 @@ def call(*given: object) -> subprocess.CompletedProcess[str]:
 
 @contextmanager
 def running_daemon(folder: Path) -> Iterator[SyncNode]:
-    options = ("--no-page", "--budget", "1kJ", "--cells", 1, "--quiet")
+    options = ("--no-web-ui", "--budget", "1kJ", "--cells", 1, "--quiet")
     process = subprocess.Popen(cli_argv("up", "--state", folder, *options))
     try:
         await_true(
@@ -56,7 +56,7 @@ def test_backup_requires_explicit_restore(tmp_path: Path) -> None:
     assert again.returncode == 2
     assert "already exists" in again.stderr
     shutil.copy(copy, state / "node.db")
-    refused = call("up", "--state", state, "--no-page")
+    refused = call("up", "--state", state, "--no-web-ui")
     assert refused.returncode == 1
     assert "[MX2010]" in refused.stderr
     assert "`maxwell restore`" in refused.stderr
@@ -81,7 +81,7 @@ def test_rolled_back_database_is_rejected_until_restored(
         assert call("backup", copy, "--node", state).returncode == 0
         assert call("restore", copy, "--node", state).returncode == 1, "the daemon is still running"
     shutil.copy(old, state / "node.db")
-    assert "[MX2010]" in call("up", "--state", state, "--no-page").stderr
+    assert "[MX2010]" in call("up", "--state", state, "--no-web-ui").stderr
     assert call("restore", copy, "--node", state).returncode == 0
     assert (state / "node.db.replaced").exists()
     with running_daemon(state) as node:

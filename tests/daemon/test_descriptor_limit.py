@@ -42,7 +42,7 @@ pytestmark = [
 
 
 def test_node_survives_a_job_that_called_a_model(tmp_path):
-    argv = ["up", "--state", str(tmp_path), "--no-page", "--cells", "1", "--budget", "1MJ"]
+    argv = ["up", "--state", str(tmp_path), "--no-web-ui", "--cells", "1", "--budget", "1MJ"]
     daemon = subprocess.Popen([sys.executable, "-c", OCCUPY + CODE, *argv], env=environment())
     try:
         await_true("the node is ready", lambda: read_connection_info(tmp_path), while_runs=daemon)

@@ -25,7 +25,7 @@ def test_daemon_reports_to_systemd_and_prometheus(tmp_path: Path) -> None:
         manager.bind(str(tmp_path / "notify"))
         manager.settimeout(HANG_S)
         environ = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "9000000"}
-        options = ("--state", str(folder), "--no-page", "--cells", "1", "--power", "30W")
+        options = ("--state", str(folder), "--no-web-ui", "--cells", "1", "--power", "30W")
         with started("up", *options, cwd=tmp_path, env=environ) as node:
             assert manager.recv(4096).startswith(b"EXTEND_TIMEOUT_USEC=600000000\n")
             while b"READY=1" not in manager.recv(4096):
@@ -66,7 +66,7 @@ def read_metrics(folder: Path) -> dict[tuple[str, str], float]:
 
 def test_watchdog_abort_prints_traceback(tmp_path: Path) -> None:
     """The watchdog's SIGABRT makes the daemon print a traceback of every thread."""
-    options = ("up", "--state", str(tmp_path / "node"), "--no-page", "--cells", "1")
+    options = ("up", "--state", str(tmp_path / "node"), "--no-web-ui", "--cells", "1")
     with started(*options, cwd=tmp_path, env={"WATCHDOG_USEC": "9000000"}) as node:
         await_true(
             "the daemon is serving",
@@ -81,7 +81,7 @@ def test_watchdog_abort_prints_traceback(tmp_path: Path) -> None:
 def test_usage_matches_ledger_after_crash(tmp_path: Path) -> None:
     """Daily usage matches the ledger's burned credits, although they are stored separately."""
     folder = tmp_path / "node"
-    options = ("up", "--state", str(folder), "--no-page", "--cells", "1", "--power", "30W")
+    options = ("up", "--state", str(folder), "--no-web-ui", "--cells", "1", "--power", "30W")
     used: list[int] = []
     for _ in range(3):
         with started(*options, cwd=tmp_path) as node, connect_sync(folder) as client:

@@ -39,7 +39,7 @@ def running_daemon(folder: Path, text: str | Path, *options: str) -> Iterator[Sy
         file = text
     else:
         file.write_text(text)
-    words = ("up", str(file), "--state", "state", "--no-page", "--cells", "1", *options)
+    words = ("up", str(file), "--state", "state", "--no-web-ui", "--cells", "1", *options)
     state = folder / "state"
     with started(*words, cwd=folder) as process:
         await_true(
@@ -172,7 +172,7 @@ def test_process_with_removed_resource_is_not_resumed(tmp_path: Path) -> None:
 )
 def test_invalid_config_is_rejected(tmp_path: Path, text: str, words: tuple[str, ...]) -> None:
     (tmp_path / "node.toml").write_text(text)
-    done = maxwell("up", "node.toml", "--state", "state", "--no-page", cwd=tmp_path)
+    done = maxwell("up", "node.toml", "--state", "state", "--no-web-ui", cwd=tmp_path)
     assert_refused(done, 2, "node.toml:" if "NO_KEY" not in text else "request 'x'", *words)
 
 

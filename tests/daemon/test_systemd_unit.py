@@ -1,4 +1,4 @@
-"""Tests the unit that `maxwell up --unit` prints, using `systemd-analyze` if available."""
+"""Tests the unit that `maxwell up --print-unit` prints, using `systemd-analyze` if available."""
 
 from __future__ import annotations
 

@@ -119,7 +119,7 @@ def test_job_ends_with_its_supervisor_when_sigchld_is_ignored(meter, kill_watchd
 
 
 def test_daemon_enforces_limits_and_stops_on_sigterm(tmp_path):
-    options = ["--state", tmp_path / "state", "--no-page", "--cells", "1", "--budget", "1kJ"]
+    options = ["--state", tmp_path / "state", "--no-web-ui", "--cells", "1", "--budget", "1kJ"]
     with subprocess.Popen([*MAXWELL, "up", *options], env=environment()) as daemon:
         try:
             await_true(

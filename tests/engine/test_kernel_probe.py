@@ -103,7 +103,7 @@ def test_up_fails_before_it_creates_a_database(tmp_path: Path, source: str) -> N
     (tmp_path / "node.toml").write_text('[node]\nscheduler = "kernel"\n')
     arguments = ("--scheduler", "kernel") if source == "option" else ("node.toml",)
     result = maxwell(
-        *("up", *arguments, "--state", "node", "--no-page"),
+        *("up", *arguments, "--state", "node", "--no-web-ui"),
         cwd=tmp_path,
         env={"MAXWELL_METER": "process-group"},  # This fails the probe on every host.
     )

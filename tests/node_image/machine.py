@@ -192,7 +192,7 @@ class Machine:
 
     def shell(self, script: str) -> str:
         """Runs a script as a job that must succeed, and returns its standard output."""
-        options = ("--wait", "--funds", "2kJ", "--folder", WORK_DIR)
+        options = ("--wait", "--funds", "2kJ", "--workdir", WORK_DIR)
         done = self.maxwell("submit", *options, "--", "sh", "-ec", script)
         assert done.code == 0, done.out.decode() + done.err
         return done.out.decode()

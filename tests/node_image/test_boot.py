@@ -60,7 +60,7 @@ class TestClusterMember:
         return machine
 
     def test_runs_a_command(self, machine):
-        options = ("--wait", "--funds", "100J", "--folder", WORK_DIR)
+        options = ("--wait", "--funds", "100J", "--workdir", WORK_DIR)
         done = machine.maxwell("submit", *options, "--", "sh", "-c", "uname -n; id -un; exit 7")
         assert (done.code, done.out) == (7, b"image\nmaxwell\n"), done.err
         assert "conservation ok" in done.err
@@ -117,7 +117,7 @@ class TestClusterMember:
     def test_runs_a_job_of_another_member(self, machine, nats, tmp_path):
         (work := tmp_path / "work").mkdir()
         (work / "input").write_text("carried by ")
-        peer = Daemon(tmp_path / "peer", *AMPLE_SUPPLY, "--join", nats.url, "--as", "peer")
+        peer = Daemon(tmp_path / "peer", *AMPLE_SUPPLY, "--join", nats.url, "--name", "peer")
         with ExitStack() as stack:
             peer.start()
             stack.callback(peer.stop)

@@ -80,7 +80,7 @@ class TestFailures:
 
     def test_confined_command_cannot_see_keys_or_cgroups(self, node: Node) -> None:
         script = f"test ! -e {STATE_DIR} -a ! -e /run/maxwell-setup -a ! -e /sys/fs/cgroup"
-        options = ("--wait", "--confine", "--funds", "2kJ", "--folder", WORK_DIR)
+        options = ("--wait", "--confine", "--funds", "2kJ", "--workdir", WORK_DIR)
         done = node.machine.maxwell("submit", *options, "--", "sh", "-c", script)
         assert done.code == 0, done.err
 

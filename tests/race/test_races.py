@@ -198,7 +198,7 @@ def test_out_replaces_a_race_but_not_other_files(state, tmp_path):
     ("arguments", "message"),
     [
         (("--", "no-such-program"), "no-such-program"),
-        (("--folder", "absent", "--", "true"), "absent"),
+        (("--workdir", "absent", "--", "true"), "absent"),
         (("--carry", "--", "true"), "--carry requires a node"),
     ],
 )

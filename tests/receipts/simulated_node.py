@@ -20,7 +20,7 @@ from maxwell.daemon.storage.audit_log import AuditLog
 from maxwell.energy import NodeReading
 from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
 from maxwell.engine.direct.usage_counters import CommandSlot
-from maxwell.engine.drivers.process.single_command_fleet import admitted_program
+from maxwell.engine.drivers.process.program_digest import admitted_program
 from maxwell.market.ledger import Ledger
 from maxwell.records.run_metrics import exit_event_fields
 from maxwell.records.wall_clock import MonotonicWallClock

@@ -25,7 +25,7 @@ import maxwell
 from gateway.provider import ANTHROPIC_KEY, OPENAI_KEY, Provider, serving
 from maxwell.audit.run import audit_folder
 from maxwell.config import NodeConfig
-from maxwell.engine.drivers.process.single_command_fleet import command_model
+from maxwell.engine.direct_engine import command_model
 from maxwell.errors import ConfigError
 from maxwell.observe.exit_explanation import explain_process, explain_unfinished
 from maxwell.observe.model_call_format import call_lines

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from maxwell.cli.app import SUBCOMMAND_GROUPS, SUBCOMMANDS, program
+from maxwell.cli.app import SUBCOMMAND_GROUPS, program
 from maxwell.error_catalog import EXPLANATIONS
 
 if TYPE_CHECKING:
@@ -28,10 +28,12 @@ def subcommands() -> Iterator[str]:
     """Yields an index of the subcommands by task, followed by the help of each."""
     yield "| Task | Subcommands |"
     yield "|---|---|"
-    for heading, names in SUBCOMMAND_GROUPS.items():
-        yield f"| {heading} | {', '.join(f'[{name}](#maxwell-{name})' for name in names)} |"
     root = click.Context(program, info_name="maxwell", terminal_width=HELP_WIDTH)
-    for name in SUBCOMMANDS:
+    listed = program.list_commands(root)
+    for heading, group in SUBCOMMAND_GROUPS.items():
+        names = [name for name in group if name in listed]
+        yield f"| {heading} | {', '.join(f'[{name}](#maxwell-{name})' for name in names)} |"
+    for name in listed:
         yield from _help(program, name, root)
 
 

@@ -6,7 +6,7 @@ import errno
 import os
 import sys
 from importlib import import_module
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
 import click
 
@@ -39,6 +39,8 @@ class Subcommand(NamedTuple):
 
     module: str
     help: str
+    listed: Literal["always", "extended", "never"] = "always"
+    """Which help shows it: every one, only `maxwell help --all`, or none, if it is an alias."""
 
 
 SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
@@ -91,6 +93,7 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
         "mint": Subcommand(
             "maxwell.cli.commands.mint",
             "Compare the credits a node issued with its power cap.",
+            "never",
         ),
     },
     "Auditing": {
@@ -99,7 +102,7 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
         ),
         "receipt": Subcommand("maxwell.cli.commands.receipt", "Verify, show and export receipts."),
         "key": Subcommand(
-            "maxwell.cli.commands.signing_key", "Print the node's public signing key."
+            "maxwell.cli.commands.signing_key", "Print the node's public signing key.", "extended"
         ),
     },
     "Inference proofs": {
@@ -113,7 +116,9 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
             "maxwell.cli.commands.verify_proof", "Verify a proof without running the model."
         ),
         "replies": Subcommand(
-            "maxwell.cli.commands.replies", "Print the model replies that sponsors paid for."
+            "maxwell.cli.commands.replies",
+            "Print the model replies that sponsors paid for.",
+            "extended",
         ),
     },
     "Writing workloads": {
@@ -124,25 +129,33 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
             "maxwell.cli.commands.examples", "List the example fleets, or copy them to a directory."
         ),
         "sdk": Subcommand(
-            "maxwell.cli.commands.sdk", "Print the directory of the C headers for Wasm guests."
+            "maxwell.cli.commands.sdk",
+            "Print the directory of the C headers for Wasm guests.",
+            "extended",
         ),
         "guest": Subcommand(
             "maxwell.cli.commands.guest",
             "Read the budget, bid and report results from inside a job.",
         ),
     },
-    "Diagnostics and experiments": {
+    "Diagnostics": {
         "doctor": Subcommand(
             "maxwell.cli.commands.doctor", "Check this machine's cores, sensors and limits."
         ),
         "calibrate": Subcommand(
-            "maxwell.cli.commands.calibrate", "Measure this machine's energy or thermal constants."
+            "maxwell.cli.commands.calibrate",
+            "Measure this machine's energy or thermal constants.",
+            "extended",
         ),
         "heat": Subcommand(
-            "maxwell.cli.commands.heat", "Run a simulated heat node, or show its status."
+            "maxwell.cli.commands.heat",
+            "Run a simulated heat node, or show its status.",
+            "extended",
         ),
         "lab": Subcommand(
-            "maxwell.cli.commands.lab", "Run scheduling, market and thermal experiments."
+            "maxwell.cli.commands.lab",
+            "Run scheduling, market and thermal experiments.",
+            "extended",
         ),
     },
     "Help": {
@@ -158,6 +171,9 @@ SUBCOMMAND_GROUPS: Final[dict[str, dict[str, Subcommand]]] = {
 SUBCOMMANDS: Final = {
     name: subcommand for group in SUBCOMMAND_GROUPS.values() for name, subcommand in group.items()
 }
+
+_LISTED: Final = {name: s for name, s in SUBCOMMANDS.items() if s.listed != "never"}
+_SHOWS_ALL: Final = "maxwell.help_all"
 
 SUBCOMMAND_HINTS: Final = {
     "ls": "use `maxwell ps` to list a node's processes, or `ls runs` to list run directories",
@@ -177,7 +193,7 @@ class LazyGroup(click.Group):
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Returns the subcommand names in the order of the help output."""
         del ctx
-        return list(SUBCOMMANDS)
+        return list(_LISTED)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         del ctx
@@ -194,7 +210,8 @@ class LazyGroup(click.Group):
         """Resolves a subcommand, or raises a usage error with a suggestion."""
         word = args[0] if args else ""
         if word == "help":
-            if len(args) > 1:
+            ctx.meta[_SHOWS_ALL] = args[1:] in (["--all"], ["-a"])
+            if len(args) > 1 and not ctx.meta[_SHOWS_ALL]:
                 return self.resolve_command(ctx, [args[1], "--help"])
             click.echo(ctx.get_help())
             ctx.exit()
@@ -209,7 +226,7 @@ class LazyGroup(click.Group):
             hint = (
                 f"did you mean `maxwell {close}`?"
                 if close
-                else f"available subcommands: {', '.join(SUBCOMMANDS)}"
+                else f"available subcommands: {', '.join(_LISTED)}"
             )
         raise UnknownSubcommand(word, hint)
 
@@ -219,19 +236,19 @@ class LazyGroup(click.Group):
 
         subcommands = [
             CompletionItem(name, help=subcommand.help)
-            for name, subcommand in SUBCOMMANDS.items()
+            for name, subcommand in _LISTED.items()
             if name.startswith(incomplete)
         ]
         return subcommands + click.Command.shell_complete(self, ctx, incomplete)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Lists subcommands by task in the help, without importing their modules."""
-        del ctx
+        shown = ("always", "extended") if ctx.meta.get(_SHOWS_ALL) else ("always",)
         width = max(map(len, SUBCOMMANDS))  # Aligns the summaries across groups.
         for heading, group in SUBCOMMAND_GROUPS.items():
             with formatter.section(heading):
                 formatter.write_dl(
-                    [(name.ljust(width), subcommand.help) for name, subcommand in group.items()]
+                    [(name.ljust(width), s.help) for name, s in group.items() if s.listed in shown]
                 )
 
 
@@ -248,7 +265,8 @@ class UnknownSubcommand(click.UsageError):
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     invoke_without_command=True,
     subcommand_metavar="SUBCOMMAND ...",
-    epilog="Run `maxwell SUBCOMMAND --help` for more information on a subcommand.",
+    epilog="Run `maxwell SUBCOMMAND --help` for more information on a subcommand, and "
+    "`maxwell help --all` to also list specialist subcommands.",
 )
 @click.version_option(__version__, "-V", "--version", message="maxwell %(version)s")
 @common_options

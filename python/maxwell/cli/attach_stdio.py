@@ -18,7 +18,7 @@ from maxwell.cli.ui.pause_notices import warn_when_paused
 from maxwell.cli.ui.process_notices import announce, print_bill
 from maxwell.cli.ui.vm_progress import show_vm_preparation
 from maxwell.client.requests import returncode
-from maxwell.config.vm_options import requests_vm
+from maxwell.config.job_rules import requests_vm
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.util import fdio
 

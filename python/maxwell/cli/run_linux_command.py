@@ -9,8 +9,10 @@ from typing import TYPE_CHECKING, Final, cast
 
 import click
 
-from maxwell.cli.options.job import files_to_mask, read_variables, vm_flag
+from maxwell.cli.options.job import check_flags, files_to_mask, read_variables
 from maxwell.cli.ui.console import print_note
+from maxwell.config.job_options import options_of
+from maxwell.config.job_rules import is_enabled, process_table, requests_vm
 from maxwell.observe.status_text import warning_text
 
 if TYPE_CHECKING:
@@ -18,7 +20,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.cli.options.output_flags import Settings
-    from maxwell.config.vm_options import VmOptions
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.observe.report import Report
     from maxwell.records.run_directory import RunDirectory
@@ -43,7 +44,7 @@ def run_command_target(context: click.Context, settings: Settings) -> int:
     """
     options = cast("dict[str, object]", context.params)
     argv = (cast("str", options["target"]), *cast("tuple[str, ...]", options["args"]))
-    confined = _describe_sandbox(options) if options["confine"] or vm_flag(options) else ""
+    confined = _describe_sandbox(options) if is_enabled(options, "confine") else ""
     return _run(options, settings, argv, confined=confined)
 
 
@@ -58,10 +59,10 @@ def run_script(context: click.Context, settings: Settings) -> int:
     from maxwell.config import process_name
 
     options = cast("dict[str, object]", context.params)
-    script = find_script(cast("str", options["target"]), is_relative=bool(vm_flag(options)))
-    python = VM_PYTHON if vm_flag(options) else find_python(os.environ)
+    script = find_script(cast("str", options["target"]), is_relative=requests_vm(options))
+    python = VM_PYTHON if requests_vm(options) else find_python(os.environ)
     argv = (str(python), script, *cast("tuple[str, ...]", options["args"]))
-    options = {**options, "name": options["name"] or process_name(script)}
+    options = {**options, "confine": True, "name": options["name"] or process_name(script)}
     return _run(options, settings, argv, confined=f"{_describe_sandbox(options)}, using {python}")
 
 
@@ -83,24 +84,15 @@ def _run(
     for name, message in _UNSUPPORTED_OPTIONS.items():
         if options[name] not in (None, ()) and options[name] is not False:
             raise click.UsageError(message)
-    for flag, name in (("--dir", "dirs"), ("--allow-host", "allow_hosts")):
-        if options[name] and not confined:
-            raise click.UsageError(f"{flag} requires --confine or --vm when running a command")
+    check_flags("run", options, is_command=True)
     if options["cores"] is not None and options["cells"] is not None:
         raise click.UsageError("--cores and --cells are mutually exclusive")
-    from maxwell.config.cores import standalone_cores
     from maxwell.runner.command.launch import Command, run_command
 
-    cores = standalone_cores(options["cores"])
     files = cast("tuple[str, ...]", options["env_files"])
     variables = read_variables(cast("tuple[str, ...]", options["env"]), files)
-    confinement = None
-    if confined:
-        from maxwell.executor.confine.bubblewrap_sandbox import Confinement
-
-        kept = () if options["out"] is None else (os.path.abspath(str(options["out"])),)
-        confinement = Confinement(env=tuple(variables), kept=kept, env_files=files_to_mask(files))
-    vm = _announce_vm(options, settings) if vm_flag(options) else None
+    if requests_vm(options) and not settings.quiet:
+        _announce_vm(options, settings)
     run_dir = replaced = None
     if options["out"] is not None:
         from maxwell.cli.run_fleet import claim_run_directory
@@ -109,25 +101,17 @@ def _run(
         run_dir = RunDirectory(cast("Path", options["out"]))
         replaced = claim_run_directory(run_dir, settings)
     node = {key: options[key] for key in ("budget", "power", "duration", "cells")}
-    if cores is not None:
-        node["cells"] = cores
     if options["erasure_tax"]:
         node["command_erasure_tax"] = True
     command = Command(
         argv=argv,
         node={key: value for key, value in node.items() if value is not None},
-        name=cast("str | None", options["name"]),
-        memory_max=cast("str | None", options["memory_max"]),
-        environ={**os.environ, **variables} if variables else None,
-        out=None if run_dir is None else run_dir.path,
-        spend_max=cast("str | None", options["spend_max"]),
-        energy_max=cast("str | None", options["energy_max"]),
-        confinement=confinement,
-        vm=vm,
-        dirs=cast("tuple[str, ...]", options["dirs"]),
-        allow_hosts=cast("tuple[str, ...]", options["allow_hosts"]),
-        model_servers=cast("tuple[str, ...]", options["model_servers"]),
+        process=process_table({**options, "env": None, "env_files": None}, options_of("run")),
         models=cast("tuple[str, ...]", options["models"]),
+        environ={**os.environ, **variables} if variables else None,
+        exposed_variables=tuple(variables),
+        masked_files=tuple(files_to_mask(files)),
+        out=None if run_dir is None else run_dir.path,
     )
     as_json = bool(options["json"])
 
@@ -169,15 +153,12 @@ def _run(
     return result.returncode if result.returncode >= 0 else 128 - result.returncode
 
 
-def _announce_vm(options: Mapping[str, object], settings: Settings) -> VmOptions:
-    """Prints the VM's image and monitor, and returns its options."""
+def _announce_vm(options: Mapping[str, object], settings: Settings) -> None:
+    """Prints the VM's image and monitor."""
     from maxwell.cli.ui.vm_progress import local_backend, vm_line
-    from maxwell.config.vm_options import VmOptions
 
-    vm = VmOptions(True, cast("str | None", options["image"]) or "", bool(options["emulate"]))
-    if not settings.quiet:
-        _print_status(vm_line(vm.image, local_backend(settings, emulate=vm.emulate)))
-    return vm
+    backend = local_backend(settings, emulate=bool(options["emulate"]))
+    _print_status(vm_line(str(options["image"] or ""), backend))
 
 
 def _show(

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, ParamSpec, cast
 import click
 from click.core import ParameterSource
 
+from maxwell.cli.options.help_layout import Option
 from maxwell.cli.options.output_flags import Settings
 from maxwell.cli.ui.console import print_warning
 
@@ -21,31 +22,39 @@ _FLAGS_KEY: Final = "maxwell.service"
 
 
 def service_options(command: Callable[P, int]) -> Callable[P, int]:
-    """Adds `--unit`, `--system` and `--board` to `maxwell up`."""
+    """Adds `--print-unit`, `--system` and `--print-dashboard` to `maxwell up`."""
 
     @wraps(command)
     def run(*args: P.args, **kwargs: P.kwargs) -> int:
         context = click.get_current_context()
         flags: set[str] = context.meta.get(_FLAGS_KEY, set())
-        if "board" in flags:
+        if "print_dashboard" in flags:
             from maxwell.observe.grafana_dashboard import dashboard_json
 
             sys.stdout.write(dashboard_json())
-        elif "unit" in flags:
+        elif "print_unit" in flags:
             _print_unit(context, system="system" in flags)
         elif "system" in flags:
-            raise click.UsageError("--system requires --unit")
+            raise click.UsageError("--system requires --print-unit")
         else:
             return command(*args, **kwargs)
         return 0
 
-    for name, text in (
-        ("--board", "Print a Grafana dashboard for the node's metrics and exit."),
-        ("--system", "With --unit, print a system unit instead of a user unit."),
-        ("--unit", "Print a systemd unit that starts a node with these options and exit."),
+    for names, text in (
+        ("--print-dashboard --board", "Print a Grafana dashboard for the node's metrics and exit."),
+        ("--system", "With --print-unit, print a system unit instead of a user unit."),
+        (
+            "--print-unit --unit",
+            "Print a systemd unit that starts a node with these options and exit.",
+        ),
     ):
         option = click.option(
-            name, is_flag=True, expose_value=False, callback=_record_flag, help=text
+            *names.split(),
+            cls=Option,
+            is_flag=True,
+            expose_value=False,
+            callback=_record_flag,
+            help=text,
         )
         run = option(run)
     return run
@@ -80,7 +89,7 @@ def _print_unit(context: click.Context, *, system: bool) -> None:
     if context.params["scheduler"] == "kernel" and os.getuid() != 0:
         print_warning(
             "the unit runs as your user, who cannot load the kernel scheduler; generate it with "
-            "`sudo maxwell up --unit --system`"
+            "`sudo maxwell up --print-unit --system`"
         )
     if omitted:
         print_warning(
@@ -112,7 +121,7 @@ def _explicit_arguments(context: click.Context) -> Iterator[str]:
         ):
             continue
         value: object = context.params[name]
-        word = max(option.opts, key=len)
+        word = option.opts[0]
         if option.is_flag:
             yield word if value else option.secondary_opts[0]
             continue

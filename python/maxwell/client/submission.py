@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import os
 from subprocess import PIPE
-from typing import TYPE_CHECKING, Literal, TypedDict
+from typing import TYPE_CHECKING, Final, Literal, TypedDict
 
 from maxwell.api.models import Submission
+from maxwell.config.job_options import JOB_OPTIONS
+from maxwell.config.job_rules import is_enabled, process_table
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
+
+    from maxwell.api.node_address import Address
 
 
 class Terms(TypedDict, total=False):
@@ -98,6 +102,14 @@ class Terms(TypedDict, total=False):
     """Standard input: `subprocess.PIPE` to write from the client, a file path, or None."""
 
 
+_PLAIN_OPTIONS: Final = tuple(
+    option
+    for option in JOB_OPTIONS
+    if option.term in Terms.__optional_keys__ - {"args", "cwd", "env", "stdin"}
+)
+"""The options whose values go to the node unchanged."""
+
+
 def submission(
     target: str | os.PathLike[str] | Sequence[str], terms: Terms, *, is_away: bool = False
 ) -> Submission:
@@ -111,59 +123,28 @@ def submission(
     Raises:
         ConfigError: the command is empty or has module-only options.
     """
-    stdin = terms.get("stdin")
-    env = terms.get("env")
-    bid = terms.get("bid")
+    stdin, env = terms.get("stdin"), terms.get("env")
     directory = os.path.abspath(terms.get("cwd") or ".")
-    vm_keys = {key: terms.get(key) for key in ("vm", "image", "emulate")}
-    vm_keys = {key: value for key, value in vm_keys.items() if value not in (None, False)}
-    process: dict[str, object]
+    process = process_table(terms, _PLAIN_OPTIONS)
     if isinstance(target, str | os.PathLike):
-        process = {"module": os.fspath(target), "args": list(terms.get("args", ()))}
+        process |= {"module": os.fspath(target), "args": list(terms.get("args", ()))}
+        process.pop("confine", None)  # A module is always sandboxed.
     else:
         argv = [*target, *terms.get("args", ())]
         if not argv:
             raise ConfigError(
                 "the command is empty", hint='pass an argument list such as ["python", "x.py"]'
             )
-        process = {"command": argv, "folder": directory}
+        process |= {"command": argv, "folder": directory}
         if is_away:
             process["folder"], directory = os.fspath(terms.get("cwd") or ""), os.path.abspath(".")
-        if terms.get("confine"):
-            process["confine"] = True
-        elif not (is_away or terms.get("carry") or vm_keys):
+        if not (is_away or terms.get("carry") or is_enabled(process, "confine")):
             process["env_only"] = True
             env = _utf8_variables(os.environ if env is None else env)
-    optional: dict[str, object] = {
-        "name": terms.get("name"),
-        "account": terms.get("account"),
-        "funds": terms.get("funds"),
-        "urgency": terms.get("urgency"),
-        "bid_ppm": None if bid is None else round(bid * 1_000_000),
-        "env": dict(env) if env else None,
-        "dirs": list(terms.get("dirs", ())) or None,
-        "requests": list(terms.get("requests", ())) or None,
-        "models": list(terms.get("models", ())) or None,
-        "rewards": list(terms.get("rewards", ())) or None,
-        "memory_max": terms.get("memory_max"),
-        "spend_max": terms.get("spend_max"),
-        "energy_max": terms.get("energy_max"),
-        "deadline": terms.get("deadline"),
-        "top_up": terms.get("top_up") or None,
-        "restart": terms.get("restart"),
-        "count": terms.get("count"),
-        "parallel": terms.get("parallel"),
-        "retries": terms.get("retries"),
-        "cores": terms.get("cores"),
-        "on_broke": terms.get("on_broke"),
-        "pause_reserve": terms.get("pause_reserve"),
-        "allow_hosts": list(terms.get("allow_hosts", ())) or None,
-        "model_servers": list(terms.get("model_servers", ())) or None,
-        "tty": terms.get("tty") or None,
-        **vm_keys,
-        "stdin": stdin if isinstance(stdin, str) else None,
-    }
-    process |= {key: value for key, value in optional.items() if value is not None}
+    if env:
+        process["env"] = dict(env)
+    if isinstance(stdin, str):
+        process["stdin"] = stdin
     if (count := terms.get("count")) is not None:
         from maxwell.config.batches import COUNT_MAX
 
@@ -179,6 +160,25 @@ def submission(
         carry=bool(terms.get("carry")),
         masked_files=list(terms.get("masked_files", ())),
     )
+
+
+def with_caller_environment(terms: Terms, address: Address) -> Terms:
+    """Adds the caller's variables that a command needs to those in `env`.
+
+    An unconfined command on this machine gets all of them. A confined one gets the model providers'
+    settings if it has a limit or a model server; the sandbox then sees only substitutes.
+    """
+    variables = terms.get("env") or {}
+    if address.requires_upload or terms.get("carry"):
+        return terms
+    environ = {**os.environ, **variables}
+    if not is_enabled(terms, "confine"):
+        return {**terms, "env": environ}
+    if not any(terms.get(key) for key in ("spend_max", "energy_max", "model_servers")):
+        return terms
+    from maxwell.gateway.environment import with_providers
+
+    return {**terms, "env": with_providers(variables, environ)}
 
 
 def fleet_submission(path: str | os.PathLike[str]) -> Submission:

@@ -82,7 +82,7 @@ class LocalNode:
     def _start(self) -> Iterator[None]:
         """Starts the daemon and yields until it is ready; raises `NodeError` on failure."""
         self._directory = Path(tempfile.mkdtemp(prefix="maxwell-private-"))
-        options = ["--state", str(self._directory), "--no-page", *self._options]
+        options = ["--state", str(self._directory), "--no-web-ui", *self._options]
         with (self._directory / _LOG_FILE).open("wb") as log:
             self._child = subprocess.Popen(  # noqa: S603 - runs our own module
                 [sys.executable, "-P", "-m", MAIN_MODULE, str(os.getpid()), *options],

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
-from maxwell.config.vm_options import requests_vm
+from maxwell.config.job_options import FILE_KEYS
+from maxwell.config.job_rules import requests_vm
 from maxwell.errors import ConfigError
 from maxwell.module_resolver import resolve_file, resolve_module
 
@@ -20,8 +21,6 @@ if TYPE_CHECKING:
     from maxwell.api.models import Submission
     from maxwell.api.node_address import Address
 
-FILE_KEYS: Final = ("module", "stdin")
-"""Process settings whose values name files to upload."""
 RESOURCE_FILE_KEYS: Final = {
     "reward": ("file", "inputs", "prompts"),
     "model": ("onnx", "calibration"),
@@ -36,7 +35,7 @@ _DIRECTORY_HINT: Final = (
     "the node"
 )
 _COMMAND_HINT: Final = (
-    "pass `--folder /remote/path`; the command uses the programs and environment of the node's "
+    "pass `--workdir /remote/path`; the command uses the programs and environment of the node's "
     "machine"
 )
 GRANT_HINT: Final = (
@@ -124,11 +123,14 @@ def pack(submission: Submission, *, is_away: bool, has_grant: bool = False) -> U
     for process in processes:
         where = "" if fleet is None else f"{fleet}: process {process.get('name')!r}: "
         _check(process, where, has_grant=has_grant, has_directory=bool(submission.directory))
-        module, stdin = (process.get(key) for key in FILE_KEYS)
-        if isinstance(module, str) and module and _KIND.match(module) is None:
-            add(module, resolve_module(module, base))
-        if isinstance(stdin, str) and not stdin.startswith("cache:"):
-            add(stdin, resolve_file(stdin, base))
+        for key in FILE_KEYS:
+            name = process.get(key)
+            if not isinstance(name, str):
+                continue
+            if key != "module" and not name.startswith("cache:"):
+                add(name, resolve_file(name, base))
+            elif name and _KIND.match(name) is None:
+                add(name, resolve_module(name, base))
     return UploadBundle(replace(submission, fleet=fleet, files=names, folder="/"), files)
 
 

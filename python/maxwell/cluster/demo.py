@@ -117,7 +117,7 @@ def _start(stack: ExitStack, directory: Path, name: str, file: Path, url: str) -
     """Starts a node that exits with this process; returns a client once it has joined."""
     state = directory / name
     log = directory / f"{name}.log"
-    arguments = [str(file), "--state", str(state), "--port", "0", "--join", url, "--as", name]
+    arguments = [str(file), "--state", str(state), "--port", "0", "--join", url, "--name", name]
     with log.open("wb") as errors:
         child = subprocess.Popen(  # noqa: S603 - runs Maxwell itself
             [

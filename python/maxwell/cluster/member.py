@@ -227,7 +227,7 @@ class Member:
             self._is_denied = True
             log(
                 f"the NATS user is not authorised to act as node {self.name}: {violation}; set "
-                "`--as` to the node name in the user's permissions"
+                "`--name` to the node name in the user's permissions"
             )
 
     def drain(self, *, is_on: bool) -> NodeRow:
@@ -354,7 +354,7 @@ class Member:
         if self.reconciler.has_name_conflict:
             return (
                 f"cannot join the cluster: node name {self.name} is already in use; choose "
-                "another name with `--as NAME`"
+                "another name with `--name NAME`"
             )
         if self.reconciler.has_lease(self.now_ms()):
             return f"joined the cluster at {redact_url(self._config.url)} as {self.name}"

@@ -16,14 +16,13 @@ MODEL_SERVERS_MAX: Final = 16
 """Each server must be a provider's base URL, and the gateway has fewer providers than this."""
 
 
-def read_model_servers(table: Table) -> tuple[str, ...]:
-    """Returns a process's `model_servers` and reports invalid entries as MX1062."""
-    entries = table.texts("model_servers")
+def read_model_servers(table: Table, key: str) -> tuple[str, ...]:
+    """Returns a list of model servers and reports invalid entries as MX1062."""
+    entries = table.texts(key)
     try:
         parse_model_servers(entries)
     except ConfigError as error:
-        message = f"model_servers: {error.message}"
-        table.report_error("model_servers", message, code=error.code, hint=error.hint)
+        table.report_error(key, f"{key}: {error.message}", code=error.code, hint=error.hint)
     return entries
 
 

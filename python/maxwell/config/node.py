@@ -20,8 +20,6 @@ from maxwell.config.schema import (
     NodeConfig,
 )
 from maxwell.config.table_reader import Source, Table
-from maxwell.errors import ConfigError
-from maxwell.units import parse_energy_uj
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
@@ -197,19 +195,3 @@ def process_name(module: str) -> str:
     stem = Path(module.rpartition(":")[2]).stem
     name = "".join(c if c.isascii() and (c.isalnum() or c in "._-") else "-" for c in stem)
     return name.strip("._-")[:PROCESS_NAME_LENGTH_MAX] or "guest"
-
-
-def parse_energy_max(text: str) -> int:
-    """Returns the value of `--energy-max` in microjoules.
-
-    Raises:
-        ConfigError: MX1004 to MX1006.
-    """
-    limit_uj = parse_energy_uj(text, what="--energy-max")
-    if not limit_uj:
-        raise ConfigError(
-            "--energy-max: must be above zero",
-            code="MX1006",
-            hint="use a positive limit, such as 100kJ",
-        )
-    return limit_uj

@@ -32,11 +32,12 @@ from maxwell.config.default_funds import (
 )
 from maxwell.config.error_collector import ErrorCollector
 from maxwell.config.heat import HEAT_KEYS, read_heat
+from maxwell.config.job_options import PROCESS_KEYS
 from maxwell.config.node import NODE_KEYS, read_node
 from maxwell.config.onnx_models import read_model
 from maxwell.config.outbound_rules import read_request
 from maxwell.config.prediction_reward_options import is_question, parse_question
-from maxwell.config.processes import PROCESS_KEYS, read_process
+from maxwell.config.processes import read_process
 from maxwell.config.proof_reward_options import is_proof, parse_proof
 from maxwell.config.reply_reward_options import parse_replies, pays_for_replies
 from maxwell.config.result_verifier_options import check_resolver

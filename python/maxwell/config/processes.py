@@ -3,80 +3,39 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Final, NamedTuple, cast, get_args
+import re
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
 from maxwell.config.batches import BATCH_COUNT_MAX, COUNT_MAX, member_config
-from maxwell.config.model_servers import read_model_servers
+from maxwell.config.job_options import JOB_OPTIONS
+from maxwell.config.job_rules import conflicts
 from maxwell.config.mounts import read_dirs, read_stdin
 from maxwell.config.node import CELLS_MAX
-from maxwell.config.sandbox import read_allow_hosts
 from maxwell.config.schema import (
     ALL_CORES,
     COMMAND_MEMORY_MAX_BYTES,
     CONFINED_MEMORY_MAX_BYTES,
     CPU_BUDGET_UJ_DEFAULT,
     MEMORY_MAX_BYTES_DEFAULT,
-    RETRIES_DEFAULT,
-    URGENCY_MILLIS_DEFAULT,
-    OnBroke,
+    VM_MEMORY_LIMIT_BYTES,
+    VM_MEMORY_MAX_BYTES,
     ProcessConfig,
-    Restart,
 )
 from maxwell.config.umask import read_umask
-from maxwell.config.vm_options import VM_KEYS, read_vm_memory_max, read_vm_options
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from maxwell.config.table_reader import Table
 
-PROCESS_KEYS: Final = (
-    "name",
-    "account",
-    "module",
-    "command",
-    "confine",
-    "folder",
-    "env_only",
-    "spend_max",
-    "energy_max",
-    "args",
-    "env",
-    "env_file",
-    "dirs",
-    "stdin",
-    "funds",
-    "urgency",
-    "bid_ppm",
-    "horizon",
-    "rewards",
-    "requests",
-    "models",
-    "memory_max",
-    "count",
-    "parallel",
-    "start_after",
-    "deadline",
-    "top_up",
-    "restart",
-    "retries",
-    "cores",
-    "on_broke",
-    "pause_reserve",
-    "umask",
-    "allow_hosts",
-    "tty",
-    "model_servers",
-    *VM_KEYS,
+COMMAND_MEMORY_MIN_BYTES: Final = 1 << 20
+_IMAGE_REFERENCE: Final = r"[A-Za-z0-9][A-Za-z0-9._:/@+-]{0,254}"
+_COMMAND_HINT: Final = (
+    'pass arguments as command = ["program", "argument"] and set the working directory with folder'
 )
-_COMMAND_KEYS: Final = (
-    "confine", "folder", "env_only", "spend_max", "cores", "umask", "tty", "model_servers",
-    *VM_KEYS,
-)  # fmt: skip
-RESTARTS: Final = get_args(Restart)
-RETRIES_MAX: Final = 1_000
+_MODULE_HINT: Final = "a module is always sandboxed and can access only the directories in dirs"
 
 
 class ProcessDraft(NamedTuple):
@@ -98,73 +57,30 @@ def read_process(
         ConfigError: MX1001 to MX1009, MX1015.
     """
     name = table.name()
-    if table.has("command"):
-        _check_command(table)
-    else:
-        _check_module(table)
-    table.exclusive(
-        "urgency",
-        "bid_ppm",
-        hint="set either urgency for automatic bidding or bid_ppm for a fixed bid",
-    )
-    module = table.text("module", default="")
-    if table.has("module") and table.raw("module") == "":
-        table.report_error(
-            "module",
-            "module: must not be empty",
-            code="MX1003",
-            hint='specify a module, such as "x.wasm"',
-        )
-    funds = table.energy_uj("funds", default=funds_uj_default)
-    start_after = table.duration_ns("start_after", default=0)
-    assert funds is not None
-    assert start_after is not None
-    vm, image, emulate = read_vm_options(table)
+    _check_workload(table)
+    fields: dict[str, Any] = {"funds_uj": funds_uj_default}
+    for option in JOB_OPTIONS:
+        read = option.read
+        if read and table.has(option.key) and (value := read(table, option.key)) is not None:
+            fields[option.field or option.key] = value
+    vm, image = _read_vm(table)
     confine = vm or table.boolean("confine", default=False)
     env_files, env = _read_environment(table, base_dir)
     config = ProcessConfig(
         name=name,
         account=table.name("account") if table.has("account") else name,
-        module=module,
-        command=table.texts("command"),
+        module=table.text("module", default=""),
         confine=confine,
         vm=vm,
         image=image,
-        emulate=emulate,
         folder=_read_working_directory(table, base_dir),
-        env_only=table.boolean("env_only", default=False),
-        spend_max_microusd=table.cost_microusd("spend_max"),
-        energy_max_uj=table.energy_uj("energy_max", default=None, minimum=1),
-        restart=cast("Restart", table.choice("restart", RESTARTS, default="never")),
-        args=table.texts("args"),
         env=env,
         env_files=env_files,
-        funds_uj=funds,
-        urgency_millis=table.ratio("urgency", default=URGENCY_MILLIS_DEFAULT, scale=1_000),
-        bid_ppm=table.integer("bid_ppm", default=0, minimum=1, maximum=2**53)
-        if table.has("bid_ppm")
-        else None,
-        horizon_uj=table.energy_uj("horizon", default=None, minimum=1),
-        rewards=table.texts("rewards"),
-        requests=table.texts("requests"),
-        models=table.texts("models"),
         memory_max_bytes=_read_memory_max(table, confine=confine, vm=vm),
-        start_after_ns=start_after,
-        deadline_ns=table.duration_ns("deadline", default=None, minimum=1),
-        top_up=table.boolean("top_up", default=False),
-        retries=table.integer("retries", default=RETRIES_DEFAULT, minimum=0, maximum=RETRIES_MAX),
         cores=_read_cores(table),
-        on_broke=cast("OnBroke", table.choice("on_broke", get_args(OnBroke), default="kill")),
-        pause_reserve_uj=table.energy_uj("pause_reserve", default=None, minimum=1),
         umask=read_umask(table),
-        allow_hosts=read_allow_hosts(table),
-        tty=table.boolean("tty", default=False),
-        model_servers=read_model_servers(table),
+        **fields,
     )
-    _check_prerequisites(table, config)
-    if vm and config.tty:
-        hint = "remove tty; for Python, set PYTHONUNBUFFERED=1 in env"
-        table.report_error("tty", "tty: not supported in a VM", code="MX1009", hint=hint)
     is_template = keep_template and table.has("parallel")
     config = _read_batch(table, config, BATCH_COUNT_MAX if is_template else COUNT_MAX)
     with table.collecting():
@@ -198,13 +114,6 @@ def _read_batch(table: Table, config: ProcessConfig, count_max: int) -> ProcessC
     parallel = None
     if table.has("parallel"):
         parallel = table.integer("parallel", default=1, minimum=1, maximum=COUNT_MAX)
-        if parallel < count and config.restart == "always":
-            table.report_error(
-                "parallel",
-                'parallel: queued jobs would never start with restart = "always"',
-                code="MX1009",
-                hint='use restart = "on-failure"',
-            )
     return msgspec.structs.replace(config, count=count, parallel=parallel)
 
 
@@ -214,51 +123,43 @@ def _read_cores(table: Table) -> int:
     return table.integer("cores", default=1, minimum=1, maximum=CELLS_MAX)
 
 
-def _check_prerequisites(table: Table, config: ProcessConfig) -> None:
-    """Rejects keys that have no effect without another setting."""
-    for key, prerequisite, is_met in (
-        ("parallel", "count", table.has("count")),
-        ("retries", 'restart = "on-failure"', config.restart == "on-failure"),
-        ("pause_reserve", 'on_broke = "pause"', config.on_broke == "pause"),
-        ("allow_hosts", "confine = true", config.confine),
-        ("dirs", "confine = true", config.confine or not config.command),
-    ):
-        if table.has(key) and not is_met:
-            table.report_error(key, f"{key}: requires {prerequisite}", code="MX1009")
+def _check_workload(table: Table) -> None:
+    """Requires a module or a command, and rejects keys that do not fit it or each other."""
+    is_command = table.has("command")
+    key, example = ("command", '["gzip", "-k", "x"]') if is_command else ("module", '"x.wasm"')
+    table.required(key, example=example)
+    if table.data.get(key) in ("", [], ()):
+        hint = f"specify a {key}, such as {example}"
+        table.report_error(key, f"{key}: must not be empty", code="MX1003", hint=hint)
+    for key, rule, text, hint in conflicts(table.data, is_command=is_command, syntax="file"):
+        removal = f"remove {key}; {_COMMAND_HINT if is_command else _MODULE_HINT}"
+        advice = removal if rule == "workload" else hint
+        table.report_error(key, f"{key}: {text}", code="MX1009", hint=advice)
 
 
-def _check_module(table: Table) -> None:
-    """Requires `module` and rejects keys that apply only to commands."""
-    table.required("module", example='"x.wasm"')
-    for key in _COMMAND_KEYS:
-        if table.has(key):
-            table.report_error(
-                key,
-                f"{key}: applies only to commands",
-                code="MX1009",
-                hint=f"remove {key}; a module is always sandboxed and can access only the "
-                "directories in dirs",
-            )
-
-
-def _check_command(table: Table) -> None:
-    """Rejects an empty command and keys that apply only to modules."""
-    for key in ("module", "args", "requests"):
-        if table.has(key):
-            table.report_error(
-                key,
-                f"{key}: applies only to modules",
-                code="MX1009",
-                hint=f'remove {key}; pass arguments as command = ["program", "argument"] and set '
-                "the working directory with folder",
-            )
-    if not table.texts("command"):
+def _read_vm(table: Table) -> tuple[bool, str]:
+    """Returns whether a process runs in a VM, and its image."""
+    image = table.text("image", default="")
+    if table.has("image") and not re.fullmatch(_IMAGE_REFERENCE, image):
         table.report_error(
-            "command",
-            "command: must not be empty",
-            code="MX1003",
-            hint='list the program and its arguments, such as ["gzip", "-k", "x"]',
+            "image",
+            f"image: invalid image name {image[:80]!r}",
+            code="MX1006",
+            hint="use a name or digest from `maxwell image ls`; `maxwell image import` adds one",
         )
+    implying = [o.key for o in JOB_OPTIONS if o.implies == "vm" and table.data.get(o.key)]
+    vm = table.boolean("vm", default=bool(implying))
+    if implying and not vm:
+        key = implying[0]
+        table.report_error(key, f"{key}: cannot be used with vm = false", code="MX1009")
+    if vm and not table.boolean("confine", default=True):
+        table.report_error(
+            "confine",
+            "confine: cannot be false for a VM, which is always isolated",
+            code="MX1009",
+            hint="remove confine; grant access with dirs and allow_hosts",
+        )
+    return vm, image
 
 
 def _with_default_budget(config: ProcessConfig) -> ProcessConfig:
@@ -301,14 +202,14 @@ def _read_environment(
 
 
 def _read_memory_max(table: Table, *, confine: bool, vm: bool) -> int:
+    minimum, maximum = COMMAND_MEMORY_MIN_BYTES, COMMAND_MEMORY_MAX_BYTES
     if vm:
-        return read_vm_memory_max(table)
-    if table.has("command"):
-        maximum = COMMAND_MEMORY_MAX_BYTES
+        default, maximum = VM_MEMORY_MAX_BYTES, VM_MEMORY_LIMIT_BYTES
+    elif table.has("command"):
         default = CONFINED_MEMORY_MAX_BYTES if confine else maximum
-        return table.memory_bytes("memory_max", default=default, minimum=1 << 20, maximum=maximum)
-    default = MEMORY_MAX_BYTES_DEFAULT
-    return table.memory_bytes("memory_max", default=default, minimum=64 << 10, maximum=4 << 30)
+    else:
+        default, minimum, maximum = MEMORY_MAX_BYTES_DEFAULT, 64 << 10, 4 << 30
+    return table.memory_bytes("memory_max", default=default, minimum=minimum, maximum=maximum)
 
 
 def _read_working_directory(table: Table, base_dir: Path) -> Path | None:

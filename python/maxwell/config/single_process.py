@@ -1,10 +1,11 @@
-"""Builds the single-process fleet for `maxwell run x.wasm --budget 5J -- args`."""
+"""Builds the single-process fleet for `maxwell run x.wasm --energy-max 5J -- args`."""
 
 from __future__ import annotations
 
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from maxwell.config.job_options import FLAG_NAMES
 from maxwell.config.node import parse_node, process_name
 from maxwell.config.parse import parse_fleet
 from maxwell.config.table_reader import Source
@@ -52,7 +53,7 @@ def single_module(
     Raises:
         ConfigError: see `parse_fleet`.
     """
-    source = Source("command line")
+    source = Source("command line", flags=FLAG_NAMES)
     node_table: dict[str, object] = {"cells": 1, **(node or {})}
     # Validate the node first, or an invalid budget would also be reported as invalid funds.
     parse_node(node_table, source=source, overridden=(node or {}).keys() - {"cells"})

@@ -47,10 +47,14 @@ class Source:
     Args:
         name: the file name, or a label for data passed through the API.
         text: the file's contents, which must be valid TOML, or None.
+        flags: the flag that sets each key, if errors should name that instead of a location.
     """
 
-    def __init__(self, name: str, text: str | None = None) -> None:
+    def __init__(
+        self, name: str, text: str | None = None, *, flags: Mapping[str, str] | None = None
+    ) -> None:
         self.name = name
+        self.flags = flags or {}
         self._text = text
 
     @cached_property
@@ -113,7 +117,7 @@ class Table:
         overridden: Collection[str] = (),
         errors: ErrorCollector | None = None,
     ) -> None:
-        self._data = data
+        self.data = data
         self._source = source
         self._path = path
         self._index = index
@@ -137,13 +141,13 @@ class Table:
 
     def fail(self, key: str | None, text: str, *, code: str, hint: str | None = None) -> NoReturn:
         """Raises a `ConfigError` with the key's location, for errors that stop parsing."""
-        raise ConfigError(f"{self.where(key)}: {text}", code=code, hint=hint)
+        raise ConfigError(self._located(key, text), code=code, hint=hint)
 
     def report_error(
         self, key: str | None, text: str, *, code: str, hint: str | None = None
     ) -> None:
         """Records a recoverable error, or raises it if there is no error collector."""
-        self._record(ConfigError(f"{self.where(key)}: {text}", code=code, hint=hint))
+        self._record(ConfigError(self._located(key, text), code=code, hint=hint))
 
     @contextmanager
     def collecting_at(self, key: str) -> Generator[None]:
@@ -162,8 +166,12 @@ class Table:
             self._record(error)
 
     def _record_at(self, key: str, error: ConfigError) -> None:
-        text = f"{self.where(key)}: {error.message}"
-        self._record(ConfigError(text, code=error.code, hint=error.hint))
+        self.report_error(key, error.message, code=error.code, hint=error.hint)
+
+    def _located(self, key: str | None, text: str) -> str:
+        if flag := self._source.flags.get(key or ""):
+            return f"{flag}: {text.removeprefix(f'{key}: ')}"
+        return f"{self.where(key)}: {text}"
 
     def _record(self, error: ConfigError) -> None:
         if self._errors is None:
@@ -175,23 +183,23 @@ class Table:
         return f"{self.where(key)}: {key}"
 
     def has(self, key: str) -> bool:
-        return key in self._data
+        return key in self.data
 
     def raw(self, key: str) -> object:
         """Returns a value without validation."""
-        return self._data[key]
+        return self.data[key]
 
     def is_decimal(self, key: str) -> bool:
         """Returns whether an integer comes from a file that writes it in decimal."""
-        return self._source.is_decimal(self._path, self._index, key, self._data[key])
+        return self._source.is_decimal(self._path, self._index, key, self.data[key])
 
     def rest(self) -> dict[str, object]:
         """Returns the entries whose keys are not in the table's list of known keys."""
-        return {key: value for key, value in self._data.items() if key not in self._known}
+        return {key: value for key, value in self.data.items() if key not in self._known}
 
     def required(self, key: str, *, example: str) -> None:
         """Reports an error if the key is missing."""
-        if key not in self._data and not self.misspelt(key):
+        if key not in self.data and not self.misspelt(key):
             self.report_error(
                 None, f"{key!r} is missing", code="MX1003", hint=f"add {key} = {example}"
             )
@@ -203,23 +211,23 @@ class Table:
         """
         if self._open_keys:
             return False
-        others = (other for other in self._data if other not in self._known)
+        others = (other for other in self.data if other not in self._known)
         return any(near_miss(other, (key,)) for other in others)
 
     def exclusive(self, key: str, other: str, *, hint: str) -> None:
         """Reports an error if both keys are set."""
-        if key in self._data and other in self._data:
+        if key in self.data and other in self.data:
             self.report_error(
                 key, f"{key!r} and {other!r} are mutually exclusive", code="MX1009", hint=hint
             )
 
     def name(self, key: str = "name") -> str:
         """Returns a required name of at most 64 letters, digits, `.`, `_` and `-`."""
-        if key not in self._data:
+        if key not in self.data:
             self.required(key, example=f'"my-{self._path}"')
             return ""
         text = self.text(key, default="")
-        if isinstance(self._data[key], str) and NAME_PATTERN.fullmatch(text) is None:
+        if isinstance(self.data[key], str) and NAME_PATTERN.fullmatch(text) is None:
             self.report_error(
                 key,
                 f"{key}: invalid name {text[:80]!r}",
@@ -231,7 +239,7 @@ class Table:
 
     def text(self, key: str, *, default: str) -> str:
         """Returns a string, rejecting NUL characters."""
-        value = self._data.get(key, default)
+        value = self.data.get(key, default)
         if not isinstance(value, str):
             self._wrong_type(key, value, expected="a string")
             return default
@@ -250,7 +258,7 @@ class Table:
         return default
 
     def boolean(self, key: str, *, default: bool) -> bool:
-        value = self._data.get(key, default)
+        value = self.data.get(key, default)
         if not isinstance(value, bool):
             self._wrong_type(key, value, expected="true or false")
             return default
@@ -258,7 +266,7 @@ class Table:
 
     def integer(self, key: str, *, default: int, minimum: int, maximum: int) -> int:
         """Returns an integer within inclusive bounds."""
-        value = self._data.get(key, default)
+        value = self.data.get(key, default)
         if not isinstance(value, int) or isinstance(value, bool):
             self._wrong_type(key, value, expected="an integer")
             return default
@@ -277,9 +285,9 @@ class Table:
 
         Reports an error if the number is not a multiple of 1 / `scale`.
         """
-        if key not in self._data:
+        if key not in self.data:
             return default
-        value = self._data[key]
+        value = self.data[key]
         if isinstance(value, bool) or not isinstance(value, (int, float, Decimal)):
             self._wrong_type(key, value, expected="a number from 0 to 1")
             return default
@@ -330,7 +338,7 @@ class Table:
         if value > maximum:
             self.report_error(
                 key,
-                f"{key}: out of range: {short_repr(self._data.get(key))}",
+                f"{key}: out of range: {short_repr(self.data.get(key))}",
                 code="MX1006",
                 hint=f'use at most "{format_bytes(maximum, exact=True)}"',
             )
@@ -339,9 +347,9 @@ class Table:
 
     def texts(self, key: str) -> tuple[str, ...]:
         """Returns a list of strings; empty if the key is absent."""
-        if key not in self._data:
+        if key not in self.data:
             return ()
-        value = self._data[key]
+        value = self.data[key]
         if not isinstance(value, (list, tuple)):
             self._wrong_type(key, value, expected="a list of strings")
             return ()
@@ -359,9 +367,9 @@ class Table:
 
     def pairs(self, key: str) -> tuple[tuple[str, str], ...]:
         """Returns a table of strings as pairs sorted by key; empty if the key is absent."""
-        if key not in self._data:
+        if key not in self.data:
             return ()
-        value = self._data[key]
+        value = self.data[key]
         if not isinstance(value, Mapping):
             self._wrong_type(key, value, expected='a table such as { NAME = "value" }')
             return ()
@@ -404,9 +412,9 @@ class Table:
         default: int | None,
         minimum: int,
     ) -> int | None:
-        if key not in self._data:
+        if key not in self.data:
             return default
-        raw = self._data[key]
+        raw = self.data[key]
         try:
             value = parse(raw, what=key)
         except ConfigError as error:

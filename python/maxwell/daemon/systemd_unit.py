@@ -1,4 +1,4 @@
-"""Generates the systemd unit that `maxwell up --unit` prints."""
+"""Generates the systemd unit that `maxwell up --print-unit` prints."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ def unit_text(
     render = partial(_UNIT.format, environment=environment, start_timeout_s=START_TIMEOUT_S)
     if not system:
         return render(
-            where="maxwell up --unit > ~/.config/systemd/user/maxwell.service",
+            where="maxwell up --print-unit > ~/.config/systemd/user/maxwell.service",
             start="systemctl --user enable --now maxwell; loginctl enable-linger",
             after="",
             command=_command_line(command),
@@ -107,7 +107,7 @@ def unit_text(
         command += ["--state", SYSTEM_STATE]
         user_settings += "StateDirectory=maxwell\nStateDirectoryMode=0700\n"
     return render(
-        where="maxwell up --unit --system | sudo tee /etc/systemd/system/maxwell.service",
+        where="maxwell up --print-unit --system | sudo tee /etc/systemd/system/maxwell.service",
         start="sudo systemctl enable --now maxwell",
         after="Wants=network-online.target\nAfter=network-online.target\n",
         command=_command_line(command),

@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Final, cast
 
+from maxwell.energy import EnergyModel, HostPaths
+from maxwell.energy.sources.rapl import RaplSource
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.economy import Economy
 from maxwell.engine.core.energy_attribution import NodeEnergy
@@ -13,11 +15,11 @@ from maxwell.engine.direct.single_command_scheduler import DirectScheduler
 from maxwell.engine.direct.usage_counters import PRICE_PPM, LocalSlots
 from maxwell.engine.drivers.process.direct_driver import DirectDriver
 from maxwell.engine.drivers.process.launch_setup import needs_gateway
-from maxwell.engine.drivers.process.single_command_fleet import command_model
 from maxwell.engine.engine import Engine
 from maxwell.engine.subsystems.credit_distribution import DirectIncome
 from maxwell.engine.subsystems.guest_api.listener import GuestListener
 from maxwell.engine.subsystems.stats import StatsSampler
+from maxwell.errors import EnergyError
 from maxwell.executor.process_tree import parent_pid
 
 if TYPE_CHECKING:
@@ -25,7 +27,7 @@ if TYPE_CHECKING:
     from contextlib import ExitStack
     from pathlib import Path
 
-    from maxwell.config import FleetConfig
+    from maxwell.config import FleetConfig, NodeConfig
     from maxwell.energy import NodeReading
     from maxwell.engine.core.journal import Journal
     from maxwell.engine.core.process_state import ProcessEntry
@@ -39,7 +41,7 @@ class DirectEngine(Engine):
 
     Args:
         stack: receives the cleanup callbacks.
-        fleet: the result of `command_fleet`.
+        fleet: the result of `single_command`.
         journal: receives events and warnings.
         command: the command's supervisor and environment.
 
@@ -145,3 +147,20 @@ class DirectEngine(Engine):
 
     def _handle_reports(self) -> None:
         """Does nothing: the supervisor's reports arrive through the driver."""
+
+
+def command_model(node: NodeConfig) -> EnergyModel:
+    """Returns the energy model for a command, which is metered by CPU time only.
+
+    Calibration is skipped if the machine has no energy counter.
+    """
+    if node.core_power_mw is None:
+        try:
+            RaplSource(HostPaths(), lambda: 0)
+        except EnergyError:
+            pass
+        else:
+            from maxwell.engine.drivers.wasm.calibration import energy_model
+
+            return energy_model(node, cells=node.cells)
+    return EnergyModel.modelled(node.core_power_mw, node.idle_power_mw, cells=node.cells)

@@ -1,4 +1,4 @@
-"""Formats a node's credit supply for `maxwell mint`."""
+"""Formats a node's credit supply for `maxwell account supply`."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ RULES: Final = {
         "A command is killed when the combined memory of its processes exceeds `--memory-max`."
     ),
     "deadline": (
-        "A command is stopped when it reaches its time limit. With `maxwell run --duration`, a "
+        "A command is stopped when it reaches its time limit. With `maxwell run --timeout`, a "
         "single command receives SIGTERM and is killed five seconds later."
     ),
     "killed": "The command was terminated by a signal from Maxwell, a user or a process.",
@@ -137,7 +137,7 @@ def counterfactuals(process: ProcessRecord, spending: int) -> list[str]:
     """
     if process.outcome == "deadline":
         left = joules(process.returned_credits)
-        return [f"The command ran out of time with {left} left. Increase `--duration`."]
+        return [f"The command ran out of time with {left} left. Increase `--timeout`."]
     if process.outcome == "out_of_memory" and process.vm:
         return ["Increase `--memory-max`. Files that the command writes in a VM count towards it."]
     if process.outcome == "out_of_memory":

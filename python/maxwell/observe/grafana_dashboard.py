@@ -1,4 +1,4 @@
-"""Generates the Grafana dashboard that `maxwell up --board` prints."""
+"""Generates the Grafana dashboard that `maxwell up --print-dashboard` prints."""
 
 from __future__ import annotations
 

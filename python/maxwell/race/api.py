@@ -22,6 +22,7 @@ from maxwell.executor.program_check import check_program
 from maxwell.race.config import race_config
 from maxwell.race.controller import RaceController
 from maxwell.race.funding import RaceAccount
+from maxwell.race.grid import race_error
 from maxwell.race.plot import race_svg
 from maxwell.records.output_file_writer import OutputFiles
 from maxwell.records.run_directory import RunDirectory
@@ -119,9 +120,7 @@ class Race:
                 ("--carry", config.job.get("carry")),
             ):
                 if value:
-                    raise ConfigError(
-                        f"{flag} requires a node", code="MX1070", hint="select one with --node"
-                    )
+                    raise race_error(f"{flag} requires a node", "select one with --node")
         if self._client is None or self._client.address.socket:
             _check_local_files(config)
 
@@ -208,7 +207,7 @@ def _check_local_files(config: RaceConfig) -> None:
     }:
         if directory is not None and not os.path.isdir(directory):
             raise ConfigError(
-                f"--folder: no such directory: {directory}",
+                f"--workdir: no such directory: {directory}",
                 code="MX1015",
                 hint="create the directory of each trial first",
             )

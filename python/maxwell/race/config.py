@@ -8,9 +8,8 @@ from dataclasses import dataclass
 from random import Random
 from typing import TYPE_CHECKING, Final, TypedDict
 
-from maxwell.config.vm_options import requests_vm
-from maxwell.errors import ConfigError
-from maxwell.race.grid import expand
+from maxwell.config.job_rules import requests_vm
+from maxwell.race.grid import expand, race_error
 from maxwell.race.metric import compile_pattern
 from maxwell.units import parse_cost_microusd, parse_duration_ns, parse_energy_uj
 
@@ -30,7 +29,7 @@ JUDGE_TIMEOUT_DEFAULT: Final = "5 min"
 ORDERED_TRIALS_MAX: Final = 8
 """Larger grids start in a fixed shuffled order, so that a small budget samples every parameter."""
 _MANAGED_TERMS: Final = frozenset({
-    "args", "name", "account", "funds", "urgency", "bid", "energy_max", "spend_max", "top_up",
+    "args", "name", "account", "funds", "urgency", "bid", "spend_max", "top_up",
     "on_broke", "pause_reserve", "count", "parallel", "restart", "retries", "tty",
 })  # fmt: skip
 
@@ -67,7 +66,7 @@ class RaceOptions(TypedDict, total=False):
     account: str | None
     """An existing account that pays. By default, the race opens an account from `default`."""
     job: Terms
-    """Options for each trial, such as `cwd`, `env`, `confine`, `carry`, `cores` or `memory_max`."""
+    """Options for each trial, such as `cwd`, `env`, `confine`, `carry`, `cores` or `energy_max`."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -86,6 +85,7 @@ class RaceConfig:
     resident: int
     warm_up_uj: int
     duration_ns: int | None
+    trial_energy_max_uj: int
     trial_spend_max_microusd: int | None
     name: str | None
     account: str | None
@@ -102,8 +102,7 @@ def race_config(
     """
     _check_combinations(command, options)
     minimize, maximize = options.get("minimize"), options.get("maximize")
-    budget_uj = parse_energy_uj(budget, what="--budget")
-    _require(budget_uj >= BUDGET_UJ_MIN, f"--budget: {budget} is less than the minimum of 1 J")
+    budget_uj = _energy_limit(budget, "--budget")
     job, vary = options.get("job", {}), options.get("vary", {})
     directory = job.get("cwd")
     trials = expand(
@@ -138,14 +137,17 @@ def race_config(
         parallel=options.get("parallel"),
         resident=options.get("resident") or RESIDENT_DEFAULT,
         warm_up_uj=parse_energy_uj(warm_up, what="--warm-up") if warm_up else budget_uj // 4,
-        duration_ns=parse_duration_ns(duration, what="--duration") if duration else None,
+        duration_ns=parse_duration_ns(duration, what="--timeout") if duration else None,
+        trial_energy_max_uj=min(
+            budget_uj, _energy_limit(job.get("energy_max") or budget, "--energy-max")
+        ),
         trial_spend_max_microusd=_spend_share(options.get("spend_max"), len(trials)),
         name=options.get("name"),
         account=options.get("account"),
         job=job,
     )
     _require(config.warm_up_uj > 0, "--warm-up must be positive")
-    _require(config.duration_ns != 0, "--duration must be positive")
+    _require(config.duration_ns != 0, "--timeout must be positive")
     return config
 
 
@@ -182,6 +184,12 @@ def _check_combinations(command: str | Sequence[str] | None, options: RaceOption
     )
 
 
+def _energy_limit(text: str, flag: str) -> int:
+    limit_uj = parse_energy_uj(text, what=flag)
+    _require(limit_uj >= BUDGET_UJ_MIN, f"{flag}: {text} is less than the minimum of 1 J")
+    return limit_uj
+
+
 def _spend_share(spend_max: str | None, trials: int) -> int | None:
     """Returns one trial's share of the dollar limit, rounded down."""
     if spend_max is None:
@@ -191,4 +199,4 @@ def _spend_share(spend_max: str | None, trials: int) -> int | None:
 
 def _require(is_valid: bool, message: str, hint: str | None = None) -> None:
     if not is_valid:
-        raise ConfigError(message, code="MX1070", hint=hint)
+        raise race_error(message, hint)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
@@ -11,7 +10,7 @@ from msgspec.structs import replace
 
 from maxwell.api.log_files import STDERR, STDOUT
 from maxwell.client import requests
-from maxwell.client.submission import submission
+from maxwell.client.submission import submission, with_caller_environment
 from maxwell.errors import NodeError
 
 if TYPE_CHECKING:
@@ -68,14 +67,8 @@ class Job:
     ) -> Job:
         """Submits a command whose `env` adds to the environment that `maxwell submit` passes."""
         env = {**_TERMINAL_VARIABLES, **(terms.get("env") or {})}
-        if not (node.address.is_remote or terms.get("carry")):
-            if terms.get("confine"):
-                from maxwell.gateway.environment import with_providers
-
-                env = with_providers(env, {**os.environ, **env})
-            else:
-                env = {**os.environ, **env}
-        work = submission(argv, {**terms, "env": env, "tty": True}, is_away=node.address.is_remote)
+        terms = with_caller_environment({**terms, "env": env, "tty": True}, node.address)
+        work = submission(argv, terms, is_away=node.address.is_remote)
         work = replace(work, process={**(work.process or {}), "horizon": HORIZON})
         (process,) = await node.send(work)
         return cls(node, process, await process.info(), on_output)

@@ -148,7 +148,7 @@ class Trial:
             InsufficientEnergy: the account cannot fund a new job.
         """
         if self.job is None:
-            terms = self._terms(self.name, self._context.config.budget_uj)
+            terms = self._terms(self.name, self._context.config.trial_energy_max_uj)
             limit_microusd = self._context.config.trial_spend_max_microusd
             if limit_microusd is not None:
                 terms["spend_max"] = format_cost(limit_microusd, exact=True)
@@ -306,7 +306,7 @@ class Trial:
             "account": context.account,
             "cwd": self.spec.directory,
             "env": {"MAXWELL_INDEX": str(self.spec.number), **self.spec.env},
-            "funds": format_energy(min(context.funds_uj, limit_uj), exact=True),
+            "funds": format_energy(min(context.funds_uj, limit_uj // 2), exact=True),
             "energy_max": format_energy(limit_uj, exact=True),
             "top_up": True,
             "on_broke": "pause",

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from maxwell.cli.commands import mint
 from maxwell.cli.daemon_connection import connect, json_option, node_option, print_json
 from maxwell.cli.options.output_flags import common_options
 from maxwell.cli.ui.console import terminal_width
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
     from maxwell.api.models import Account
 
 
-@click.group(subcommand_metavar="new|ls|fund|close ...")
+@click.group(subcommand_metavar="new|ls|fund|close|supply ...")
 @common_options
 def command() -> None:
     """Manage the accounts that pay for a node's processes.
@@ -91,6 +92,9 @@ def close(*, names: tuple[str, ...], json: bool, node: str | None) -> int:
         for name in names:
             _show([client.close_account(name)], json=json)
     return 0
+
+
+command.add_command(mint.command, "supply")
 
 
 def _show(accounts: list[Account], *, json: bool) -> None:

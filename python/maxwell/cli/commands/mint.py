@@ -1,4 +1,4 @@
-"""`maxwell mint`: compares the credits a node issued with its power cap."""
+"""`maxwell account supply`, or `maxwell mint`: compares issued credits with the power cap."""
 
 from __future__ import annotations
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from copy import copy
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -342,7 +343,7 @@ def inspect(
     return 0
 
 
-@command.command("list")
+@command.command("ls")
 @click.option("--json", is_flag=True, help="Print as JSON.")
 @common_options
 @click.pass_obj
@@ -420,3 +421,8 @@ def rm(settings: Settings, *, models: tuple[str, ...], force: bool, json: bool) 
 
         click.echo(msgspec.json.encode({"schema": "maxwell.model-removal/1", "removed": removed}))
     return code
+
+
+_list_alias = copy(list_models)
+_list_alias.hidden = True
+command.add_command(_list_alias, "list")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shlex
 import signal
 import sys
@@ -11,7 +10,8 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import click
 
-from maxwell.cli.options.job import command_options, files_to_mask, read_variables
+from maxwell.cli.options.help_layout import OTHER_HEADING, Command, Option
+from maxwell.cli.options.job import check_flags, files_to_mask, job_flags, read_variables
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.ui.console import (
     print_data,
@@ -21,6 +21,7 @@ from maxwell.cli.ui.console import (
     printable,
     stderr_console,
 )
+from maxwell.config.job_options import ENVIRONMENT, HEADINGS, LIMITS, options_of
 
 if TYPE_CHECKING:
     from maxwell.client.submission import Terms
@@ -35,7 +36,11 @@ EXIT_NO_RESULT: Final = 1
 EXIT_INTERRUPTED: Final = 130
 
 
-@click.command(context_settings={"allow_interspersed_args": False})
+@click.command(
+    cls=Command,
+    headings=(OTHER_HEADING, *HEADINGS),
+    context_settings={"allow_interspersed_args": False},
+)
 @click.argument("argv", nargs=-1, metavar="[-- COMMAND [ARGS]...]")
 @click.option(
     "--budget",
@@ -70,8 +75,11 @@ EXIT_INTERRUPTED: Final = 130
 )
 @click.option("--judge-timeout", metavar="TIME", help="Time limit for one score.  [default: 5min]")
 @click.option(
+    "--workdir",
     "--folder",
     "cwd",
+    cls=Option,
+    heading=ENVIRONMENT,
     metavar="DIR",
     help="Working directory of each trial; may contain placeholders.  [default: the current "
     "directory]",
@@ -93,9 +101,19 @@ EXIT_INTERRUPTED: Final = 130
     metavar="ENERGY",
     help="Energy that a trial may use before its first value.  [default: a quarter of the budget]",
 )
-@click.option("--duration", metavar="TIME", help="Time limit for the race, such as 2h.")
+@click.option(
+    "--timeout",
+    "--duration",
+    "duration",
+    cls=Option,
+    heading=LIMITS,
+    metavar="TIME",
+    help="Time limit for the race, such as 2h.",
+)
 @click.option(
     "--spend-max",
+    cls=Option,
+    heading=LIMITS,
     metavar="COST",
     help="Limit on the cost of all model calls, such as 5USD. Each trial gets an equal share.",
 )
@@ -104,7 +122,7 @@ EXIT_INTERRUPTED: Final = 130
     metavar="NAME",
     help="Name the trials NAME-1, NAME-2 and so on.  [default: trial; generated on a node]",
 )
-@command_options
+@job_flags("race")
 @click.option(
     "--node",
     metavar="NODE",
@@ -153,7 +171,7 @@ def command(
         --vary lr=0.001,0.01 -- python train.py --lr {lr}
       maxwell race --budget 5kJ --maximize 'score: (\\S+)' --commands solvers.txt
       maxwell race --budget 90kJ --maximize '(\\d+) passed' --judge 'pytest -q' \\
-        --vary agent=a,b --folder work/{agent} -- python agent.py
+        --vary agent=a,b --workdir work/{agent} -- python agent.py
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     import asyncio
 
@@ -186,21 +204,15 @@ def command(
 
 def _take_job_terms(options: dict[str, Any]) -> Terms:
     """Removes the options that configure each job from `options`, and returns them."""
-    from maxwell.client.submission import Terms
-
-    env_files = options.pop("env_files")
-    options["env"] = read_variables(options["env"], env_files)
-    keys = options.keys() & Terms.__optional_keys__ - {"name", "account", "parallel", "spend_max"}
-    terms = cast("Terms", {key: value for key in keys if (value := options.pop(key))})
-    for flag, key in (("--dir", "dirs"), ("--allow-host", "allow_hosts")):
-        if key in terms and "confine" not in terms:
-            raise click.UsageError(f"{flag} requires --confine")
+    check_flags("race", options, is_command=True)
+    keys = ("cwd", "carry", *(option.term for option in options_of("race")))
+    terms = {key: value for key in keys if (value := options.pop(key))}
+    env_files = terms.pop("env_files", ())
+    terms["env"] = read_variables(terms.get("env", ()), env_files)
     if "confine" in terms:
-        paths = files_to_mask(env_files)
-        # Relative paths also apply to the copy of a carried directory.
-        base = os.path.realpath(terms.get("cwd") or ".")
-        terms["masked_files"] = [os.path.relpath(p, base) if "carry" in terms else p for p in paths]
-    return terms
+        base = terms.get("cwd", ".") if "carry" in terms else None
+        terms["masked_files"] = files_to_mask(env_files, base)
+    return cast("Terms", terms)
 
 
 async def _run(race: Race, run_dir: RunDirectory, display: _Display) -> RaceResult:

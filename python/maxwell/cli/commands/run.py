@@ -5,14 +5,18 @@ from __future__ import annotations
 import sys
 from collections import Counter
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from maxwell.cli.options.help_layout import Option
 from maxwell.cli.options.job import (
-    job_options,
+    check_flags,
+    check_values,
+    job_flags,
     read_variables,
-    vm_flag,
+    reject_with_fleet,
+    target_arguments,
 )
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.options.workload_argument import TargetCommand, is_command_target, is_fleet
@@ -30,6 +34,8 @@ from maxwell.cli.run_linux_command import run_command_target, run_script
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.cli.ui.logging_setup import start_logging
 from maxwell.cli.ui.run_progress import WaitingLine
+from maxwell.config.job_options import FLAG_NAMES, HEADINGS, ISOLATION, LIMITS, MODELS, options_of
+from maxwell.config.job_rules import is_enabled, process_table
 from maxwell.records.run_directory import RunDirectory
 
 if TYPE_CHECKING:
@@ -44,41 +50,74 @@ INTERRUPTED_S: Final = 1.0
 """Timeout for flushing output after an interrupt."""
 
 
-@click.command(cls=TargetCommand)
-@job_options
+_SCHEDULING: Final = "Scheduling"
+
+
+@click.command(cls=TargetCommand, headings=(*HEADINGS, _SCHEDULING))
+@target_arguments
+@job_flags("run")
+@click.option(
+    "--timeout",
+    "--duration",
+    "duration",
+    cls=Option,
+    heading=LIMITS,
+    metavar="TIME",
+    help="Time limit for the run, such as 75s.",
+)
 @click.option(
     "--budget",
+    cls=Option,
+    heading=_SCHEDULING,
     metavar="ENERGY",
-    help="Total energy budget, such as 5J.  [default: the fleet file's setting, else "
-    "--energy-max, else 10kJ of CPU time with --spend-max, else 10J, or 100J for a VM]",
+    help="Energy that all processes of the run share, such as 5J.  [default: the fleet file's "
+    "setting, else --energy-max, else 10kJ of CPU time with --spend-max, else 10J, or 100J for a "
+    "VM]",
 )
 @click.option(
     "--power",
+    cls=Option,
+    heading=_SCHEDULING,
     metavar="POWER",
     help="Power cap to use instead of a budget, such as 10W. Credits are issued at this rate, "
     "minus idle and system power. Accounts receive their income_share; a single module "
     "receives everything.",
 )
-@click.option("--duration", metavar="TIME", help="Time limit for the run, such as 75s.")
 @click.option(
-    "--cells", type=click.IntRange(1), metavar="N", help="Number of CPU cores to run workloads on."
+    "--cells",
+    cls=Option,
+    heading=_SCHEDULING,
+    type=click.IntRange(1),
+    metavar="N",
+    help="Number of CPU cores to run workloads on.",
 )
 @click.option(
-    "--seed", type=click.IntRange(0, 2**64 - 1), metavar="N", help="Random seed for the auction."
+    "--seed",
+    cls=Option,
+    heading=_SCHEDULING,
+    type=click.IntRange(0, 2**64 - 1),
+    metavar="N",
+    help="Random seed for the auction.",
 )
 @click.option(
     "--deterministic",
+    cls=Option,
+    heading=_SCHEDULING,
     is_flag=True,
     help="Use virtual time, so that results are exactly reproducible.",
 )
 @click.option(
     "--erasure-tax",
+    cls=Option,
+    heading=_SCHEDULING,
     is_flag=True,
     help="Tax commands on the memory that they release, at 4 µJ per KiB. Modules always pay this "
     "tax.",
 )
 @click.option(
     "--heat",
+    cls=Option,
+    heading=_SCHEDULING,
     metavar="SENSOR",
     help="Adjust prices and the power cap to a temperature sensor: auto, a file, a directory "
     "laid out like /sys/class, or simulated (computed from the node's power).",
@@ -100,6 +139,8 @@ INTERRUPTED_S: Final = 1.0
 @click.option(
     "--model",
     "models",
+    cls=Option,
+    heading=MODELS,
     multiple=True,
     metavar="[NAME=]MODEL",
     help="Serve a transformer to a command through the OpenAI API, and charge for its CPU time. "
@@ -107,6 +148,8 @@ INTERRUPTED_S: Final = 1.0
 )
 @click.option(
     "--wasm",
+    cls=Option,
+    heading=ISOLATION,
     is_flag=True,
     help="Run SCRIPT.py on CPython for WebAssembly, in the Wasm sandbox.",
 )
@@ -128,27 +171,14 @@ def command(
     out: Path | None,
     json: bool,
     prometheus: Path | None,
-    spend_max: str | None,
-    energy_max: str | None,
-    env_files: tuple[str, ...],
-    confine: bool,
     wasm: bool,
-    env: tuple[str, ...],
-    dirs: tuple[str, ...],
-    memory_max: str | None,
-    name: str | None,
-    allow_hosts: tuple[str, ...],
-    model_servers: tuple[str, ...],
     models: tuple[str, ...],
-    cores: int | str | None,
-    vm: bool,
-    image: str | None,
-    emulate: bool,
+    **job: Any,  # noqa: ANN401 - the table of job options has the types
 ) -> int:
     """Run a Linux command, a WebAssembly module or a fleet file.
 
     To run a command, put it after `--`. Maxwell meters the command and its child processes, and
-    stops them when the budget is exhausted. SCRIPT.py runs as a sandboxed command (see --confine).
+    stops them at a limit. SCRIPT.py runs as a sandboxed command (see --confine).
 
     A module is a path, pypi:PACKAGE/FILE.wasm or samples:FILE.wasm. Its output and exit code are
     passed through, and a usage summary is printed to standard error.
@@ -158,10 +188,11 @@ def command(
 
     \b
     Examples:
-      maxwell run --budget 50J -- python agent.py
-      maxwell run --vm --budget 50J -- python agent.py
-      maxwell run agent.py --budget 50J
-      maxwell run agent.wasm --budget 5J -- --verbose input.txt
+      maxwell run --energy-max 50J -- python train.py
+      maxwell run --energy-max 100kJ --spend-max 0.50USD -- python agent.py
+      maxwell run --vm --energy-max 50J -- python agent.py
+      maxwell run agent.py --energy-max 50J
+      maxwell run agent.wasm --energy-max 5J -- --verbose input.txt
       maxwell run fleet.toml --power 12W
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     start_logging(settings)
@@ -169,29 +200,17 @@ def command(
         raise click.UsageError("--budget and --power are mutually exclusive")
     context = click.get_current_context()
     is_script = target.endswith(".py") and not is_command_target(context, target, args)
-    if wasm and confine:
-        raise click.UsageError("--wasm and --confine are mutually exclusive")
-    vm_option = vm_flag({"vm": vm, "image": image, "emulate": emulate})
-    if wasm and vm_option:
-        raise click.UsageError(f"--wasm and {vm_option} are mutually exclusive")
+    for key in process_table(job, options_of("run")):
+        if wasm and is_enabled({key: True}, "confine"):
+            raise click.UsageError(f"--wasm and {FLAG_NAMES[key]} are mutually exclusive")
+    if duration is not None:
+        check_values({"deadline": duration})
     if wasm and not is_script:
         raise click.UsageError("--wasm requires a SCRIPT.py before `--`")
     if is_script and not wasm:
         return run_script(context, settings)
     if is_command_target(context, target, args):
         return run_command_target(context, settings)
-    if confine:
-        raise click.UsageError("--confine applies only to commands; modules are always sandboxed")
-    for flag, key, value in (
-        ("--spend-max", "spend_max", spend_max),
-        ("--allow-host", "allow_hosts", allow_hosts or None),
-        ("--model-server", "model_servers", model_servers or None),
-        ("--model", "models", models or None),
-        ("--cores", "cores", cores),
-        (vm_option, vm_option.removeprefix("--"), vm_option or None),
-    ):
-        if value is not None:
-            raise click.UsageError(f"{flag} applies only to commands; in a fleet file, set {key}")
     node: dict[str, object] = {
         key: value
         for key, value in (
@@ -205,26 +224,30 @@ def command(
         )
         if value is not None
     }
-    if wasm:
-        from maxwell.cli.script_resolver import sandboxed
-        from maxwell.config import process_name
-
-        name = name or process_name(target)
-        target, args, more_env, more_dirs = sandboxed(target, args)
-        env, dirs = (*more_env, *env), (*more_dirs, *dirs)
-    if is_fleet(target):
-        if args or env or dirs or memory_max or name or env_files or energy_max is not None:
-            raise click.UsageError(
-                "--energy-max, --env-file, --env, --dir, --memory-max, --name and ARGS cannot be "
-                "used with a fleet file; set them per process in the file"
-            )
+    if not wasm and is_fleet(target):
+        reject_with_fleet(context, {"args", "models", *job})
         return _run_fleet_file(
             Path(target), node, out, settings, heat=heat, json=json, metrics=prometheus
         )
     if prometheus is not None:
         raise click.UsageError("--prometheus requires a fleet file")
-    variables = read_variables(env, env_files)
-    config = _single_config(target, args, node, variables, dirs, memory_max, energy_max, name)
+    if models:
+        raise click.UsageError("--model applies only to commands")
+    check_flags("run", job, is_command=False)
+    from maxwell.config import process_name, single_module
+    from maxwell.module_resolver import resolve_module
+
+    if wasm:
+        from maxwell.cli.script_resolver import sandboxed
+
+        job["name"] = job["name"] or process_name(target)
+        target, args, env, dirs = sandboxed(target, args)
+        job |= {"env": (*env, *job["env"]), "dirs": (*dirs, *job["dirs"])}
+    job |= {"name": job["name"] or None, "env": read_variables(job["env"], job.pop("env_files"))}
+    resolve_module(target, Path.cwd())  # Fails early if the module does not exist.
+    if budget is None and power is None:
+        node["budget"] = job["energy_max"] or BUDGET_DEFAULT
+    config = single_module(target, args=args, process=process_table(job), node=node)
     return _run_single(_with_heat(config, heat), out, settings, json=json)
 
 
@@ -293,43 +316,6 @@ def _announce_commands(config: FleetConfig) -> None:
         print_note(note)
     for text in fleet_wide((p.name, start_warnings(p, command_environment(p))) for p in commands):
         print_warning(text)
-
-
-def _single_config(
-    module: str,
-    args: tuple[str, ...],
-    node: dict[str, object],
-    env: dict[str, str],
-    dirs: tuple[str, ...],
-    memory_max: str | None,
-    energy_max: str | None,
-    name: str | None,
-) -> FleetConfig:
-    """Builds a single-module fleet configuration from command-line options.
-
-    Raises:
-        ConfigError: An option value is invalid.
-    """
-    from maxwell.config import single_module
-    from maxwell.config.node import parse_energy_max
-    from maxwell.module_resolver import resolve_module
-
-    # Fail early if the module does not exist.
-    resolve_module(module, Path.cwd())
-    if energy_max is not None:
-        parse_energy_max(energy_max)  # reports a bad value under its own name, not as the budget
-    limits = {"memory_max": memory_max, "energy_max": energy_max}
-    if "budget" not in node and "power" not in node:
-        node = {**node, "budget": energy_max or BUDGET_DEFAULT}
-    return single_module(
-        module,
-        args=args,
-        env=env,
-        dirs=dirs,
-        name=name,
-        process={key: value for key, value in limits.items() if value is not None},
-        node=node,
-    )
 
 
 def _run_single(config: FleetConfig, out: Path | None, settings: Settings, *, json: bool) -> int:

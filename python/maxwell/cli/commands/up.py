@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from maxwell.cli.options.help_layout import Command, Option
 from maxwell.cli.options.output_flags import Settings, common_options
 from maxwell.cli.systemd_grafana_export import is_journal, service_options
 from maxwell.cli.ui.console import print_note
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
     from maxwell.config import FleetConfig, NodeConfig
 
 
-@click.command()
+@click.command(cls=Command)
 @click.argument("file", required=False, type=click.Path(path_type=Path), metavar="[NODE.toml]")
 @click.option(
     "--power",
@@ -57,7 +58,14 @@ if TYPE_CHECKING:
     metavar="N",
     help="Local web UI port; 0 picks a free port.",
 )
-@click.option("--no-page", is_flag=True, help="Disable the local web UI port.")
+@click.option(
+    "--no-web-ui",
+    "--no-page",
+    "no_page",
+    cls=Option,
+    is_flag=True,
+    help="Disable the local web UI port.",
+)
 @click.option(
     "--http",
     "http_address",
@@ -108,7 +116,12 @@ if TYPE_CHECKING:
     "MAXWELL_JOIN]",
 )
 @click.option(
-    "--as", "name", metavar="NAME", help="Name of this node in the cluster.  [default: generated]"
+    "--name",
+    "--as",
+    "name",
+    cls=Option,
+    metavar="NAME",
+    help="Name of this node in the cluster.  [default: generated]",
 )
 @service_options
 @click.option(
@@ -166,7 +179,7 @@ def command(
     Examples:
       maxwell up --power 12W
       maxwell up node.toml --http 7654
-      maxwell up --join nats://host:4222 --as worker-1
+      maxwell up --join nats://host:4222 --name worker-1
     """  # noqa: D301 - click's no-rewrap marker needs a non-raw string
     start_logging(settings)
     if power is not None and budget is not None:

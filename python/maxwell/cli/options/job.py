@@ -1,18 +1,23 @@
-"""Options that `run` and `submit` share: the target, its limits and its environment."""
+"""Turns the table of job options into flags, and checks their values."""
 
 from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
 from maxwell.cli.options.env_vars import parse_variables
+from maxwell.cli.options.help_layout import Option
+from maxwell.config.job_options import FLAG_NAMES, OPTIONS_BY_KEY, PROCESS_KEYS, options_of
+from maxwell.config.job_rules import conflicts, process_table
 from maxwell.errors import ConfigError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Collection, Mapping, Sequence
+
+    from maxwell.config.job_rules import Conflict
 
 _Function = TypeVar("_Function", bound="Callable[..., object]")
 
@@ -33,121 +38,101 @@ def _parse_image(_context: click.Context, _option: click.Parameter, text: str | 
     return text
 
 
-_JOB_OPTIONS: Final = (
-    click.argument("target", metavar="FLEET.toml|MODULE.wasm|SCRIPT.py|-- COMMAND"),
-    click.argument("args", nargs=-1, metavar="[-- ARGS]..."),
-    click.option(
-        "--name",
-        metavar="NAME",
-        help="Name of the process.  [default: derived from the program name]",
-    ),
-    click.option(
-        "--spend-max",
-        metavar="COST",
-        help="Lifetime limit on the cost of a command's model calls, such as 0.50USD.",
-    ),
-    click.option(
-        "--energy-max",
-        metavar="ENERGY",
-        help="Lifetime limit on everything the job pays for, model calls included, such as 100kJ.",
-    ),
-)
-_COMMAND_OPTIONS: Final = (
-    click.option("--memory-max", metavar="SIZE", help="Memory limit, such as 64MiB."),
-    click.option(
-        "--confine",
-        is_flag=True,
-        help="Run a command in a sandbox that exposes only the working and system directories, "
-        "and blocks network access except model calls. SCRIPT.py is always sandboxed.",
-    ),
-    click.option(
-        "--env",
-        multiple=True,
-        metavar="NAME=VALUE",
-        help="Set an environment variable. NAME alone passes its current value to a module or a "
-        "sandboxed command.",
-    ),
-    click.option(
-        "--env-file",
-        "env_files",
-        multiple=True,
-        metavar="FILE",
-        help="Read variables from a file such as .env; --env overrides them.",
-    ),
-    click.option(
-        "--dir",
-        "dirs",
-        multiple=True,
-        metavar="HOST[:GUEST][:ro]",
-        help="Mount a host directory for a module or a confined command; :ro makes it read-only. "
-        "For a command, GUEST defaults to the host path.",
-    ),
-    click.option(
-        "--allow-host",
-        "allow_hosts",
-        multiple=True,
-        metavar="NAME[:PORT]",
-        help="Allow a confined command to connect to this host through an HTTP proxy. The "
-        "default ports are 80 and 443.",
-    ),
-    click.option(
-        "--model-server",
-        "model_servers",
-        multiple=True,
-        metavar="ADDRESS",
-        help="Charge a command for the CPU time that this local model server, such as "
-        "localhost:8080, uses during its calls. The server's models then need no tariff.",
-    ),
-    click.option(
-        "--cores",
-        callback=_parse_cores,
-        metavar="N|all",
-        help="Number of CPU cores that a command may use.  [default: all for `run`, otherwise 1]",
-    ),
-)
-_VM_OPTIONS: Final = (
-    click.option(
-        "--vm",
-        is_flag=True,
-        help="Run a command or script in a microVM with its own kernel, and the restrictions of "
-        "--confine. The program must exist in the image. The default limits are 1 core and 512MiB.",
-    ),
-    click.option(
-        "--image",
-        metavar="IMAGE",
-        callback=_parse_image,
-        help="Name or digest of the VM's image, from `maxwell image ls`. Implies --vm.  [default: "
-        "Debian with Python, built on first use]",
-    ),
-    click.option(
-        "--emulate",
-        is_flag=True,
-        help="Use emulation even if KVM works, which is slow and isolates less. Implies --vm.",
-    ),
-)
+_CALLBACKS: Final = {"cores": _parse_cores, "image": _parse_image}
+_TYPES: Final[dict[str, object]] = {
+    "text": click.STRING,
+    "count": click.IntRange(1),
+    "index": click.IntRange(0),
+    "fraction": click.FloatRange(0, 1),
+    "number": click.FLOAT,
+}
 
 
-def vm_flag(options: Mapping[str, object]) -> str:
-    """Returns the first option that selects a VM, such as `--image`, or an empty string."""
-    return next((f"--{name}" for name in ("vm", "image", "emulate") if options[name]), "")
+def target_arguments(function: _Function) -> _Function:
+    """Adds the arguments of `run` and `submit`."""
+    function = click.argument("args", nargs=-1, metavar="[-- ARGS]...")(function)
+    return click.argument("target", metavar="FLEET.toml|MODULE.wasm|SCRIPT.py|-- COMMAND")(function)
 
 
-def job_options(function: _Function) -> _Function:
-    """Adds the arguments and options that have the same meaning in `run` and `submit`."""
-    return _add_options(function, _JOB_OPTIONS + _COMMAND_OPTIONS + _VM_OPTIONS)
+def job_flags(subcommand: str) -> Callable[[_Function], _Function]:
+    """Adds a subcommand's job options. Each becomes a keyword argument, named as in Python."""
+
+    def add(function: _Function) -> _Function:
+        for option in reversed(options_of(subcommand)):
+            flag = option.flag
+            assert flag is not None
+            form: dict[str, Any] = {"metavar": flag.metavar, "multiple": flag.repeats}
+            if flag.metavar is None:
+                form = {"is_flag": True}
+            elif isinstance(flag.values, str):
+                form["type"] = _TYPES[flag.values]
+            else:
+                form |= {"type": click.Choice(flag.values), "metavar": "|".join(flag.values)}
+            function = click.option(
+                *flag.names.split(),
+                option.term,
+                cls=Option,
+                heading=flag.heading,
+                help=flag.help,
+                callback=_CALLBACKS.get(option.key),
+                **form,
+            )(function)
+        return function
+
+    return add
 
 
-def command_options(function: _Function) -> _Function:
-    """Adds the options for a job's resources and environment, which `race` also accepts."""
-    return _add_options(function, _COMMAND_OPTIONS)
+def check_flags(subcommand: str, values: Mapping[str, object], *, is_command: bool) -> None:
+    """Checks a job's flags with the rules of a fleet file, so that errors name the flags.
+
+    Raises:
+        UsageError: flags conflict with each other or with the type of workload.
+        ConfigError: a value is invalid; MX1009 for the conflicts that `submit` gives this code.
+    """
+    options = options_of(subcommand)
+    process = process_table(values, options)
+    for conflict in conflicts(process, is_command=is_command, syntax="flag", options=options):
+        message = f"{FLAG_NAMES[conflict.key]} {conflict.text}"
+        if conflict.key == "confine":
+            message += "; modules are always sandboxed"
+        if subcommand == "submit" and not _is_usage_error(conflict):
+            raise ConfigError(message, code="MX1009", hint=conflict.hint)
+        raise click.UsageError(message)
+    check_values(process)
 
 
-def _add_options(
-    function: _Function, options: Sequence[Callable[[_Function], _Function]]
-) -> _Function:
-    for option in reversed(options):
-        function = option(function)
-    return function
+def _is_usage_error(conflict: Conflict) -> bool:
+    """Keeps the released code of each conflict: MX1019 for these, and MX1009 for the others."""
+    is_unconfined = conflict.key in {"dirs", "allow_hosts"} and conflict.rule == "requires"
+    return is_unconfined or conflict.key in {"confine", "folder", "urgency"}
+
+
+def check_values(process: Mapping[str, object]) -> None:
+    """Parses the values that do not depend on the node; raises `ConfigError` if one is invalid."""
+    readers = {key: read for key in process if (read := OPTIONS_BY_KEY[key].read)}
+    if readers:
+        from maxwell.config.table_reader import Source, Table
+
+        source = Source("command line", flags=FLAG_NAMES)
+        table = Table(process, source=source, path="", known=PROCESS_KEYS)
+        for key, read in readers.items():
+            read(table, key)
+
+
+def reject_with_fleet(context: click.Context, names: Collection[str]) -> None:
+    """Raises a usage error if the user set any of the parameters `names`, which are per process."""
+    given = [
+        "ARGS" if parameter.name == "args" else parameter.opts[0]
+        for parameter in context.command.params
+        if parameter.name in names
+        and (value := context.params[parameter.name]) is not False
+        and value not in (None, ())
+    ]
+    if given:
+        keys = {flag: key for key, flag in {**FLAG_NAMES, "args": "ARGS"}.items()}
+        settings = ", ".join(keys[flag] for flag in given if flag in keys)
+        advice = f"; set {settings} for each process in the file" if settings else ""
+        raise click.UsageError(f"{', '.join(given)} cannot be used with a fleet file{advice}")
 
 
 def read_variables(texts: Sequence[str], files: Sequence[str]) -> dict[str, str]:
@@ -174,6 +159,10 @@ def read_variables(texts: Sequence[str], files: Sequence[str]) -> dict[str, str]
     return variables | parse_variables(text for text in texts if "=" in text)
 
 
-def files_to_mask(files: Sequence[str]) -> tuple[str, ...]:
-    """Returns the real paths of the `--env-file` arguments that are regular files."""
-    return tuple(path for path in map(os.path.realpath, files) if os.path.isfile(path))
+def files_to_mask(files: Sequence[str], base: str | None = None) -> list[str]:
+    """Returns the real paths of the `--env-file` arguments that are regular files.
+
+    With `base`, they are relative to that directory, so that they also apply to a copy of it.
+    """
+    paths = [path for path in map(os.path.realpath, files) if os.path.isfile(path)]
+    return paths if base is None else [os.path.relpath(p, os.path.realpath(base)) for p in paths]

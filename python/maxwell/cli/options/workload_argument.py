@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from maxwell.cli.options.help_layout import Command
 from maxwell.errors import ModuleError
 
 if TYPE_CHECKING:
@@ -23,7 +24,7 @@ _HINT_WIDTH: Final = 50
 """Maximum length of a command quoted in a hint."""
 
 
-class TargetCommand(click.Command):
+class TargetCommand(Command):
     """A click command that records how many arguments follow `--`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:

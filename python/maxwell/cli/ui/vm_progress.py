@@ -74,7 +74,7 @@ def show_vm_preparation(node: SyncNode, work: Submission, settings: Settings) ->
 
 def _vms_of(work: Submission) -> set[tuple[str, bool]]:
     """Returns the `image` and `emulate` values of a submission's VMs."""
-    from maxwell.config.vm_options import requests_vm
+    from maxwell.config.job_rules import requests_vm
 
     processes = [work.process or {}]
     if work.fleet is not None:

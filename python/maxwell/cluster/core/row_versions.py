@@ -3,7 +3,7 @@
 A node drops unknown fields when it rewrites a row. Each job therefore gets the lowest schema
 version that can represent it at submission, and only nodes that support that version handle it.
 Version 1 nodes do not check versions, so later rows are wrapped in an envelope that they skip.
-Version 3 adds VMs.
+`maxwell.config.job_options` has the version that each job option requires.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from maxwell.cluster.core.state_schema import ROW_BYTES_MAX, SCHEMA_VERSION, JobRow, NodeRow
-from maxwell.config.vm_options import VM_KEYS
+from maxwell.config.job_options import JOB_OPTIONS
 
 _OVERHEAD_BYTES: Final = 1_024
 """Allowance for the envelope and the NATS headers."""
@@ -26,11 +26,6 @@ _V1_ROW_FIELDS: Final = frozenset({
 })  # fmt: skip
 _V1_SUBMISSION_FIELDS: Final = frozenset({
     "id", "process", "fleet", "files", "inputs", "folder", "attach", "carry",
-})  # fmt: skip
-_V1_PROCESS_KEYS: Final = frozenset({
-    "name", "account", "module", "command", "confine", "folder", "env_only", "spend_max", "args",
-    "env", "dirs", "stdin", "funds", "urgency", "bid_ppm", "horizon", "requests", "models",
-    "memory_max", "count", "start_after", "deadline", "top_up", "restart",
 })  # fmt: skip
 _V1_RESTARTS: Final = ("never", "lost", "always")
 
@@ -54,15 +49,13 @@ def with_required_schema(row: JobRow) -> JobRow:
     """Returns a new job's row with the lowest schema version that can represent it."""
     submission: dict[str, Any] = msgspec.json.decode(row.work or "{}")
     process: dict[str, object] = submission.get("process") or {}
-    if not process.keys().isdisjoint(VM_KEYS):
-        return replace(row, schema=3)
+    versions = [option.schema for option in JOB_OPTIONS if option.key in process]
     is_v1 = (
         msgspec.to_builtins(row).keys() <= _V1_ROW_FIELDS
         and submission.keys() <= _V1_SUBMISSION_FIELDS
-        and process.keys() <= _V1_PROCESS_KEYS
         and row.restart in _V1_RESTARTS
     )
-    return row if is_v1 else replace(row, schema=2)
+    return replace(row, schema=max([1 if is_v1 else 2, *versions]))
 
 
 def encode_row(row: NodeRow | JobRow) -> bytes:

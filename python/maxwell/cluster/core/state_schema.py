@@ -9,9 +9,10 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
+from maxwell.config.job_options import JOB_OPTIONS
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 
-SCHEMA_VERSION: Final = 3
+SCHEMA_VERSION: Final = max(3, *(option.schema for option in JOB_OPTIONS))
 """The newest row schema that this release supports; see `row_versions`."""
 ROW_BYTES_MAX: Final = 512 << 10
 """Size limit of a row, including a job's arguments and environment. NATS allows 1 MiB."""

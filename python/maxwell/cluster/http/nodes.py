@@ -101,7 +101,7 @@ class NodeHandlers:
             raise NodeError(
                 f"this node has not joined the cluster: node name {local_name} is already in use",
                 code="MX2030",
-                hint="choose another name with `maxwell up --as NAME`",
+                hint="choose another name with `maxwell up --name NAME`",
             )
 
     def _target_node(self, request: Request) -> str:

@@ -29,7 +29,7 @@ from maxwell.cluster.jobs.vms.images import image_digest, with_image_digest
 from maxwell.cluster.jobs.vms.portability import PINNED_WARNING, is_plain_vm, pin_reason
 from maxwell.config.batches import batch_names, is_member_name
 from maxwell.config.cores import check_cores
-from maxwell.config.vm_options import requests_vm
+from maxwell.config.job_rules import requests_vm
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.name_generator import NameGenerator
 from maxwell.errors import ConfigError, MaxwellError, VmError

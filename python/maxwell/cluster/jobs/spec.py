@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.cluster.jobs.error_boundary import encodable
+from maxwell.config.job_options import FILE_KEYS, JOB_OPTIONS
 from maxwell.daemon.http.validation import read_submission
 from maxwell.errors import ConfigError, MaxwellError
 from maxwell.module_resolver import resolve_file, resolve_module
@@ -21,8 +22,6 @@ if TYPE_CHECKING:
 
 DEFAULT_UMASK: Final = 0o022
 """The umask of a carried command. Job rows omit this value, so older nodes can still run them."""
-_PINNING_KEYS: Final = frozenset({"command", "dirs", "requests", "models", "folder"})
-"""Process settings that refer to local resources and so pin a process to its node."""
 _PORTABLE_REFERENCE: Final = re.compile(r"(samples|pypi):")
 """Prefixes of references that every node can resolve."""
 _CACHED: Final = "cache:"
@@ -33,16 +32,15 @@ def is_portable(submission: Submission) -> bool:
     process = submission.process
     if process is None or submission.attach or process.get("account", "") is None:
         return False
-    pinning_keys = _PINNING_KEYS - {"command", "folder"} if submission.carry else _PINNING_KEYS
-    references = [str(process.get(key, "")) for key in ("module", "stdin")]
-    return not process.keys() & pinning_keys and not any(
-        name.startswith(_CACHED) for name in references
-    )
+    pinning = ("always",) if submission.carry else ("always", "unless_carried")
+    if any(option.pins in pinning and option.key in process for option in JOB_OPTIONS):
+        return False
+    return not any(str(process.get(key, "")).startswith(_CACHED) for key in FILE_KEYS)
 
 
 def pending_uploads(submission: Submission) -> list[tuple[str, str]]:
     """Returns (setting, file name) pairs for referenced files that are not yet uploaded."""
-    references = [(key, (submission.process or {}).get(key)) for key in ("module", "stdin")]
+    references = [(key, (submission.process or {}).get(key)) for key in FILE_KEYS]
     return [
         (key, name)
         for key, name in references

@@ -86,7 +86,7 @@ class JobDirectories:
                 raise ConfigError(
                     f"{directory} exceeds the --carry limit of {size_text(FILE_BYTES_MAX)}",
                     code="MX2022",
-                    hint="choose a smaller directory with --folder",
+                    hint="choose a smaller directory with --workdir",
                 )
             digest, skipped = self._archive(directory, selection)
         except OSError as error:

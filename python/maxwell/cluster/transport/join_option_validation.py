@@ -30,7 +30,7 @@ def redact_url(url: str) -> str:
 
 
 def check_join(url: str, name: str) -> None:
-    """Validates the `--join` and `--as` options.
+    """Validates the `--join` and `--name` options.
 
     Raises:
         ConfigError: MX1000 if the URL, name or credentials are invalid, or nats-py is missing.
@@ -42,7 +42,7 @@ def check_join(url: str, name: str) -> None:
         )
     if name and _NAME.fullmatch(name) is None:
         raise ConfigError(
-            f"--as: invalid node name {name[:80]!r}",
+            f"--name: invalid node name {name[:80]!r}",
             hint="use 1 to 64 letters, digits, '_' or '-', starting with a letter or digit",
         )
     load_credentials()

@@ -17,7 +17,8 @@ from starlette.datastructures import Headers, MutableHeaders
 
 from maxwell.api.models import API
 from maxwell.api.state_dir import TOKEN_LENGTH_MAX
-from maxwell.config.vm_options import VM_KEYS, requests_vm
+from maxwell.config.job_options import FILE_KEYS, JOB_OPTIONS
+from maxwell.config.job_rules import requests_vm
 from maxwell.daemon.http.responses import error_response
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT, MakeGrant
 from maxwell.errors import ConfigError, GrantError, MaxwellError
@@ -42,21 +43,8 @@ _IS_GRANT_ONLY: Final[ContextVar[bool]] = ContextVar("guest", default=False)
 _BEARER: Final = "bearer "
 _ALLOWED_RESOURCES: Final = ("processes", "uploads", "grants", "vm")
 """API resources open to grant holders. The engine checks ownership within them."""
-_ALLOWED_PROCESS_KEYS: Final = {
-    *("name", "account", "module", "args", "env", "stdin", "funds", "urgency", "bid_ppm"),
-    *("horizon", "memory_max", "deadline", "top_up", "restart", "start_after", "energy_max"),
-    *("retries", "on_broke", "pause_reserve", "count", "parallel"),
-}
-"""Process settings allowed for a client whose only credential is a grant.
-
-None of them can refer to host resources, provided that files are uploaded.
-"""
-_ALLOWED_VM_KEYS: Final = {
-    *_ALLOWED_PROCESS_KEYS,
-    *VM_KEYS,
-    *("command", "confine", "cores", "spend_max", "allow_hosts"),
-}
-"""The same for a VM. `maxwell.daemon.services.tenants` applies the operator's limits."""
+_GRANTABLE_KEYS: Final = frozenset(option.key for option in JOB_OPTIONS if option.is_grantable)
+"""`maxwell.daemon.services.tenants` applies the operator's limits to their values."""
 _TENANT_UMASK: Final = 0o022
 """Replaces the client's umask, which would also apply to host processes."""
 _UNMODIFIED_RESPONSES: Final = (["logs"], ["directory"])
@@ -166,22 +154,20 @@ def check_submission(body: Submission) -> None:
             code="MX1009",
             hint=hint,
         )
-    if "command" not in process:
-        forbidden = sorted(process.keys() - _ALLOWED_PROCESS_KEYS)
-    elif requests_vm(process):
+    forbidden = sorted(process.keys() - _GRANTABLE_KEYS)
+    if "command" in process and not requests_vm(process):
+        forbidden = ["command"]  # The other settings would only obscure the cause.
+    elif "command" in process:
         fields = {"inputs": body.inputs, "masked_files": body.masked_files, "carry": body.carry}
-        forbidden = sorted(process.keys() - _ALLOWED_VM_KEYS)
         forbidden += [name for name, value in fields.items() if value]
         hint = "a grant's VM runs on the issuing node, and can use only the files that you upload"
-    else:
-        forbidden = ["command"]  # The other settings would only obscure the cause.
     if forbidden:
         raise ConfigError(
             f"settings not permitted when authenticating with a grant: {', '.join(forbidden)}",
             code="MX1009",
             hint=hint,
         )
-    for key in ("module", "stdin"):
+    for key in FILE_KEYS:
         name = process.get(key)
         is_sample = key == "module" and str(name).startswith("samples:")
         if name is not None and str(name) not in body.files and not is_sample:

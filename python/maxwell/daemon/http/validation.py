@@ -13,10 +13,11 @@ from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 import msgspec
 
-from maxwell.client.upload_selection import FILE_KEYS, RESOURCE_FILE_KEYS, tables_of
+from maxwell.client.upload_selection import RESOURCE_FILE_KEYS, tables_of
+from maxwell.config.job_options import FILE_KEYS
+from maxwell.config.job_rules import requests_vm
 from maxwell.config.schema import AccountConfig
 from maxwell.config.umask import UMASK_MAX, umask_hint, umask_warnings
-from maxwell.config.vm_options import requests_vm
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.rpc.messages import (
     DEFAULT_ACCOUNT,
@@ -138,7 +139,7 @@ def _check_directory(body: Submission) -> None:
         raise ConfigError(
             f"{'carry' if body.carry else 'folder'}: cannot be used with an uploaded directory",
             code="MX1009",
-            hint="omit it, or pass a directory on the node with --folder instead of uploading one",
+            hint="omit it, or pass a directory on the node with --workdir instead of uploading one",
         )
 
 

@@ -14,7 +14,7 @@ import msgspec
 
 from maxwell._native import ENGINE_VERSION, PRICE_TABLE_VERSION
 from maxwell.config.batches import INDEX_VARIABLE
-from maxwell.config.schema import TENANT_MEMORY_MAX_BYTES_DEFAULT
+from maxwell.config.schema import TENANT_MEMORY_MAX_BYTES_DEFAULT, ProcessConfig
 from maxwell.engine.core.receipt_hooks import Accounting
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.temp_dirs import encode_sorted_json
@@ -54,39 +54,12 @@ if TYPE_CHECKING:
     from maxwell.records.ledger_types import ProcessStatement
     from maxwell.records.run_directory import RunDirectory
 
-OPTIONAL_PROCESS_KEYS: Final = (
-    "command",
-    "confine",
-    "folder",
-    "env_only",
-    "spend_max_microusd",
-    "restart",
-    "energy_max_uj",
-    "default_budget_uj",
-    "has_unpaid_calls",
-    "parallel",
-    "pause_reserve_uj",
-    "allow_hosts",
-    "tty",
-    "model_servers",
-    "home_node",
-    "home_account",
-    "reserved_uj",
-    "holder",
-    "has_default_funds",
-    "job_id",
-    "result_streams",
-    "vm",
-    "image",
-    "emulate",
-    "is_tenant",
-    "guest_env",
-    "directory_id",
-    "guest_folder",
-)
-"""Newer process keys, omitted from the fleet hash when unset so old hashes stay valid."""
-LEGACY_PROCESS_VALUES: Final = {"retries": 3, "cores": 1, "on_broke": "kill", "umask": None}
-"""Newer process keys and their default values, which are omitted from the fleet hash."""
+FIRST_PROCESS_FIELDS: Final = frozenset({
+    "name", "account", "module", "args", "env", "dirs", "stdin", "funds_uj", "urgency_millis",
+    "bid_ppm", "horizon_uj", "rewards", "requests", "models", "memory_max_bytes", "count",
+    "start_after_ns", "deadline_ns", "top_up",
+})  # fmt: skip
+"""The fleet hash omits any other field that has its default value, so old hashes stay valid."""
 LEGACY_NODE_VALUES: Final = {
     "metering": "counted",
     "slice_ns": None,
@@ -358,6 +331,7 @@ def fleet_hash(fleet: FleetConfig) -> bytes:
     for model in plain["models"]:
         if not model["source"]:
             del model["source"]
+    defaults = msgspec.to_builtins(ProcessConfig(name="", account=""))
     for process in plain["processes"]:
         for directory in process["dirs"]:
             del directory["host"]
@@ -368,11 +342,8 @@ def fleet_hash(fleet: FleetConfig) -> bytes:
             process["env"] = [pair for pair in process["env"] if pair[0] != INDEX_VARIABLE]
         data = process.pop("stdin_data")
         process["stdin"] = process["stdin"] if data is None else data
-        for key, legacy_value in LEGACY_PROCESS_VALUES.items():
-            if process[key] == legacy_value:
-                del process[key]
-        for key in OPTIONAL_PROCESS_KEYS:
-            if not process[key] or process[key] == "never":
+        for key in process.keys() - FIRST_PROCESS_FIELDS:
+            if process[key] == defaults[key]:
                 del process[key]
     return sha256(encode_sorted_json(plain)).digest()
 

@@ -12,8 +12,8 @@ from functools import partial
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Final, Literal, TypeAlias
 
-from maxwell.config.cores import standalone_cores
-from maxwell.config.vm_options import VmOptions
+from maxwell.config.job_options import options_of
+from maxwell.config.job_rules import conflicts, process_table
 from maxwell.errors import ConfigError
 from maxwell.records.run_directory import RunDirectory
 from maxwell.runner.command import launch
@@ -21,7 +21,6 @@ from maxwell.runner.command import launch
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from maxwell.executor.confine.bubblewrap_sandbox import Confinement
     from maxwell.observe.report import Report
     from maxwell.records.run_metrics import ProcessRecord
 
@@ -82,12 +81,12 @@ def run(
 ) -> CompletedCommand:
     """Runs a command and charges its whole process tree to a budget.
 
-        done = maxwell.run(["python", "agent.py"], budget="50 J", capture_output=True, text=True)
+        done = maxwell.run(["python", "agent.py"], energy_max="50 J", capture_output=True)
         done.stdout, done.returncode, done.bill.energy_uj
 
     Args:
         args: the program and its arguments. No shell is used.
-        budget: the energy budget, such as `"50 J"`. Without `power` it defaults to `energy_max`,
+        budget: the run's budget, such as `"50 J"`. Without `power` it defaults to `energy_max`,
             else to 10 kJ with `spend_max`, else to 10 J, or 100 J for a VM.
         power: a power cap to use instead of a budget, such as `"10 W"`.
         duration: the time limit, such as `"75 s"`.
@@ -137,17 +136,17 @@ def run(
         VmError: the VM cannot be prepared, for example because QEMU or the image is missing.
         subprocess.CalledProcessError: `check` is set and the return code is not 0.
     """
+    # The sandbox gets `env` from the command's environment, and an empty image is the default one.
+    job = {**locals(), "env": None, "vm": vm or image is not None, "image": image or None}
+    process = process_table(job, options_of("run"))
     argv = tuple(os.fspath(word) for word in ([args] if isinstance(args, str) else args))
     if not argv:
         raise ConfigError(
             "no command specified",
             hint='pass a program and its arguments, such as maxwell.run(["python", "agent.py"])',
         )
-    is_vm = vm or emulate or image is not None
-    vm_options = VmOptions(True, image or "", emulate) if is_vm else None
-    confine = confine or is_vm
-    if (dirs or allow_hosts) and not confine:
-        raise ConfigError(f"{'dirs' if dirs else 'allow_hosts'} requires confine=True or vm=True")
+    for conflict in conflicts(process, is_command=True, syntax="python"):
+        raise ConfigError(f"{conflict.key} {conflict.text}")
     if capture_output:
         if stdout is not None or stderr is not None:
             raise ConfigError("capture_output cannot be used with stdout or stderr")
@@ -156,10 +155,8 @@ def run(
         if stdin is not None:
             raise ConfigError("input cannot be used with stdin")
         stdin = subprocess.PIPE
-    if cores is not None:
-        if cells is not None:
-            raise ConfigError("cores cannot be used with cells")
-        cells = standalone_cores(cores)
+    if cores is not None and cells is not None:
+        raise ConfigError("cores cannot be used with cells")
     node_settings = {
         "budget": budget,
         "power": power,
@@ -176,17 +173,10 @@ def run(
             launch.Command(
                 argv=argv,
                 node={key: value for key, value in node_settings.items() if value is not None},
-                name=name,
-                memory_max=memory_max,
-                spend_max=spend_max,
-                energy_max=energy_max,
-                confinement=_confinement(env, out) if confine else None,
-                vm=vm_options,
-                dirs=dirs,
-                allow_hosts=allow_hosts,
-                model_servers=model_servers,
+                process=process,
                 models=[models] if isinstance(models, str) else models,
                 environ=None if env is None else dict(env),
+                exposed_variables=tuple(env or ()),
                 cwd=None if cwd is None else os.fspath(cwd),
                 out=None if run_dir is None else run_dir.path,
             ),
@@ -202,13 +192,6 @@ def run(
     if check:
         done.check_returncode()
     return done
-
-
-def _confinement(env: Mapping[str, str] | None, out: str | os.PathLike[str] | None) -> Confinement:
-    from maxwell.executor.confine.bubblewrap_sandbox import Confinement
-
-    kept = () if out is None else (os.path.abspath(out),)
-    return Confinement(env=tuple(env or ()), kept=kept)
 
 
 def _encoded(data: str | bytes | None, codec: tuple[str, str] | None) -> bytes | None:

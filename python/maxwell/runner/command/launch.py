@@ -6,7 +6,7 @@ import os
 import signal
 import subprocess
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
+from maxwell.config.job_rules import is_enabled, requests_vm
 from maxwell.executor.handle import Streams, SupervisorHandle
 from maxwell.executor.program_check import check_program, exec_error
 from maxwell.runner.receipts import enable_receipts
 
 if TYPE_CHECKING:
-    from maxwell.config.vm_options import VmOptions  # noqa: TC004 - this record is never decoded
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.direct_engine import DirectEngine
-    from maxwell.executor.confine.bubblewrap_sandbox import Confinement  # noqa: TC004 - this record is never decoded
+    from maxwell.executor.confine.bubblewrap_sandbox import Confinement
     from maxwell.observe.report import Report
     from maxwell.records.run_metrics import RunRecord
 
@@ -31,39 +31,27 @@ OUTCOME_EXITS: Final = {"bankrupt": 120, "deadline": 124, "out_of_memory": 137, 
 
 
 class Command(msgspec.Struct, frozen=True, kw_only=True):
-    """A command and its limits.
+    """A command and its options.
 
     Attributes:
         argv: the program and its arguments.
+        process: its job options, as keys of `[[process]]`.
         node: `[node]` settings: `budget` or `power`, `duration`, `cells`.
-        name: the process name; defaults to the program name.
-        memory_max: the memory limit, such as `512 MiB`.
-        spend_max: the cost limit for model calls, such as `0.50 USD`.
-        energy_max: the limit on all energy charges, such as `100 kJ`.
-        confinement: sandbox options, or None for no sandbox.
-        vm: the VM's options, or None to run on the host. Requires `confinement`.
-        dirs: additional directories in the sandbox, as in a fleet file.
-        allow_hosts: hosts that the sandbox may connect to.
-        model_servers: addresses of local model servers to meter.
         models: transformers to serve, each as `[NAME=]MODEL`.
         environ: the environment; inherited by default.
+        exposed_variables: the names of the variables that a sandbox receives.
+        masked_files: files with API keys that a sandbox must not see.
         cwd: the working directory; inherited by default.
         out: an existing output directory, or None to write no files.
     """
 
     argv: tuple[str, ...]
+    process: dict[str, object]
     node: dict[str, object]
-    name: str | None = None
-    memory_max: str | None = None
-    spend_max: str | None = None
-    energy_max: str | None = None
-    confinement: Confinement | None = None
-    vm: VmOptions | None = None
-    dirs: Sequence[str] | Mapping[str, str] = ()
-    allow_hosts: Sequence[str] = ()
-    model_servers: Sequence[str] = ()
     models: Sequence[str] = ()
     environ: dict[str, str] | None = None
+    exposed_variables: tuple[str, ...] = ()
+    masked_files: tuple[str, ...] = ()
     cwd: str | None = None
     out: Path | None = None
 
@@ -108,8 +96,11 @@ def run_command(
     """
     environ = os.environ if command.environ is None else command.environ
     # A VM looks the program up in its image, and a sandbox provides `maxwell guest` itself.
-    is_provided = command.confinement is not None and command.argv[:2] == ("maxwell", "guest")
-    if command.vm is None and not is_provided:
+    is_provided = is_enabled(command.process, "confine") and command.argv[:2] == (
+        "maxwell",
+        "guest",
+    )
+    if not (requests_vm(command.process) or is_provided):
         check_program(command.argv[0], environ, command.cwd)
     with ExitStack() as stack:
         # Start the supervisor first, so that its startup overlaps with the setup below.
@@ -120,40 +111,27 @@ def run_command(
         if pipes is not None:
             stack.callback(pipes.close)
         stack.callback(supervisor.close)
-        from maxwell.config.sandbox import parse_sandbox_options
+        from maxwell.config.single_command import single_command
         from maxwell.engine.core.journal import Journal
         from maxwell.engine.direct_engine import DirectEngine
         from maxwell.engine.drivers.process.direct_driver import DirectCommand
-        from maxwell.engine.drivers.process.single_command_fleet import (
-            command_fleet,
-            with_models,
-        )
         from maxwell.observe.report import Report
 
-        dirs, allow_hosts = parse_sandbox_options(command.dirs, command.allow_hosts)
-        fleet = command_fleet(
-            command.argv,
-            node=command.node,
-            name=command.name,
-            memory_max=command.memory_max,
-            spend_max=command.spend_max,
-            energy_max=command.energy_max,
-            confine=command.confinement is not None,
-            dirs=dirs,
-            allow_hosts=allow_hosts,
-            model_servers=tuple(command.model_servers),
-            cwd=command.cwd,
-            vm=command.vm,
+        fleet, cores = single_command(
+            command.argv, process=command.process, node=command.node, cwd=command.cwd
         )
+        (spec,) = fleet.processes
         if command.models:
+            from maxwell.engine.drivers.process.served_transformers import with_models
+
             fleet = with_models(fleet, command.models, on_progress)
         journal = Journal(command.out, None, None, on_start=on_start)
         if on_progress is not None:
             journal.on_progress = on_progress
         enable_receipts(journal, command.out)
         stack.callback(journal.close)
-        cores = fleet.node.cells if "cells" in command.node else None
-        direct = DirectCommand(supervisor, environ, command.cwd, command.confinement, cores)
+        confinement = _confinement(command) if spec.confine else None
+        direct = DirectCommand(supervisor, environ, command.cwd, confinement, cores)
         engine = DirectEngine(stack, fleet, journal, direct)
         if in_foreground:
             from maxwell.executor.terminal import Foreground
@@ -168,13 +146,20 @@ def run_command(
             raise exec_error(command.argv[0], monitor.exec_errno, environ)
         seal = None if journal.receipts is None else journal.receipts.write_summary
         status = monitor.returncode if monitor.returncode is not None else -signal.SIGKILL
-        if command.vm is not None and record.processes[0].outcome == "trapped":
+        if spec.vm and record.processes[0].outcome == "trapped":
             status = record.processes[0].exit_code or status
         return CommandResult(
             report=Report(record, run_dir=command.out, seal=seal),
             returncode=OUTCOME_EXITS.get(record.processes[0].outcome, status),
             output=(None, None) if pipes is None else pipes.close(),
         )
+
+
+def _confinement(command: Command) -> Confinement:
+    from maxwell.executor.confine.bubblewrap_sandbox import Confinement
+
+    kept = () if command.out is None else (os.path.abspath(command.out),)
+    return Confinement(env=command.exposed_variables, kept=kept, env_files=command.masked_files)
 
 
 def _run_to_exit(engine: DirectEngine, cancelled: threading.Event | None) -> RunRecord:

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from maxwell.cluster.jobs.file_transfer import IMAGES_PATH, UNREACHABLE
 from maxwell.cluster.jobs.vms.download import download, require_space
-from maxwell.config.vm_options import requests_vm
+from maxwell.config.job_rules import requests_vm
 from maxwell.errors import MaxwellError, NodeError, VmError
 from maxwell.vm.images import store
 from maxwell.vm.images.names import DEFAULT_NAME

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from maxwell.cluster.jobs.spec import is_portable
-from maxwell.config.vm_options import requests_vm
+from maxwell.config.job_rules import requests_vm
 from maxwell.gateway.bypass_detection import provider_variables
 from maxwell.util.host_port import parse_allowlist
 from maxwell.util.ip_classification import is_loopback
@@ -48,7 +48,7 @@ def pin_reason(submission: Submission, config: ProcessConfig) -> str:
         "it restarts forever; with --carry, results arrive only when it is killed": (
             config.restart == "always"
         ),
-        "it uses --on-broke pause; with --carry, a node restart would end the pause": (
+        "it uses --on-exhausted pause; with --carry, a node restart would end the pause": (
             config.on_broke == "pause"
         ),
         "it uses this node's resources": not is_portable(replace(submission, carry=True)),

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, ClassVar, NamedTuple
 from maxwell.config.schema import COMMAND_MEMORY_MAX_BYTES
 from maxwell.engine.core.driver import Driver
 from maxwell.engine.drivers.process.model_call_warnings import start_warnings
-from maxwell.engine.drivers.process.single_command_fleet import admitted_program
+from maxwell.engine.drivers.process.program_digest import admitted_program
 from maxwell.engine.drivers.process.state_machine import CommandMonitor
 from maxwell.executor.guest_environment import API_VARIABLE, REPORT_VARIABLE
 from maxwell.executor.handle import chosen_meter

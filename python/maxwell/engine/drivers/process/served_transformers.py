@@ -26,12 +26,33 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
     from pathlib import Path
 
+    from maxwell.config.schema import FleetConfig
+
 MODELS_MAX: Final = 16
 """The limit for a standalone command, which may have to import each model before it starts."""
 _NODE_WORKERS_MIN: Final = 4
 _WORKERS_PER_CELL: Final = 2
 """More workers would use more memory without finishing calls sooner."""
 _ALIAS: Final = re.compile(r"([\w.:@-]+(?:/[\w.:@-]+)?)=(.+)", re.ASCII)
+
+
+def with_models(
+    fleet: FleetConfig, options: Sequence[str], progress: Callable[[str], None] | None
+) -> FleetConfig:
+    """Adds the transformers of `[NAME=]MODEL` options to the result of `single_command`.
+
+    Raises:
+        MaxwellError: the command has a power cap, or a model cannot be resolved.
+    """
+    if fleet.node.power_mw is not None:
+        raise ConfigError(
+            "--model cannot be combined with --power, which cannot throttle a model's CPU time",
+            code="MX1750",
+            hint="use --energy-max, or a fleet file in which an account pays for the calls",
+        )
+    models = resolve_models(options, progress)
+    process = replace(fleet.processes[0], models=tuple(m.name for m in models))
+    return replace(fleet, models=models, processes=(process,))
 
 
 def resolve_models(
@@ -73,7 +94,7 @@ def _invalid(message: str) -> ConfigError:
         message,
         code="MX1750",
         hint="pass a transformer as [NAME=]MODEL, where MODEL is hf:OWNER/NAME, a checkpoint "
-        "directory, or a name or digest from `maxwell model list`",
+        "directory, or a name or digest from `maxwell model ls`",
     )
 
 

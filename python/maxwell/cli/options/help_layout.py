@@ -1,0 +1,68 @@
+"""Click options with a help heading and hidden aliases, and the command class that lists them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from click.shell_completion import CompletionItem
+
+OTHER_HEADING: Final = "Options"
+
+
+class Option(click.Option):
+    """An option whose names after the first are aliases, which work but are never shown."""
+
+    def __init__(
+        self,
+        param_decls: Sequence[str],
+        *,
+        heading: str = OTHER_HEADING,
+        **attributes: Any,  # noqa: ANN401 - the arguments of `click.Option`
+    ) -> None:
+        super().__init__(param_decls, **attributes)
+        self.heading: Final = heading
+
+    def get_help_record(self, ctx: click.Context) -> tuple[str, str] | None:
+        record = super().get_help_record(ctx)
+        if record is None:
+            return None
+        usage = self.opts[0] if self.is_flag else f"{self.opts[0]} {record[0].split()[-1]}"
+        return usage, record[1]
+
+    def get_error_hint(self, ctx: click.Context | None) -> str:
+        del ctx
+        return f"'{self.opts[0]}'"
+
+
+class Command(click.Command):
+    """A command that groups its options under `headings`, and completes no aliases."""
+
+    def __init__(
+        self,
+        *args: Any,  # noqa: ANN401 - the arguments of `click.Command`
+        headings: Sequence[str] = (),
+        **attributes: Any,  # noqa: ANN401
+    ) -> None:
+        super().__init__(*args, **attributes)
+        self._headings = (*headings, OTHER_HEADING)
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        sections: dict[str, list[tuple[str, str]]] = {heading: [] for heading in self._headings}
+        for parameter in self.get_params(ctx):
+            if isinstance(parameter, click.Option) and (record := parameter.get_help_record(ctx)):
+                heading = parameter.heading if isinstance(parameter, Option) else OTHER_HEADING
+                sections[heading].append(record)
+        for heading, records in sections.items():
+            if records:
+                with formatter.section(heading):
+                    formatter.write_dl(records)
+
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
+        aliases = {name for p in self.params if isinstance(p, Option) for name in p.opts[1:]}
+        items = super().shell_complete(ctx, incomplete)
+        return [item for item in items if item.value not in aliases]

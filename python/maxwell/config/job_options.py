@@ -1,0 +1,312 @@
+"""The table of job options: the keys of `[[process]]`, their flags and their rules.
+
+Every interface takes its options from `JOB_OPTIONS`, builds a `[[process]]` table and passes it to
+`maxwell.config.processes.read_process`. `--help` imports this module, so it must stay light.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+
+from maxwell.config.model_servers import read_model_servers
+from maxwell.config.sandbox import read_allow_hosts
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from maxwell.config.table_reader import Table
+
+RESTARTS: Final = ("never", "lost", "on-failure", "always")
+ON_BROKE: Final = ("kill", "pause")
+RETRIES_MAX: Final = 1_000
+
+LIMITS: Final = "Limits"
+ENVIRONMENT: Final = "Environment"
+ISOLATION: Final = "Isolation"
+MODELS: Final = "Models and rewards"
+FUNDING: Final = "Funds and bids"
+BATCHES: Final = "Batches and restarts"
+HEADINGS: Final = (LIMITS, ENVIRONMENT, ISOLATION, MODELS, FUNDING, BATCHES)
+
+
+class Flag(NamedTuple):
+    """The command-line form of a job option."""
+
+    names: str
+    """The flag, followed by its hidden aliases."""
+    metavar: str | None
+    """The placeholder for its value; None for a switch."""
+    heading: str
+    subcommands: str
+    """The subcommands that accept it."""
+    help: str
+    repeats: bool = False
+    values: tuple[str, ...] | Literal["text", "count", "index", "fraction", "number"] = "text"
+    """The type of its value, or its choices. A count starts at 1 and an index at 0."""
+
+    @property
+    def name(self) -> str:
+        return self.names.split()[0]
+
+
+@dataclass(frozen=True)
+class JobOption:
+    """One key of `[[process]]`."""
+
+    key: str
+    schema: int
+    """The lowest version of a cluster's job rows that can hold it. Older nodes skip such jobs."""
+    read: Callable[[Table, str], object] | None = None
+    """Parses the key if it is set. None if `read_process` has to combine it with other keys."""
+    field: str = ""
+    """The field of `ProcessConfig` that `read` fills, if it is not named like the key."""
+    keyword: str = ""
+    """Its name in the Python API, if that differs from the key."""
+    flag: Flag | None = None
+    workload: Literal["command", "module"] | None = None
+    """The only type of workload that it applies to."""
+    requires: tuple[str, str | bool | None] | None = None
+    """Another key and the value that it must have; None stands for any value."""
+    implies: str = ""
+    """A key that it sets to true."""
+    excludes: str = ""
+    hint: str | None = None
+    """Advice for a fleet file that also sets the excluded key."""
+    is_grantable: bool = False
+    """Whether a client with only a grant may set it. It must not reach the host's resources."""
+    pins: Literal["never", "unless_carried", "always"] = "never"
+    """When it refers to resources of the submitter's node, so that no other can run the job."""
+    is_file: bool = False
+    """Whether it names a file that is uploaded for a remote node."""
+
+    @property
+    def term(self) -> str:
+        """Its name as a keyword argument, in the Python API and in subcommands."""
+        return self.keyword or self.key
+
+
+def _switch(table: Table, key: str) -> bool:
+    return table.boolean(key, default=False)
+
+
+def _texts(table: Table, key: str) -> tuple[str, ...]:
+    return table.texts(key)
+
+
+def _positive_energy(table: Table, key: str) -> int | None:
+    return table.energy_uj(key, default=None, minimum=1)
+
+
+JOB_OPTIONS: Final = (
+    JobOption(
+        "name", schema=1, is_grantable=True,
+        flag=Flag("--name", "NAME", ENVIRONMENT, "run submit",
+            "Name of the process.  [default: derived from the program name]"),
+    ),
+    JobOption("module", schema=1, workload="module", is_grantable=True, is_file=True),
+    JobOption("args", schema=1, read=_texts, workload="module", is_grantable=True),
+    JobOption("command", schema=1, read=_texts, is_grantable=True, pins="unless_carried"),
+    JobOption(
+        "energy_max", schema=2, read=_positive_energy, field="energy_max_uj", is_grantable=True,
+        flag=Flag("--energy-max", "ENERGY", LIMITS, "run submit race",
+            "Lifetime limit on everything one job pays for, model calls included, such as 100kJ."),
+    ),
+    JobOption(
+        "spend_max", schema=1, read=lambda table, key: table.cost_microusd(key),
+        field="spend_max_microusd", workload="command", is_grantable=True,
+        flag=Flag("--spend-max", "COST", LIMITS, "run submit",
+            "Lifetime limit on the cost of a command's model calls, such as 0.50USD."),
+    ),
+    JobOption(
+        "deadline", schema=1, field="deadline_ns", is_grantable=True,
+        read=lambda table, key: table.duration_ns(key, default=None, minimum=1),
+        flag=Flag("--timeout --deadline", "TIME", LIMITS, "submit",
+            "Time limit for the process, such as 75s."),
+    ),
+    JobOption(
+        "memory_max", schema=1, is_grantable=True,
+        flag=Flag("--memory-max", "SIZE", LIMITS, "run submit race",
+            "Memory limit, such as 64MiB."),
+    ),
+    JobOption(
+        "cores", schema=2, workload="command", is_grantable=True,
+        flag=Flag("--cores", "N|all", LIMITS, "run submit race",
+            "Number of CPU cores that a command may use.  [default: all for `run`, otherwise 1]"),
+    ),
+    JobOption(
+        "env", schema=1, is_grantable=True,
+        flag=Flag("--env", "NAME=VALUE", ENVIRONMENT, "run submit race",
+            "Set an environment variable. NAME alone passes its current value to a module or a "
+            "sandboxed command.", repeats=True),
+    ),
+    JobOption(
+        "env_file", schema=2, keyword="env_files",
+        flag=Flag("--env-file", "FILE", ENVIRONMENT, "run submit race",
+            "Read variables from a file such as .env; --env overrides them.", repeats=True),
+    ),
+    JobOption("env_only", schema=1, read=_switch, workload="command"),
+    JobOption(
+        "folder", schema=1, keyword="cwd", workload="command", pins="unless_carried",
+        flag=Flag("--workdir --folder", "DIR", ENVIRONMENT, "submit",
+            "Working directory of a command. Required for a remote node, except with --vm. With "
+            "a grant, it is a local directory to upload.  [default: the current directory]"),
+    ),
+    JobOption(
+        "stdin", schema=1, is_grantable=True, is_file=True,
+        flag=Flag("--input", "FILE[:GUEST]", ENVIRONMENT, "submit",
+            "File to use as standard input. With :GUEST, make the file available to a module at "
+            "that path instead, such as x.txt:/data/x.txt.", repeats=True),
+    ),
+    JobOption("umask", schema=2, workload="command"),
+    JobOption(
+        "tty", schema=2, read=_switch, workload="command", excludes="vm",
+        hint="remove tty; for Python, set PYTHONUNBUFFERED=1 in env",
+    ),
+    JobOption(
+        "confine", schema=1, workload="command", is_grantable=True,
+        flag=Flag("--confine", None, ISOLATION, "run submit race",
+            "Run a command in a sandbox that exposes only the working and system directories, and "
+            "blocks network access except model calls. SCRIPT.py is always sandboxed."),
+    ),
+    JobOption(
+        "vm", schema=3, workload="command", implies="confine", is_grantable=True,
+        flag=Flag("--vm", None, ISOLATION, "run submit",
+            "Run a command or script in a microVM with its own kernel, and the restrictions of "
+            "--confine. The program must exist in the image. The default limits are 1 core and "
+            "512MiB."),
+    ),
+    JobOption(
+        "image", schema=3, workload="command", implies="vm", is_grantable=True,
+        flag=Flag("--image", "IMAGE", ISOLATION, "run submit",
+            "Name or digest of the VM's image, from `maxwell image ls`. Implies --vm.  [default: "
+            "Debian with Python, built on first use]"),
+    ),
+    JobOption(
+        "emulate", schema=3, read=_switch, workload="command", implies="vm", is_grantable=True,
+        flag=Flag("--emulate", None, ISOLATION, "run submit",
+            "Use emulation even if KVM works, which is slow and isolates less. Implies --vm."),
+    ),
+    JobOption(
+        "dirs", schema=1, requires=("confine", True), pins="always",
+        flag=Flag("--dir", "HOST[:GUEST][:ro]", ISOLATION, "run submit race",
+            "Mount a host directory for a module or a confined command; :ro makes it read-only. "
+            "For a command, GUEST defaults to the host path.", repeats=True),
+    ),
+    JobOption(
+        "allow_hosts", schema=2, read=read_allow_hosts, workload="command",
+        requires=("confine", True), is_grantable=True,
+        flag=Flag("--allow-host", "NAME[:PORT]", ISOLATION, "run submit race",
+            "Allow a confined command to connect to this host through an HTTP proxy. The default "
+            "ports are 80 and 443.", repeats=True),
+    ),
+    JobOption(
+        "requests", schema=1, read=_texts, workload="module", pins="always",
+        flag=Flag("--request", "NAME", ISOLATION, "submit",
+            "Allow a module to use this outbound request rule from the node's configuration.",
+            repeats=True),
+    ),
+    JobOption(
+        "models", schema=1, read=_texts, pins="always",
+        flag=Flag("--model", "NAME", MODELS, "submit",
+            "Allow the job to call this model from the node's configuration. A command calls a "
+            "transformer through the OpenAI API.", repeats=True),
+    ),
+    JobOption(
+        "model_servers", schema=2, read=read_model_servers, workload="command",
+        flag=Flag("--model-server", "ADDRESS", MODELS, "run submit race",
+            "Charge a command for the CPU time that this local model server, such as "
+            "localhost:8080, uses during its calls. The server's models then need no tariff.",
+            repeats=True),
+    ),
+    JobOption(
+        "rewards", schema=2, read=_texts,
+        flag=Flag("--reward", "NAME", MODELS, "submit",
+            "Allow the job to earn this reward from the node's configuration.", repeats=True),
+    ),
+    JobOption(
+        "account", schema=1, is_grantable=True,
+        flag=Flag("--account", "NAME", FUNDING, "submit",
+            "Account that pays for the job.  [default: the `default` account]"),
+    ),
+    JobOption(
+        "funds", schema=1, read=lambda table, key: table.energy_uj(key, default=None),
+        field="funds_uj", is_grantable=True,
+        flag=Flag("--funds --budget", "ENERGY", FUNDING, "submit",
+            "Initial balance, such as 5J. Does not limit model calls.  [default: 20J, refilled up "
+            "to --energy-max, or up to 10kJ with --spend-max]"),
+    ),
+    JobOption(
+        "top_up", schema=1, read=_switch, is_grantable=True,
+        flag=Flag("--top-up", None, FUNDING, "submit",
+            "Refill the process's balance from its account."),
+    ),
+    JobOption(
+        "on_broke", schema=2, is_grantable=True,
+        read=lambda table, key: table.choice(key, ON_BROKE, default="kill"),
+        flag=Flag("--on-exhausted --on-broke", "ACTION", FUNDING, "submit",
+            "Kill the job when it runs out of credits, or pause it until `maxwell fund`.  "
+            "[default: kill]", values=ON_BROKE),
+    ),
+    JobOption(
+        "pause_reserve", schema=2, read=_positive_energy, field="pause_reserve_uj",
+        requires=("on_broke", "pause"), is_grantable=True,
+        flag=Flag("--pause-reserve", "ENERGY", FUNDING, "submit",
+            "Part of the job's funds to set aside for rent while it is paused.  [default: 10 "
+            "minutes of rent, between 10% and 50% of the funds]"),
+    ),
+    JobOption(
+        "urgency", schema=1, read=lambda table, key: table.ratio(key, default=0, scale=1_000),
+        field="urgency_millis", excludes="bid_ppm", is_grantable=True,
+        hint="set either urgency for automatic bidding or bid_ppm for a fixed bid",
+        flag=Flag("--urgency", "0..1", FUNDING, "submit",
+            "Urgency of the automatic bid, which is urgency × balance / horizon.  [default: 0.5]",
+            values="fraction"),
+    ),
+    JobOption(
+        "bid_ppm", schema=1, keyword="bid", is_grantable=True,
+        read=lambda table, key: table.integer(key, default=1, minimum=1, maximum=2**53),
+        flag=Flag("--bid", "PRICE", FUNDING, "submit",
+            "Fixed bid in credits per microjoule, such as 1.5.", values="number"),
+    ),
+    JobOption("horizon", schema=1, read=_positive_energy, field="horizon_uj", is_grantable=True),
+    JobOption(
+        "start_after", schema=1, read=lambda table, key: table.duration_ns(key, default=0),
+        field="start_after_ns", is_grantable=True,
+    ),
+    JobOption(
+        "count", schema=1, is_grantable=True,
+        flag=Flag("--count", "N", BATCHES, "submit",
+            "Run a batch of N jobs, NAME-1 to NAME-N, each with its number in MAXWELL_INDEX. "
+            "Funds and limits apply to each job.", values="count"),
+    ),
+    JobOption(
+        "parallel", schema=2, requires=("count", None), is_grantable=True,
+        flag=Flag("--parallel", "N", BATCHES, "submit",
+            "Run at most N jobs of the batch at once and queue the rest.  [default: all, up to "
+            "1024]", values="count"),
+    ),
+    JobOption(
+        "restart", schema=1, is_grantable=True,
+        read=lambda table, key: table.choice(key, RESTARTS, default="never"),
+        flag=Flag("--restart", "POLICY", BATCHES, "submit",
+            "Restart policy: never, when the process is lost to a worker or node failure, when "
+            "it fails, or whenever it exits.  [default: never]", values=RESTARTS),
+    ),
+    JobOption(
+        "retries", schema=2, requires=("restart", "on-failure"), is_grantable=True,
+        read=lambda table, key: table.integer(key, default=0, minimum=0, maximum=RETRIES_MAX),
+        flag=Flag("--retries", "N", BATCHES, "submit",
+            "Maximum number of restarts with --restart on-failure.  [default: 3]", values="index"),
+    ),
+)  # fmt: skip
+
+OPTIONS_BY_KEY: Final = {option.key: option for option in JOB_OPTIONS}
+PROCESS_KEYS: Final = tuple(OPTIONS_BY_KEY)
+FILE_KEYS: Final = tuple(option.key for option in JOB_OPTIONS if option.is_file)
+FLAG_NAMES: Final = {option.key: option.flag.name for option in JOB_OPTIONS if option.flag}
+
+
+def options_of(subcommand: str) -> tuple[JobOption, ...]:
+    """Returns the options that a subcommand has flags for."""
+    return tuple(o for o in JOB_OPTIONS if o.flag and subcommand in o.flag.subcommands.split())

@@ -1,0 +1,176 @@
+"""Every interface gets its job options, their rules and their permissions from one table."""
+
+import inspect
+import json
+import os
+import re
+from pathlib import Path
+from typing import get_args
+
+import click
+import pytest
+
+import maxwell
+from maxwell.cli.app import program
+from maxwell.client.submission import Terms, submission
+from maxwell.config import ProcessConfig, parse_fleet
+from maxwell.config.job_options import (
+    JOB_OPTIONS,
+    ON_BROKE,
+    OPTIONS_BY_KEY,
+    RESTARTS,
+    options_of,
+)
+from maxwell.config.job_rules import conflicts
+from maxwell.config.schema import OnBroke, Restart
+from maxwell.config.single_command import single_command
+from maxwell.errors import ConfigError
+
+CLIENT_SIDE = {"env_files"}
+"""The command line reads these files itself, and passes their variables in `env`."""
+
+
+def keys_with(is_selected):
+    return {option.key for option in JOB_OPTIONS if is_selected(option)}
+
+
+def subcommand(*words):
+    command = program
+    for word in words:
+        command = command.get_command(click.Context(command), word)
+    return command
+
+
+def test_rows_name_existing_keys_and_fields():
+    assert len(OPTIONS_BY_KEY) == len(JOB_OPTIONS)
+    for option in JOB_OPTIONS:
+        others = {option.implies, option.excludes, (option.requires or ("",))[0]}
+        assert others - {""} <= OPTIONS_BY_KEY.keys(), option.key
+        if option.read:
+            assert (option.field or option.key) in ProcessConfig.__struct_fields__
+    assert (get_args(Restart), get_args(OnBroke)) == (RESTARTS, ON_BROKE)
+
+
+def test_public_types_have_every_flag():
+    def terms(name):
+        return {option.term for option in options_of(name)} - CLIENT_SIDE
+
+    assert terms("submit") | terms("race") <= Terms.__optional_keys__
+    assert terms("run") <= inspect.signature(maxwell.run).parameters.keys()
+
+
+def test_manual_lists_every_key():
+    text = (Path(__file__).parents[2] / "docs/reference/fleet-file.md").read_text()
+    section = text.split("## `[[process]]`")[1].split("\n#")[0]
+    assert set(re.findall(r"(?m)^\| `(\w+)` \|", section)) == OPTIONS_BY_KEY.keys()
+
+
+def test_grant_holders_cannot_refer_to_the_host():
+    assert keys_with(lambda option: not option.is_grantable) >= {
+        "dirs", "folder", "env_file", "env_only", "umask", "tty", "model_servers", "models",
+        "requests", "rewards",
+    }  # fmt: skip
+
+
+def test_released_row_schemas_gain_no_keys():
+    assert keys_with(lambda option: option.schema == 1) == {
+        "name", "account", "module", "command", "confine", "folder", "env_only", "spend_max",
+        "args", "env", "dirs", "stdin", "funds", "urgency", "bid_ppm", "horizon", "requests",
+        "models", "memory_max", "count", "start_after", "deadline", "top_up", "restart",
+    }  # fmt: skip
+    assert keys_with(lambda option: option.schema == 2) == {
+        "energy_max", "cores", "env_file", "umask", "tty", "allow_hosts", "model_servers",
+        "rewards", "on_broke", "pause_reserve", "parallel", "retries",
+    }  # fmt: skip
+    assert keys_with(lambda option: option.schema == 3) == {"vm", "image", "emulate"}
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [
+        {"energy_max": "7 J", "spend_max": "0.07 USD", "memory_max": "64 MiB"},
+        {"confine": True, "dirs": ["/usr:/mounted:ro"], "allow_hosts": ["example.org"]},
+        {"image": "other", "emulate": True, "allow_hosts": ["example.org"]},
+        {"model_servers": ["localhost:8080"]},
+    ],
+    ids=json.dumps,
+)
+def test_run_submit_and_fleet_file_agree(keys, tmp_path):
+    def parsed(process):
+        return parse_fleet({"process": [{"name": "true", **process}]}, tmp_path).processes[0]
+
+    configs = [
+        parsed({"command": ["true"], **keys}),
+        parsed(submission(["true"], {**keys, "env": {}}).process),
+        single_command(["true"], process=keys, node={})[0].processes[0],
+    ]
+    fields = {option.field or option.key for option in options_of("run")}
+    fields = fields & set(ProcessConfig.__struct_fields__) | {"memory_max_bytes"}
+    first, *others = ({field: getattr(config, field) for field in fields} for config in configs)
+    assert others == [first, first]
+    assert configs[0] != parsed({"command": ["true"]})
+
+
+@pytest.mark.parametrize(
+    ("syntax", "text"),
+    [
+        ("file", "requires confine = true or vm = true"),
+        ("flag", "requires --confine or --vm"),
+        ("python", "requires confine=True or vm=True"),
+    ],
+)
+def test_prerequisites_use_the_callers_syntax(syntax, text):
+    process = {"allow_hosts": ["example.org"]}
+    assert [c.text for c in conflicts(process, is_command=True, syntax=syntax)] == [text]
+    for key, value in (("confine", True), ("vm", True), ("image", "other"), ("emulate", True)):
+        assert not list(conflicts({**process, key: value}, is_command=True, syntax=syntax))
+
+
+def test_standalone_command_is_not_limited_like_a_fleet_file():
+    argv = ["ls", os.fsdecode(b"caf\xe9"), "x" * 100_000, *map(str, range(10_000))]
+    fleet, cores = single_command(argv, process={"name": "my job", "memory_max": "0 B"}, node={})
+    (spec,) = fleet.processes
+    assert (spec.command, spec.name, cores) == (tuple(argv), "my job", None)
+    assert spec.memory_max_bytes > 1 << 60
+    fleet, cores = single_command(["ls"], process={"memory_max": "8 KiB", "cores": 1}, node={})
+    assert (fleet.processes[0].memory_max_bytes, cores) == (8192, 1)
+
+
+def test_invalid_value_names_its_flag():
+    with pytest.raises(ConfigError, match=r"^--energy-max: must be above zero"):
+        single_command(["true"], process={"energy_max": "0 J"}, node={})
+
+
+ALIASES = [
+    ("submit", "--funds", "--budget"),
+    ("submit", "--timeout", "--deadline"),
+    ("submit", "--workdir", "--folder"),
+    ("submit", "--on-exhausted", "--on-broke"),
+    ("run", "--timeout", "--duration"),
+    ("race", "--timeout", "--duration"),
+    ("race", "--workdir", "--folder"),
+    ("up", "--name", "--as"),
+    ("up", "--no-web-ui", "--no-page"),
+    ("up", "--print-unit", "--unit"),
+    ("up", "--print-dashboard", "--board"),
+]
+
+
+@pytest.mark.parametrize(("name", "flag", "alias"), ALIASES)
+def test_old_flag_is_a_hidden_alias(name, flag, alias):
+    command = subcommand(name)
+    context = click.Context(command, info_name=name)
+    assert [flag, alias] in [parameter.opts for parameter in command.params]
+    for shown in (
+        re.findall(r"--[\w-]+", command.get_help(context)),
+        [item.value for item in command.shell_complete(context, "--")],
+    ):
+        assert flag in shown
+        assert alias not in shown
+
+
+def test_old_subcommand_is_a_hidden_alias():
+    assert subcommand("mint") is subcommand("account", "supply")
+    assert "mint" not in program.list_commands(click.Context(program))
+    old, new = subcommand("model", "list"), subcommand("model", "ls")
+    assert (old.callback, old.hidden, new.hidden) == (new.callback, True, False)
