@@ -209,6 +209,16 @@ def test_write_error_keeps_the_old_file_and_deletes_nothing(work):
     assert read_tree(work) == TREE | {"a": "retried", "c": "fits"}
 
 
+def test_type_change_that_a_write_error_delays_is_reported(work):
+    transfer = start(work)
+    swap = (file("d", "new"), deleted("d/b"))
+    assert write_failure(transfer, change_set(*swap, file("a/x", "")))
+    assert read_tree(work) == TREE | {"d.vm": "new"}
+    assert "'d.vm'" in transfer.take_warnings()[0]
+    assert not write_failure(transfer, change_set(*swap))
+    assert read_tree(work) == {"a": "old", "d": "new"}
+
+
 def test_file_changed_on_both_sides_is_saved_once_under_another_name(work):
     transfer = start(work)
     write_tree(work, {"a": "edited", "a.vm": "taken"})

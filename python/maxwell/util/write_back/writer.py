@@ -192,8 +192,11 @@ class WriteBack:
             self._deleted.add(path)
 
     def cancel_deletions(self) -> None:
-        """Forgets the deletions of a change set that could not be written completely."""
+        """Forgets the deletions of a failed change set. Its type changes wait for the next one."""
         self._deleted.clear()
+        for path in self._displaced:
+            reason = "the original is kept until all results are written"
+            self.report.add(RENAMED, reason, self.baseline.host_path(path))
 
     def commit(self, *, is_complete: bool = True) -> None:
         """Applies the type changes of a change set, and its deletions if nothing in it failed."""
