@@ -59,9 +59,7 @@ fn define_market(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
         let Ok(ppm) = u64::try_from(ppm) else { return -EINVAL };
         // A bid below the floor suspends the guest, so treat it as a wait.
         GuestState::before_wait(&mut caller);
-        let mut billing = caller.data().shared.billing();
-        billing.bid_ppm = (ppm > 0).then_some(ppm);
-        billing.bid_changed = true;
+        caller.data().shared.billing().bid_ppm = (ppm > 0).then_some(ppm);
         0
     })?;
     linker.func_wrap(
@@ -70,9 +68,7 @@ fn define_market(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
         |mut caller: Caller<'_, GuestState>, millis: i32| -> i32 {
             caller.data_mut().charge(0);
             let Ok(millis @ 0..=1000) = u32::try_from(millis) else { return -EINVAL };
-            let mut billing = caller.data().shared.billing();
-            billing.urgency_millis = millis;
-            billing.bid_changed = true;
+            caller.data().shared.billing().urgency_millis = millis;
             0
         },
     )?;

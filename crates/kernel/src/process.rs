@@ -3,6 +3,7 @@
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
+use crate::accounts::{Bid, BidInputs, bid};
 use crate::control_messages::Spawn;
 use crate::energy::EnergyAccumulator;
 use crate::guest::{GuestFuture, GuestState};
@@ -10,7 +11,7 @@ use crate::guest_suspend::{Pause, PauseSlot};
 use crate::preemption::CodeRanges;
 use crate::process_tree::{KernelJob, ProcessTree};
 use crate::shared_counters::{Record, state};
-use crate::shared_state::GuestShared;
+use crate::shared_state::{BillingState, GuestShared};
 use crate::slice_budget::SliceBudget;
 use crate::wasi::OutputQueue;
 
@@ -138,6 +139,27 @@ pub struct Process {
 }
 
 impl Process {
+    /// Computes the bid of this process's account while the process is next to run.
+    pub(crate) fn bid(
+        &self,
+        billing: &BillingState,
+        account_credits: u64,
+        head_credits: u64,
+        quantum_uj: u64,
+        floor_ppm: u64,
+    ) -> Bid {
+        bid(BidInputs {
+            explicit_ppm: billing.bid_ppm,
+            urgency_millis: billing.urgency_millis,
+            base_urgency_millis: self.base_urgency_millis,
+            account_credits,
+            head_credits,
+            horizon_uj: self.horizon_uj,
+            quantum_uj,
+            floor_ppm,
+        })
+    }
+
     /// Creates the entry for a Wasm guest that has not started.
     #[must_use]
     pub fn new(

@@ -143,8 +143,6 @@ pub struct BillingState {
     pub urgency_millis: u32,
     /// Explicit bid set by the guest or the operator, in ppm.
     pub bid_ppm: Option<u64>,
-    /// Set when a guest changed its bid or urgency.
-    pub bid_changed: bool,
     /// Queued result lines, each with its stake.
     pub reports: VecDeque<(Vec<u8>, u64)>,
     /// Total size of the queued result lines, in bytes.
@@ -185,7 +183,6 @@ impl GuestShared {
                 tax_unpaid: 0,
                 urgency_millis,
                 bid_ppm,
-                bid_changed: false,
                 reports: VecDeque::new(),
                 report_bytes: 0,
                 transfers: VecDeque::new(),

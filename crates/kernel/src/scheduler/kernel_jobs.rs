@@ -7,8 +7,9 @@
 use maxwell_market::Quote;
 
 use super::Cell;
+use super::lease::has_expired;
 use super::tree_scheduling::IDLE_USAGE_DIVISOR;
-use crate::accounts::{BidInputs, bid, weighted_quality_ppm};
+use crate::accounts::weighted_quality_ppm;
 use crate::bpf_maps::JOB_SLOTS;
 use crate::control_messages::CellEvent;
 use crate::error::{KernelError, Result};
@@ -111,8 +112,7 @@ impl Cell {
     pub(super) fn update_kernel_job(&mut self, index: usize, now: u64) -> Result<()> {
         let floor_ppm = self.with_surcharge(index, self.config.reserve_ppm);
         let quantum_uj = self.quantum_uj(index);
-        let (is_lease_expired, expiry_ms) =
-            (self.is_lease_expired(index), self.lease_expiry_ms(index));
+        let expiry_ms = self.lease_expiry_ms(index);
         let process = &mut self.processes[index];
         let Some(tree) = &process.tree else { return Ok(()) };
         let Some(job) = &tree.kernel_job else { return Ok(()) };
@@ -125,16 +125,8 @@ impl Cell {
         let budget = credits_to_cost(spendable, tree.core_pj_per_ns());
         let needed = credits_to_cost(charge_credits(quantum_uj, floor_ppm), tree.core_pj_per_ns());
         let can_pay = job.unspent(budget) >= needed.max(1);
-        let bid = bid(BidInputs {
-            explicit_ppm: billing.bid_ppm,
-            urgency_millis: billing.urgency_millis,
-            base_urgency_millis: process.base_urgency_millis,
-            account_credits: account.kernel_credits.max(spendable),
-            head_credits: spendable,
-            horizon_uj: process.horizon_uj,
-            quantum_uj,
-            floor_ppm,
-        });
+        let account_credits = account.kernel_credits.max(spendable);
+        let bid = process.bid(&billing, account_credits, spendable, quantum_uj, floor_ppm);
         let is_throttled = self.throttle.is_exhausted() && billing.bid_ppm.is_none();
         process.is_paused = billing.pause_reserve > 0 && !can_pay;
         drop(billing);
@@ -142,7 +134,7 @@ impl Cell {
         let (reserve_ppm, temperature) = (self.config.reserve_ppm, self.config.temperature_log2);
         let quote = Quote::new(bid.ppm, quality_ppm, floor_ppm, reserve_ppm, temperature);
         let is_funded = can_pay && quote.bid_ppm > 0;
-        process.state = match (is_lease_expired, is_funded) {
+        process.state = match (has_expired(expiry_ms), is_funded) {
             // The next poll checks the lease again.
             (true, _) => ProcessState::Blocked { until_ns: u64::MAX },
             (false, true) => ProcessState::Ready,

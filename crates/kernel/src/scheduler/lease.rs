@@ -15,6 +15,11 @@ use crate::process::ProcessState;
 /// Interval at which a paused job's lease is rechecked, in ns.
 const RECHECK_NS: u64 = 50_000_000;
 
+/// Returns whether a result of `lease_expiry_ms` has passed.
+pub(super) fn has_expired(expiry_ms: Option<u64>) -> bool {
+    expiry_ms.is_some_and(|until_ms| boottime_ms() >= until_ms)
+}
+
 impl Cell {
     /// Returns the auction winner's process index if it is a job with an expired lease.
     pub(super) fn expired_winner(&self, decision: &Decision) -> Option<usize> {
@@ -25,7 +30,7 @@ impl Cell {
 
     /// Returns whether a process is a cluster job with an expired lease.
     pub(super) fn is_lease_expired(&self, index: usize) -> bool {
-        self.lease_expiry_ms(index).is_some_and(|until_ms| boottime_ms() >= until_ms)
+        has_expired(self.lease_expiry_ms(index))
     }
 
     /// Returns when a cluster job's lease expires on `CLOCK_BOOTTIME`; `None` for other processes.

@@ -197,7 +197,6 @@ impl Cell {
             let purse = billing.purse;
             return Err(KernelError::Bug(format!("a purse lost money: {purse:?}")));
         }
-        let bid_changed = std::mem::take(&mut billing.bid_changed);
         drop(billing);
         process.meters.energy_uj += uj;
         process.meters.uncollected_uj += bill.uncollected_uj;
@@ -210,7 +209,6 @@ impl Cell {
             self.totals.mix(word);
         }
         self.accounts[account].dequeue(index, before, queued_credits);
-        let _ = bid_changed;
         if !solvent {
             self.refresh_bid(account)?;
             if let SliceEnd::Ended(end) = slice.end {

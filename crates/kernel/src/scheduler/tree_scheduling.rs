@@ -168,8 +168,22 @@ impl Cell {
         Ok(())
     }
 
-    /// Charges a tree that is not in a run queue for `ns` of CPU time, and updates the meters.
+    /// Charges a tree for CPU time that it won in an auction, and records the clearing price.
     pub(super) fn bill_tree_time(&mut self, index: usize, ns: u64, price_ppm: u64) -> SliceBill {
+        let (uj, bill) = self.charge_tree_time(index, ns, price_ppm);
+        self.processes[index].price_ppm = price_ppm;
+        self.epoch_price.add(price_ppm, uj);
+        bill
+    }
+
+    /// Charges a tree that is not in a run queue for `ns` of CPU time, and updates the meters.
+    /// Returns the energy, in µJ, and the bill.
+    pub(super) fn charge_tree_time(
+        &mut self,
+        index: usize,
+        ns: u64,
+        price_ppm: u64,
+    ) -> (u64, SliceBill) {
         let process = &mut self.processes[index];
         let core_pj = process.tree.as_ref().map_or(0, ProcessTree::core_pj_per_ns);
         let uj = process.carry.take_uj(ns.saturating_mul(core_pj));
@@ -177,11 +191,9 @@ impl Cell {
         process.meters.energy_uj += uj;
         process.meters.uncollected_uj += bill.uncollected_uj;
         process.meters.cpu_ns += ns;
-        process.price_ppm = price_ppm;
-        self.epoch_price.add(price_ppm, uj);
         self.totals.slice_ns += ns;
         self.totals.tree_cpu_ns += ns;
-        bill
+        (uj, bill)
     }
 
     /// Marks a tree as blocked without freezing it and schedules its next poll.
