@@ -180,7 +180,7 @@ EXPLANATIONS: Final[dict[str, str]] = {
         "the command again to retry; `maxwell examples --inputs` resumes where it stopped."
     ),
     "MX1200": (
-        "A guest failed to start or did not finish. See `outcome` and `reason` in the report. Its "
+        "A guest failed to start or did not finish. See `cause` and `reason` in the report. Its "
         "unspent credits were refunded to its account."
     ),
     "MX1201": (

@@ -185,9 +185,7 @@ def test_deleted_records_start_new_segment(tmp_path: Path, *, is_running: bool) 
     result = audit(node)
     assert result.violation is None, result.violation
     assert "could not be written: they were removed" in result.checks[-1].detail
-    assert [text.startswith("the node's records have a gap") for text in node.warnings[:1]] == [
-        True
-    ]
+    assert [text.startswith("the audit log has a gap") for text in node.warnings[:1]] == [True]
 
 
 def test_restored_backup_continues_existing_log(tmp_path: Path) -> None:

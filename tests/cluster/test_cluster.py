@@ -45,7 +45,11 @@ def test_jobs_are_spread_and_can_be_killed_from_any_node(members: Members) -> No
         assert b.process(name).kill("enough").outcome in (None, "killed")
     for name in names:
         status = c.process(name).wait()
-        assert (status.outcome, status.reason) == ("killed", "enough")
+        assert (status.outcome, status.cause, status.reason) == (
+            "killed",
+            "kill_requested",
+            "enough",
+        )
 
 
 def test_duplicate_name_is_rejected(members: Members) -> None:

@@ -101,7 +101,7 @@ def test_wait_returns_when_node_dies(members: Members, tmp_path: Path) -> None:
         b.kill()
         for response in (job_wait, command_wait):
             status = msgspec.json.decode(response.read(), type=Process)
-            assert (status.outcome, status.reason) == ("lost", "its node is gone")
+            assert (status.outcome, status.cause) == ("lost", "node_lost")
         assert logs.read() == b""
 
 

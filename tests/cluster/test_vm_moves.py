@@ -154,7 +154,10 @@ def test_pinned_vm_says_why_it_stays(tmp_path: Path) -> None:
         set_drained(a)
         await_true(
             "why names the cause",
-            lambda: "It stays on node a: it uses --dir." in b.client.process("pinned").why(),
+            lambda: all(
+                text in b.client.process("pinned").why()
+                for text in ("another node: it uses --dir", "It stays on node a")
+            ),
         )
         script = ("sh", "-c", "pwd > result")
         done = maxwell("submit", *flags, "--name=new", "--", *script, cwd=tmp_path / "work")

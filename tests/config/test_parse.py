@@ -252,7 +252,9 @@ def test_power_cap_without_income_shares_warns(base: Path) -> None:
         {"node": {"power": "12 W"}, "process": [{"name": "x", "module": "x.wasm"}]}, base
     )
     (warning,) = fleet_warnings(fleet)
-    assert warning.startswith("power mints nothing: no account has an income_share")
+    assert warning.startswith(
+        "the power cap mints no credits because no account has an income_share"
+    )
     assert "20 J" in warning
 
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Self
 
 from conformance.job import Job, millionths
 from conformance.steps import TARIFF_MODEL
+from support.exit_causes import DOCUMENTED
 from support.program import CliResult, await_true
 from support.provider import Invoice, Provider
 
@@ -102,6 +103,7 @@ class Result:
     def verify(
         self,
         outcome: str,
+        cause: str | None = None,
         *,
         exit_code: int | None = None,
         overrun: bool = False,
@@ -111,6 +113,7 @@ class Result:
 
         Args:
             outcome: the expected outcome.
+            cause: the expected cause, if only one of the outcome's causes is possible.
             exit_code: the program's own exit code, if it is not 0.
             overrun: the provider ignored a request's maximum, so a limit cannot hold.
             crashed: a daemon stopped mid-job, so reported usage may be billed as unconfirmed.
@@ -119,6 +122,8 @@ class Result:
             if not overrun:
                 self._verify_limits()
             assert self.record["outcome"] == outcome
+            assert outcome in DOCUMENTED[self.record["cause"]]
+            assert cause in (None, self.record["cause"])
             expected = exit_code or EXIT_CODES[outcome]
             assert self.done.code == (expected if self.mode.forwards_exit_code else 0)
             if outcome == "finished":

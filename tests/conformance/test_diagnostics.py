@@ -50,6 +50,6 @@ def test_submit_help_states_the_exit_code_of_a_fleet():
 def test_peak_memory_includes_the_allocation_that_reached_the_limit(mode):
     files = {"workload.py": "import time; data = b'x' * (80 << 20); time.sleep(60)"}
     result = mode.run(Job(memory_max="32MiB", files=files, services=()))
-    assert result.record["outcome"] == "out_of_memory"
+    assert (result.record["outcome"], result.record["cause"]) == ("out_of_memory", "memory_max")
     assert int(result.record["memory_bytes_max"]) >= 32 << 20
     mode.audit(result.run)

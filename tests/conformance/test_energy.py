@@ -29,7 +29,7 @@ def spinning_module(tmp_path):
 @also_in_vm("command", "node")
 def test_bankrupt_job_that_exits_zero_on_sigterm_is_bankrupt(mode):
     result = mode.run(Job([on_sigterm("exit"), LONG_SPIN], funds=mode.joules(3), services=()))
-    result.verify("bankrupt")
+    result.verify("bankrupt", "budget_exhausted")
     assert result.drawn_uj <= millionths(mode.joules(3)) + result.slice_uj
 
 
@@ -38,7 +38,7 @@ def test_energy_max_covers_calls_and_cpu_together(mode):
     job = Job(
         [on_sigterm("ignore"), call_drawing(3 * mode.scale), LONG_SPIN], energy_max=mode.joules(7)
     )
-    result = mode.run(job).verify("bankrupt")
+    result = mode.run(job).verify("bankrupt", "energy_max")
     assert result.billed("energy_uj") == millionths(mode.joules(3))
     assert int(result.record["energy_uj"]) >= millionths(mode.joules(3))
 
@@ -53,7 +53,7 @@ def test_energy_max_alone_limits_concurrent_calls(mode):
 
 @pytest.mark.extended
 def test_energy_max_limits_a_module(mode, spinning_module):
-    result = mode.run(Job(module=spinning_module, energy_max="1J")).verify("bankrupt")
+    result = mode.run(Job(module=spinning_module, energy_max="1J")).verify("bankrupt", "energy_max")
     assert result.drawn_uj >= millionths("0.5J")
 
 
@@ -71,7 +71,7 @@ def test_energy_max_limits_top_ups(mode_name, private_mode):
         result = mode.run(job, tables, account="a")
     else:
         result = mode.run(job)
-    result.verify("bankrupt")
+    result.verify("bankrupt", "energy_max")
     assert int(result.record["energy_uj"]) > millionths(mode.joules(3)), (
         "the purse was not topped up"
     )

@@ -95,7 +95,9 @@ def test_paused_command_can_be_killed(mode, action):
     )
     before = await_paused(mode, run)
     mode.home.request("kill", run.name)
-    assert mode.wait(run).verify("killed").record["energy_uj"] > before["energy_uj"]
+    assert (
+        mode.wait(run).verify("killed", "kill_requested").record["energy_uj"] > before["energy_uj"]
+    )
 
 
 @pytest.mark.extended
@@ -105,7 +107,7 @@ def test_energy_max_ends_a_pausable_job(mode, module):
     run = mode.start(pausable(spin(10), module=module, energy_max="3J"))
     await_paused(mode, run)
     mode.home.request("fund", run.name, "1J")
-    record = mode.wait(run).verify("bankrupt").record
+    record = mode.wait(run).verify("bankrupt", "energy_max").record
     assert record["limit_reached"]
     assert "3 J energy limit" in record["reason"]
 

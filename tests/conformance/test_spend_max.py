@@ -19,7 +19,9 @@ def test_one_cent_calls_spend_at_least_90_percent_of_the_limit(mode):
         message(prompt(999, output_tokens=1_800), model="claude-haiku-4-5", max_tokens=64_000),
         response(prompt(4_000, output_tokens=250), stream=True),
     ]
-    result = mode.run(Job(calls * 20, funds=None, spend_max="0.50USD")).verify("bankrupt")
+    result = mode.run(Job(calls * 20, funds=None, spend_max="0.50USD")).verify(
+        "bankrupt", "spend_max"
+    )
     complete = [line.cost_microusd for line in result.invoice.lines if not line.truncated]
     assert set(complete) == {10_000}
     assert sum(complete) >= 450_000
@@ -38,7 +40,9 @@ def test_concurrent_calls_share_the_limit(mode):
 @pytest.mark.extended
 def test_embedding_batches_stay_within_the_limit(mode):
     batch = steps.embedding([prompt(4_000)] * 10)
-    result = mode.run(Job([parallel(*[[batch]] * 12)], spend_max="0.03USD")).verify("bankrupt")
+    result = mode.run(Job([parallel(*[[batch]] * 12)], spend_max="0.03USD")).verify(
+        "bankrupt", "spend_max"
+    )
     assert set(result.statuses) == {200, 402}
 
 
@@ -46,7 +50,7 @@ def test_embedding_batches_stay_within_the_limit(mode):
 def test_stored_input_is_reserved(mode):
     follow_up = response(previous_response_id=steps.PREVIOUS_ID)
     plan = [response(prompt(10_000)), follow_up, parallel(*[[follow_up]] * 8)]
-    result = mode.run(Job(plan, spend_max="0.15USD")).verify("bankrupt")
+    result = mode.run(Job(plan, spend_max="0.15USD")).verify("bankrupt", "spend_max")
     assert result.statuses[:2] == [200, 200]
 
 

@@ -22,7 +22,7 @@ def test_daemon_restart_resumes_restartable_processes(tmp_path: Path) -> None:
         await_true(
             "the command writes output", lambda: list(command.logs(follow=False)) == ["here"]
         )
-        unwanted.kill()
+        unwanted.kill("the node was shut down")
         unwanted.wait()
     assert node.returncode == 0
     with DaemonProcess(folder / "node") as again:
@@ -32,5 +32,5 @@ def test_daemon_restart_resumes_restartable_processes(tmp_path: Path) -> None:
         )
         ended = {p.name: p for p in again.client.processes(ended=True) if p.outcome}
         assert ended.keys() == {"always", "lost", "never", "x", "command"}
-        assert ended["never"].reason == "its node was stopped"
+        assert (ended["never"].cause, ended["x"].cause) == ("node_shutdown", "kill_requested")
     assert again.credits() == again.minted

@@ -12,7 +12,7 @@ import maxwell
 from maxwell.api.database_version import DATABASE_VERSION
 
 FINGERPRINTS = {
-    2: "f12c248e41f6b738",
+    2: "ee5c02920daa0918",
 }
 """Never change the entry of a released version. Version 1 had several schemas."""
 

@@ -199,7 +199,8 @@ def test_revocation_kills_grant_processes(owner: SyncNode, state: Path) -> None:
         lambda: issued.grant.id not in {g.id for g in owner.grants()},
     )
     ending = owner.process(ours.name).wait()
-    assert (ending.outcome, ending.reason) == ("killed", "its grant was revoked")
+    assert (ending.outcome, ending.cause) == ("killed", "grant_ended")
+    assert ending.reason == "its grant was revoked"
 
 
 def test_query_does_not_register_sub_grants(owner: SyncNode, state: Path) -> None:

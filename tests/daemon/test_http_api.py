@@ -123,7 +123,7 @@ def test_list_fund_bid_and_kill(served: ApiFixture, client: Client) -> None:
         ("fund", {"energy": "2 J"}, "balance_credits", 7_000_000),
         ("bid", {"price": 1.5}, "bid_ppm", 1_500_000),
         ("kill", {"reason": "<b>"}, "reason", "<b>"),
-        ("kill", None, "reason", "ended by its owner"),
+        ("kill", None, "reason", "requested by the user"),
     ):
         status, response = client.ask("POST", f"{path}/{verb}", body)
         assert status == 200, response

@@ -34,7 +34,7 @@ def test_missing_program_exits_127(
     (missing,) = node.send(Submission(process=process, folder=str(tmp_path)))
     ending = missing.wait()
     assert (ending.outcome, missing.returncode) == ("trapped", 127)
-    assert ending.reason is not None
+    assert ending.cause == "start_failed"
     assert ending.reason.startswith("could not start: ")
     assert node.processes() == []
 
@@ -48,7 +48,7 @@ def test_non_executable_file_exits_126(node: SyncNode) -> None:
 @pytest.mark.parametrize(("signal", "code"), [("TERM", 143), ("KILL", 137), ("SEGV", 139)])
 def test_signal_exit_code_follows_shell_convention(node: SyncNode, signal: str, code: int) -> None:
     ended = node.submit(["sh", "-c", f"kill -{signal} $$"])
-    assert ended.wait().reason == f"it was ended by SIG{signal}"
+    assert (ended.wait().cause, ended.info().reason) == ("signal", f"received SIG{signal}")
     assert ended.returncode == code
 
 

@@ -195,7 +195,7 @@ def test_vm_that_cannot_be_written_follows_its_restart_policy(state: Path) -> No
         (state / "checkpoints").touch()
     with DaemonProcess(state) as node:
         job = node.client.process("job")
-        assert job.info().reason == "its node was stopped"
+        assert job.info().cause == "node_shutdown"
         assert "could not write 'job' to disk" in job.why()
 
 

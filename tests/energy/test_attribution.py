@@ -43,7 +43,7 @@ def test_negative_energy_is_rejected() -> None:
         (-5, "modelled", None),
         (6, "modelled", "outside slices"),
         (6, "silicon", "whole machine"),
-        (-6, "modelled", "beyond what the meter saw"),
+        (-6, "modelled", "exceed the metered energy"),
     ],
 )
 def test_unattributed_energy_above_five_percent_warns(

@@ -147,7 +147,7 @@ def test_deadline_is_relative_to_process_start() -> None:
         duration="2 s",
     )
     late = result["late"]
-    assert (late.outcome, late.reason) == ("deadline", "its deadline passed")
+    assert (late.outcome, late.cause) == ("deadline", "timeout")
     assert late.born_ns == pytest.approx(300e6, abs=5e6)
     assert late.died_ns - late.born_ns == pytest.approx(500e6, abs=5e6)
     assert late.returned_credits > 0
@@ -160,7 +160,7 @@ def test_a_process_that_never_started_is_accounted_for() -> None:
     )
     never = result["never"]
     assert (never.outcome, never.paid_credits, never.cell) == ("deadline", 0, -1)
-    assert "not started" in never.reason
+    assert "never started" in never.reason
 
 
 def test_run_ends_when_all_processes_exit() -> None:

@@ -13,9 +13,10 @@ from maxwell.config.parse import parse_fleet
 from maxwell.engine.auction_engine import AuctionEngine
 from maxwell.engine.core.clock import RunClock
 from maxwell.engine.core.journal import Journal
-from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
+from maxwell.engine.core.process_state import ProcessEntry
 from maxwell.engine.subsystems import bid_weighting
 from maxwell.market.bid_multiplier import QUALITY_NEW_PPM, QUALITY_PPM_MAX, QUALITY_PPM_MIN
+from support.exit_causes import KILLED
 
 pytestmark = pytest.mark.native
 
@@ -48,7 +49,7 @@ def use(engine: AuctionEngine, entry: ProcessEntry, *, bits: int) -> None:
 
 
 def reap(engine: AuctionEngine, entry: ProcessEntry) -> None:
-    engine.end(entry, ExitStatus(outcome="killed", reason=""), 0)
+    engine.end(entry, KILLED, 0)
     engine.forget(entry)
 
 

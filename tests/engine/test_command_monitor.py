@@ -4,10 +4,13 @@ from signal import SIGCONT, SIGKILL, SIGTERM
 
 import pytest
 
+from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.spending_limits import GRACE_NS
 from maxwell.engine.drivers.process.state_machine import CommandMonitor
 from maxwell.executor.handle import SupervisorChannel
 from support.fleets import run
+
+LOW = ExitStatus("bankrupt", "budget_exhausted", "low")
 
 
 @pytest.fixture(params=[False, True], ids=["standalone", "on_cell"])
@@ -24,43 +27,46 @@ def finish(monitor, returncode):
     monitor.on_report(("gone", int(returncode), 0, 0, 0))
     monitor.on_disconnect()
     status = monitor.exit_status()
-    return status.outcome, status.reason, status.exit_code
+    return status.outcome, status.cause, status.exit_code
 
 
 def test_sigkill_follows_one_sigterm_after_the_grace_period(monitor, on_cell):
-    monitor.terminate("bankrupt", "first", 0)
-    monitor.terminate("deadline", "second", 1)
+    monitor.terminate(LOW, 0)
+    monitor.terminate(ExitStatus("deadline", "timeout", "late"), 1)
     monitor.tick(GRACE_NS - 1)
     assert monitor.take_signals() == ([SIGTERM] if on_cell else [SIGTERM, SIGCONT])
     monitor.tick(GRACE_NS)
     assert monitor.take_signals() == [SIGKILL]
-    assert finish(monitor, -SIGKILL) == ("bankrupt", "first", None)
+    assert finish(monitor, -SIGKILL) == ("bankrupt", "budget_exhausted", None)
 
 
 def test_budget_does_not_change_the_status_of_an_exited_command(monitor):
     monitor.on_report(("ended", 3))
-    monitor.terminate("bankrupt", "low", 0)
-    monitor.kill("bankrupt", "spent")
-    assert finish(monitor, 3) == ("finished", "it ended by itself", 3)
+    monitor.terminate(LOW, 0)
+    monitor.kill(LOW)
+    assert finish(monitor, 3) == ("finished", "exited", 3)
 
 
 def test_fatal_signal_has_an_exit_code_only_on_a_cell(monitor, on_cell):
     code = 143 if on_cell else None
-    assert finish(monitor, -SIGTERM) == ("killed", "it was ended by SIGTERM", code)
+    assert finish(monitor, -SIGTERM) == ("killed", "signal", code)
 
 
 def test_second_stop_request_skips_the_grace_period(monitor):
-    monitor.terminate("bankrupt", "low", 0)
-    monitor.request_stop("first", 1)
+    monitor.terminate(LOW, 0)
+    monitor.request_stop(ExitStatus("killed", "node_shutdown", "first"), 1)
     assert not monitor.is_done
-    monitor.request_stop("second", 2)
+    monitor.request_stop(ExitStatus("killed", "kill_requested", "second"), 2)
     assert monitor.is_done
-    assert finish(monitor, 0) == ("killed", "second", None)
+    assert finish(monitor, 0) == ("killed", "kill_requested", None)
 
 
 def test_command_without_a_supervisor_is_lost(monitor):
     monitor.on_disconnect()
-    assert monitor.exit_status().outcome == "lost"
+    assert (monitor.exit_status().outcome, monitor.exit_status().cause) == (
+        "lost",
+        "supervisor_lost",
+    )
 
 
 @pytest.mark.native
@@ -75,4 +81,4 @@ def test_fleet_warns_about_processes_that_could_not_be_killed(monkeypatch):
     monkeypatch.setattr(SupervisorChannel, "read", read_with_survivors)
     command = {"name": "job", "command": ["true"], "funds": "10 J"}
     report = run([command], budget="10 J", deterministic=False).report
-    assert "job: 2 processes of another user could not be ended" in report.warnings
+    assert "job: failed to kill 2 processes owned by another user" in report.warnings

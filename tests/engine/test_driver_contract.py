@@ -14,6 +14,7 @@ from engine.driver_harness import Harness
 from maxwell.engine.core.driver import CAPABILITIES
 from maxwell.engine.drivers.vm.driver import HOLD_TIMEOUTS_NS
 from maxwell.errors import MaxwellError
+from support.exit_causes import KILLED
 from support.program import HANG_S
 
 pytestmark = pytest.mark.native
@@ -32,7 +33,7 @@ def node(request, tmp_path_factory):
     with ExitStack() as stack:
         harness = Harness(stack, tmp_path_factory.mktemp("driver"), request.param)
         yield harness
-        harness.engine.stop("killed", "the test is over")
+        harness.engine.stop(KILLED)
 
 
 def await_running(node, entry):
@@ -77,7 +78,7 @@ def test_stop_ends_the_workload_with_the_given_reason(node, is_running, requests
     if is_running:
         await_running(node, entry)
     for _ in range(requests):
-        node.driver.stop(entry, "requested")
+        node.driver.stop(entry, KILLED)
     record = node.wait(entry)
     assert (record.outcome, record.reason, record.exit_code) == ("killed", "requested", None)
 
@@ -89,7 +90,7 @@ def test_bid_that_changes_during_the_start_takes_effect(node):
     node.run_until(lambda: entry.slot and entry.slot.pid == entry.pid)
     node.run_until(lambda: entry.view().state not in {"pending", "broke"})
     for _ in range(2):
-        node.driver.stop(entry, "requested")
+        node.driver.stop(entry, KILLED)
     node.wait(entry)
 
 
@@ -103,7 +104,7 @@ def test_stop_and_destroy_after_exit_change_nothing(node):
     entry = node.start("hello")
     record = node.wait(entry)
     node.driver.destroy(entry)
-    node.driver.stop(entry, "too late")
+    node.driver.stop(entry, KILLED)
     assert node.wait(node.start("hello")).outcome == "finished"
     assert entry.record() == record
     node.run_until(lambda: len(os.listdir("/proc/self/fd")) <= descriptors)
@@ -128,7 +129,7 @@ def test_suspended_workload_resumes_where_it_was(node, monkeypatch):
     node.run_until(lambda: entry.vm.state == "running" and entry.vm.checkpoint is None)
     length = len(node.stdout[entry.name])
     node.run_until(lambda: len(node.stdout[entry.name]) > length)
-    node.driver.stop(entry, "requested")
+    node.driver.stop(entry, KILLED)
     node.wait(entry)
     lines = node.stdout[entry.name].split(b"\n")[:-1]
     assert lines == [b"%d" % number for number in range(1, len(lines) + 1)]

@@ -18,6 +18,7 @@ from maxwell.engine.drivers.wasm.module_compiler import ModuleCompiler
 from maxwell.errors import LedgerError
 from maxwell.module_resolver import resolve_module
 from maxwell.util.cache_dir import cache_dir
+from support.exit_causes import KILLED
 from support.program import await_true
 
 pytestmark = pytest.mark.native
@@ -79,7 +80,7 @@ def harness(tmp_path: Path) -> Iterator[EngineHarness]:
     with ExitStack() as stack:
         harness = EngineHarness(stack, tmp_path)
         yield harness
-        harness.engine.stop("killed", "the test is over")
+        harness.engine.stop(KILLED)
 
 
 def test_exited_processes_leave_no_state(harness: EngineHarness) -> None:
@@ -91,7 +92,7 @@ def test_exited_processes_leave_no_state(harness: EngineHarness) -> None:
         moved.revoking = True
         engine.send(moved, {"op": "revoke", "pid": before})
         await_true("it is elsewhere", lambda: harness.step() or moved.pid != before)  # noqa: B023
-    engine.placement.kill("moved", "it was wanted no more")
+    engine.placement.kill("moved", KILLED)
     engine.placement.apply_kills()
     await_true("all have ended", lambda: harness.step() or not engine.processes.known)
     ledger = engine.economy.ledger

@@ -34,7 +34,7 @@ def test_resolver_timeout_is_reported(tmp_path: Path) -> None:
         out=tmp_path / "run",
         deterministic=False,
     )  # fmt: skip
-    (warning,) = [text for text in result.report.warnings if "no time to judge" in text]
+    (warning,) = [text for text in result.report.warnings if "ran out of time" in text]
     assert "'slow' (1)" in warning
     assert "quick" not in warning
     facts = " ".join(explain_process(result.report, "slow").what_happened)

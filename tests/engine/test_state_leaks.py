@@ -25,6 +25,7 @@ from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.engine.drivers.wasm.module_compiler import ModuleCompiler
 from maxwell.util.cache_dir import cache_dir
 from outbound.conftest import Server, server
+from support.exit_causes import KILLED
 from support.guests import write
 from support.program import await_true
 
@@ -171,7 +172,7 @@ def test_engine_state_does_not_grow_with_exited_processes(node: EngineHarness) -
     gc.collect()
     grown = {path: size - before[path] for path, size in sizes(node.engine).items()}
     assert {path: by for path, by in grown.items() if by > MEASURED_PROCESSES // 4} == {}
-    node.engine.stop("killed", "the test is over")
+    node.engine.stop(KILLED)
 
 
 def test_request_waits_until_charge_is_persisted(node: EngineHarness, server: Server) -> None:
@@ -182,4 +183,4 @@ def test_request_waits_until_charge_is_persisted(node: EngineHarness, server: Se
     node.engine.commit = lambda: True
     await_true("it has its answer", lambda: node.step(1))
     assert len(server.seen) == 1
-    node.engine.stop("killed", "the test is over")
+    node.engine.stop(KILLED)

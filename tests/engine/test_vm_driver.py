@@ -9,8 +9,10 @@ import pytest
 from msgspec.structs import replace
 
 from engine.driver_harness import Harness
+from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.drivers.vm import driver as vm_driver
 from maxwell.engine.drivers.vm.suspension import PAUSE_DELAY_NS
+from support.exit_causes import KILLED
 from support.fleets import run
 
 pytestmark = [pytest.mark.native, pytest.mark.usefixtures("vm_environment")]
@@ -25,7 +27,7 @@ def node(tmp_path_factory, vm_environment):
     with ExitStack() as stack:
         harness = Harness(stack, tmp_path_factory.mktemp("vm"), "vm")
         yield harness
-        harness.engine.stop("killed", "the test is over")
+        harness.engine.stop(KILLED)
 
 
 def start(node, script, folder, **settings):
@@ -84,7 +86,7 @@ def test_broke_vm_waits_on_disk_and_resumes_when_funded(node, tmp_path):
     fund(node, entry, 100 * J)
     node.run_until(lambda: len(numbers(node, entry)) > count + 5)
     assert not checkpoint.exists()
-    node.driver.stop(entry, "requested")
+    node.driver.stop(entry, KILLED)
     node.wait(entry, added_credits=100 * J + J // 10)
     assert numbers(node, entry) == list(range(1, len(numbers(node, entry)) + 1))
 
@@ -94,7 +96,7 @@ def test_pause_reserve_covers_the_file_sync_before_the_snapshot(node, tmp_path):
     entry = start(node, COUNT, tmp_path, funds_uj=40 * J, on_broke="pause")
     node.run_until(lambda: len(numbers(node, entry)) > 5)
     reserve_credits = entry.pause_reserve_credits
-    node.driver.stop(entry, "requested")
+    node.driver.stop(entry, KILLED)
     node.wait(entry)
     # A tenth of the funds is for rent. Suspending this VM has taken 0.93 s of a 5 W core.
     assert reserve_credits >= 4 * J + 5 * J * 93 // 100
@@ -106,7 +108,7 @@ def test_suspended_vm_can_end_and_leaves_no_checkpoint(node, tmp_path, outcome):
     entry = start_suspended(node, tmp_path)
     checkpoint = entry.vm.checkpoint
     if outcome == "killed":
-        node.driver.stop(entry, "requested")
+        node.driver.stop(entry, KILLED)
     elif outcome == "deadline":
         node.driver._vms[entry.pid].deadline_ns = 0
     else:
@@ -129,7 +131,7 @@ def test_vm_pauses_in_memory_if_its_checkpoint_cannot_be_written(node, tmp_path,
     count = len(numbers(node, entry))
     fund(node, entry, 100 * J)
     node.run_until(lambda: len(numbers(node, entry)) > count + 5)
-    node.driver.stop(entry, "requested")
+    node.driver.stop(entry, KILLED)
     assert node.wait(entry, added_credits=100 * J).outcome == "killed"
 
 
@@ -159,8 +161,8 @@ def test_vm_without_cpu_time_can_be_held_and_never_runs_again(node, tmp_path, ob
             node.engine.driver_of(rival.config).stop(rival, "the test is over")
     checkpoint = entry.vm.checkpoint
     assert (checkpoint / "manifest.json").exists()
-    node.driver.stop(entry, "moved")
-    assert node.wait(entry).reason == "moved"
+    node.driver.stop(entry, ExitStatus("killed", "migrated", "moved"))
+    assert node.wait(entry).cause == "migrated"
     assert not checkpoint.exists()
     assert not (tmp_path / "result").exists()
 
@@ -171,8 +173,8 @@ def test_shutdown_keeps_the_checkpoint_of_a_vm_that_is_being_moved(node, tmp_pat
     node.run_until(lambda: numbers(node, entry))
     assert hold(node, entry) is None
     checkpoint = entry.vm.checkpoint
-    node.driver.preserve(entry, "shutdown")
-    assert node.wait(entry).reason == "shutdown"
+    node.driver.preserve(entry)
+    assert node.wait(entry).cause == "node_shutdown"
     assert entry.vm.is_preserved
     assert (checkpoint / "manifest.json").exists()
     shutil.rmtree(checkpoint)
@@ -215,7 +217,7 @@ def test_vm_with_two_cores_has_two_processors_and_can_pause(tmp_path):
         count = len(numbers(node, entry))
         fund(node, entry, 100 * J)
         node.run_until(lambda: len(numbers(node, entry)) > count + 5)
-        node.engine.stop("killed", "the test is over")
+        node.engine.stop(KILLED)
     assert numbers(node, entry)[0] == 2
 
 
@@ -243,7 +245,7 @@ def test_slow_preparation_blocks_neither_the_engine_nor_a_kill(node, monkeypatch
     entry = node.engine.add(spec, admitted)
     run_for(node, 200_000_000)
     assert entry.is_alive
-    node.driver.stop(entry, "requested")
+    node.driver.stop(entry, KILLED)
     done.set()
     record = node.wait(entry)
     assert (record.outcome, record.paid_credits) == ("killed", 0)

@@ -4,9 +4,9 @@ import signal
 
 import pytest
 
-from maxwell.engine.core.vm_status import RESTORE_FAILED_REASON
 from maxwell.engine.drivers.vm.state_machine import VM_GRACE_NS, WARNINGS_MAX, VmMonitor
 from maxwell.gateway.environment import gateway_key, new_key, variables
+from support.exit_causes import KILLED
 
 RUNNING = ("vm", "running")
 PANIC = ("vm", "failed", "MX2100", "the guest kernel panicked", "run it again")
@@ -45,14 +45,13 @@ def test_failed_restore_is_reported_as_such_only_if_the_guest_never_ran():
     first = exited(CORRUPT, code=125, phase="resuming").exit_status()
     later = exited(RUNNING, ("vm", "suspended", 1), CORRUPT, code=125).exit_status()
     assert first.outcome == later.outcome == "lost"
-    assert first.reason.startswith(RESTORE_FAILED_REASON)
-    assert not later.reason.startswith(RESTORE_FAILED_REASON)
+    assert (first.cause, later.cause) == ("restore_failed", "vm_failed")
 
 
 def test_sigterm_waits_for_the_guest_but_sigkill_does_not():
     monitor = VmMonitor(1, on_cell=True)
     monitor.on_report(("vm", "suspended", 1))
-    monitor.request_stop("requested", 0)
+    monitor.request_stop(KILLED, 0)
     assert monitor.take_signals() == []
     monitor.on_report(RUNNING)
     assert monitor.take_signals() == [signal.SIGTERM]

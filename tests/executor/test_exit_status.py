@@ -66,7 +66,7 @@ def test_low_budget_allows_graceful_exit() -> None:
     """The reserve is 160 ms of CPU time, which covers interpreter shutdown on a slow processor."""
     result = run(HANDLES_SIGTERM, budget="8 J")
     assert (result.returncode, result.bill.outcome, result.stdout) == (120, "bankrupt", "saved\n")
-    assert result.bill.reason == "a tenth of its budget of 8 J was left"
+    assert result.bill.reason == "used 7.2 J of its 8 J budget (the rest is reserved for shutdown)"
     assert result.bill.uncollected_uj == 0
 
 
@@ -83,7 +83,7 @@ while True: pass
 def test_ignoring_sigterm_leads_to_sigkill() -> None:
     result = run(IGNORES_SIGTERM, budget="2 J")
     assert (result.returncode, result.bill.outcome) == (120, "bankrupt")
-    assert result.bill.reason == "its budget of 2 J is spent"
+    assert result.bill.reason == "used all of its 2 J budget"
     assert result.bill.returned_credits == 0
     pids = list(map(int, result.stdout.split()))
     assert len(pids) == 2
@@ -93,7 +93,8 @@ def test_ignoring_sigterm_leads_to_sigkill() -> None:
 def test_memory_limit_kills_command() -> None:
     result = run("data = bytearray(200 << 20); import time; time.sleep(1000)", memory_max="100 MiB")
     assert (result.returncode, result.bill.outcome) == (137, "out_of_memory")
-    assert "its limit is 100 MiB" in result.bill.reason
+    assert result.bill.cause == "memory_max"
+    assert "the limit is 100 MiB" in result.bill.reason
 
 
 def test_missing_command_creates_no_run_directory(tmp_path: Path) -> None:
@@ -140,4 +141,4 @@ def test_command_runs_under_a_low_power_cap(power: str) -> None:
 def test_unaffordable_rent_kills_command() -> None:
     result = run(f"data = bytearray(300 << 20)\n{BURN}", budget=None, power="20 mW")
     assert (result.returncode, result.bill.outcome) == (120, "bankrupt")
-    assert result.bill.reason == "the purse could not pay its rent"
+    assert result.bill.reason == "ran out of credits for memory rent"

@@ -40,7 +40,8 @@ def test_fleet_cell_count_is_capped_at_available_processors(tmp_path: Path) -> N
     assert result.returncode == 0, result.stderr
     report = report_of(tmp_path / "run")
     assert len(report["cells"]) == 1
-    assert "1 of 64 cells: this machine offers no more processors" in report["warnings"]
+    warning = "using 1 of the 64 requested cells because no more CPUs are available"
+    assert warning in report["warnings"]
     # An explicit `--cells` above the processor count is an error.
     result = subprocess.run(
         [*command, "--cells", "2"],

@@ -20,7 +20,6 @@ from maxwell.gateway.model_servers import cpu_share, processes
 from maxwell.gateway.model_servers.cpu_share import CpuShare
 from maxwell.gateway.model_servers.processes import find_server
 from maxwell.gateway.model_servers.selection import with_model_servers
-from maxwell.observe.status_text import reason_text
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.records.model_bill import is_local_server, total
 from maxwell.util.loopback_address import parse_loopback_address
@@ -275,4 +274,4 @@ def test_start_failure_without_a_base_url_suggests_env_option():
         with_model_servers({}, ["localhost:8080"], 5_000)
     assert "--env OPENAI_BASE_URL" in (raised.value.hint or "")
     stored = start_failure(raised.value)
-    assert "--env OPENAI_BASE_URL" in reason_text(stored.outcome, stored.reason)
+    assert "--env OPENAI_BASE_URL" in stored.reason

@@ -219,7 +219,7 @@ def test_hot_fleet_raises_price_and_pauses_low_bidders(tmp_path: Path) -> None:
     assert energy("poor", 1, 3) > 0
     assert energy("poor", 4.5, 6) < energy("poor", 1, 3) / 10
     assert energy("rich", 4.5, 6) > energy("rich", 1, 3) / 2
-    assert any("safe side" in text for text in result.report.warnings)
+    assert any("fail-safe" in text for text in result.report.warnings)
     assert any("usable again" in text for text in result.report.warnings)
     assert heats[-1][1] == 1_000_000
     assert energy("poor", 30, 32) > energy("poor", 1, 3) / 10

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 from pathlib import Path
+from unittest.mock import MagicMock
 
 import jsonschema
 import pytest
@@ -16,11 +17,12 @@ from inference.reply_helpers import AGENTS, MODEL, SPONSOR, agent, reply_reward,
 from maxwell.cli.commands import replies
 from maxwell.cli.options.output_flags import Settings
 from maxwell.config.reply_reward_options import minimum_stake_credits
+from maxwell.config.schema import SponsorConfig
+from maxwell.daemon.services.reward_funding import fund_configured_sponsors
 from maxwell.engine.subsystems import inference_jobs
 from maxwell.engine.subsystems.reply_orders import is_drawn
 from maxwell.errors import MaxwellError
 from maxwell.observe.interrupted_run import unfinished_process
-from maxwell.observe.status_text import warning_text
 from maxwell.proofs import TransformerModel
 from maxwell.records.reply_record import ReplyRecord
 from support.fleets import process, run
@@ -251,8 +253,9 @@ def test_replies_names_the_rewards_that_have_replies(result, directory):
 
 
 def test_escrow_warning_names_the_budget_option():
-    stored = (
-        "sponsor s lacks 1 J of its escrow: the account default holds no more. The rest comes "
-        "when the node starts again"
+    persistent, ledger = MagicMock(), MagicMock()
+    persistent.endowed.load.return_value, ledger.balance.return_value = {}, 0
+    (warning,) = fund_configured_sponsors(
+        persistent, ledger, [SponsorConfig(name="s", escrow_uj=1)]
     )
-    assert "--budget" in warning_text(stored)
+    assert "--budget" in warning

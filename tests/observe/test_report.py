@@ -120,7 +120,8 @@ def test_report_contains_required_fields(report: Report) -> None:
     assert {"cpu_ns", "slice_ns"} <= set(data["cells"][0])
     process = data["processes"][0]
     for key in (
-        "name", "outcome", "reason", "energy_uj", "paid_credits", "earned_credits", "erased_bits",
+        "name", "outcome", "cause", "reason",
+        "energy_uj", "paid_credits", "earned_credits", "erased_bits",
         "memory_byte_seconds", "results", "slices", "lived_s",
     ):  # fmt: skip
         assert key in process

@@ -166,7 +166,7 @@ class SimulatedNode:
         entry.update_meter(0, cast("Slot", slot))
         entry.returned_credits = self.ledger.close(pid, slot)
         self.records.end(0, entry, cast("Slot", slot), self.ledger, self.reading, outcome)
-        entry.exit_status = ExitStatus(outcome=outcome, reason="so it was")  # type: ignore[arg-type]
+        entry.exit_status = ExitStatus(outcome, "exited", "so it was")  # type: ignore[arg-type]
         self.records.event("died", exit_event_fields(entry.record()))
         self.ledger.forget(pid)
 
@@ -213,7 +213,7 @@ class SimulatedNode:
             self.ledger.close(pid, slot)
             statement = self.ledger.statement(pid)
             meter = cast("Slot | None", slot)
-            self.records.lost(pid, statement, meter, name=entry.name, reason="it was killed")
+            self.records.lost(pid, statement, meter, name=entry.name)
             self.ledger.forget(pid)
         self.entries.clear()
         self.slots.clear()

@@ -93,7 +93,7 @@ def test_power_cap_warns_without_income_shares_but_funds_single_module() -> None
         hypervisor.spawn("samples:hello.wasm", funds="1 J")
         report = hypervisor.run()
     assert report.credits.minted == 1_000_000
-    assert any("power mints nothing" in text for text in report.warnings)
+    assert any("mints no credits" in text for text in report.warnings)
     alone = run_fleet(
         single_module(
             "samples:spin.wasm",
@@ -104,7 +104,7 @@ def test_power_cap_warns_without_income_shares_but_funds_single_module() -> None
     assert alone.credits.minted == pytest.approx(2_000_000 + 3 * 2_000_000, rel=0.1)
     assert 5_000_000 < alone.energy.processes < alone.credits.minted
     assert alone.processes["spin"].outcome == "deadline"
-    assert not any("power mints nothing" in text for text in alone.warnings)
+    assert not any("mints no credits" in text for text in alone.warnings)
 
 
 def test_spawn_run_report(tmp_path: Path) -> None:

@@ -369,7 +369,7 @@ def test_unused_sub_budget_does_not_hang_command(provider: Provider) -> None:
     """)
     done = run(provider, code, budget=f"{4 * second_uj} uJ")
     assert (done.returncode, done.bill.outcome) == (120, "bankrupt"), done.stderr
-    assert "helpers" in done.bill.reason
+    assert "sub-budgets" in done.bill.reason
     assert done.bill.paid_credits + done.bill.returned_credits == 4 * second_uj
     assert done.bill.returned_credits == 3 * second_uj
     assert done.report.conservation_ok

@@ -239,13 +239,9 @@ pub enum ControlMessage {
     Kill {
         /// Target process.
         pid: u32,
-        /// Outcome to record.
-        outcome: String,
-        /// Human-readable reason.
-        reason: String,
-        /// Exit code of a process tree that exited on its own.
-        #[serde(default)]
-        exit_code: Option<u32>,
+        /// Status to record.
+        #[serde(flatten)]
+        status: ExitStatus,
         /// Final CPU time of a process tree, whose cgroup may already have been removed.
         #[serde(default)]
         cpu_ns: Option<u64>,
@@ -312,12 +308,33 @@ pub enum ControlMessage {
     /// Proceed to the next epoch (deterministic mode).
     Barrier,
     /// Terminate all processes, send a final report and exit.
-    Stop {
-        /// Outcome to record for the terminated processes.
-        outcome: String,
-        /// Human-readable reason.
-        reason: String,
-    },
+    Stop(ExitStatus),
+}
+
+/// How a process ended. `python/maxwell/records/exit_causes.py` lists the causes.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub struct ExitStatus {
+    /// Outcome name, such as `finished` or `bankrupt`.
+    pub outcome: String,
+    /// Cause name, such as `exited` or `budget_exhausted`.
+    pub cause: String,
+    /// Human-readable reason.
+    pub reason: String,
+    /// Exit code, if the process exited on its own.
+    pub exit_code: Option<u32>,
+}
+
+impl ExitStatus {
+    /// Creates a status without an exit code.
+    pub fn new(outcome: &str, cause: &str, reason: impl Into<String>) -> Self {
+        Self {
+            outcome: outcome.into(),
+            cause: cause.into(),
+            reason: reason.into(),
+            exit_code: None,
+        }
+    }
 }
 
 /// Metrics and events that a cell sends to the parent every epoch. In real time, partial reports
@@ -485,12 +502,9 @@ pub enum CellEvent {
         pid: u32,
         /// Exit time on the cell's clock, in ns.
         t_ns: u64,
-        /// Outcome name, such as `finished` or `bankrupt`.
-        outcome: String,
-        /// Human-readable reason.
-        reason: String,
-        /// Exit code, if the guest exited on its own.
-        exit_code: Option<u32>,
+        /// How it ended.
+        #[serde(flatten)]
+        status: ExitStatus,
         /// Unsupported host calls that the guest attempted.
         unsupported: Vec<String>,
     },
@@ -532,8 +546,9 @@ impl CellEvent {
                 Self::Request { data, .. } => data.len(),
                 Self::Inference { data, model, .. } => data.len() + model.len(),
                 Self::Beliefs { own, public, .. } => own.len() + public.len(),
-                Self::Died { reason, unsupported, .. } => {
-                    reason.len() + unsupported.iter().map(|name| name.len() + 5).sum::<usize>()
+                Self::Died { status, unsupported, .. } => {
+                    status.reason.len()
+                        + unsupported.iter().map(|name| name.len() + 5).sum::<usize>()
                 }
                 _ => 0,
             }

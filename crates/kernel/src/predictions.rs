@@ -83,7 +83,7 @@ impl Rejection {
             Self::Late => "after the deadline",
             Self::Ended => "after the end of the stream",
             Self::Closed => "the sponsor's escrow is empty",
-            Self::Stake => "the purse cannot lock the stake",
+            Self::Stake => "the balance does not cover the stake",
             Self::Memory => "outside the guest's memory",
             Self::Busy => "too many blocks wait to be settled",
         }

@@ -33,9 +33,11 @@ use std::sync::Arc;
 use maxwell_market::{Auction, AuctionConfig};
 use wasmtime::{Engine, Linker};
 
-use crate::accounts::{Account, BidInputs, bid};
+use crate::accounts::Account;
 use crate::clock::{Clock, monotonic_ns, thread_cpu_ns};
-use crate::control_messages::{CellConfig, CellEvent, ControlMessage, EpochReport, parse};
+use crate::control_messages::{
+    CellConfig, CellEvent, ControlMessage, EpochReport, ExitStatus, parse,
+};
 use crate::control_socket::ControlSocket;
 use crate::error::{KernelError, Result};
 use crate::guest::GuestState;
@@ -119,7 +121,7 @@ pub struct Cell {
     next_control_ns: u64,
     /// End of the last slice or idle wait. Time from here to the next one counts as overhead.
     boundary_ns: u64,
-    stopping: Option<(String, String)>,
+    stopping: Option<ExitStatus>,
     expired: Vec<Timer>,
 }
 
@@ -304,8 +306,8 @@ impl Cell {
                 self.poll_stdio()?;
                 self.check_lease()?;
             }
-            if let Some((outcome, reason)) = self.stopping.take() {
-                return self.stop(&outcome, &reason);
+            if let Some(status) = self.stopping.take() {
+                return self.stop(&status);
             }
             if self.socket.is_closed() {
                 return Ok(());
@@ -419,7 +421,7 @@ impl Cell {
                 }
                 None => Ok(()),
             },
-            ControlMessage::Kill { pid, outcome, reason, exit_code, cpu_ns, erasure } => {
+            ControlMessage::Kill { pid, status, cpu_ns, erasure } => {
                 let Some(&index) = self.by_pid.get(&pid) else { return Ok(()) };
                 if let (Some(tree), Some(ns)) = (&mut self.processes[index].tree, cpu_ns) {
                     tree.record_cpu_ns(ns);
@@ -427,7 +429,7 @@ impl Cell {
                 if let Some(erasure) = erasure {
                     self.record_tree_erasure(index, erasure);
                 }
-                self.terminate(index, &outcome, reason, exit_code)
+                self.terminate(index, status)
             }
             ControlMessage::Bid { pid, bid_ppm, urgency_millis } => {
                 self.change_bid(pid, bid_ppm, urgency_millis)
@@ -457,8 +459,8 @@ impl Cell {
             ControlMessage::ThermalPrice { ppm } => self.set_thermal_price(ppm),
             ControlMessage::PauseReserve { pid, credits } => self.set_pause_reserve(pid, credits),
             ControlMessage::Barrier => Ok(()),
-            ControlMessage::Stop { outcome, reason } => {
-                self.stopping = Some((outcome, reason));
+            ControlMessage::Stop(status) => {
+                self.stopping = Some(status);
                 Ok(())
             }
         }
@@ -522,7 +524,8 @@ impl Cell {
             timer_kind::WAKE if process.tree.is_some() => self.poll_idle_tree(index),
             timer_kind::WAKE => self.wake(index),
             timer_kind::RENT => self.collect_rent(index, now),
-            _ => self.terminate(index, "deadline", "its deadline passed".to_owned(), None),
+            _ => self
+                .terminate(index, ExitStatus::new("deadline", "timeout", "reached its deadline")),
         }
     }
 
@@ -535,19 +538,15 @@ impl Cell {
         let floor_ppm = self.auction.floor_ppm(bidder).map_err(bug)?;
         let quantum_uj = self.quantum_uj(head);
         let process = &self.processes[head];
-        let billing = process.shared.billing();
-        let terms = BidInputs {
-            explicit_ppm: billing.bid_ppm,
-            urgency_millis: billing.urgency_millis,
-            base_urgency_millis: process.base_urgency_millis,
-            account_credits: self.accounts[account].spendable(),
-            head_credits: process.queued_credits,
-            horizon_uj: process.horizon_uj,
+        let (account_credits, head_credits) =
+            (self.accounts[account].spendable(), process.queued_credits);
+        let bid = process.bid(
+            &process.shared.billing(),
+            account_credits,
+            head_credits,
             quantum_uj,
             floor_ppm,
-        };
-        drop(billing);
-        let bid = bid(terms);
+        );
         if bid.weight_ppm != self.accounts[account].weight_ppm {
             self.accounts[account].weight_ppm = bid.weight_ppm;
             let quality_ppm = self.accounts[account].effective_quality_ppm();

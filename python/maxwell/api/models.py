@@ -9,8 +9,10 @@ from __future__ import annotations
 from typing import Final, Literal, TypeAlias
 
 import msgspec
+from msgspec.structs import force_setattr
 
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
+from maxwell.records.exit_causes import Cause, cause_of_old_record
 from maxwell.records.model_bill import ModelBill
 from maxwell.records.states import Outcome, ProcessState
 
@@ -106,7 +108,10 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     """Time until the balance reaches zero at the current rate; None if it is not falling."""
     outcome: Outcome | None = None
     """How the process ended; None while it is active."""
+    cause: Cause | str | None = None
+    """Why the process ended; None while it is active. Later versions may add values."""
     reason: str | None = None
+    """The cause in words, which may change between versions."""
     exit_code: int | None = None
     restarts: int = 0
     """Number of times the process was restarted."""
@@ -136,6 +141,8 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     limit_reached: bool = False
     """Whether the process reached a lifetime limit and will not be restarted."""
     warnings: tuple[str, ...] = ()
+    fleet_warnings: tuple[str, ...] = ()
+    """Those of `warnings` that concern the whole fleet file, if this is its first process."""
     vm_backend: str = ""
     """The monitor of a command that runs in a VM, and whether it uses KVM; otherwise empty."""
     image: str = ""
@@ -148,6 +155,10 @@ class Process(msgspec.Struct, kw_only=True, frozen=True):
     """Identifies the uploaded working directory, from which results can be downloaded."""
     batch: BatchProgress | msgspec.UnsetType = msgspec.UNSET
     """Set if this record describes a batch. Its energy and credits total the exited attempts."""
+
+    def __post_init__(self) -> None:
+        if self.outcome is not None and self.cause is None:
+            force_setattr(self, "cause", cause_of_old_record(self.outcome, self.reason))
 
 
 class Submitted(msgspec.Struct, kw_only=True, frozen=True):
@@ -258,7 +269,7 @@ class Bid(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_field
 class Kill(msgspec.Struct, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
     """A request to terminate a process."""
 
-    reason: str = "ended by its owner"
+    reason: str = "requested by the user"
 
 
 class Node(msgspec.Struct, kw_only=True, frozen=True):

@@ -76,7 +76,7 @@ class InterruptHandler:
     def _kill_all(self) -> None:
         for process in self._processes or ():
             with suppress(MaxwellError):  # The process already exited.
-                process.kill("interrupted by its owner")
+                process.kill("interrupted by the user")
 
 
 def run_attached(node: SyncNode, work: Submission, settings: Settings) -> int:
@@ -174,6 +174,6 @@ def _forward_output(process: SyncProcess, *, all_attempts: bool) -> bool:
             fdio.write_all(targets[stream], data)
         except BrokenPipeError:
             with suppress(MaxwellError):
-                process.kill("nobody reads its output any more")
+                process.kill("its output pipe was closed")
             return False
     return True

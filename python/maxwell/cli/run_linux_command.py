@@ -13,7 +13,6 @@ from maxwell.cli.options.job import check_flags, files_to_mask, read_variables
 from maxwell.cli.ui.console import print_note
 from maxwell.config.job_options import options_of
 from maxwell.config.job_rules import is_enabled, process_table, requests_vm
-from maxwell.observe.status_text import warning_text
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -124,7 +123,7 @@ def _run(
             for note in budget_notes(entry.config):
                 _print_status(note)
             for warning in entry.warnings:
-                _print_status(f"warning: {warning_text(warning)}")
+                _print_status(f"warning: {warning}")
 
     def start() -> None:
         if run_dir is not None:
@@ -181,7 +180,7 @@ def _show(
     elif (process := report.record.processes[0]).vm and process.outcome in {"trapped", "lost"}:
         _print_status(exit_summary_lines(report)[0])  # A failed VM prints no error of its own.
     for warning in report.warnings:
-        print_note(f"warning: {warning_text(warning)}")
+        print_note(f"warning: {warning}")
     return saved
 
 

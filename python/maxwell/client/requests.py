@@ -241,7 +241,7 @@ def decode_response(call: ApiRequest[T], address: Address, reply: RawResponse) -
     if reply.status >= ERROR_STATUS_MIN:
         raise decode_error(address, reply)
     if call.response_type is str:
-        return cast(T, reply.content.decode("utf-8", "replace"))
+        return cast("T", reply.content.decode("utf-8", "replace"))
     try:
         return decoder_of(call.response_type).decode(reply.content)
     except msgspec.DecodeError as error:

@@ -51,13 +51,13 @@ class _PinnedContext(ssl.SSLContext):
 class _PinnedSocket(ssl.SSLSocket):
     def do_handshake(self, block: bool = False) -> None:
         super().do_handshake(block)
-        cast(_PinnedContext, self.context).check(self.getpeercert(binary_form=True))
+        cast("_PinnedContext", self.context).check(self.getpeercert(binary_form=True))
 
 
 class _PinnedSslObject(ssl.SSLObject):
     def do_handshake(self) -> None:
         super().do_handshake()
-        cast(_PinnedContext, self.context).check(self.getpeercert(binary_form=True))
+        cast("_PinnedContext", self.context).check(self.getpeercert(binary_form=True))
 
 
 def context_for(address: Address) -> ssl.SSLContext:

@@ -372,8 +372,8 @@ class Member:
                 task.add_done_callback(self._write_tasks.discard)
             case actions.Start(row):
                 self.local_jobs.start(row)
-            case actions.Stop(name, fence, reason):
-                self.local_jobs.stop(name, fence, reason)
+            case actions.Stop(name, fence, cause, reason):
+                self.local_jobs.stop(fence, messages.Kill(name, reason, cause))
             case actions.MoveVm():
                 self.vms.move(action)
             case actions.Renew(name, epoch):

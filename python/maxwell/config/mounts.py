@@ -44,7 +44,7 @@ def read_dirs(table: Table, base_dir: Path, *, is_command: bool = False) -> tupl
     if isinstance(value, Mapping):
         dirs = [
             _from_table(table, guest, entry, base_dir)
-            for guest, entry in cast(Mapping[str, object], value).items()
+            for guest, entry in cast("Mapping[str, object]", value).items()
         ]
     else:
         dirs = [
@@ -93,7 +93,7 @@ def _from_table(table: Table, guest: str, entry: object, base_dir: Path) -> DirC
             code="MX1004",
             hint='map guest paths to host paths, such as dirs = { "/work" = "data" }',
         )
-    fields = cast(Mapping[str, object], entry)
+    fields = cast("Mapping[str, object]", entry)
     for key in fields:
         if key not in ("host", "read_only"):
             table.fail(

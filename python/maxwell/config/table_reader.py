@@ -353,7 +353,7 @@ class Table:
         if not isinstance(value, (list, tuple)):
             self._wrong_type(key, value, expected="a list of strings")
             return ()
-        items = cast(Sequence[object], value)
+        items = cast("Sequence[object]", value)
         if not self._check_length(key, len(items)):
             return ()
         texts: list[str] = []
@@ -373,7 +373,7 @@ class Table:
         if not isinstance(value, Mapping):
             self._wrong_type(key, value, expected='a table such as { NAME = "value" }')
             return ()
-        raw = cast(Mapping[str, object], value)
+        raw = cast("Mapping[str, object]", value)
         if not self._check_length(key, len(raw)):
             return ()
         pairs: list[tuple[str, str]] = []

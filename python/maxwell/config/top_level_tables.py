@@ -70,7 +70,7 @@ class Tables:
                 key, f"{key!r} must be a table", code="MX1004", hint=f"write [{key}]"
             )
             value = {}
-        data = dict(cast(Mapping[str, object], value))
+        data = dict(cast("Mapping[str, object]", value))
         for name, override in (overrides or {}).items():
             data.pop({"power": "budget", "budget": "power"}.get(name, ""), None)
             data[name] = override
@@ -106,7 +106,7 @@ class Tables:
                     hint=f"write [[{key}]]",
                 )
                 break
-            data = cast(Mapping[str, object], item)
+            data = cast("Mapping[str, object]", item)
             table = Table(
                 data,
                 source=self._source,
@@ -130,7 +130,7 @@ class Tables:
 def _items(top: Table, key: str) -> Sequence[object]:
     """Returns the items of `[[key]]`, or `(None,)` if the value is not an array."""
     value = top.raw(key) if top.has(key) else ()
-    return cast(Sequence[object], value) if isinstance(value, (list, tuple)) else (None,)
+    return cast("Sequence[object]", value) if isinstance(value, (list, tuple)) else (None,)
 
 
 def _replica_count(process: object) -> int:
@@ -138,5 +138,7 @@ def _replica_count(process: object) -> int:
 
     Range errors are reported separately.
     """
-    count = cast(Mapping[str, object], process).get("count") if isinstance(process, Mapping) else 1
+    count = (
+        cast("Mapping[str, object]", process).get("count") if isinstance(process, Mapping) else 1
+    )
     return min(count, COUNT_MAX) if isinstance(count, int) and count > 0 else 1

@@ -344,8 +344,8 @@ def fleet_warnings(fleet: FleetConfig) -> tuple[str, ...]:
     warnings: list[str] = []
     if fleet.heat is not None and fleet.heat.simulated:
         warnings.append(
-            "the temperature is simulated from the metered power: no sensor was read, and "
-            f"{fleet.heat.peak_c} °C at full power is what the fleet file says"
+            "the temperature is simulated from the metered power: no sensor was read; the fleet "
+            f"file specifies {fleet.heat.peak_c} °C at full power"
         )
     if restarted := [p.name for p in fleet.processes if p.restart != "never"]:
         warnings.append(
@@ -366,14 +366,14 @@ def fleet_warnings(fleet: FleetConfig) -> tuple[str, ...]:
     node = fleet.node
     if node.cells_missing:
         warnings.append(
-            f"{node.cells} of {node.cells + node.cells_missing} cells: this machine offers no more "
-            "processors"
+            f"using {node.cells} of the {node.cells + node.cells_missing} requested cells because "
+            "no more CPUs are available"
         )
     if fleet.node.power_mw is None or any(a.income_share_ppm for a in fleet.accounts):
         return tuple(warnings)
     opening = format_energy(fleet.opening_uj + fleet.escrows_uj)
     warnings.append(
-        "power mints nothing: no account has an income_share; opening funds and escrows of "
-        f"{opening} are minted whatever the power is"
+        "the power cap mints no credits because no account has an income_share; initial funds "
+        f"and escrows of {opening} are minted regardless of the cap"
     )
     return tuple(warnings)

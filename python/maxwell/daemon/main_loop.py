@@ -20,7 +20,7 @@ import msgspec
 from maxwell.config import AccountConfig, FleetConfig
 from maxwell.daemon.api_process_supervisor import ApiProcess
 from maxwell.daemon.orphans import daemon_marker
-from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT, SHUTDOWN_REASON
+from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.sd_notify import SystemdNotifier
 from maxwell.daemon.services.compile_queue import CompileQueue
 from maxwell.daemon.services.log_router import DaemonJournal
@@ -35,6 +35,7 @@ from maxwell.daemon.storage.usage import RETENTION_DAYS
 from maxwell.daemon.systemd_unit import START_TIMEOUT_S
 from maxwell.engine.auction_engine import AuctionEngine, RecoveredState
 from maxwell.engine.core.clock import EPOCH_NS, RunClock
+from maxwell.engine.core.process_state import NODE_SHUTDOWN
 from maxwell.engine.core.temp_dirs import MARK_VARIABLE
 from maxwell.engine.drivers.vm.driver import HOLD_TIMEOUTS_NS
 from maxwell.engine.drivers.vm.state_machine import VM_GRACE_NS
@@ -216,7 +217,7 @@ class Daemon:
             if dispatcher.storage_error is not None:
                 # Settlement cannot be committed; the next boot recovers it from the meters.
                 raise dispatcher.storage_error
-            engine.stop("killed", SHUTDOWN_REASON)
+            engine.stop(NODE_SHUTDOWN)
             dispatcher.close()
             audit_log.stop()
             persistent.commit_if_due(force=True)

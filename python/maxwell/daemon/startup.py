@@ -17,7 +17,6 @@ from maxwell.daemon.storage.recovery import recover
 from maxwell.daemon.storage.shared_memory_counters import MeterFiles
 from maxwell.daemon.storage.state import PersistentState
 from maxwell.daemon.storage.usage import UsageTracker, usage_account
-from maxwell.records.states import CRASH_REASON
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -84,7 +83,7 @@ def open_and_recover(
         if lost.gap is not None:
             fields = {"process": name, "cause": "daemon_crash", **lost.gap.event_fields()}
             audit_log.event("gap_billed", fields)
-        audit_log.lost(lost.pid, lost.statement, lost.slot, name=name, reason=CRASH_REASON)
+        audit_log.lost(lost.pid, lost.statement, lost.slot, name=name)
     _mint_initial_credits(recovered.ledger, recovered.boot_record.boot, opening_uj, budget_uj)
     recovered.warnings.extend(fund_configured_sponsors(persistent, recovered.ledger, sponsors))
     persistent.commit_boot(recovered.boot_record, recovered.ledger)

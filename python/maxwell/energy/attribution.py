@@ -98,21 +98,20 @@ def unattributed_warning(split: EnergySplit, *, provenance: str) -> str | None:
     if split.unattributed_ppm <= UNATTRIBUTED_PPM_MAX:
         return None
     percent = split.unattributed_ppm / 10_000
-    value = f"{format_energy(split.unattributed)} ({percent:.1f} % of active energy)"
+    value = f"{format_energy(abs(split.unattributed))} ({percent:.1f} % of active energy)"
     if split.unattributed < 0:
         return (
-            f"{value} was charged beyond what the meter saw: slices are timed by the clock on the "
-            "wall, so that time which other work on this machine takes in pieces of less than a "
-            "millisecond counts as theirs"
+            f"charges exceed the metered energy by {value}: slices use wall-clock time, "
+            "which includes interruptions of less than 1 ms by other programs"
         )
     if provenance == "silicon":
         return (
-            f"{value} is unattributed: the counter covers the whole machine, other programs "
-            "included, or the calibration no longer fits"
+            f"{value} is unattributed: the hardware counter includes other programs on this "
+            "host, or the calibration is out of date"
         )
     return (
-        f"{value} is unattributed: CPU time of the cells outside slices (decisions, "
-        "settlement, messages) and the tick of the operating system's accounting"
+        f"{value} is unattributed: the causes are scheduler overhead (auctions, billing and "
+        "messaging) and the limited resolution of the kernel's CPU accounting"
     )
 
 

@@ -66,7 +66,6 @@ if TYPE_CHECKING:
     from maxwell.engine.subsystems.thermal import ThermalSubsystem
     from maxwell.market.ledger import Ledger
     from maxwell.market.resolver_interface import Resolver
-    from maxwell.records.states import Outcome
 
 
 class RecoveredState(NamedTuple):
@@ -438,12 +437,8 @@ class AuctionEngine(Engine):
             # refunded.
             return
         if isinstance(event, ProcessExited):
-            outcome: Outcome = event.outcome  # type: ignore[assignment]
             status = ExitStatus(
-                outcome=outcome,
-                reason=event.reason,
-                exit_code=event.exit_code,
-                unsupported=tuple(event.unsupported),
+                event.outcome, event.cause, event.reason, event.exit_code, tuple(event.unsupported)
             )
             self.end(entry, status, event.t_ns)
             return
@@ -472,19 +467,20 @@ class AuctionEngine(Engine):
         names = [entry.name for entry in (*lost, *secondary) if entry not in waiting]
         now_ns = self.clock.elapsed_ns
         self.journal.event("cell_lost", now_ns, cell=cell.number, how=how, processes=names)
-        self.warn(f"cell {cell.number} ended ({how}); its processes are lost")
-        reason = f"its cell {cell.number} ended: {how}"
+        failed = f"worker process (cell {cell.number}) failed"
+        self.warn(f"a {failed} ({how}); the processes on it were lost")
+        status = _cell_lost(f"its {failed}: {how}")
         for entry in secondary:
             # The cell that holds the balance is still running and must settle it.
-            self.send(entry, {"op": "kill", "pid": entry.pid, "outcome": "lost", "reason": reason})
+            self.send(entry, {**status.message("kill"), "pid": entry.pid})
         for entry in lost:
             if entry not in waiting:
-                self._end_lost(entry, reason)
+                self._end_lost(entry, status)
         if not self.cell_pool.restart(cell):
-            self.warn(f"cell {cell.number} is given up")
+            self.warn(f"a {failed} and will not be restarted")
             for entry in [e for e in self.processes if e.cell == cell.number]:
-                reason = f"its cell {cell.number} is given up: {how}"
-                self._end_lost(entry, reason)
+                status = _cell_lost(f"its {failed} and will not be restarted: {how}")
+                self._end_lost(entry, status)
             return
         if self.thermal is not None:
             cell.queue(self.thermal.price_message())
@@ -496,7 +492,7 @@ class AuctionEngine(Engine):
                 entry, self.economy.ledger.lease_balance(entry.pid) - entry.parked_credits, cell
             )
 
-    def _end_lost(self, entry: ProcessEntry, reason: str) -> None:
+    def _end_lost(self, entry: ProcessEntry, status: ExitStatus) -> None:
         """Ends a process whose cell is gone, and bills its CPU time since the last charge."""
         now_ns = self.clock.elapsed_ns
         if (usage := self.driver_of(entry.config).kill_and_measure(entry)) is not None:
@@ -506,40 +502,43 @@ class AuctionEngine(Engine):
             self.journal.event(
                 "gap_billed", now_ns, process=entry.name, cause="cell_crash", **fields
             )
-        self.end(entry, ExitStatus(outcome="lost", reason=reason), now_ns)
+        self.end(entry, status, now_ns)
 
-    def _drain_vms(self, outcome: Outcome, reason: str) -> None:
+    def _drain_vms(self, status: ExitStatus) -> None:
         """Kills all other processes, and gives VMs their grace period to copy files back."""
-        if self.vms is None or not self.vms.terminate_all(outcome, reason):
+        if self.vms is None or not self.vms.terminate_all(status):
             return
         for entry in self.processes:
             if entry.vm is None and entry.is_scheduled:
-                fields = {"pid": entry.pid, "outcome": outcome, "reason": reason}
-                self.send(entry, {"op": "kill", **fields})
+                self.send(entry, {**status.message("kill"), "pid": entry.pid})
         deadline_ns = self.clock.elapsed_ns + self.vms.monitor_type.grace_ns
-        while self.clock.elapsed_ns < deadline_ns and self.vms.terminate_all(outcome, reason):
+        while self.clock.elapsed_ns < deadline_ns and self.vms.terminate_all(status):
             self.cell_pool.flush()
             self.poll(EPOCH_NS / 1e9)
 
-    def stop(self, outcome: Outcome, reason: str) -> None:
+    def stop(self, status: ExitStatus) -> None:
         """Stops all processes and records their final charges and rewards in the ledger."""
-        self.stopping = reason
+        self.stopping = status
         if self._is_run:
-            self._drain_vms(outcome, reason)
-        self.broadcast({"op": "stop", "outcome": outcome, "reason": reason})
+            self._drain_vms(status)
+        self.broadcast(status.message("stop"))
         self.cell_pool.flush()
         for report in self.cell_pool.await_last():
             self.handle_report(report)
         for entry in list(self.processes.current.values()):
             if entry.is_alive:
-                self._end_lost(entry, "its cell did not report its end")
-            else:
-                entry.exit_status = ExitStatus(
-                    outcome=outcome, reason=f"it had not started: {reason}"
+                self._end_lost(
+                    entry, _cell_lost("its worker process did not report an exit status")
                 )
+            else:
+                entry.exit_status = status.before_start()
         self.income.on_settlement({})
         self._results.on_settlement({})
         self.economy.check({})
         if not self.stats.has_published:
             # Publish metrics once even if the run ended before its first settlement.
             self.stats.on_settlement({})
+
+
+def _cell_lost(reason: str) -> ExitStatus:
+    return ExitStatus("lost", "supervisor_lost", reason)

@@ -54,7 +54,7 @@ class Engine(ABC):
         is_run: whether the set of processes is fixed, unlike the daemon's.
 
     Attributes:
-        stopping: the shutdown reason, or None while the node is running.
+        stopping: the status that a shutdown gives to processes; None while the node is running.
     """
 
     model: EnergyModel
@@ -74,7 +74,7 @@ class Engine(ABC):
         self.clock: Final = clock
         self.journal: Final = journal
         self.epoch = 0
-        self.stopping: str | None = None
+        self.stopping: ExitStatus | None = None
         self.commit: Callable[[], bool] = lambda: True
         """A callback that persists the ledger. Paid external calls wait until it returns True."""
         self.usage_store = UsageStore()
@@ -283,8 +283,8 @@ class Engine(ABC):
         if not entry.placed:
             entry.exit_status = status
             self.processes.end(entry)
-            fields = {"process": entry.name, "outcome": status.outcome, "reason": status.reason}
-            self.journal.event("died", t_ns, **fields)
+            fields = {"outcome": status.outcome, "cause": status.cause, "reason": status.reason}
+            self.journal.event("died", t_ns, process=entry.name, **fields)
             return
         entry.update_meter(self.clock.elapsed_ns, self.processes.slot(entry))
         for subsystem in self.subsystems:

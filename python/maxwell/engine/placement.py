@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from maxwell.config.schema import ALL_CORES, HORIZON_DIVISOR
-from maxwell.engine.core.process_state import MOVED, ExitStatus
+from maxwell.engine.core.process_state import CELLS_LOST, MOVED, ExitStatus
 from maxwell.engine.core.spending_limits import energy_exhausted
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import Revoked, Started
@@ -50,14 +50,14 @@ class Placement(Subsystem):
         self._cells = cells
         self._config = config
         self._horizon_uj = horizon_uj
-        self._kills: list[tuple[str, str]] = []
+        self._kills: list[tuple[str, ExitStatus]] = []
         self._shared_dir = shared_dir
         self._cells_of: dict[int, tuple[Cell, ...]] = {}
         self._placed = [0] * config.cells
 
-    def kill(self, name: str, reason: str) -> None:
+    def kill(self, name: str, status: ExitStatus) -> None:
         """Queues a kill request for the end of the current 100 ms accounting period."""
-        self._kills.append((name, reason))
+        self._kills.append((name, status))
 
     def on_epoch(self) -> None:
         """Applies pending kill requests and starts the processes that are due."""
@@ -72,18 +72,17 @@ class Placement(Subsystem):
 
     def apply_kills(self) -> None:
         """Applies pending kill requests, deferring those for migrating processes."""
-        deferred: list[tuple[str, str]] = []
-        for name, reason in self._kills:
+        deferred: list[tuple[str, ExitStatus]] = []
+        for name, status in self._kills:
             entry = self._processes.by_name.get(name)
             if entry is None or entry.exit_status is not None:
                 continue
             if not entry.placed:
-                status = ExitStatus(outcome="killed", reason=reason)
                 self._engine.end(entry, status, self._engine.clock.elapsed_ns)
             elif entry.revoking:
-                deferred.append((name, reason))
+                deferred.append((name, status))
             else:
-                self._engine.driver_of(entry.config).stop(entry, reason)
+                self._engine.driver_of(entry.config).stop(entry, status)
         self._kills = deferred
 
     def place(self, entry: ProcessEntry) -> None:
@@ -98,11 +97,9 @@ class Placement(Subsystem):
             return
         if cores > len(cells):
             return  # A crashed cell is about to be restarted.
-        if reason := energy_exhausted(entry):
+        if status := energy_exhausted(entry):
             entry.limit_reached = True
-            self._engine.end(
-                entry, ExitStatus(outcome="bankrupt", reason=reason), self._engine.clock.elapsed_ns
-            )
+            self._engine.end(entry, status, self._engine.clock.elapsed_ns)
             return
         economy, config = self._engine.economy, entry.config
         if (balance := economy.ledger.balance(config.account)) < entry.funds_credits:
@@ -119,7 +116,7 @@ class Placement(Subsystem):
             entry.limit_reached = (
                 limit_uj is not None and entry.prior.used_uj + needed_uj > limit_uj
             )
-            status = ExitStatus(outcome="bankrupt", reason=f"it could not be placed: {error}")
+            status = ExitStatus("bankrupt", "start_failed", f"could not start: {error}")
             self._engine.end(entry, status, self._engine.clock.elapsed_ns)
             return
         entry.placed = True
@@ -134,7 +131,7 @@ class Placement(Subsystem):
         )
 
     def _fail_start(self, entry: ProcessEntry, reason: str) -> None:
-        status = ExitStatus(outcome="trapped", reason=f"could not start: {reason}")
+        status = ExitStatus("trapped", "start_failed", f"could not start: {reason}")
         self._engine.end(entry, status, self._engine.clock.elapsed_ns)
 
     def secondary_processes(self, cell: Cell) -> list[ProcessEntry]:
@@ -247,13 +244,11 @@ class Placement(Subsystem):
         credits = self._engine.close_lease(entry, MOVED, now_ns)
         entry.revoking = False
         entry.withheld_credits = 0
-        cells, reason = self._cells.open, self._engine.stopping
-        if reason is not None or not cells:
+        cells, stopping = self._cells.open, self._engine.stopping
+        if stopping is not None or not cells:
             entry.placed = False
             entry.returned_credits = credits
-            why = reason if reason is not None else "no cell is left"
-            status = ExitStatus(outcome="deadline", reason=f"it had not started: {why}")
-            self._engine.end(entry, status, now_ns)
+            self._engine.end(entry, (stopping or CELLS_LOST).before_start(), now_ns)
             return
         self._processes.move(entry)
         credits, entry.parked_credits = credits - entry.parked_credits, 0

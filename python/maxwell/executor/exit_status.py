@@ -6,6 +6,7 @@ import signal
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
+    from maxwell.records.exit_causes import Cause
     from maxwell.records.states import Outcome
 
 _FAULTS: Final = frozenset(
@@ -13,12 +14,12 @@ _FAULTS: Final = frozenset(
 )
 
 
-def classify_exit(status: int) -> tuple[Outcome, str, int | None]:
-    """Converts an exit code or negated signal number to (outcome, reason, exit code)."""
+def classify_exit(status: int) -> tuple[Outcome, Cause, str, int | None]:
+    """Converts an exit code or negated signal number to (outcome, cause, reason, exit code)."""
     if status >= 0:
-        return "finished", "it ended by itself", status
+        return "finished", "exited", f"it exited with code {status}", status
     try:
         name = signal.Signals(-status).name
     except ValueError:
         name = f"signal {-status}"
-    return ("trapped" if -status in _FAULTS else "killed"), f"it was ended by {name}", None
+    return ("trapped" if -status in _FAULTS else "killed"), "signal", f"received {name}", None

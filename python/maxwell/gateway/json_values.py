@@ -21,7 +21,7 @@ def decode(data: bytes) -> object:
 
 def as_object(value: object) -> Json:
     """Returns `value` if it is a JSON object, otherwise an empty dict."""
-    return cast(Json, value) if isinstance(value, dict) else {}
+    return cast("Json", value) if isinstance(value, dict) else {}
 
 
 def as_list(value: object) -> list[object]:
@@ -33,7 +33,7 @@ def as_list(value: object) -> list[object]:
 
 def as_objects(value: object) -> list[Json]:
     """Returns the objects among `as_list(value)`."""
-    return [cast(Json, item) for item in as_list(value) if isinstance(item, dict)]
+    return [cast("Json", item) for item in as_list(value) if isinstance(item, dict)]
 
 
 def as_text(value: object) -> str:

@@ -82,7 +82,7 @@ def read_tariff_file(
                     hint=f'write one line per model: "name" = {{ {MONEY_EXAMPLE}, '
                     f"{ENERGY_EXAMPLE} }}; quote names that contain a dot",
                 )
-            raw = cast(Mapping[str, object], value)
+            raw = cast("Mapping[str, object]", value)
             models[name] = _read_model(name, raw, source, errors)
     errors.raise_if_any()
     for name, text in _doubts(models, source):
@@ -176,7 +176,7 @@ def _read_model(
     def money(key: str) -> int | None:
         if table.has(key):
             with table.collecting():
-                return parse_cost_microusd(cast(str, table.raw(key)), what=table.what(key))
+                return parse_cost_microusd(cast("str", table.raw(key)), what=table.what(key))
         return None
 
     prices = {key: money(key) for key in _PRICE_KEYS}

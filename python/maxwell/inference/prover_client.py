@@ -230,7 +230,7 @@ class Prover:
     def _execute(self, job: Job) -> JobResult:
         now_s = time.monotonic()
         if len(self._crash_times) > RESTARTS_MAX and now_s - self._crash_times[0] < HOUR_S:
-            return JobResult(cpu_ns=0, code="MX1730", why="the prover was given up")
+            return JobResult(cpu_ns=0, code="MX1730", why="the prover crashed too often")
         if self._process.returncode is not None:
             with self._changed:
                 self._start()  # Retry the restart that failed after the last crash.

@@ -30,7 +30,7 @@ def figure_svg(sweep: Sweep) -> bytes:
     from matplotlib.backends.backend_svg import FigureCanvasSVG
     from matplotlib.figure import Figure
 
-    with mpl.rc_context(cast(dict[Any, Any], STYLE)):
+    with mpl.rc_context(cast("dict[Any, Any]", STYLE)):
         figure = Figure(figsize=(WIDTH_IN, HEIGHT_IN))
         FigureCanvasSVG(figure)
         grid = figure.add_gridspec(1, 2, **MARGINS)

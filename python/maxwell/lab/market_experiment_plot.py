@@ -28,7 +28,7 @@ def figure_svg(finding: Finding) -> bytes:
 
     drawn = [number for number, column in enumerate(finding.columns) if column.drawn]
     names = [row.name for row in finding.rows]
-    with mpl.rc_context(cast(dict[Any, Any], STYLE)):
+    with mpl.rc_context(cast("dict[Any, Any]", STYLE)):
         figure = Figure(figsize=(WIDTH_IN, 0.9 + ROW_IN * len(names)), layout="constrained")
         FigureCanvasSVG(figure)
         panels = figure.subplots(1, len(drawn), sharey=True, squeeze=False)[0]

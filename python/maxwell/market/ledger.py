@@ -345,8 +345,7 @@ class Ledger:
             raise LedgerError(f"lease of process {process!r} is {why}")
         if self.balance(account) < credits:
             raise InsufficientEnergy(
-                f"account {account!r} holds {self.balance(account)} credits, "
-                f"process {process!r} asks for {credits}",
+                f"requires {credits} credits, but account {account!r} has {self.balance(account)}",
                 hint="raise the account's funds or lower the process's",
             )
         if known is None:
@@ -393,8 +392,8 @@ class Ledger:
             raise LedgerError(f"process {process!r} was already admitted")
         if self.lease_balance(process) < credits:
             raise InsufficientEnergy(
-                f"admission of process {process!r} costs {credits} credits, "
-                f"its funds are {self.lease_balance(process)}",
+                f"the admission fee is {credits} credits, "
+                f"but its budget is {self.lease_balance(process)}",
                 hint="raise the process's funds",
             )
         self._to_commons(process, credits, kind="admission")

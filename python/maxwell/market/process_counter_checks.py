@@ -102,7 +102,7 @@ Slots: TypeAlias = "Mapping[int, SlotLike] | Mapping[str, SlotLike] | Iterable[S
 def by_process(slots: Slots) -> Iterable[tuple[ProcessId, SlotLike]]:
     """Normalizes `slots` to (process ID, slot) pairs."""
     if isinstance(slots, Mapping):
-        return list(cast(Mapping[ProcessId, SlotLike], slots).items())
+        return list(cast("Mapping[ProcessId, SlotLike]", slots).items())
     return [(slot.pid, slot) for slot in slots]
 
 

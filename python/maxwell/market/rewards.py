@@ -39,7 +39,7 @@ REFUSALS_PER_PROCESS_MAX: Final = 128
 """Maximum rejections buffered per process, so that one process cannot crowd out the rest."""
 
 
-_QUEUE_FULL_REASON: Final = "its earlier lines still wait to be judged, and this one did not fit"
+_QUEUE_FULL_REASON: Final = "the queue of lines that await verification is full"
 
 
 class Payout(msgspec.Struct, frozen=True, kw_only=True):

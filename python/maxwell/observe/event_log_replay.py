@@ -147,7 +147,7 @@ def _add_sample(history: History, event: Event, *, keep: bool) -> None:
     rows = event.fields.get("processes")
     if not isinstance(rows, list):
         raise ConfigError("invalid sample in events.jsonl: expected a list of processes")
-    for row in cast(list[object], rows):
+    for row in cast("list[object]", rows):
         name, sample = _row(event.t_ns, row)
         process = _process(history, name)
         if process.died_ns is not None:
@@ -167,7 +167,7 @@ def _row(t_ns: int, row: object) -> tuple[str, Sample]:
     Raises:
         ConfigError: The row lacks the six columns described in docs/reference/run-files.md.
     """
-    columns = cast(list[object], row) if isinstance(row, list) else []
+    columns = cast("list[object]", row) if isinstance(row, list) else []
     if len(columns) != 6:
         raise ConfigError(f"invalid sample row in events.jsonl: {row!r}")
     name, state = columns[0], columns[1]

@@ -13,7 +13,6 @@ import msgspec
 from maxwell.observe import explain_linux_process
 from maxwell.observe.event_log_replay import ProcessHistory, Sample
 from maxwell.observe.number_format import bits, format_elapsed, joules, price, significant
-from maxwell.observe.status_text import reason_text
 from maxwell.units import NS_PER_S, format_bytes
 
 if TYPE_CHECKING:
@@ -51,6 +50,7 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
 
     process: str
     outcome: str
+    cause: str
     reason: str
     """The exit reason as stored by the node."""
     exit_code: int | None = None
@@ -150,11 +150,11 @@ def explain_unfinished(events: Path, name: str) -> Explanation:
         ConfigError: MX1001 if there is no such process.
     """
     from maxwell.observe.event_log_replay import read_history
-    from maxwell.observe.interrupted_run import REASON, unfinished_process
+    from maxwell.observe.interrupted_run import unfinished_process
 
     process = unfinished_process(events, name)
     explained = explain_record(process, read_history(events).process(name))
-    if process.reason != REASON:
+    if process.cause != "node_lost":
         return explained
     # The exit was never logged, so the slice count and refund are unknown.
     fact = (
@@ -198,6 +198,7 @@ def explain_record(process: ProcessRecord, history: ProcessHistory) -> Explanati
     return Explanation(
         process=process.name,
         outcome=process.outcome,
+        cause=process.cause,
         reason=process.reason,
         exit_code=process.exit_code,
         lived_ns=process.died_ns - process.born_ns,
@@ -304,7 +305,7 @@ def _describe_exit(process: ProcessRecord) -> list[str]:
     used = joules(process.energy_uj)
     facts: list[str] = []
     if process.died_ns <= process.born_ns and process.slices == 0:
-        reason = reason_text(process.outcome, process.reason) or "no reason was recorded"
+        reason = process.reason or "no reason was recorded"
         return [f"The process did not run ({reason})."]
     if process.outcome == "bankrupt":
         if process.tax_unpaid and not process.rent_unpaid:

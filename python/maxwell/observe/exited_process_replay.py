@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from maxwell.records.events import Event
     from maxwell.records.states import Outcome
 
-_STATUS_FIELDS: Final = frozenset({"outcome", "reason", "exit_code"})
+_STATUS_FIELDS: Final = frozenset({"outcome", "cause", "reason", "exit_code"})
 
 
 def load_exited_process(records: Path, name: str) -> tuple[ProcessRecord, ProcessHistory]:
@@ -108,6 +108,7 @@ def _record(spawn_event: Event | None, exit_event: Event, totals: dict[str, int]
         "account": "" if spawn_event is None else spawn_event.text("account"),
         "metered_by": "" if spawn_event is None else spawn_event.text("metered_by"),
         "outcome": cast("Outcome", exit_event.text("outcome")),
+        "cause": exit_event.text("cause"),
         "reason": exit_event.text("reason"),
         "exit_code": code if isinstance(code, int) else None,
         "module_digest": "",

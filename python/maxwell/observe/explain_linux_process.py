@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.model_call_format import call_lines
 from maxwell.observe.number_format import format_elapsed, joules
-from maxwell.observe.status_text import warning_text
 from maxwell.records.reply_record import audited_label
 from maxwell.units import NS_PER_S, format_bytes
 
@@ -125,7 +124,7 @@ def describe_replies(process: ProcessRecord) -> list[str]:
 
 def describe_model_calls(process: ProcessRecord) -> list[str]:
     """Formats a command's model call charges and warnings as sentences."""
-    lines = [*call_lines(process), *(f"warning: {warning_text(text)}" for text in process.warnings)]
+    lines = [*call_lines(process), *(f"warning: {text}" for text in process.warnings)]
     return [f"{line[:1].upper()}{line[1:]}." for line in lines]
 
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from maxwell.observe.column_fitting import Column, build_table
 from maxwell.observe.number_format import curve, format_elapsed, joules, price, share
 from maxwell.observe.process_tables import outcome_style
-from maxwell.observe.status_text import outcome_label, reason_text, state_label
+from maxwell.observe.status_text import outcome_label, shown_reason, state_label
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -47,7 +47,7 @@ def explanation_view(explanation: Explanation, *, width: int) -> RenderableType:
             f" at {format_elapsed(explanation.died_ns)}",
         )
     ]
-    if reason := reason_text(explanation.outcome, explanation.reason):
+    if reason := shown_reason(explanation):
         parts.append(Padding(Text(reason), (0, 0, 0, 2)))
 
     def section(title: str, body: Iterable[RenderableType]) -> None:

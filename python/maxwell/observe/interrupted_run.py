@@ -19,10 +19,10 @@ if TYPE_CHECKING:
     from maxwell.records.events import Event
     from maxwell.records.states import Outcome
 
-REASON: Final = "the run was ended from outside before it wrote its report"
+_REASON: Final = "the run has no report; it was killed or is still in progress"
 
 COUNTER_FIELDS: Final = tuple(
-    name for name in EXIT_EVENT_FIELDS if name not in {"outcome", "reason", "exit_code"}
+    name for name in EXIT_EVENT_FIELDS if name not in {"outcome", "cause", "reason", "exit_code"}
 )
 """Record fields that the `died` event carries."""
 
@@ -31,7 +31,7 @@ class _ProcessReplay:
     """Accumulates one process's state from events."""
 
     def __init__(self) -> None:
-        self.texts: dict[str, str] = {"outcome": "lost", "reason": REASON}
+        self.texts: dict[str, str] = {"outcome": "lost", "cause": "node_lost", "reason": _REASON}
         self.counters: dict[str, int] = dict.fromkeys(COUNTER_FIELDS, 0)
         self.admission_credits = 0
         self.funds_credits = 0
@@ -98,10 +98,7 @@ class _ProcessReplay:
                 self.counters["beliefs_refused"] += event.integer("count")
             case "died":
                 self.has_exited = True
-                self.texts["outcome"], self.texts["reason"] = (
-                    event.text("outcome"),
-                    event.text("reason"),
-                )
+                self.texts |= {key: event.text(key) for key in ("outcome", "cause", "reason")}
                 self.times_ns[1] = max(event.t_ns, self.times_ns[0])
                 for key in COUNTER_FIELDS:
                     if key in event.fields:
@@ -163,6 +160,7 @@ def unfinished_process(events: Path, name: str) -> ProcessRecord:
         name=name,
         account=replay.texts.get("account", name),
         outcome=cast("Outcome", replay.texts["outcome"]),
+        cause=replay.texts["cause"],
         reason=replay.texts["reason"],
         exit_code=replay.exit_code,
         module_digest=replay.texts.get("digest", ""),

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.observe.number_format import joules, seconds, uncertainty
 from maxwell.observe.process_tables import run_line
-from maxwell.observe.status_text import outcome_label, warning_text
+from maxwell.observe.status_text import outcome_label
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ def report_html(report: Report) -> str:
         f"conservation: {'ok' if record.conservation_ok else 'FAILED'}; "
         f"{joules(record.energy.metered)} {record.provenance}, {uncertainty(interval)}"
     )
-    warnings = "".join(f"<li>{escape(warning_text(text))}</li>" for text in report.warnings)
+    warnings = "".join(f"<li>{escape(text)}</li>" for text in report.warnings)
     return (
         f"<div><p>{escape(run_line(record))}<br>{escape(account)}</p>"
         f"<table><thead><tr>{head}</tr></thead><tbody>{rows}</tbody></table>"

@@ -128,7 +128,7 @@ def prices_svg(history: History, record: RunRecord) -> bytes:
     from matplotlib.backends.backend_svg import FigureCanvasSVG
     from matplotlib.figure import Figure
 
-    with mpl.rc_context(cast(dict[Any, Any], STYLE)):
+    with mpl.rc_context(cast("dict[Any, Any]", STYLE)):
         figure = Figure(figsize=(WIDTH_IN, HEIGHT_IN))
         FigureCanvasSVG(figure)
         _draw(figure, history, record)

@@ -26,7 +26,7 @@ def race_svg(result: RaceResult) -> bytes:
     points = result.improvements
     joules = [point.race_energy_uj / 1e6 for point in points]
     values = [point.value for point in points]
-    with mpl.rc_context(cast(dict[Any, Any], STYLE)):
+    with mpl.rc_context(cast("dict[Any, Any]", STYLE)):
         figure = Figure(figsize=(7.2, 4.0), layout="constrained")
         FigureCanvasSVG(figure)
         axes = figure.subplots()

@@ -43,6 +43,8 @@ class TrialResult(msgspec.Struct, frozen=True, kw_only=True):
     """Everything that the trial and its judge paid for: CPU time, rent and model calls."""
     cost_microusd: int
     exit_code: int | None
+    cause: str | None = None
+    """The exit cause of the trial's job; None until it exits."""
     reason: str
     """Why the trial is paused, failed or was stopped."""
     node: str | None

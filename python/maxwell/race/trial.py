@@ -267,6 +267,7 @@ class Trial:
             energy_uj=self.used_uj,
             cost_microusd=self._judges_microusd + (self.job.cost_microusd if self.job else 0),
             exit_code=None if status is None else status.exit_code,
+            cause=None if status is None else status.cause,
             reason=reason,
             node=(status.node or None) if status is not None else None,
             pause_count=self._pause_count,
@@ -282,8 +283,10 @@ class Trial:
                 return "stopped", self.stop_reason
             if status.state == "unknown":
                 return "failed", "lost: its node is down"
+            if status.outcome == "bankrupt" and status.reason:
+                return "stopped", status.reason
             if status.outcome in ("killed", "bankrupt"):
-                return "stopped", exit_text(status).removeprefix("stopped: ")
+                return "stopped", exit_text(status)
             last_line = self.reader.last_line if self.spec.judge is None else ""
             return "failed", exit_text(status) + (last_line and f"; last output: {last_line}")
         if self.stop_reason:

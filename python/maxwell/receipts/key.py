@@ -72,7 +72,7 @@ def run_signer() -> tuple[Signer, str | None]:
     except ConfigError as error:
         if os.environ.get(DATA_VARIABLE) or os.path.lexists(key_path()):
             raise
-        text = f"{error.message}: this run's receipts have a key of their own; {error.hint}"
+        text = f"{error.message}: this run's receipts are signed with a temporary key; {error.hint}"
         return Signer(Ed25519PrivateKey.generate()), text
 
 
@@ -90,7 +90,7 @@ def node_key(path: Path | None = None) -> Ed25519PrivateKey:
         raise _key_error(
             path,
             f"cannot be read or made: {error.strerror}",
-            f"set {DATA_VARIABLE} to a folder that you can write to",
+            f"set {DATA_VARIABLE} to a writable directory",
         ) from error
 
 

@@ -57,12 +57,12 @@ def to_json(value: object, *, decimal: bool = False) -> JsonValue:
     if isinstance(value, int):
         return str(value) if decimal else value
     if isinstance(value, Mapping):
-        items = cast(Mapping[object, object], value)
+        items = cast("Mapping[object, object]", value)
         return {
             str(key): to_json(item, decimal=decimal or is_decimal_key(str(key)))
             for key, item in items.items()
         }
     if isinstance(value, list | tuple):
-        sequence = cast(Sequence[object], value)
+        sequence = cast("Sequence[object]", value)
         return [to_json(item, decimal=decimal) for item in sequence]
     raise TypeError(f"BUG: cannot encode {type(value).__name__} as JSON; please report")

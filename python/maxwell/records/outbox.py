@@ -123,7 +123,7 @@ class Outbox:
             self._written = key
         if self.failure is not None:
             self.failure = None
-            self._warn("the node's records are written again; nothing of them is lost")
+            self._warn("the audit log is writable again; no records were lost")
         waiting = [key for key in self._chunks if self._syncing < key <= self._written]
         size = sum(self._chunks[key].size for key in waiting)
         if self._sync is None and (len(waiting) >= SYNC_CHUNKS or size >= SYNC_BYTES):
@@ -156,5 +156,5 @@ class Outbox:
             return
         self.failure = reason
         if not self.is_removed:
-            what = f"the node's records cannot be written: {self._files.directory}: {reason}"
-            self._warn(f"{what}; they wait in its database")
+            what = f"failed to write the audit log: {self._files.directory}: {reason}"
+            self._warn(f"{what}; records are buffered in the state database")

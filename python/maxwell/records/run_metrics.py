@@ -9,8 +9,10 @@ from __future__ import annotations
 from typing import Final
 
 import msgspec
+from msgspec.structs import force_setattr
 
 from maxwell.energy import NO_ENERGY, EnergyBasis, EnergyModel, EnergySplit
+from maxwell.records.exit_causes import Cause, cause_of_old_record
 from maxwell.records.job_usage import JobUsage
 from maxwell.records.ledger_types import Credits
 from maxwell.records.model_bill import ModelBill
@@ -37,7 +39,10 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     account: str
     outcome: Outcome
+    cause: Cause | str = ""
+    """Why the process ended. Later versions may add values."""
     reason: str
+    """The cause in words, which may change between versions."""
     exit_code: int | None
     """The guest's own exit code; None unless it finished."""
     module_digest: str
@@ -133,6 +138,10 @@ class ProcessRecord(msgspec.Struct, frozen=True, kw_only=True):
     replies: ReplyRecord | None = None
     """Set if the process was paid for a language model's reply, or failed an audit."""
 
+    def __post_init__(self) -> None:
+        if not self.cause:
+            force_setattr(self, "cause", cause_of_old_record(self.outcome, self.reason))
+
     @property
     def used_uj(self) -> int:
         """The energy that counts against `energy_max`, over all attempts."""
@@ -161,6 +170,7 @@ OPTIONAL_FIELDS: Final = (
 
 EXIT_EVENT_FIELDS: Final = (
     "outcome",
+    "cause",
     "reason",
     "exit_code",
     "energy_uj",

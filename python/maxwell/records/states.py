@@ -38,7 +38,5 @@ def exit_code(outcome: Outcome, process_code: int | None) -> int:
     return (process_code or 0) & 0xFF if outcome == "finished" else OUTCOME_EXIT_CODES[outcome]
 
 
-CRASH_REASON: Final = "its node ended without settling"
-"""The stored exit reason of a process that was running when its daemon crashed."""
 RESUMABLE_POLICIES: Final = frozenset({"lost", "on-failure", "always"})
 """Restart policies under which a process resumes after a daemon restart."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 import msgspec
 
 from maxwell.energy import NO_ENERGY, EnergySplit
+from maxwell.records.exit_causes import Cause
 from maxwell.records.ledger_types import Credits
 from maxwell.records.states import Outcome, ProcessState
 
@@ -46,6 +47,7 @@ class ProcessView(msgspec.Struct, frozen=True, kw_only=True):
     """Verified information in units of 2^-32 bit; negative if worse than the baseline."""
     outcome: Outcome | None = None
     """How the process ended; None until it exits."""
+    cause: Cause | None = None
     reason: str | None = None
     exit_code: int | None = None
     """The process's own exit code, if it has exited with one."""

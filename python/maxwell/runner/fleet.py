@@ -127,7 +127,7 @@ def execute_fleet(
         if on_view is not None:
             on_view(view)
         if until is not None and until(view):
-            node.end("what it was run for is done")
+            node.end("the run reached its stop condition")
 
     journal = Journal(out, show, on_output, on_compile, on_measure, on_start)
     if on_progress is not None:

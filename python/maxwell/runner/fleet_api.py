@@ -64,6 +64,12 @@ class Process:
         return None if self.view is None else self.view.outcome
 
     @property
+    def cause(self) -> str | None:
+        """Why the process ended, or None if it has not exited."""
+        status = self.record or self.view
+        return None if status is None else status.cause
+
+    @property
     def energy_uj(self) -> int:
         """Energy metered so far, in microjoules."""
         if self.record is not None:
@@ -75,7 +81,7 @@ class Process:
         """The process's credit balance at the end of the last epoch (100 ms accounting period)."""
         return 0 if self.view is None else self.view.balance_credits
 
-    def kill(self, reason: str = "killed by its owner") -> None:
+    def kill(self, reason: str = "requested by the user") -> None:
         """Kills the process at the end of the current 100 ms accounting period.
 
         Raises:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from maxwell.config import check_fleet
 from maxwell.engine.auction_engine import AuctionEngine
 from maxwell.engine.core.clock import EPOCH_NS, RunClock
+from maxwell.engine.core.process_state import CELLS_LOST, RUN_TIMEOUT, ExitStatus
 from maxwell.runner.fleet_record import finish_fleet
 from maxwell.units import NS_PER_S
 
@@ -28,7 +29,6 @@ if TYPE_CHECKING:
     from maxwell.engine.drivers.wasm.stdio import GuestStreams
     from maxwell.market.resolver_interface import Resolver
     from maxwell.records.run_metrics import RunRecord
-    from maxwell.records.states import Outcome
 
 
 class FleetRunner:
@@ -59,7 +59,7 @@ class FleetRunner:
         self._streams = streams
         self._clock = RunClock(is_virtual=fleet.node.deterministic)
         self._engine: AuctionEngine | None = None
-        self._stop: tuple[Outcome, str] | None = None
+        self._stop: ExitStatus | None = None
         self._interrupted = False
 
     # Control of a running fleet.
@@ -67,7 +67,7 @@ class FleetRunner:
     def interrupt(self) -> None:
         """Stops the run after the current 100 ms accounting period. All usage is still billed."""
         self._interrupted = True
-        self._stop = ("killed", "the run was interrupted")
+        self._stop = ExitStatus("killed", "kill_requested", "the run was interrupted")
         if self._streams is not None and self._clock.is_virtual:
             # A deterministic cell would otherwise block on input indefinitely.
             self._streams.close_stdin()
@@ -75,12 +75,12 @@ class FleetRunner:
     def end(self, reason: str) -> None:
         """Stops the run after the current 100 ms accounting period, with outcome `deadline`."""
         if self._stop is None:
-            self._stop = ("deadline", reason)
+            self._stop = ExitStatus("deadline", "run_ended", reason)
 
     def kill(self, name: str, reason: str) -> None:
         """Kills the named process at the end of the current 100 ms accounting period."""
         if self._engine is not None:
-            self._engine.placement.kill(name, reason)
+            self._engine.placement.kill(name, ExitStatus("killed", "kill_requested", reason))
 
     def pause(self) -> None:
         """Suspends the worker and prover subprocesses before this process is suspended."""
@@ -121,7 +121,7 @@ class FleetRunner:
             else:
                 self._run_wall(engine)
             assert self._stop is not None
-            engine.stop(*self._stop)
+            engine.stop(self._stop)
             self._warn_of_input(engine)
             return finish_fleet(
                 engine,
@@ -185,15 +185,15 @@ class FleetRunner:
             return True
         duration = self._fleet.node.duration_ns
         if duration is not None and self._clock.run_ns >= duration:
-            self._stop = ("deadline", "the run's duration is over")
+            self._stop = RUN_TIMEOUT
         elif not engine.processes.current:
-            self._stop = ("deadline", "every process has ended")
+            self._stop = ExitStatus("deadline", "run_ended", "all other processes exited")
         elif not engine.cell_pool.open:
-            self._stop = ("lost", "no cell is left")
+            self._stop = CELLS_LOST
         return self._stop is not None
 
     def _warn_of_input(self, engine: AuctionEngine) -> None:
         failure = None if self._streams is None else self._streams.read_failure
         if failure is not None:
-            text = f"its standard input could not be read to its end: {failure.strerror}"
+            text = f"failed to read all of standard input: {failure.strerror}"
             engine.warn(text)

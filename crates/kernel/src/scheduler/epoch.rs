@@ -1,7 +1,7 @@
 //! Epoch reports and cell shutdown.
 
 use super::Cell;
-use crate::control_messages::{EpochReport, REPORT_EVENT_BYTES, encode};
+use crate::control_messages::{EpochReport, ExitStatus, REPORT_EVENT_BYTES, encode};
 use crate::control_socket::BACKLOG_BYTES_MAX;
 use crate::error::Result;
 
@@ -94,9 +94,9 @@ impl Cell {
     }
 
     /// Terminates all processes and sends the final report.
-    pub(super) fn stop(&mut self, outcome: &str, reason: &str) -> Result<()> {
+    pub(super) fn stop(&mut self, status: &ExitStatus) -> Result<()> {
         for index in self.alive.clone() {
-            self.terminate(index, outcome, reason.to_owned(), None)?;
+            self.terminate(index, status.clone())?;
         }
         self.epoch += 1;
         let now = self.clock.now_ns();

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::Cell;
 use super::tree_erasure::final_tax_credits;
-use crate::control_messages::CellEvent;
+use crate::control_messages::{CellEvent, ExitStatus};
 use crate::error::{KernelError, Result};
 use crate::guest::{self, GuestExit, GuestResult};
 use crate::inference::Inference;
@@ -22,35 +22,28 @@ impl Cell {
         let tree_due = process.tree.as_ref().map_or(0, |tree| tree.tax_due_credits);
         let (tax_unpaid, tax) = (billing.tax_unpaid + tree_due, billing.tax);
         drop(billing);
-        if tree_due > 0 || (tax_unpaid > 0 && unpaid == 0) {
-            let reason = format!(
-                "the purse could not pay its erasure tax: {} credits short at 4 credits per KiB for \
-                 {} KiB freed and {} KiB discarded",
-                format_thousands(tax_unpaid),
+        let reason = if tree_due > 0 || (tax_unpaid > 0 && unpaid == 0) {
+            format!(
+                "ran out of credits for the erasure tax ({} KiB freed and {} KiB discarded at 4 \
+                 credits per KiB; {} credits short)",
                 format_thousands(tax.freed_bytes() >> 10),
                 format_thousands(tax.discarded_bytes() >> 10),
-            );
-            return self.terminate(index, "bankrupt", reason, None);
-        }
-        let credits = if unpaid == 1 { "credit" } else { "credits" };
-        let reason = format!(
-            "the purse could not pay its rent: {} {credits} short at {} credits per second for {} \
-             KiB",
-            format_thousands(unpaid),
-            format_thousands(runway),
-            format_thousands(kib),
-        );
-        self.terminate(index, "bankrupt", reason, None)
+                format_thousands(tax_unpaid),
+            )
+        } else {
+            format!(
+                "ran out of credits for memory rent ({} KiB costs {} credits/s; {} {} short)",
+                format_thousands(kib),
+                format_thousands(runway),
+                format_thousands(unpaid),
+                if unpaid == 1 { "credit" } else { "credits" },
+            )
+        };
+        self.terminate(index, ExitStatus::new("bankrupt", "budget_exhausted", reason))
     }
 
     /// Terminates a process. The guest executes no further instructions.
-    pub(super) fn terminate(
-        &mut self,
-        index: usize,
-        outcome: &str,
-        reason: String,
-        exit_code: Option<u32>,
-    ) -> Result<()> {
+    pub(super) fn terminate(&mut self, index: usize, status: ExitStatus) -> Result<()> {
         if self.processes[index].has_exited() {
             return Ok(());
         }
@@ -64,31 +57,36 @@ impl Cell {
             Some(end) => (Some(end.pages_erased), end.unsupported),
             None => (None, Vec::new()),
         };
-        self.settle_exit(index, pages, outcome, reason, exit_code, unsupported)
+        self.settle_exit(index, pages, status, unsupported)
     }
 
     /// Handles a guest that exited or trapped on its own.
     pub(super) fn finish(&mut self, index: usize, end: GuestResult) -> Result<()> {
-        let (outcome, reason, code) = match end.exit {
-            GuestExit::Exited(0) => ("finished", "it exited with code 0".to_owned(), Some(0)),
+        let status = match end.exit {
             GuestExit::Exited(code) => {
-                ("finished", format!("it exited with code {code}"), Some(code))
+                let reason = format!("it exited with code {code}");
+                ExitStatus {
+                    exit_code: Some(code),
+                    ..ExitStatus::new("finished", "exited", reason)
+                }
             }
-            GuestExit::Killed => ("killed", "ended by the cell".to_owned(), None),
-            GuestExit::Trapped(why) => ("trapped", why, None),
-            GuestExit::OutOfMemory(why) => (
-                "out_of_memory",
-                format!("it gave up after its memory limit refused it: {why}"),
-                None,
-            ),
+            GuestExit::Killed => {
+                ExitStatus::new("killed", "kill_requested", "terminated by the scheduler")
+            }
+            GuestExit::Trapped(why) => ExitStatus::new("trapped", "trap", why),
+            GuestExit::OutOfMemory(why) => {
+                let reason = format!("aborted after reaching its memory limit ({why})");
+                ExitStatus::new("out_of_memory", "memory_max", reason)
+            }
             GuestExit::CannotPayMemory(why) => {
-                let reason =
-                    format!("it gave up after its purse could not bond more memory: {why}");
-                ("bankrupt", reason, None)
+                let reason = format!(
+                    "aborted because it could not afford the deposit for more memory ({why})"
+                );
+                ExitStatus::new("bankrupt", "budget_exhausted", reason)
             }
         };
         self.processes[index].guest = None;
-        self.settle_exit(index, Some(end.pages_erased), outcome, reason, code, end.unsupported)
+        self.settle_exit(index, Some(end.pages_erased), status, end.unsupported)
     }
 
     /// Charges the final rent and erasure tax, refunds the remaining bond and balance, and reports
@@ -97,9 +95,7 @@ impl Cell {
         &mut self,
         index: usize,
         pages: Option<u64>,
-        outcome: &str,
-        reason: String,
-        exit_code: Option<u32>,
+        status: ExitStatus,
         unsupported: Vec<String>,
     ) -> Result<()> {
         let now = self.clock.now_ns();
@@ -145,15 +141,7 @@ impl Cell {
         self.take_output(index);
         self.release_entry(index);
         self.totals.mix(u64::from(pid) << 32 | 0xdead);
-        let outcome = outcome.to_owned();
-        self.events.push(CellEvent::Died {
-            pid,
-            t_ns: now,
-            outcome,
-            reason,
-            exit_code,
-            unsupported,
-        });
+        self.events.push(CellEvent::Died { pid, t_ns: now, status, unsupported });
         Ok(())
     }
 
@@ -168,17 +156,10 @@ impl Cell {
 
     /// Charges a process tree for CPU time since its last settlement, up to its balance.
     fn bill_final_cpu_time(&mut self, index: usize) {
-        let process = &mut self.processes[index];
-        let Some(tree) = process.tree.as_mut() else { return };
+        let Some(tree) = self.processes[index].tree.as_mut() else { return };
         tree.sample();
-        let (ns, core_pj) = (tree.take_used_ns(), tree.core_pj_per_ns());
-        let uj = process.carry.take_uj(ns.saturating_mul(core_pj));
-        let bill = process.shared.billing().purse.close_escrow(uj, PPM);
-        process.meters.cpu_ns += ns;
-        process.meters.energy_uj += uj;
-        process.meters.uncollected_uj += bill.uncollected_uj;
-        self.totals.slice_ns += ns;
-        self.totals.tree_cpu_ns += ns;
+        let ns = tree.take_used_ns();
+        self.charge_tree_time(index, ns, PPM);
     }
 
     /// Publishes an exited process's final record and frees its process table entry.

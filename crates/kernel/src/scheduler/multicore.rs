@@ -15,7 +15,7 @@ use super::tree_scheduling::{
     IDLE_POLL_NS_MAX, IDLE_USAGE_DIVISOR,
 };
 use crate::clock::thread_cpu_ns;
-use crate::control_messages::{CellEvent, Spawn};
+use crate::control_messages::{CellEvent, ExitStatus, Spawn};
 use crate::error::{KernelError, Result};
 use crate::process::ProcessState;
 use crate::process_tree::{
@@ -185,8 +185,10 @@ impl Cell {
         let Some(state) = self.sync_core_group(index, false).filter(|state| !state.has_exited)
         else {
             // Only the primary cell reports this reason, and it never sees `has_exited` here.
-            let reason = "failed to access the core group file".to_owned();
-            return self.terminate(index, "lost", reason, None).map(|()| None);
+            let reason = "failed to access the core group file";
+            return self
+                .terminate(index, ExitStatus::new("lost", "supervisor_lost", reason))
+                .map(|()| None);
         };
         let process = &self.processes[index];
         let mut billing = process.shared.billing();

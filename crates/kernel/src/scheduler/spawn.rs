@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::{Cell, bug, timer_kind};
 use crate::accounts::Account;
-use crate::control_messages::{CellEvent, Spawn};
+use crate::control_messages::{CellEvent, ExitStatus, Spawn};
 use crate::error::{KernelError, Result};
 use crate::guest::{GuestConfig, GuestState};
 use crate::guest_suspend::PauseSlot;
@@ -123,9 +123,7 @@ impl Cell {
         self.events.push(CellEvent::Died {
             pid: spawn.pid,
             t_ns: now,
-            outcome: "trapped".to_owned(),
-            reason: format!("could not start: {error}"),
-            exit_code: None,
+            status: ExitStatus::new("trapped", "start_failed", format!("could not start: {error}")),
             unsupported: Vec::new(),
         });
         Ok(())

@@ -6,7 +6,7 @@ use std::fs::{remove_file, write};
 use std::os::unix::net::UnixStream;
 
 use super::*;
-use crate::control_messages::Spawn;
+use crate::control_messages::{ExitStatus, Spawn};
 use crate::energy::EnergyModel;
 use crate::process_tree::{FreezerConfig, ProcessTreeConfig, TreeErasure};
 use crate::shared_counters::state;
@@ -119,9 +119,8 @@ impl Fixture {
     }
 
     fn kill(&mut self, pid: u32, cpu_ns: Option<u64>) {
-        let (outcome, reason) = ("killed".to_owned(), String::new());
-        let kill =
-            ControlMessage::Kill { pid, outcome, reason, exit_code: None, cpu_ns, erasure: None };
+        let status = ExitStatus::new("killed", "kill_requested", "");
+        let kill = ControlMessage::Kill { pid, status, cpu_ns, erasure: None };
         self.cell.handle_message(kill).unwrap();
     }
 }

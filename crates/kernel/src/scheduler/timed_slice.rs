@@ -8,6 +8,7 @@ use super::kernel_scheduler::WASM_SLICE_NS_MAX;
 use super::slice::{STEAL_CHECK_NS_MIN, Slice, SliceEnd};
 use super::{CONTROL_POLL_NS, Cell};
 use crate::clock::thread_cpu_ns;
+use crate::control_messages::ExitStatus;
 use crate::error::Result;
 use crate::preemption::Preemptor;
 use crate::purse::charge_credits;
@@ -98,7 +99,8 @@ impl Cell {
                     self.preemptor = Some(preemptor);
                 }
                 Err(error) => {
-                    self.terminate(index, "trapped", format!("it could not run: {error}"), None)?;
+                    let reason = format!("failed to execute the module: {error}");
+                    self.terminate(index, ExitStatus::new("trapped", "trap", reason))?;
                     return Ok(None);
                 }
             }

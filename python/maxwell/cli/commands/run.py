@@ -391,10 +391,10 @@ def stream_warnings(unread_bytes: int, failures: Mapping[str, OSError]) -> tuple
     from maxwell.units import format_bytes
 
     warnings = [
-        f"its {stream} could not be written: {error.strerror}"
+        f"failed to write to {stream}: {error.strerror}"
         for stream, error in failures.items()
         if not isinstance(error, BrokenPipeError)
     ]
     if unread_bytes:
-        warnings.append(f"{format_bytes(unread_bytes)} of its output were not read")
+        warnings.append(f"discarded {format_bytes(unread_bytes)} of unread process output")
     return tuple(warnings)

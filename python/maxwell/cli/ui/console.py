@@ -131,10 +131,8 @@ def print_maxwell_error(error: MaxwellError) -> None:
 
 
 def print_warning(message: str) -> None:
-    """Prints `warning: message` to standard error, rewording stored warnings for display."""
-    from maxwell.observe.status_text import warning_text
-
-    _labelled("warning", "bold yellow", warning_text(message))
+    """Prints `warning: message` to standard error."""
+    _labelled("warning", "bold yellow", message)
 
 
 def print_hint(message: str) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from maxwell.cli.ui.console import print_note, print_warning
 from maxwell.cli.ui.vm_progress import vm_line
@@ -15,9 +15,6 @@ if TYPE_CHECKING:
     from maxwell.api.models import Process, Submission
     from maxwell.cli.options.output_flags import Settings
     from maxwell.client.sync import SyncNode
-
-_FLEET_WARNING_PREFIX: Final = "the fleet file's "
-"""Identifies warnings about a whole fleet file, which the node stores with its first process."""
 
 
 def announce(
@@ -45,11 +42,11 @@ def announce(
             print_note(f"maxwell: {vm_line(processes[0].image, processes[0].vm_backend)}")
         for note in fleet_wide((process.name, budget_notes(process)) for process in processes):
             print_note(f"maxwell: {note}")
-    warnings = [(process.name, text) for process in processes for text in process.warnings]
-    for text in dict.fromkeys(text for _, text in warnings if _is_fleet_warning(text)):
+    for text in dict.fromkeys(text for process in processes for text in process.fleet_warnings):
         print_warning(text)
     for text in fleet_wide(
-        (name, [text]) for name, text in warnings if not _is_fleet_warning(text)
+        (process.name, [text for text in process.warnings if text not in process.fleet_warnings])
+        for process in processes
     ):
         print_warning(text)
     return {process.name: process.warnings for process in processes}
@@ -74,11 +71,7 @@ def print_bill(
         for line in lines:
             print_note(f"maxwell: {line}")
     for text in process.warnings:
-        if not _is_fleet_warning(text):
+        if text not in process.fleet_warnings:
             print_warning(f"{process.name}: {text}")
         elif text not in announced:
             print_warning(text)
-
-
-def _is_fleet_warning(text: str) -> bool:
-    return text.startswith(_FLEET_WARNING_PREFIX)

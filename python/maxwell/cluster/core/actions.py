@@ -8,6 +8,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from maxwell.cluster.core.state_schema import JobRow, NodeRow
+    from maxwell.records.exit_causes import Cause
 
 
 class WriteNode(NamedTuple):
@@ -36,6 +37,7 @@ class Stop(NamedTuple):
 
     name: str
     fence: int
+    cause: Cause
     reason: str
 
 

@@ -139,7 +139,7 @@ class JobAssignment(LeaseManager):
             # The failed node may have resumed a VM's checkpoint, so no other node may.
             row = vm_rows.restarted(row, f"node {row.node} went down")
             row = replace(row, refused=(), retry_delay_ns=0, evacuated_from="")
-            self._offer(replace(row, reason=f"node {row.node} is gone"), actions)
+            self._offer(replace(row, reason=f"node {row.node} is unreachable"), actions)
 
     def _rank(self, row: JobRow) -> int:
         """Returns this node's position in the order in which nodes try to assign a job."""

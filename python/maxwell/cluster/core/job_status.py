@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final, cast
 
@@ -39,7 +40,7 @@ def describe_status(row: JobRow, *, is_lost: bool = False) -> str:
     if row.state == "reserved":
         return f"{row.name} is starting on node {row.node}\n"
     detail = f"; {row.reason}" if row.reason else ""
-    if row.reason[:1] == "{":
+    with suppress(msgspec.DecodeError):  # The field holds either text or an encoded error.
         detail = f"; last start failure: {decode_error(row.reason).message}"
     return f"{row.name} is waiting for an available node{detail}\n{describe_funding_wait(row)}"
 
@@ -113,6 +114,9 @@ def process_of(row: JobRow, *, is_lost: bool = False) -> api.Process:
     submitted_at = datetime.fromisoformat(row.made_at)
     process = msgspec.json.decode(row.work, type=api.Submission).process or {}
     argv = cast("list[object]", process.get("command") or [])
+    failure, cause = failure_of(row), None
+    if row.state == "ended":
+        cause = "node_lost" if failure is None else "supervisor_lost" if row.pid else "start_failed"
     status = api.Process(
         name=row.name,
         pid=row.pid,
@@ -130,7 +134,8 @@ def process_of(row: JobRow, *, is_lost: bool = False) -> api.Process:
         bid_ppm=0,
         price_ppm=0,
         memory_bytes=0,
-        reason=failure_of(row),
+        cause=cause,
+        reason=failure,
         warnings=row.warnings,
         outcome="lost" if row.state == "ended" else None,
         node=node,

@@ -217,7 +217,9 @@ class Reconciler(VmMoves):
                 del self.attempts[name]
         elif not attempt.is_stopping:
             attempt.is_stopping = True
-            actions.append(Stop(name, attempt.fence, "its job is another node's by now"))
+            actions.append(
+                Stop(name, attempt.fence, "reassigned", "the job was reassigned to another node")
+            )
 
     def _reconcile_owned(
         self, row: JobRow, attempt: LocalAttempt | None, now_ms: int, actions: list[Action]
@@ -272,7 +274,8 @@ class Reconciler(VmMoves):
             self._write(replace(_with_pid(row, attempt), state="running"), actions)
         elif attempt.target and not attempt.is_stopping:
             attempt.is_stopping = True
-            actions.append(Stop(row.name, attempt.fence, f"it moves to node {attempt.target}"))
+            reason = f"migrating to node {attempt.target}"
+            actions.append(Stop(row.name, attempt.fence, "migrated", reason))
 
     def _finish_or_restart(self, row: JobRow, attempt: LocalAttempt, actions: list[Action]) -> None:
         """Marks a job as ended or reschedules it, according to its restart policy."""

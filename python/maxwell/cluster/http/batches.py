@@ -23,6 +23,7 @@ from maxwell.cluster.jobs.error_boundary import as_job_error, log
 from maxwell.config.batches import INDEX_VARIABLE, member_name, split_member_name
 from maxwell.daemon.rpc import messages
 from maxwell.errors import InsufficientEnergy, MaxwellError
+from maxwell.records.exit_causes import Cancellation
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
@@ -128,7 +129,9 @@ class BatchSubmitter:
                     if error.code == "MX2005":  # Only this job's name is taken.
                         return result
                     outcome = "bankrupt" if error.code == "MX1301" else "lost"
-                    return replace(result, cancellation=(outcome, reason))
+                    return replace(
+                        result, cancellation=Cancellation(outcome, reason, "start_failed")
+                    )
             await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _register(self, row: JobRow, template: JobRow) -> bool:
@@ -203,7 +206,7 @@ class BatchSubmitter:
 
     def _kill_reason(self, number: int) -> str | None:
         cancellation = self._batches[number].cancellation
-        return cancellation[1] if cancellation and cancellation[0] == "killed" else None
+        return cancellation.reason if cancellation and cancellation.outcome == "killed" else None
 
 
 def _status_with_total_cost(row: JobRow) -> api.Process:

@@ -22,12 +22,11 @@ from maxwell.cluster.core.job_status import (
 from maxwell.cluster.core.move_explanation import describe_cost, describe_history
 from maxwell.cluster.http.fund import JobFunding
 from maxwell.cluster.http.job_logs import ClusterLogs
-from maxwell.cluster.http.job_request_router import NODE_DOWN_REASON, JobLocator
+from maxwell.cluster.http.job_request_router import JobLocator, with_node_down
 from maxwell.cluster.http.kill import JobKiller
 from maxwell.cluster.http.peer_process_lookup import PEER_TIMEOUT_S
 from maxwell.cluster.http.samples import with_cluster_samples
 from maxwell.cluster.http.submit import SubmissionRouter
-from maxwell.cluster.jobs.vms.portability import PINNED_WARNING
 from maxwell.cluster.node_api_models import NODES
 from maxwell.daemon.http.grant_auth import REQUEST_GRANT
 from maxwell.daemon.http.handlers import Handlers
@@ -84,9 +83,10 @@ class LocalHandlers(Handlers):
             if process.outcome is None:
                 text += self._describe_pending_move(row)
         elif process.vm_state and process.outcome is None and self._is_evacuating:
-            found = (w for w in process.warnings if w.startswith(PINNED_WARNING))
-            reason = next(found, "it was submitted with a grant, in a fleet file or without NATS")
-            text = f"It stays on node {self.name}: {reason.removeprefix(PINNED_WARNING)}.\n"
+            text = f"It stays on node {self.name} because it is not a cluster job"
+            # A VM that is pinned for any other reason has a warning, which the text includes.
+            why = ": it was submitted with a grant, in a fleet file or without NATS"
+            text += f"{'' if process.warnings else why}.\n"
         return Response(bytes(response.body) + text.encode(), media_type="text/plain")
 
     @property
@@ -266,7 +266,7 @@ class ClusterHandlers(LocalHandlers):
             found = self._member.jobs.get(row.name, row)
             ending = process_of(found)
             if found.state != "ended":
-                ending = replace(ending, state="dead", outcome="lost", reason=NODE_DOWN_REASON)
+                ending = with_node_down(ending)
             yield encode(ending)
 
         return ClosingStreamingResponse(ending(), JSON_TYPE, lambda: None)

@@ -26,8 +26,10 @@ if TYPE_CHECKING:
     from maxwell.daemon.http.engine_client import EngineClient
 
 
-NODE_DOWN_REASON: Final = "its node is gone"
-"""The reason given to waiting clients when a node is down. The process may still resume."""
+def with_node_down(process: api.Process) -> api.Process:
+    """Returns the status given to waiting clients when a node is down. The job may still resume."""
+    reason = "the node is unreachable"
+    return replace(process, state="dead", outcome="lost", cause="node_lost", reason=reason)
 
 
 class JobLocator:
@@ -92,7 +94,7 @@ class JobLocator:
         response, chunks = await self._member.relay.stream(node, path)
         fallback = b""
         if path.partition("?")[0].endswith("/wait"):
-            fallback = encode(replace(found, state="dead", outcome="lost", reason=NODE_DOWN_REASON))
+            fallback = encode(with_node_down(found))
         return ClosingStreamingResponse(
             self.stream_while_up(node, chunks, fallback), response.kind, lambda: None
         )

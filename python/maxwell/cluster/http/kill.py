@@ -101,7 +101,11 @@ class JobKiller:
         reconciler, member = self._member.reconciler, self._member
         # Readers of the record add the cost of a VM's earlier attempts.
         exit_record = replace(
-            process_of(replace(row, vm=None)), state="dead", outcome="killed", reason=reason
+            process_of(replace(row, vm=None)),
+            state="dead",
+            outcome="killed",
+            cause="kill_requested",
+            reason=reason,
         )
         ended_row = replace(
             row, state="ended", ending=encode(exit_record).decode(), refused=(), reason=""

@@ -25,7 +25,6 @@ from maxwell.daemon.rpc import messages
 from maxwell.errors import MaxwellError
 from maxwell.records.attempts import is_retryable_failure
 from maxwell.records.job_usage import JobUsage
-from maxwell.records.states import CRASH_REASON
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable
@@ -79,7 +78,7 @@ class LocalJobs:
         self._frozen: set[str] = set()
         self._last_lease = Lease(0, 0)
         """The last lease sent to the worker processes."""
-        self._stopping: set[tuple[str, int]] = set()
+        self._stopping: dict[tuple[str, int], messages.Kill] = {}
         self._unpacked: set[str] = set()
         """Jobs that may have a working directory on this node."""
         self._failing_since_s: dict[str, float] = {}
@@ -111,9 +110,9 @@ class LocalJobs:
         """Starts a job, or reattaches if it is already running."""
         self._spawn(self._supervise(row.name, row.fence, self._run(row)))
 
-    def stop(self, name: str, fence: int, reason: str) -> None:
+    def stop(self, fence: int, kill: messages.Kill) -> None:
         """Stops a job's local process in the background."""
-        self._spawn(self._kill(name, fence, reason))
+        self._spawn(self._kill(fence, kill))
 
     def update_lease(self, lease: Lease) -> None:
         """Sends the lease deadline to the worker processes, which pause jobs at that deadline."""
@@ -160,7 +159,7 @@ class LocalJobs:
             error = as_job_error(cause)
             with log_errors(f"stopping job {name}"):
                 if name in self._attempts.active:
-                    await self._kill(name, fence, error.message)
+                    await self._kill(fence, messages.Kill(name, error.message, "supervisor_lost"))
             await self._clean_up(name, fence)
             self._reconciler.on_exited(name, fence, encode_error(error), is_final=True)
         finally:
@@ -280,8 +279,8 @@ class LocalJobs:
         """Waits for a job's process to exit, then saves its results, bills it and cleans up."""
         self._reconciler.on_started(name, fence, watch.process.pid)
         self._member.wake()
-        if (name, fence) in self._stopping:
-            await self._kill(name, fence, "its job is another node's by now")
+        if kill := self._stopping.get((name, fence)):
+            await self._kill(fence, kill)
         top_ups = asyncio.create_task(self._top_ups.maintain(name, fence))
         vm = asyncio.create_task(self._member.vms.supervise(name, fence))
         had_ended = watch.has_ended
@@ -304,7 +303,7 @@ class LocalJobs:
             discount_ppm = row.discount_ppm
             if row.vm is not None:
                 vm_exit = await self._member.vms.on_exit(row, process)
-            if vm_exit.checkpoint and process.reason == messages.SHUTDOWN_REASON and not had_ended:
+            if vm_exit.checkpoint and process.cause == "node_shutdown" and not had_ended:
                 # The engine may take a minute to exit, and cannot resume the VM in the meantime.
                 self._reconciler.is_shutting_down = True
             if row.result_streams:
@@ -313,7 +312,7 @@ class LocalJobs:
                 await self._save_directory(row, vm_exit)
             with log_errors(f"billing job {name}"):  # The billing loop retries.
                 await self._member.billing.bill(row, process.pid)
-        node_stopped = process.reason in (messages.SHUTDOWN_REASON, CRASH_REASON) or vm_exit.is_lost
+        node_stopped = process.cause in ("node_shutdown", "node_lost") or vm_exit.is_lost
         is_lost = process.outcome == "lost" or node_stopped
         has_failed = not node_stopped and is_retryable_failure(process.outcome, process.exit_code)
         await self._clean_up(name, fence)
@@ -344,7 +343,7 @@ class LocalJobs:
             self._member.vms.forget(name, fence)
             self._bids.pop(name, None)
             self._frozen.discard(name)
-            self._stopping.discard((name, fence))
+            self._stopping.pop((name, fence), None)
             self._attempts.record_exit(name)
 
     async def _save_directory(self, row: JobRow, vm_exit: VmExit) -> None:
@@ -361,11 +360,11 @@ class LocalJobs:
                 with suppress(MaxwellError):  # The node fetches it when it needs it.
                     await self._member.files.replicate_to(node, [saved.digest])
 
-    async def _kill(self, name: str, fence: int, reason: str) -> None:
+    async def _kill(self, fence: int, kill: messages.Kill) -> None:
         """Asks the engine to kill a job's process; `_monitor` handles the exit."""
-        self._stopping.add((name, fence))  # The attempt may not have started yet.
+        self._stopping[kill.name, fence] = kill  # The attempt may not have started yet.
         with suppress(MaxwellError):
-            await self._engine.request(messages.Kill(name, reason), messages.ProcessList)
+            await self._engine.request(kill, messages.ProcessList)
 
     async def _send(self, request: messages.Lease | messages.Renew) -> None:
         with suppress(MaxwellError):  # The process or engine has exited.

@@ -231,6 +231,7 @@ def _read_processes(body: Submission, files: Mapping[str, Path]) -> Submit:
         attach=body.attach,
         is_named=is_named,
         warnings=(*warnings, *_umask_warnings(body, fleet)),
+        fleet_warnings=() if body.fleet is None else warnings,
         models=fleet.models,
     )
 
@@ -277,8 +278,8 @@ def _funds_warnings(process: ProcessConfig) -> tuple[str, ...]:
     if not is_set_up({**({} if process.env_only else os.environ), **dict(process.env)}):
         return ()
     return (
-        "--funds (--budget) is the opening purse and does not limit the energy of model calls; "
-        "--energy-max limits the whole job",
+        "--funds (--budget) sets the initial balance and does not limit the energy of model "
+        "calls; --energy-max limits the whole job",
     )
 
 

@@ -11,14 +11,14 @@ from importlib.resources import files
 from starlette.responses import Response
 
 from maxwell.daemon.http.routes import HTML_TYPE
-from maxwell.observe.status_text import WORDING
+from maxwell.observe.status_text import LABELS
 
 
 def page_response() -> Response:
     """Returns the web UI with a policy that allows only its own scripts and styles, by hash."""
     text = files("maxwell.daemon.http").joinpath("page.html").read_text("utf-8")
-    # Insert the tables before hashing the script. Escaping `<` keeps them from closing the element.
-    text = text.replace("__WORDING__", json.dumps(WORDING).replace("<", r"\u003c"))
+    # Insert the labels before hashing the script. Escaping `<` keeps them from closing the element.
+    text = text.replace("__LABELS__", json.dumps(LABELS).replace("<", r"\u003c"))
     policy = "; ".join(
         (
             "default-src 'none'",

@@ -21,15 +21,12 @@ from maxwell.config.schema import (
     SponsorConfig,
 )
 from maxwell.daemon.rpc.reward_messages import ResultLines, RewardList, RewardOperation, Verdicts
-from maxwell.engine.core.vm_status import RESTORE_FAILED_REASON as RESTORE_FAILED_REASON
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
+from maxwell.records.exit_causes import Cancellation, Cause
 from maxwell.records.job_usage import NO_USAGE, JobUsage
-from maxwell.records.states import Outcome
 
 DEFAULT_ACCOUNT: Final = "default"
 """The account that pays for processes that specify none."""
-SHUTDOWN_REASON: Final = "its node was stopped"
-"""Exit reason for a process stopped by daemon shutdown, which may resume on the next boot."""
 
 
 class ListProcesses(msgspec.Struct, frozen=True, tag="look"):
@@ -90,6 +87,8 @@ class Submit(msgspec.Struct, frozen=True, tag="submit"):
     """Whether the engine must send `Checkpoint` messages for the process."""
     warnings: tuple[str, ...] = ()
     """Warnings about the submission, which are reported in the status of its first process."""
+    fleet_warnings: tuple[str, ...] = ()
+    """Those of `warnings` that concern the whole fleet file."""
     cluster_job: str = ""
     """For a batch that may run on any node, the JSON template of its jobs' cluster rows."""
     supersedes: str = ""
@@ -112,8 +111,8 @@ class BatchJobExit(msgspec.Struct, frozen=True):
     index: int
     status: Process | None = None
     """None if the job could not be submitted."""
-    cancellation: tuple[Outcome, str] | None = None
-    """The outcome and reason with which to cancel the queued jobs, if they cannot run either."""
+    cancellation: Cancellation | None = None
+    """Cancels the queued jobs, if they cannot run either."""
 
 
 class SyncBatches(msgspec.Struct, frozen=True, tag="sync_batches"):
@@ -130,6 +129,7 @@ class Kill(msgspec.Struct, frozen=True, tag="end"):
 
     name: str
     reason: str
+    cause: Cause = "kill_requested"
 
 
 class SuspendVm(msgspec.Struct, frozen=True, tag="suspend_vm"):
@@ -368,7 +368,7 @@ class ClusterBatch(msgspec.Struct, frozen=True):
     number: int
     template: str
     active: list[int]
-    cancellation: tuple[Outcome, str] | None
+    cancellation: Cancellation | None
 
 
 class ClusterBatches(msgspec.Struct, frozen=True, tag="batches"):

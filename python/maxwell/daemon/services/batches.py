@@ -19,7 +19,9 @@ from maxwell.config.batches import is_member_name, member_config, member_name, s
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.storage.batch_state import BatchCursor, BatchTemplate, batch_status
 from maxwell.daemon.storage.process_status_views import process_status
+from maxwell.engine.core.process_state import ExitStatus
 from maxwell.errors import ConfigError, NodeError
+from maxwell.records.exit_causes import Cancellation
 from maxwell.units import NS_PER_S
 
 if TYPE_CHECKING:
@@ -31,7 +33,6 @@ if TYPE_CHECKING:
     from maxwell.engine.auction_engine import AuctionEngine
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ProcessEntry
-    from maxwell.records.states import Outcome
 
 BATCHES_MAX: Final = 1_000
 """Maximum number of unfinished batches, and the number of finished batches to retain."""
@@ -74,7 +75,7 @@ class BatchManager:
         persistent: the persistent state.
         sponsors: keeps a batch's rewards open until the batch finishes.
         publish: sends a lifecycle event to the API process.
-        kill: terminates a process with a reason and prevents its restart.
+        kill: terminates a process and prevents its restart.
 
     Attributes:
         needs_poll: whether `poll` can make more progress without waiting for I/O.
@@ -88,7 +89,7 @@ class BatchManager:
         sponsors: SponsorManager,
         *,
         publish: Callable[[messages.ProcessChanged], None],
-        kill: Callable[[ProcessEntry, str], None],
+        kill: Callable[[ProcessEntry, ExitStatus], None],
     ) -> None:
         self._engine = engine
         self._persistent = persistent
@@ -174,6 +175,7 @@ class BatchManager:
             time.time(),
             cluster_job=request.cluster_job,
             warnings=(*self._engine.driver_of(config).start_warnings(config), *request.warnings),
+            fleet_warnings=request.fleet_warnings,
             vm_backend="" if admitted.vm is None else admitted.vm.backend,
         )
         batch = _Batch(self._engine.processes.new_pid(), template, BatchCursor(), admitted)
@@ -187,12 +189,12 @@ class BatchManager:
         if (batch := self._batches.get(name)) is not None and batch.admitted is None:
             batch.admitted = admitted
 
-    def cancel(self, name: str, reason: str, outcome: Outcome = "killed") -> None:
+    def cancel(self, name: str, cancellation: Cancellation) -> None:
         """Cancels a batch's queued jobs. The outcome `killed` also kills its active jobs."""
         batch = self._batches.get(name)
         if batch is None:
             return
-        batch.cursor.cancellation = (outcome, reason)
+        batch.cursor.cancellation = cancellation
         for entry in list(self._engine.processes.current.values()):
             if entry.config.batch == name:
                 self.kill_if_cancelled(entry)
@@ -201,8 +203,13 @@ class BatchManager:
     def kill_if_cancelled(self, entry: ProcessEntry) -> None:
         """Kills a process if it belongs to a batch that was killed."""
         batch = self._batches.get(entry.config.batch)
-        if batch and (cancellation := batch.cursor.cancellation) and cancellation[0] == "killed":
-            self._kill(entry, cancellation[1])
+        if (
+            batch
+            and (cancellation := batch.cursor.cancellation)
+            and cancellation.outcome == "killed"
+        ):
+            cause = cancellation.cause or "kill_requested"
+            self._kill(entry, ExitStatus("killed", cause, cancellation.reason))
 
     def forget(self, name: str) -> None:
         """Discards the status of the finished batch with this name, if there is one."""
@@ -256,7 +263,7 @@ class BatchManager:
         config, grants, now_s = batch.config, self._engine.economy.ledger.grants, time.time()
         if config.account in grants and (why := grants.invalid_reason(config.account, now_s)):
             # GrantManager kills the active jobs. A second kill would end their grace period.
-            batch.cursor.cancellation = ("killed", f"its grant {why}")
+            batch.cursor.cancellation = Cancellation("killed", f"its grant {why}", "grant_ended")
             self._save(batch)
             return False
         delay_s = config.start_after_ns / NS_PER_S
@@ -294,7 +301,8 @@ class BatchManager:
         if (status := entry.exit_status) is not None:
             self.needs_poll = True
             if status.outcome == "bankrupt":
-                self.cancel(batch.config.name, f"{entry.name}: {status.reason}", "bankrupt")
+                reason = f"{entry.name}: {status.reason}"
+                self.cancel(batch.config.name, Cancellation("bankrupt", reason, status.cause))
         return True
 
     # Job exits.

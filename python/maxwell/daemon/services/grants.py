@@ -24,6 +24,7 @@ from maxwell.daemon.rpc import messages
 from maxwell.daemon.rpc.messages import DEFAULT_ACCOUNT
 from maxwell.daemon.services.tenants import check_tenant_memory, tenant_environment
 from maxwell.daemon.storage.state import GrantRow
+from maxwell.engine.core.process_state import ExitStatus
 from maxwell.errors import ConfigError, GrantError, NodeError
 from maxwell.grants.job_names import qualified_name
 from maxwell.grants.token import (
@@ -73,7 +74,7 @@ class GrantManager:
         accounts: the accounts that fund grants.
         state: the state directory, passed to commands so that they can submit jobs.
         processes: yields all running, pending and compiling processes.
-        kill: terminates a process with a reason and prevents its restart.
+        kill: terminates a process and prevents its restart.
         usage: records the usage of jobs that ran on other nodes.
     """
 
@@ -85,7 +86,7 @@ class GrantManager:
         *,
         state: Path,
         processes: Callable[[], Iterable[ProcessConfig]],
-        kill: Callable[[ProcessEntry, str], None],
+        kill: Callable[[ProcessEntry, ExitStatus], None],
         usage: UsageTracker,
     ) -> None:
         self._usage = usage
@@ -466,7 +467,7 @@ class GrantManager:
             why = grants.invalid_reason(entry.config.account, now_s)
             if why and entry.exit_status is None and entry.number not in self._terminating:
                 self._terminating.add(entry.number)
-                self._kill(entry, f"its grant {why}")
+                self._kill(entry, ExitStatus("killed", "grant_ended", f"its grant {why}"))
         self._terminating.intersection_update(entry.number for entry in active)
         used = {grants.root_account(process.account) for process in self._processes()}
         ended = [n for n in self._active if n not in used and grants.invalid_reason(n, now_s)]

@@ -9,7 +9,6 @@ from maxwell.api.log_files import STDERR, STDOUT, LogWriter
 from maxwell.daemon.rpc.messages import LogAppended
 from maxwell.engine.core.journal import Journal
 from maxwell.grants.job_names import unqualified_name
-from maxwell.observe.status_text import warning_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -102,6 +101,6 @@ class DaemonJournal(Journal):
     def warn(self, t_ns: int, text: str) -> None:
         """Logs a warning unless it duplicates a recent one."""
         if text not in self.warnings:
-            _LOG.warning("%s", warning_text(text))
+            _LOG.warning("%s", text)
         super().warn(t_ns, text)
         del self.warnings[:-100]

@@ -36,6 +36,7 @@ from maxwell.daemon.storage.process_status_views import (
 )
 from maxwell.daemon.storage.usage import final_usage, usage_account
 from maxwell.engine.core.clock import EPOCH_NS
+from maxwell.engine.core.process_state import NODE_SHUTDOWN, ExitStatus
 from maxwell.engine.core.spending_limits import headroom
 from maxwell.errors import (
     ConfigError,
@@ -45,6 +46,7 @@ from maxwell.errors import (
     choices_hint,
     near_miss,
 )
+from maxwell.records.exit_causes import Cancellation
 from maxwell.records.states import RESUMABLE_POLICIES
 from maxwell.units import format_energy
 from maxwell.version import __version__
@@ -309,7 +311,7 @@ class RequestDispatcher:
         for entry in list(self._engine.processes.current.values()):
             is_preserved = self._vms.preserve(entry)
             if not is_preserved and entry.capabilities.graceful_stop and entry.placed:
-                self._engine.placement.kill(entry.name, messages.SHUTDOWN_REASON)
+                self._engine.placement.kill(entry.name, NODE_SHUTDOWN)
         self._engine.placement.apply_kills()
 
     def on_api_restart(self) -> None:
@@ -355,11 +357,12 @@ class RequestDispatcher:
                 return messages.ProcessList([self._find(name)])
             case messages.Explain(name=name, bill=bill):
                 return messages.Text(self._explain(name, bill=bill))
-            case messages.Kill(name=name, reason=reason) if self.batches.is_active(name):
-                self.batches.cancel(name, reason)
+            case messages.Kill(name, reason, cause) if self.batches.is_active(name):
+                self.batches.cancel(name, Cancellation("killed", reason, cause))
                 return messages.ProcessList([self._find(name)])
-            case messages.Kill(name=name, reason=reason):
-                self._kill_without_restart(self._require_active(name), reason)
+            case messages.Kill(name, reason, cause):
+                status = ExitStatus("killed", cause, reason)
+                self._kill_without_restart(self._require_active(name), status)
                 return messages.ProcessList([self._find(name)])
             case messages.SuspendVm(name=name):
                 self._vms.suspend(self._require_active(name), partial(self._respond, number))
@@ -420,9 +423,9 @@ class RequestDispatcher:
             case _:
                 return self.rewards.handle(operation)
 
-    def _kill_without_restart(self, entry: ProcessEntry, reason: str) -> None:
+    def _kill_without_restart(self, entry: ProcessEntry, status: ExitStatus) -> None:
         self._restarts.suppress(entry)
-        self._engine.placement.kill(entry.name, reason)
+        self._engine.placement.kill(entry.name, status)
         self._engine.placement.apply_kills()
 
     def _require_active(self, name: str) -> ProcessEntry:
@@ -611,7 +614,7 @@ class RequestDispatcher:
         is_suppressed = self._restarts.is_suppressed(entry)
         # A process that exited for another reason follows its normal restart policy.
         should_resume = self._restarts.backoff_ns(entry) is not None
-        if entry.exit_status.reason == messages.SHUTDOWN_REASON:
+        if entry.exit_status.cause == "node_shutdown":
             should_resume = entry.config.restart in RESUMABLE_POLICIES or not entry.placed
         if entry.is_attached or is_suppressed or not should_resume:
             self._persistent.delete_process(entry)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.daemon.rpc.messages import SHUTDOWN_REASON
 from maxwell.records.attempts import BACKOFF_NS_MAX, BACKOFF_NS_MIN, is_retryable_failure
 
 if TYPE_CHECKING:
@@ -22,7 +21,7 @@ def has_failed(entry: ProcessEntry) -> bool:
     """Returns whether an exit counts against `retries`. A daemon shutdown does not."""
     status = entry.exit_status
     assert status is not None
-    return status.reason != SHUTDOWN_REASON and is_retryable_failure(
+    return status.cause != "node_shutdown" and is_retryable_failure(
         status.outcome, status.exit_code
     )
 

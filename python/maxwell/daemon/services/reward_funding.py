@@ -202,9 +202,9 @@ def fund_configured_sponsors(
         persistent.endowed[name] = funded.get(name, 0) + credits
         if credits < missing:
             warnings.append(
-                f"sponsor {name.removeprefix(NODE_PREFIX)!r} lacks "
-                f"{format_energy(missing - credits)} of "
-                f"its escrow: the account {DEFAULT_ACCOUNT!r} holds no more. The rest comes when "
-                "the node starts again"
+                f"the escrow of sponsor {name.removeprefix(NODE_PREFIX)!r} is "
+                f"{format_energy(missing - credits)} short because account {DEFAULT_ACCOUNT!r} is "
+                "empty; funding is retried when the node restarts, so fund the account first, or "
+                "start a new node with a --budget above the escrow"
             )
     return warnings

@@ -32,6 +32,7 @@ from maxwell.engine.drivers.vm.launch_setup import admitted_image
 from maxwell.engine.engine import check_memory
 from maxwell.errors import ConfigError, MaxwellError, NodeError
 from maxwell.grants.job_names import unqualified_name
+from maxwell.records.exit_causes import Cancellation
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterator, Mapping, Sequence
@@ -329,7 +330,8 @@ class SubmissionManager:
             if compiled.resources is not None:
                 compiled.resources.close()
             if pending.resumes_batch:
-                self._batches.cancel(names[0], f"failed to resume: {error.message}", "lost")
+                reason = f"failed to resume: {error.message}"
+                self._batches.cancel(names[0], Cancellation("lost", reason, "start_failed"))
             if pending.previous_number is not None:
                 self._drop_recovered(pending.previous_number, error)
             self._reply(pending, messages.ErrorResult(error.code, error.message, error.hint))
@@ -337,6 +339,7 @@ class SubmissionManager:
         self._release_name(pending.request.supersedes)
         for entry in entries[:1]:
             entry.warnings += pending.request.warnings
+            entry.fleet_warnings = pending.request.fleet_warnings
         for entry in entries:
             entry.prior, entry.replicates_usage = (
                 pending.request.prior,
@@ -427,7 +430,7 @@ class SubmissionManager:
         del self._persistent.processes[previous_number]
         if row.continuation is not None and row.continuation.checkpoint:
             shutil.rmtree(self._checkpoints / row.continuation.checkpoint, ignore_errors=True)
-        self._engine.warn(f"{row.config.name} does not go on: {error.message}")
+        self._engine.warn(f"failed to restart {row.config.name}: {error.message}")
         if row.config.batch:
             self._batches.on_job_exit(row.config, None)
         else:
@@ -450,8 +453,8 @@ class SubmissionManager:
         try:
             self._engine.inputs.open(entry)
         except OSError as error:
-            reason = f"its input could not be opened: {error.strerror}"
-            status = ExitStatus(outcome="trapped", reason=reason)
+            reason = f"could not open standard input: {error.strerror}"
+            status = ExitStatus("trapped", "start_failed", reason)
             self._engine.end(entry, status, self._engine.clock.elapsed_ns)
 
     def _reply(self, pending: _PendingSubmission, result: messages.Result) -> None:

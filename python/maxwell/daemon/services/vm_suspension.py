@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.daemon.rpc import messages
 from maxwell.daemon.storage.checkpoints import CLUSTER_CHECKPOINTS_DIR, continuation_of
+from maxwell.engine.core.process_state import NODE_SHUTDOWN
 from maxwell.engine.drivers.vm.suspension import suspend_error
 
 if TYPE_CHECKING:
@@ -77,10 +78,10 @@ class VmSuspender:
             return False
         if entry.placed:
             _log.warning("writing the VM %s to disk, so that it can continue later", entry.name)
-            self._driver.preserve(entry, messages.SHUTDOWN_REASON)
+            self._driver.preserve(entry)
         elif entry.epoch and entry.vm.checkpoint is not None:  # A moved VM is waiting for funds.
             entry.vm.is_preserved = True
-            self._engine.placement.kill(entry.name, messages.SHUTDOWN_REASON)
+            self._engine.placement.kill(entry.name, NODE_SHUTDOWN)
         else:
             return False
         return True

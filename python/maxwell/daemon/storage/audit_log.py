@@ -14,6 +14,7 @@ import msgspec
 
 from maxwell._native import ENGINE_VERSION, PRICE_TABLE_VERSION
 from maxwell.daemon.storage.recovery import lost_receipt_values
+from maxwell.engine.core.process_state import NODE_CRASH
 from maxwell.engine.core.receipt_hooks import Accounting
 from maxwell.engine.subsystems.receipts import identity_of, receipt_values
 from maxwell.receipts.cbor import encode
@@ -208,7 +209,6 @@ class AuditLog(Accounting):
         slot: Slot | None,
         *,
         name: str,
-        reason: str,
     ) -> None:
         """Writes the final receipt and exit event of a process lost in a daemon crash.
 
@@ -219,7 +219,6 @@ class AuditLog(Accounting):
             statement: the process's final ledger statement.
             slot: the process's last usage counters; None if they were lost, as in a power failure.
             name: the process name for the exit event.
-            reason: the reason for the exit event.
         """
         if self._book.has_chain(process):
             self._add_receipt(
@@ -227,7 +226,8 @@ class AuditLog(Accounting):
                 lost_receipt_values(self._book.last(process), statement, slot),
                 "lost",
             )
-        self.event("died", {"process": name, "outcome": "lost", "reason": reason})
+        fields = {"outcome": "lost", "cause": NODE_CRASH.cause, "reason": NODE_CRASH.reason}
+        self.event("died", {"process": name, **fields})
 
     def turn(self) -> None:
         """Signs pending records if due, and rotates the log files if they are too large or old."""
@@ -237,7 +237,7 @@ class AuditLog(Accounting):
             if self._outbox.backlog_bytes > self._backlog_bytes or self._outbox.is_removed:
                 gap = self._drop_unwritten()
                 self._begin_segment(gap)
-                self._warn(f"the node's records have a gap: {gap}")
+                self._warn(f"the audit log has a gap: {gap}")
         size = position.receipts_bytes - position.opening_bytes + position.events_bytes
         is_old = now_ns - position.opened_ns >= SEGMENT_NS and position.batches
         if size >= self._segment_bytes or is_old:
@@ -265,7 +265,7 @@ class AuditLog(Accounting):
             self._outbox.flush()
             if self._outbox.is_removed:
                 gap = self._drop_unwritten()
-                self._warn(f"the node's records have a gap: {gap}")
+                self._warn(f"the audit log has a gap: {gap}")
             elif not position.is_sealed and position.public_key == public_key:
                 self._seal(interrupted=True)
         position.starts += 1
@@ -293,7 +293,7 @@ class AuditLog(Accounting):
             self._outbox.drop(key)
         position.last = last_statement_hash(self._directory, newest)
         position.segment = newest
-        return "the node went on from a backup of its books"
+        return "the node was restored from a database backup"
 
     def _begin_segment(self, gap: str = "") -> None:
         position, previous = self._book.position, self._book.position.last
@@ -346,7 +346,7 @@ class AuditLog(Accounting):
         position.segment = first.segment - is_opening
         position.last = first.previous
         self._dropped = len(keys) + (self._dropped if is_opening else 0)
-        why = outbox.failure or "the node's database is not written"
+        why = outbox.failure or "the state database is not writable"
         outbox.failure, outbox.is_removed = None, False
         return f"{self._dropped:,} batches could not be written: {why}"
 

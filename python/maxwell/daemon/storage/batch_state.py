@@ -12,7 +12,7 @@ import msgspec
 from maxwell.api.models import BatchProgress, Process
 from maxwell.config.schema import ProcessConfig
 from maxwell.daemon.storage.uploads import display_name
-from maxwell.records.states import Outcome
+from maxwell.records.exit_causes import Cancellation
 
 FAILED_INDEXES_MAX: Final = 1_000
 """Number of failed jobs whose indexes are recorded. The cursor is rewritten after every job."""
@@ -30,6 +30,7 @@ class BatchTemplate(msgspec.Struct, frozen=True):
     """See `Submit.cluster_job`."""
     warnings: tuple[str, ...] = ()
     vm_backend: str = ""
+    fleet_warnings: tuple[str, ...] = ()
 
 
 class BatchCursor(msgspec.Struct):
@@ -45,8 +46,7 @@ class BatchCursor(msgspec.Struct):
     used_uj: int = 0
     paid_credits: int = 0
     earned_credits: int = 0
-    cancellation: tuple[Outcome, str] | None = None
-    """The outcome and reason with which the queued jobs were cancelled."""
+    cancellation: Cancellation | None = None
     warnings: list[str] = []
     omitted_warnings: int = 0
 
@@ -83,10 +83,9 @@ def batch_status(number: int, template: BatchTemplate, cursor: BatchCursor) -> P
     config = template.config
     unstarted = config.count - cursor.last_index
     queued = 0 if cursor.cancellation else unstarted
-    outcome: Outcome | None = None
-    reason = None
+    outcome = reason = cause = None
     if not (queued or cursor.active):
-        outcome, reason = cursor.cancellation or ("finished", None)
+        outcome, reason, cause = cursor.cancellation or ("finished", None, "exited")
     submitted_at = datetime.fromtimestamp(template.submitted_s, UTC)
     warnings = (*template.warnings, *cursor.warnings)
     if cursor.omitted_warnings:
@@ -110,9 +109,11 @@ def batch_status(number: int, template: BatchTemplate, cursor: BatchCursor) -> P
         price_ppm=0,
         memory_bytes=0,
         outcome=outcome,
+        cause=cause,
         reason=reason,
         exit_code=min(cursor.failed, 1) if outcome == "finished" else None,
         warnings=warnings,
+        fleet_warnings=template.fleet_warnings,
         image=(config.image or "default") if config.vm else "",
         vm_backend=template.vm_backend,
         directory_id=config.directory_id,

@@ -70,6 +70,7 @@ def process_status(entry: ProcessEntry) -> Process:
         results=view.results,
         bankrupt_in_ms=None if seconds is None else int(seconds * 1_000),
         outcome=view.outcome,
+        cause=view.cause,
         reason=view.reason,
         exit_code=None if entry.exit_status is None else entry.exit_status.exit_code,
         restarts=entry.restarts,
@@ -86,6 +87,7 @@ def process_status(entry: ProcessEntry) -> Process:
         pause_reserve_credits=entry.pause_reserve_credits,
         limit_reached=entry.limit_reached,
         warnings=tuple(entry.warnings),
+        fleet_warnings=entry.fleet_warnings,
         directory_id=config.directory_id,
     )
     if (vm := entry.vm) is not None:

@@ -21,7 +21,7 @@ from maxwell.daemon.storage.process_status_views import exited_process
 from maxwell.daemon.storage.shared_memory_counters import system_boot_id
 from maxwell.daemon.storage.state import SINGLETON_KEY, BootRecord, balance_key
 from maxwell.engine.core.gap_billing import GapBill, bill_gap
-from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
+from maxwell.engine.core.process_state import NODE_CRASH, ProcessEntry
 from maxwell.engine.drivers.process.crash_records import collect_usage
 from maxwell.engine.subsystems.receipts import credits_section, erasure_section, usage_section
 from maxwell.errors import InternalError, NodeError
@@ -29,7 +29,7 @@ from maxwell.market.ledger import Ledger
 from maxwell.receipts.fields import COMPONENTS, CREDITS, ENERGY, ERASURE, METERS, PRICES, REPLIES
 from maxwell.records.job_usage import JobUsage
 from maxwell.records.ledger_types import LedgerCounters
-from maxwell.records.states import CRASH_REASON, RESUMABLE_POLICIES
+from maxwell.records.states import RESUMABLE_POLICIES
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -198,7 +198,10 @@ def _close(ledger: Ledger, pid: int, slot: Slot | None, warnings: list[str]) -> 
         return ledger.close(pid, slot)
     except InternalError as error:
         # If the meter contradicts the ledger, trust the ledger.
-        warnings.append(f"a process's meter was not used: {error.message}")
+        warnings.append(
+            "ignored a process's usage counters because they conflict with the ledger: "
+            + error.message
+        )
         return ledger.close(pid, None)
 
 
@@ -221,7 +224,7 @@ def _exit_record(
     entry.registered_ns = meter.born_ns
     entry.ended_ns = meter.born_ns + max(0, int((ended_s - row.taken_in_s) * 1e9))
     entry.update_meter(entry.ended_ns, meter)
-    entry.exit_status = ExitStatus(outcome="lost", reason=CRASH_REASON)
+    entry.exit_status = NODE_CRASH
     return exited_process(entry)
 
 

@@ -51,5 +51,5 @@ class CoreGroup:
     def close(self) -> None:
         """Removes an exited command from all cells but the first, and deletes the state file."""
         for cell in self.cells[1:]:
-            cell.queue({"op": "kill", "pid": self._pid, "outcome": "killed", "reason": ""})
+            cell.queue({"op": "kill", "pid": self._pid})
         self._path.unlink(missing_ok=True)

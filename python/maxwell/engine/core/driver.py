@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from maxwell.config import ProcessConfig
     from maxwell.engine.core.gap_billing import CpuUsage
     from maxwell.engine.core.prepared_workload import PreparedWorkload
-    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
     from maxwell.engine.core.worker_protocol import Message
 
 
@@ -111,8 +111,8 @@ class Driver(Subsystem, ABC):
         """
 
     @abstractmethod
-    def stop(self, entry: ProcessEntry, reason: str) -> None:
-        """Ends a process as `killed`. With `graceful_stop`, a second call forces the exit."""
+    def stop(self, entry: ProcessEntry, status: ExitStatus) -> None:
+        """Kills a process. With `graceful_stop`, a second call forces the exit."""
 
     def kill_and_measure(self, entry: ProcessEntry) -> CpuUsage | None:
         """Kills a process whose cell has crashed, and returns its total CPU time.

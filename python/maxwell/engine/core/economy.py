@@ -360,9 +360,9 @@ class Economy:
         listed = ", ".join(f"{name!r} ({count:,})" for name, count in ranked[:WARNING_NAMES_MAX])
         rest = len(ranked) - WARNING_NAMES_MAX
         return (
-            f"there was no time to judge all results: lines of {listed}"
+            f"result verification ran out of time and dropped lines from {listed}"
             + (f" and {rest:,} more" if rest > 0 else "")
-            + " were refused unread; a simpler pattern, or fewer lines, are judged in time"
+            + "; use a simpler pattern or submit fewer lines"
         )
 
     def totals(self, slots: Mapping[int, Slot]) -> Credits:

@@ -202,7 +202,7 @@ class Journal:
         self.warnings += [text for text in lost if text is not None]
         if not self._log.path.exists():
             self.warnings.append(
-                f"{self._log.path.parent} was removed while the run wrote to it: its events, its "
-                "receipts and what its guests wrote are gone"
+                f"{self._log.path.parent} was removed during the run; its events, receipts and "
+                "process output were lost"
             )
         self._log = None

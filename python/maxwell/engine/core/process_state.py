@@ -11,6 +11,7 @@ import msgspec
 
 from maxwell.engine.core.driver import capabilities_of
 from maxwell.records.attempts import NO_ATTEMPTS, AttemptHistory
+from maxwell.records.exit_causes import Cause
 from maxwell.records.job_usage import NO_USAGE, JobUsage
 from maxwell.records.run_metrics import ProcessRecord, VmRecord
 from maxwell.records.states import Outcome, ProcessState
@@ -47,13 +48,30 @@ TREND_NS: Final = 1_000_000_000
 """Averaging window for a process's power and estimated time to bankruptcy."""
 
 
-class ExitStatus(msgspec.Struct, frozen=True, kw_only=True):
+class ExitStatus(msgspec.Struct, frozen=True):
     """How a process ended."""
 
     outcome: Outcome
+    cause: Cause
     reason: str
+    """The text that people see. No code may depend on it; a user's kill request can set it."""
     exit_code: int | None = None
     unsupported: tuple[str, ...] = ()
+
+    def message(self, op: str) -> dict[str, object]:
+        """Returns the `kill` or `stop` message with which a cell records this status."""
+        fields = {"outcome": self.outcome, "cause": self.cause, "reason": self.reason}
+        return {"op": op, **fields, "exit_code": self.exit_code}
+
+    def before_start(self) -> ExitStatus:
+        """Returns the status of a process that this shutdown kept from starting."""
+        return ExitStatus(self.outcome, self.cause, f"never started because {self.reason}")
+
+
+CELLS_LOST: Final = ExitStatus("lost", "supervisor_lost", "all worker processes failed")
+RUN_TIMEOUT: Final = ExitStatus("deadline", "timeout", "the run reached its time limit")
+NODE_SHUTDOWN: Final = ExitStatus("killed", "node_shutdown", "the node was shut down")
+NODE_CRASH: Final = ExitStatus("lost", "node_lost", "the node shut down unexpectedly")
 
 
 class ProcessEntry:
@@ -160,8 +178,10 @@ class ProcessEntry:
         """The part of the balance that is reserved for rent while paused; 0 disables pausing."""
         self.thermal_quota_ppm = PPM
         """The share of each core that the node's temperature leaves to automatic bidders."""
-        self.kill_reason: str | None = None
-        """The reason of the kill request, if the command has received one."""
+        self.kill_status: ExitStatus | None = None
+        """The status that a kill request asked for, if the command has received one."""
+        self.fleet_warnings: tuple[str, ...] = ()
+        """Those of `warnings` that concern the whole fleet file."""
         self.limit_reached = False
         """Whether the job has used up a lifetime spending limit and must not be restarted."""
         self.bid_reasons: tuple[str, ...] = ()
@@ -305,6 +325,7 @@ class ProcessEntry:
             returned_credits=self.returned_credits,
             bankrupt_in_s=bankrupt_in_s,
             outcome=self.exit_status.outcome if self.exit_status else None,
+            cause=self.exit_status.cause if self.exit_status else None,
             reason=self.exit_status.reason if self.exit_status else None,
             exit_code=self.exit_status.exit_code if self.exit_status else None,
         )
@@ -324,7 +345,7 @@ class ProcessEntry:
     def record(self) -> ProcessRecord:
         """Returns the process's outcome and usage record."""
         slot = self.slot
-        status = self.exit_status or ExitStatus(outcome="killed", reason="it never started")
+        status = self.exit_status or ExitStatus("killed", "run_ended", "never started")
 
         def counter(name: str) -> int:
             return 0 if slot is None else cast("int", getattr(slot, name))
@@ -335,6 +356,7 @@ class ProcessEntry:
             name=self.name,
             account=self.config.account,
             outcome=status.outcome,
+            cause=status.cause,
             reason=status.reason,
             exit_code=status.exit_code,
             module_digest=self.admitted.digest,

@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from maxwell.engine.core.process_state import ExitStatus
 from maxwell.units import format_energy
 
 if TYPE_CHECKING:
     from maxwell.config import NodeConfig
-    from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
+    from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.market.ledger import Ledger
 
 SHUTDOWN_DIVISOR: Final = 10
@@ -31,9 +32,14 @@ def shutdown_reserve(entry: ProcessEntry, total: int) -> int:
     return max(total // SHUTDOWN_DIVISOR, min(needed, total // VM_SHUTDOWN_DIVISOR))
 
 
-def budget_used_reason(budget_uj: int, reserve_uj: int) -> str:
-    """Returns the exit reason of a command that has only its shutdown reserve left."""
-    return (
+def out_of_funds(reason: str) -> ExitStatus:
+    """Returns the exit status of a process whose balance or account has run out."""
+    return ExitStatus("bankrupt", "budget_exhausted", reason)
+
+
+def budget_used(budget_uj: int, reserve_uj: int) -> ExitStatus:
+    """Returns the exit status of a command that has only its shutdown reserve left."""
+    return out_of_funds(
         f"used {format_energy(budget_uj - reserve_uj)} of its {format_energy(budget_uj)} budget "
         "(the rest is reserved for shutdown)"
     )
@@ -109,35 +115,36 @@ def admit_credits(ledger: Ledger, entry: ProcessEntry, credits: int) -> int:
     return admitted
 
 
-def energy_exhausted(entry: ProcessEntry) -> str:
-    """Returns the exit reason if the job has used up its `energy_max`, or an empty string."""
+def energy_exhausted(entry: ProcessEntry) -> ExitStatus | None:
+    """Returns the exit status if the job has used up its `energy_max`."""
     limit_uj = entry.config.energy_max_uj
     if limit_uj is None:
-        return ""
+        return None
     reserve_uj = shutdown_reserve(entry, limit_uj) if entry.capabilities.graceful_stop else 0
-    return _energy_reason(entry, limit_uj) if entry.usage.used_uj >= limit_uj - reserve_uj else ""
+    return _at_limit(entry, limit_uj) if entry.usage.used_uj >= limit_uj - reserve_uj else None
 
 
-def _energy_reason(entry: ProcessEntry, limit_uj: int) -> str:
+def _at_limit(entry: ProcessEntry, limit_uj: int) -> ExitStatus:
     used_uj = entry.usage.used_uj
     text = f"used {format_energy(used_uj)} of its {format_energy(limit_uj)} energy limit"
-    has_reserve = entry.capabilities.graceful_stop and used_uj < limit_uj
-    return f"{text} (the rest is reserved for shutdown)" if has_reserve else text
+    if entry.capabilities.graceful_stop and used_uj < limit_uj:
+        text += " (the rest is reserved for shutdown)"
+    return ExitStatus("bankrupt", "energy_max", text)
 
 
-def stop_reason(entry: ProcessEntry, now_ns: int) -> str:
-    """Returns why a running command must stop because of a limit, or an empty string."""
-    if reason := energy_exhausted(entry):
-        return reason
+def stop_status(entry: ProcessEntry, now_ns: int) -> ExitStatus | None:
+    """Returns the exit status of a running command if a limit requires it to stop."""
+    if status := energy_exhausted(entry):
+        return status
     # `maxwell fund` extends a default budget, so a pausable job pauses at the end of it.
     budget_uj = None if entry.config.on_broke == "pause" else entry.config.default_budget_uj
     used_uj = 0 if budget_uj is None else entry.carried_uj + entry.local_uj
     if budget_uj is not None and used_uj >= budget_uj - shutdown_reserve(entry, budget_uj):
-        return (
+        return out_of_funds(
             f"used {format_energy(used_uj)} of its default budget of "
             f"{format_energy(budget_uj)} (the rest is reserved for shutdown)"
         )
-    return "" if entry.calls is None else entry.calls.stop_reason(now_ns)
+    return None if entry.calls is None else entry.calls.stop_status(now_ns)
 
 
 def _has_spent_pause_reserve(entry: ProcessEntry) -> bool:
@@ -151,32 +158,33 @@ def apply_limits(ledger: Ledger, entry: ProcessEntry, status: ExitStatus) -> Exi
     recording its final charges in the ledger.
     """
     calls, limit_uj = entry.calls, entry.config.energy_max_uj
-    overrun = "" if calls is None else calls.overrun_reason
+    overrun = None if calls is None else calls.overrun_status
     refusal = None if calls is None else calls.refusal
     entry.limit_reached = bool(overrun or energy_exhausted(entry))
-    if status.outcome == "bankrupt" and entry.kill_reason is not None:
+    if status.outcome == "bankrupt" and entry.kill_status is not None:
         # The command ran out of credits during its grace period.
-        return replace(status, outcome="killed", reason=entry.kill_reason)
+        return entry.kill_status
     if status.outcome not in {"finished", "bankrupt"}:
         return status
     if calls is not None and refusal is not None and refusal.is_final:
         # A job that handled one oversized call may still have most of its limit.
         entry.limit_reached |= bool(status.exit_code) or calls.is_exhausted
+    is_exhausted = calls is not None and calls.is_exhausted
     if overrun:
-        reason = overrun
-    elif refusal is not None and (status.exit_code or status.reason == refusal.reason):
-        reason = refusal.reason
+        limit = overrun
+    elif refusal and (status.exit_code or (is_exhausted and status.cause == refusal.status.cause)):
+        limit = refusal.status
     elif (
         status.outcome == "bankrupt"
         and limit_uj is not None
         and (entry.limit_reached or refill_max(ledger, entry) == 0)
     ):
-        entry.limit_reached, reason = True, _energy_reason(entry, limit_uj)
+        entry.limit_reached, limit = True, _at_limit(entry, limit_uj)
     elif status.outcome == "bankrupt" and _has_spent_pause_reserve(entry):
         reserve = format_energy(entry.pause_reserve_credits)
-        reason = f"its pause reserve of {reserve} ran out before it was funded"
+        limit = out_of_funds(f"its pause reserve of {reserve} ran out before it was funded")
     else:
         if entry.limit_reached and (entry.config.restart == "always" or entry.replicates_usage):
             entry.warnings.append("it reached its lifetime limit and will not be restarted")
         return status
-    return replace(status, outcome="bankrupt", reason=reason, exit_code=None)
+    return replace(limit, unsupported=status.unsupported)

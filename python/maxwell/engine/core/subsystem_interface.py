@@ -88,8 +88,8 @@ class EngineContext(Protocol):
         ...
 
     @property
-    def stopping(self) -> str | None:
-        """The shutdown reason, or None while the node is running."""
+    def stopping(self) -> ExitStatus | None:
+        """The status that the shutdown gives to processes, or None while the node is running."""
         ...
 
     @property

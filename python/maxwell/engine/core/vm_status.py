@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Final, Literal
+from typing import Literal
 
 import msgspec
 
 from maxwell.records.run_metrics import ProcessRecord
-
-RESTORE_FAILED_REASON: Final = "could not restore its checkpoint"
-"""Begins the exit reason of a VM that was to start from a checkpoint and has never run."""
 
 
 class VmStatus(msgspec.Struct, kw_only=True):

@@ -10,6 +10,8 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
+from maxwell.records.exit_causes import Cause
+from maxwell.records.states import Outcome
 from maxwell.util.framing import FrameSplitter, frame
 
 FRAME_BYTES_MAX: Final = 64 << 20
@@ -115,7 +117,8 @@ class ProcessExited(msgspec.Struct, frozen=True, tag_field="event", tag="died"):
 
     pid: int
     t_ns: int
-    outcome: str
+    outcome: Outcome
+    cause: Cause
     reason: str
     exit_code: int | None
     unsupported: list[str]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR, headroom, stop_reason
+from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR, headroom, stop_status
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.rent import rent_per_second
 
@@ -33,7 +33,7 @@ def default_reserve(funds_credits: int, memory_bytes: int) -> int:
 
 def rent_reserve(engine: EngineContext, entry: ProcessEntry, memory_bytes: int) -> int:
     """Returns the credits that a pausable job keeps for the rent of `memory_bytes`."""
-    if entry.kill_reason is not None or stop_reason(entry, engine.clock.elapsed_ns):
+    if entry.kill_status is not None or stop_status(entry, engine.clock.elapsed_ns):
         return 0  # The command needs CPU time to handle SIGTERM.
     room = headroom(engine.economy.ledger, entry)
     if room is not None and room <= 0:

@@ -194,7 +194,7 @@ class NodeHeat:
         if not usable(t_c):
             self._good_ms = None
             if not self.blind and now_ms - self._bad_ms >= SENSOR_TIMEOUT_MS:
-                return self._fail_sensor("says nothing usable")
+                return self._fail_sensor("has no valid reading")
             return None
         self._bad_ms = now_ms
         low, high = self._power_range_w
@@ -218,7 +218,7 @@ class NodeHeat:
 
     def _fail_sensor(self, why: str) -> str:
         self.blind = True
-        return f"the temperature sensor {why}: power cap and prices go to the safe side"
+        return f"the temperature sensor {why}; using the fail-safe power cap and prices"
 
 
 class ThermalSubsystem(Subsystem):

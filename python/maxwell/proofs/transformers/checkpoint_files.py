@@ -131,18 +131,18 @@ def read_object(files: CheckpointFiles, name: str) -> JsonObject | None:
     value = read_json(files, name)
     if value is not None and not isinstance(value, dict):
         raise corrupt(f"{name} does not contain a JSON object")
-    return cast(JsonObject | None, value)
+    return cast("JsonObject | None", value)
 
 
 def as_object(value: object) -> JsonObject:
     """Returns a JSON object unchanged, and an empty one for any other value."""
-    return cast(JsonObject, value) if isinstance(value, dict) else {}
+    return cast("JsonObject", value) if isinstance(value, dict) else {}
 
 
 def as_list(value: object) -> list[Any]:
     """Returns a JSON array unchanged, an empty list for null, and wraps any other value."""
     if isinstance(value, list):
-        return cast(list[Any], value)
+        return cast("list[Any]", value)
     return [] if value is None else [value]
 
 

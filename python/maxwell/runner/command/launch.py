@@ -164,6 +164,7 @@ def _confinement(command: Command) -> Confinement:
 
 def _run_to_exit(engine: DirectEngine, cancelled: threading.Event | None) -> RunRecord:
     """Starts the command, polls the engine until it exits, and returns the run record."""
+    from maxwell.engine.core.process_state import ExitStatus
     from maxwell.runner.run_record import finish_run
 
     driver, entry = engine.driver, engine.entry
@@ -172,11 +173,11 @@ def _run_to_exit(engine: DirectEngine, cancelled: threading.Event | None) -> Run
     while entry.is_alive:
         engine.poll(driver.timeout_s)
         if cancelled is not None and cancelled.is_set():
-            driver.stop(entry, "it was cancelled")
+            driver.stop(entry, ExitStatus("killed", "kill_requested", "cancelled by the caller"))
     engine.economy.check({})
     if count := driver.monitor.orphan_count:
         noun = "process" if count == 1 else "processes"
-        engine.warn(f"{count} {noun} that it had left running ended with it")
+        engine.warn(f"killed {count} remaining child {noun} when the command exited")
     cells = (engine.direct.cell_record(),)
     return finish_run(
         engine, cells, started_at=started_at, interrupted=driver.monitor.was_interrupted

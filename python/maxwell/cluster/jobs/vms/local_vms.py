@@ -37,7 +37,6 @@ if TYPE_CHECKING:
 START_POLL_S: Final = 0.2
 STATUS_POLL_S: Final = 2.0
 SWEEP_INTERVAL_S: Final = 1.0
-_MOVED_REASON: Final = "its VM was suspended to move to another node"
 _FAILURES: Final[dict[str, MoveFailure]] = {
     "MX2101": "unsupported",
     "MX2102": "unsupported",
@@ -158,7 +157,10 @@ class LocalVms:
         if status.vm_state != "held":
             return
         if self.store.find(row.id, row.fence):
-            await self._engine.request(messages.Kill(row.name, _MOVED_REASON), messages.ProcessList)
+            reason = "its VM was suspended to move to another node"
+            await self._engine.request(
+                messages.Kill(row.name, reason, "migrated"), messages.ProcessList
+            )
         else:
             await self._engine.request(messages.ResumeVm(row.name), messages.Done)
 
@@ -196,21 +198,21 @@ class LocalVms:
 
     async def on_exit(self, row: JobRow, process: Process) -> VmExit:
         """Returns the checkpoint, if any, from which a job continues after `process` exited."""
-        here, reason = self._member.name, process.reason or ""
+        here = self._member.name
         vm = self._running.get((row.name, row.fence)) or _RunningVm()
-        if row.vm_checkpoint is not None and reason.startswith(messages.RESTORE_FAILED_REASON):
+        if row.vm_checkpoint is not None and process.cause == "restore_failed":
             unused = vm_rows.without_holder(row, here).vm_checkpoint
-            return VmExit(unused, f"Node {here} {reason}.")
+            return VmExit(unused, f"Node {here} {process.reason}.")
         if process.outcome not in ("killed", "lost"):
             self._mark_resumed(row)
             return VmExit()
         checkpoint_id = await asyncio.to_thread(self._final_checkpoint, row, process.pid)
         if not checkpoint_id:
-            return VmExit(is_lost=reason == _MOVED_REASON)
+            return VmExit(is_lost=process.cause == "migrated")
         holders, cause = (here,), "the node stopped"
         if vm.sent is not None:
             holders, cause = (vm.sent.target, here), vm.sent.cause
-        elif reason == _MOVED_REASON:
+        elif process.cause == "migrated":
             cause = "a move was interrupted"
         checkpoint = _remaining_limits(
             VmCheckpoint(id=checkpoint_id, holders=holders), row, process, vm

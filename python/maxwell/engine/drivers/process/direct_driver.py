@@ -7,10 +7,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from maxwell.engine.core.process_state import RUN_TIMEOUT
 from maxwell.engine.core.spending_limits import (
-    budget_used_reason,
+    budget_used,
+    out_of_funds,
     shutdown_reserve,
-    stop_reason,
+    stop_status,
     taxes_erasure,
 )
 from maxwell.engine.drivers.process.launch_setup import CommandDriver, prepare_launch
@@ -22,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from maxwell.config import FleetConfig, ProcessConfig
-    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import Message
     from maxwell.engine.direct.single_command_scheduler import DirectScheduler
@@ -115,10 +117,10 @@ class DirectDriver(CommandDriver):
         """Sends the supervisor a CPU time limit based on the command's remaining credits."""
         self._supervisor.allow(*self._scheduler.ceilings_ns())
 
-    def stop(self, entry: ProcessEntry, reason: str) -> None:
+    def stop(self, entry: ProcessEntry, status: ExitStatus) -> None:
         """Kills the command without a grace period, as `subprocess.run` does when cancelled."""
         if entry.is_alive and self.monitor.returncode is None:
-            self.monitor.kill("killed", reason)
+            self.monitor.kill(status)
             self._send_signals()
 
     def before_exit(self, entry: ProcessEntry) -> None:
@@ -148,9 +150,9 @@ class DirectDriver(CommandDriver):
             engine.end(entry, monitor.exit_status(), now_ns)
             return
         if self._duration_ns is not None and now_ns >= self._duration_ns:
-            monitor.terminate("deadline", "the run's duration is over", now_ns)
-        if reason := stop_reason(entry, now_ns):
-            monitor.terminate("bankrupt", reason, now_ns)
+            monitor.terminate(RUN_TIMEOUT, now_ns)
+        if status := stop_status(entry, now_ns):
+            monitor.terminate(status, now_ns)
         monitor.tick(now_ns)
         self._send_signals()
 
@@ -182,17 +184,14 @@ class DirectDriver(CommandDriver):
         scheduler, monitor = self._scheduler, self.monitor
         if scheduler.has_power_cap:
             if scheduler.owes_rent():
-                monitor.kill("bankrupt", "the purse could not pay its rent")
+                monitor.kill(out_of_funds("ran out of credits for memory rent"))
             return
         budget, balance = entry.funds_credits, scheduler.balance
         if balance <= (reserve := shutdown_reserve(entry, budget)):
-            reason = f"a tenth of its budget of {format_energy(budget)} was left"
-            if entry.vm is not None:
-                reason = budget_used_reason(budget, reserve)
-            monitor.terminate("bankrupt", reason, self._engine.clock.elapsed_ns)
+            monitor.terminate(budget_used(budget, reserve), self._engine.clock.elapsed_ns)
         if scheduler.is_spent:
-            held = f", but for {format_energy(balance)} of its helpers" if balance else ""
-            monitor.kill("bankrupt", f"its budget of {format_energy(budget)} is spent{held}")
+            held = f" except {format_energy(balance)} reserved for sub-budgets" if balance else ""
+            monitor.kill(out_of_funds(f"used all of its {format_energy(budget)} budget{held}"))
 
     def _send_signals(self) -> None:
         self._supervisor.signal_tree(self.monitor.take_signals())

@@ -20,10 +20,11 @@ from maxwell.engine.core.gap_billing import CpuUsage
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.spending_limits import (
     SHUTDOWN_DIVISOR,
-    budget_used_reason,
+    budget_used,
+    out_of_funds,
     received_credits,
     shutdown_reserve,
-    stop_reason,
+    stop_status,
     taxes_erasure,
     within_reservation,
 )
@@ -41,7 +42,6 @@ from maxwell.errors import MaxwellError
 from maxwell.executor.fork_client import ForkClient, ForkedSupervisor
 from maxwell.executor.process_tree import parent_pid
 from maxwell.executor.usage_file import usage_path
-from maxwell.units import format_energy
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -278,8 +278,10 @@ class ProcessDriver(CommandDriver):
                 core_pj_per_ns = self._tariff.power_mw
                 settings = tree.supervisor.tree_settings(main, core_pj_per_ns=core_pj_per_ns)
                 if settings is None:
-                    reason = "could not start: nothing here can hold it"
-                    tree.monitor.abort(ExitStatus(outcome="trapped", reason=reason))
+                    why = "this host provides no way to pause and resume the command"
+                    tree.monitor.abort(
+                        ExitStatus("trapped", "start_failed", f"could not start: {why}")
+                    )
                     return
                 tree.settings = settings | {
                     "erasure_tax": taxes_erasure(entry, self._engine.config)
@@ -335,25 +337,22 @@ class ProcessDriver(CommandDriver):
         self._engine.send(
             entry,
             {
-                "op": "kill",
+                **status.message("kill"),
                 "pid": entry.pid,
-                "outcome": status.outcome,
-                "reason": status.reason,
-                "exit_code": status.exit_code,
                 "cpu_ns": tree.supervisor.cpu_ns,
                 "erasure": tree.supervisor.erasure._asdict(),
             },
         )
 
-    def stop(self, entry: ProcessEntry, reason: str) -> None:
+    def stop(self, entry: ProcessEntry, status: ExitStatus) -> None:
         tree = self._trees.get(entry.pid)
         if tree is None:
             return
         if entry.is_scheduled:
-            entry.kill_reason = reason
-            tree.monitor.request_stop(reason, self._engine.clock.elapsed_ns)
+            entry.kill_status = status
+            tree.monitor.request_stop(status, self._engine.clock.elapsed_ns)
         else:
-            tree.monitor.abort(ExitStatus(outcome="killed", reason=reason))
+            tree.monitor.abort(status)
         self._apply(tree)
 
     # Settlement and exit.
@@ -372,8 +371,8 @@ class ProcessDriver(CommandDriver):
             self._apply(tree)
 
     def _check_limits(self, tree: CommandTree, now_ns: int) -> None:
-        if reason := stop_reason(tree.entry, now_ns) or self._low_purse(tree.entry):
-            tree.monitor.terminate("bankrupt", reason, now_ns)
+        if status := stop_status(tree.entry, now_ns) or self._low_purse(tree.entry):
+            tree.monitor.terminate(status, now_ns)
 
     def _update_tariff(self, now_ns: int) -> None:
         """Measures the power of a busy core and sends it to the workers."""
@@ -392,11 +391,11 @@ class ProcessDriver(CommandDriver):
         tree.labelled_uj = energy_uj
         entry.energy_basis = self._tariff.basis(energy_uj, tree.measured_uj)
 
-    def _low_purse(self, entry: ProcessEntry) -> str:
-        """Returns a reason to stop a command that has only its shutdown reserve, or `""`."""
+    def _low_purse(self, entry: ProcessEntry) -> ExitStatus | None:
+        """Returns the exit status of a command that has only its shutdown reserve left."""
         economy, config = self._engine.economy, entry.config
         if config.on_broke == "pause":
-            return ""
+            return None
         left = economy.ledger.statement(entry.pid).balance - entry.parked_credits
         funded = received_credits(economy.ledger, entry) + entry.carried_uj
         least = shutdown_reserve(entry, funded)
@@ -409,12 +408,8 @@ class ProcessDriver(CommandDriver):
             reserve = max(entry.funds_credits // SHUTDOWN_DIVISOR, self._tariff.power_mw * 1_000)
             reserve = min(reserve, least)
             is_low = left <= reserve and not expects_income
-            return f"account {account!r} could not refill its purse" if is_low else ""
-        if left > least:
-            return ""
-        if entry.vm is not None:
-            return budget_used_reason(funded, least)
-        return f"a tenth of the {format_energy(funded)} that it was given was left"
+            return out_of_funds(f"account {account!r} ran out of credits") if is_low else None
+        return None if left > least else budget_used(funded, least)
 
     def before_exit(self, entry: ProcessEntry) -> None:
         """Kills the command and drains its output before final billing; output may earn rewards."""

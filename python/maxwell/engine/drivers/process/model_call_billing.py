@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 
-from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR
+from maxwell.engine.core.process_state import ExitStatus
+from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR, out_of_funds
 from maxwell.engine.drivers.process.model_call_funds import CallDollars, CallEnergy, PurseAccess
 from maxwell.engine.drivers.process.model_call_refusals import refused_call
 from maxwell.engine.drivers.process.model_call_warnings import exit_warnings
@@ -151,8 +152,8 @@ class ModelCalls(PurseOwner):
 
     def explain(self, refused: CallStep) -> str:
         """Returns the error message for the client of a refused call."""
-        if self.overrun_reason:
-            return f"the run's budget allows no further calls after an {self.overrun_reason}"
+        if overrun := self.overrun_status:
+            return f"the run's budget allows no further calls after an {overrun.reason}"
         if refused.purse or self.refusal is None:
             return super().explain(refused)
         return self.refusal.message
@@ -160,23 +161,30 @@ class ModelCalls(PurseOwner):
     # The bill.
 
     @property
-    def overrun_reason(self) -> str:
-        """The exit reason if a call's actual cost exceeded a limit, otherwise an empty string."""
-        return overrun_text(self._purse.overrun)
+    def overrun_status(self) -> ExitStatus | None:
+        """The exit status if a call's actual cost exceeded a limit."""
+        overrun, config = self._purse.overrun, self._entry.config
+        if not (reason := overrun_text(overrun)):
+            return None
+        if overrun.cost_microusd and config.spend_max_microusd is not None:
+            return ExitStatus("bankrupt", "spend_max", reason)
+        if overrun.energy_uj and config.energy_max_uj is not None:
+            return ExitStatus("bankrupt", "energy_max", reason)
+        return out_of_funds(reason)
 
     @property
     def is_exhausted(self) -> bool:
         """Whether a call exceeded a limit, or was refused with at most 10% of the limit left."""
         return self._stop_at_ns is not None
 
-    def stop_reason(self, now_ns: int) -> str:
-        """Returns why the command must stop, or an empty string if it may continue.
+    def stop_status(self, now_ns: int) -> ExitStatus | None:
+        """Returns the command's exit status if it must stop.
 
         A command may run for `REFUSED_NS` after it exhausts its limit for model calls.
         """
         if self._stop_at_ns is None or now_ns < self._stop_at_ns:
-            return ""
-        return self.overrun_reason or ("" if self.refusal is None else self.refusal.reason)
+            return None
+        return self.overrun_status or (None if self.refusal is None else self.refusal.status)
 
     def worst_case(self) -> tuple[ModelBill, ...]:
         """Returns the bill with each unfinished call charged its full reservation."""
@@ -199,7 +207,7 @@ class ModelCalls(PurseOwner):
         """
         if process.spend_max_microusd is None and self._purse.overrun == NOTHING:
             process = msgspec.structs.replace(process, spend_max_microusd=self.dollars.ceiling)
-        if self.refusal is None or self.overrun_reason:
+        if self.refusal is None or self.overrun_status:
             return process
         return msgspec.structs.replace(process, larger_purse=self.refusal.options)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Literal, NamedTuple, TypeAlias
 
+from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.spending_limits import SHUTDOWN_DIVISOR
 from maxwell.gateway.insufficient_funds_message import is_open_ended, refusal_text
 from maxwell.units import format_cost, format_energy
@@ -11,6 +12,7 @@ from maxwell.units import format_cost, format_energy
 if TYPE_CHECKING:
     from maxwell.engine.core.process_state import ProcessEntry
     from maxwell.engine.drivers.process.model_call_funds import Room
+    from maxwell.records.exit_causes import Cause
     from maxwell.records.model_bill import CallStep
 
 Mode: TypeAlias = Literal["command", "fleet", "node"]
@@ -26,11 +28,13 @@ class RefusedCall(NamedTuple):
     """The smallest limits that would allow the call; empty if unknown or the payer lacked funds."""
     is_final: bool
     """Whether the call exceeds a limit that spans restarts, so that restarting cannot help."""
+    cause: Cause
+    """The limit that refused the call."""
 
     @property
-    def reason(self) -> str:
-        """The exit reason of a process that fails because of this refusal."""
-        return f"a model call was refused: {self.shortfall}"
+    def status(self) -> ExitStatus:
+        """The exit status of a process that fails because of this refusal."""
+        return ExitStatus("bankrupt", self.cause, f"a model call was refused: {self.shortfall}")
 
     @property
     def message(self) -> str:
@@ -79,10 +83,15 @@ def refused_call(
     elif missing := _missing(needed.cost_microusd, cost.payer):
         texts.append(f"its grant needs {format_cost(_round_up(missing), exact=True)} more")
     is_final = "energy_max" in options or bool(_missing(needed.cost_microusd, cost.usable))
+    cause: Cause = "budget_exhausted"
+    if "spend_max" in options:
+        cause = "spend_max"
+    elif "energy_max" in options:
+        cause = "energy_max"
     if is_open_ended(step):
         # No limit is known to be enough, so none is suggested.
-        return RefusedCall(texts[0], "", is_final)
-    return RefusedCall("; ".join(texts), _format_limits(options, mode), is_final)
+        return RefusedCall(texts[0], "", is_final, cause)
+    return RefusedCall("; ".join(texts), _format_limits(options, mode), is_final, cause)
 
 
 def _missing(needed: int, room: int | None) -> int:

@@ -18,7 +18,6 @@ from maxwell.units import format_bytes
 
 if TYPE_CHECKING:
     from maxwell.executor.supervisor_protocol import Message
-    from maxwell.records.states import Outcome
 
 SIGNAL_EXIT_BASE: Final = 128
 """Offset that shells add to a fatal signal's number to form the exit code."""
@@ -49,7 +48,7 @@ class CommandMonitor:
     def __init__(self, memory_max_bytes: int, *, on_cell: bool) -> None:
         self._memory_max_bytes = memory_max_bytes
         self._on_cell = on_cell
-        self._cause: ExitStatus | None = None
+        self._status: ExitStatus | None = None
         self._signals: list[int] = []
         self._warnings: list[str] = []
         self._stop_requested = False
@@ -66,15 +65,16 @@ class CommandMonitor:
         match report:
             case ("limit", "memory", int(size)):
                 limit = format_bytes(self._memory_max_bytes)
-                reason = f"it held {format_bytes(size)}, its limit is {limit}"
+                reason = f"used {format_bytes(size)} of memory (the limit is {limit})"
                 if self._on_cell:
-                    reason = f"it had {size:,} bytes of memory"
-                self._on_limit("out_of_memory", reason)
+                    reason = f"used {size:,} bytes of memory, which exceeds its limit"
+                self._on_limit(ExitStatus("out_of_memory", "memory_max", reason))
             case ("limit", "processes", int(count)):
-                self._on_limit("killed", f"it had {count:,} processes")
+                reason = f"exceeded the process limit with {count:,} processes"
+                self._on_limit(ExitStatus("killed", "processes_max", reason))
             case ("survivors", int(count)):
                 subject = "a process" if count == 1 else f"{count} processes"
-                self._warnings.append(f"{subject} of another user could not be ended")
+                self._warnings.append(f"failed to kill {subject} owned by another user")
             case ("ended", int(returncode)):
                 self.returncode = returncode
             case ("gone", int(returncode), int(), int(orphan_count), int()):
@@ -84,23 +84,23 @@ class CommandMonitor:
                 if self._on_cell:
                     self.abort(start_failure(OSError(errno, os.strerror(errno))))
                 else:
-                    self.abort(ExitStatus(outcome="lost", reason="it could not be executed"))
+                    self.abort(ExitStatus("lost", "start_failed", "failed to execute the command"))
             case ("ready" | "started" | "used" | "stopped", *_):
                 pass  # These reports concern scheduling, not the exit.
             case _:
                 raise InternalError(f"unexpected supervisor report: {report!r}")
 
-    def _on_limit(self, outcome: Outcome, reason: str) -> None:
+    def _on_limit(self, status: ExitStatus) -> None:
         """Records an exceeded limit. The supervisor kills the tree itself."""
         if self._on_cell:
-            self.abort(ExitStatus(outcome=outcome, reason=reason))
+            self.abort(status)
         else:
-            self._set_cause(outcome, reason)
+            self._set_status(status)
 
     def on_disconnect(self) -> None:
         """Records that the supervisor has closed its report pipe."""
-        lost = ExitStatus(outcome="lost", reason="its keeper was ended from outside")
-        self.abort(lost if self._on_cell else self._cause or lost)
+        lost = ExitStatus("lost", "supervisor_lost", "its supervisor process was killed")
+        self.abort(lost if self._on_cell else self._status or lost)
 
     def tick(self, now_ns: int) -> None:
         """Queues SIGKILL if the grace period has expired."""
@@ -108,52 +108,53 @@ class CommandMonitor:
             self.kill_at_ns = None
             self._signals.append(signal.SIGKILL)
 
-    def terminate(self, outcome: Outcome, reason: str, now_ns: int) -> None:
+    def terminate(self, status: ExitStatus, now_ns: int) -> None:
         """Queues SIGTERM and starts the grace period, unless the command is already exiting."""
         if not self.is_running:
             return
-        self._set_cause(outcome, reason)
+        self._set_status(status)
         self.kill_at_ns = now_ns + self.grace_ns
         self._signals.append(signal.SIGTERM)
         if not self._on_cell:
             # Stopped processes must resume to handle SIGTERM. A cell resumes its own trees.
             self._signals.append(signal.SIGCONT)
 
-    def kill(self, outcome: Outcome, reason: str) -> None:
+    def kill(self, status: ExitStatus) -> None:
         """Queues SIGKILL."""
-        self._set_cause(outcome, reason)
+        self._set_status(status)
         self._signals.append(signal.SIGKILL)
 
-    def request_stop(self, reason: str, now_ns: int) -> None:
+    def request_stop(self, status: ExitStatus, now_ns: int) -> None:
         """Handles a kill request: gracefully the first time, forcibly the second."""
-        killed = ExitStatus(outcome="killed", reason=reason)
         if self._stop_requested or self.returncode is not None or self.is_done:
-            self.abort(killed)
+            self.abort(status)
         else:
-            self.terminate("killed", reason, now_ns)
-            self._stop_requested, self._cause = True, killed
+            self.terminate(status, now_ns)
+            self._stop_requested, self._status = True, status
 
     def abort(self, status: ExitStatus) -> None:
         """Sets the final exit status now. The caller must kill any remaining processes."""
         if not self.is_done:
-            self._cause, self.is_done = status, True
+            self._status, self.is_done = status, True
 
-    def _set_cause(self, outcome: Outcome, reason: str) -> None:
-        """Records why the command stops. The first outcome wins, but its reason can be updated."""
-        if self.returncode is None and (self._cause is None or self._cause.outcome == outcome):
-            self._cause = ExitStatus(outcome=outcome, reason=reason)
+    def _set_status(self, status: ExitStatus) -> None:
+        """Records why the command stops. The first outcome wins, but its cause can be updated."""
+        if self.returncode is None and (
+            self._status is None or self._status.outcome == status.outcome
+        ):
+            self._status = status
 
     # Outputs.
 
     @property
     def is_running(self) -> bool:
         """Whether the main process is running and has not been asked to stop."""
-        return self._cause is None and self.returncode is None
+        return self._status is None and self.returncode is None
 
     @property
     def was_interrupted(self) -> bool:
         """Whether SIGINT ended the command before Maxwell tried to stop it."""
-        return self._cause is None and self.returncode == -signal.SIGINT
+        return self._status is None and self.returncode == -signal.SIGINT
 
     def take_signals(self) -> list[int]:
         """Returns and clears the signals to send to the whole tree."""
@@ -166,22 +167,24 @@ class CommandMonitor:
 
     def exit_status(self) -> ExitStatus:
         """Returns how the command ended. Requires `is_done`."""
-        if self._cause is not None:
-            return self._cause
+        if self._status is not None:
+            return self._status
         assert self.returncode is not None
-        outcome, reason, code = classify_exit(self.returncode)
+        outcome, cause, reason, code = classify_exit(self.returncode)
         if self._on_cell and self.returncode < 0:
             code = SIGNAL_EXIT_BASE - self.returncode
-        return ExitStatus(outcome=outcome, reason=reason, exit_code=code)
+        return ExitStatus(outcome, cause, reason, code)
 
 
 def start_failure(error: OSError | MaxwellError) -> ExitStatus:
     """Converts a startup error to an exit status with the shell's conventional code."""
     if isinstance(error, MaxwellError):
         why, code = error.message, error.exit_code
+        if error.code == "MX1062" and error.hint:  # The message does not name the remedy.
+            why += f"; {error.hint}"
     else:
         what = f": {error.filename}" if error.filename else ""
         why = f"{error.strerror}{what}"
         is_missing = isinstance(error, FileNotFoundError)
         code = ModuleError.exit_code if is_missing else GuestError.exit_code
-    return ExitStatus(outcome="trapped", reason=f"could not start: {why}", exit_code=code)
+    return ExitStatus("trapped", "start_failed", f"could not start: {why}", code)

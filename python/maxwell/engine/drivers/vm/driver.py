@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from maxwell.config.schema import ALL_CORES
 from maxwell.engine.core.background_pool import BackgroundPool
-from maxwell.engine.core.process_state import STATES, ExitStatus
+from maxwell.engine.core.process_state import NODE_SHUTDOWN, STATES, ExitStatus
 from maxwell.engine.drivers.process.driver import ProcessDriver
 from maxwell.engine.drivers.process.launch_setup import check_sandbox, command_environment
 from maxwell.engine.drivers.vm.costs import shutdown_credits
@@ -56,7 +56,6 @@ if TYPE_CHECKING:
     from maxwell.engine.drivers.process.launch_setup import LaunchSpec
     from maxwell.engine.drivers.process.result_socket import ResultSockets
     from maxwell.engine.subsystems.stdin import StdinSubsystem
-    from maxwell.records.states import Outcome
     from maxwell.vm.launch import PreparedVm
 
 HOLD_TIMEOUTS_NS: Final = {"move": 60 * NS_PER_S, "shutdown": 45 * NS_PER_S}
@@ -288,7 +287,7 @@ class VmDriver(ProcessDriver):
             vm.suspension.release("the request was cancelled")
             self._update(vm)
 
-    def preserve(self, entry: ProcessEntry, reason: str) -> None:
+    def preserve(self, entry: ProcessEntry) -> None:
         """Ends a VM with `is_preserved` set and its checkpoint kept, or else stops it."""
         status, vm = entry.vm, self._vms.get(entry.pid)
         assert status is not None
@@ -297,18 +296,18 @@ class VmDriver(ProcessDriver):
             assert vm is not None
             if error is None:
                 status.is_preserved = True
-                vm.monitor.abort(ExitStatus(outcome="killed", reason=reason))
+                vm.monitor.abort(NODE_SHUTDOWN)
             elif vm.monitor.is_running and not vm.tree.is_over:
                 vm.monitor.warn(error.message)
                 self._engine.warn(error.message)
-                super(VmDriver, self).stop(entry, reason)
+                super(VmDriver, self).stop(entry, NODE_SHUTDOWN)
 
         if vm is None:
             status.is_preserved = True
-            self.stop(entry, reason)
+            self.stop(entry, NODE_SHUTDOWN)
         else:
             # The checkpoint of an unfinished move is kept: no peer resumes it before this exit.
-            vm.suspension.release("its node is stopping")
+            vm.suspension.release("the node is shutting down")
             self.hold(entry, "shutdown", on_done)
 
     def _on_report(self, tree: CommandTree, report: tuple[object, ...]) -> None:
@@ -367,23 +366,24 @@ class VmDriver(ProcessDriver):
                 slot.memory_bytes, self._tariff.power_mw, cores, slot.price_ppm
             )
         if vm.deadline_ns is not None and now_ns >= vm.deadline_ns:
-            tree.monitor.terminate("deadline", "its deadline passed", now_ns)
+            tree.monitor.terminate(
+                ExitStatus("deadline", "timeout", "reached its deadline"), now_ns
+            )
         elif vm.suspension.hold is None:  # A snapshot may use the funds kept for the warning.
             super()._check_limits(tree, now_ns)
 
-    def terminate_all(self, outcome: Outcome, reason: str) -> bool:
+    def terminate_all(self, status: ExitStatus) -> bool:
         """Warns every VM, so that it copies its files back; returns whether any is running."""
         for vm in self._vms.values():
-            vm.monitor.terminate(outcome, reason, self._engine.clock.elapsed_ns)
+            vm.monitor.terminate(status, self._engine.clock.elapsed_ns)
             self._update(vm)
         return any(vm.tree.entry.is_scheduled for vm in self._vms.values())
 
-    def stop(self, entry: ProcessEntry, reason: str) -> None:
+    def stop(self, entry: ProcessEntry, status: ExitStatus) -> None:
         if entry.pid in self._pending:
-            status = ExitStatus(outcome="killed", reason=reason)
             self._engine.end(entry, status, self._engine.clock.elapsed_ns)
             return
-        super().stop(entry, reason)
+        super().stop(entry, status)
         if (vm := self._vms.get(entry.pid)) is not None:
             self._update(vm)
 

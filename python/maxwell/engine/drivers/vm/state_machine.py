@@ -6,7 +6,6 @@ import signal
 from typing import TYPE_CHECKING, Final, Literal
 
 from maxwell.engine.core.process_state import ExitStatus
-from maxwell.engine.core.vm_status import RESTORE_FAILED_REASON
 from maxwell.engine.drivers.process.state_machine import CommandMonitor
 from maxwell.errors import VmError
 from maxwell.units import format_bytes
@@ -52,12 +51,13 @@ class VmMonitor(CommandMonitor):
                 self.warn(text)
             case ("vm", "out_of_memory"):
                 limit = format_bytes(self._memory_max_bytes)
-                self._set_cause("out_of_memory", f"it exceeded its memory limit of {limit}")
+                reason = f"it exceeded its memory limit of {limit}"
+                self._set_status(ExitStatus("out_of_memory", "memory_max", reason))
             case ("vm", "failed", str(code), str(message), hint):
                 self._failure = VmError(message, code=code)
                 if isinstance(hint, str) and hint:
                     self.warn(hint)
-                if self._cause is not None:
+                if self._status is not None:
                     self.warn(f"{message} ({code})")
             case _:
                 super().on_report(report)
@@ -70,8 +70,8 @@ class VmMonitor(CommandMonitor):
 
     def stop_now(self) -> None:
         """Skips the grace period of a VM that was asked to stop."""
-        if self._cause is not None:
-            self.abort(self._cause)
+        if self._status is not None:
+            self.abort(self._status)
 
     def take_signals(self) -> list[int]:
         """Returns the signals to send. SIGTERM waits until the guest is back in memory."""
@@ -81,18 +81,18 @@ class VmMonitor(CommandMonitor):
 
     def exit_status(self) -> ExitStatus:
         failure = self._failure
-        if failure is None or self._cause is not None:
+        if failure is None or self._status is not None:
             return super().exit_status()
         if self.phase in {"resuming", "suspended"}:
             if not self.has_run:
                 return restore_failure(failure)
             reason = f"could not resume from disk: {failure.message} ({failure.code})"
-            return ExitStatus(outcome="lost", reason=reason)
+            return ExitStatus("lost", "vm_failed", reason)
         if self.returncode in {126, 127}:
             reason = f"could not start: {failure.message}"
-            return ExitStatus(outcome="trapped", reason=reason, exit_code=self.returncode)
+            return ExitStatus("trapped", "start_failed", reason, self.returncode)
         reason = f"{failure.message} ({failure.code})"
-        return ExitStatus(outcome="trapped", reason=reason, exit_code=RUNNER_FAILURE)
+        return ExitStatus("trapped", "vm_failed", reason, RUNNER_FAILURE)
 
 
 def restore_failure(error: OSError | MaxwellError) -> ExitStatus:
@@ -101,4 +101,4 @@ def restore_failure(error: OSError | MaxwellError) -> ExitStatus:
         why = f"{error.strerror}: {error.filename}" if error.filename else error.strerror
     else:
         why = f"{error.message} ({error.code})"
-    return ExitStatus(outcome="lost", reason=f"{RESTORE_FAILED_REASON}: {why}")
+    return ExitStatus("lost", "restore_failed", f"could not restore its checkpoint: {why}")

@@ -168,8 +168,8 @@ def select_energy_model(config: NodeConfig, journal: Journal) -> tuple[EnergyMod
     if cap_mw <= model.idle_power_mw and not is_reliable:
         journal.warn(
             0,
-            f"idle power was {format_power(model.idle_power_mw)} when others worked on this "
-            f"machine: a cap of {format_power(cap_mw)} mints nothing until it falls",
+            f"idle power was measured at {format_power(model.idle_power_mw)} while the host was "
+            f"busy; no credits are minted until it falls below the cap of {format_power(cap_mw)}",
         )
     return model, is_reliable, learns_idle
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from maxwell.config import FleetConfig, ProcessConfig
     from maxwell.engine.core.prepared_workload import PreparedWorkload
-    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.temp_dirs import WorkDir
     from maxwell.engine.core.worker_protocol import Message
@@ -128,10 +128,8 @@ class WasmDriver(Driver):
             return {"socket": str(path)}
         return standard_input(entry.config, self._streams, self._workdir)
 
-    def stop(self, entry: ProcessEntry, reason: str) -> None:
-        self._engine.send(
-            entry, {"op": "kill", "pid": entry.pid, "outcome": "killed", "reason": reason}
-        )
+    def stop(self, entry: ProcessEntry, status: ExitStatus) -> None:
+        self._engine.send(entry, {**status.message("kill"), "pid": entry.pid})
 
     def destroy(self, entry: ProcessEntry) -> None:
         """Writes changes in the process's private directory copies back to the originals."""

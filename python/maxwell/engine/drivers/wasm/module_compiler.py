@@ -146,7 +146,8 @@ class ModuleCompiler:
                 raise
             self._cache = None
             if self._warn is not None:
-                self._warn(f"{error.message}: each run compiles anew; {error.hint}")
+                effect = "modules will be recompiled on every run"
+                self._warn(f"{error.message}: {effect}; {error.hint}")
 
     def _load_cached(self, digest: str, path: Path) -> PreparedWorkload | None:
         artifact = self._artifact(digest)

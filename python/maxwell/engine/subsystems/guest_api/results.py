@@ -62,7 +62,7 @@ class GuestResults:
         try:
             yield from self._withdrawals.withdraw(entry, stake, "a stake")
         except ApiError as error:
-            self._reject(entry, "the purse cannot lock the stake")
+            self._reject(entry, "the balance does not cover the stake")
             return [{"result": line.decode(errors="replace"), "rejected": str(error)}]
         self._engine.economy.ledger.hold_request(entry.pid, stake)
         self._withdrawals.release(entry, stake)

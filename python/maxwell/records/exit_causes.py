@@ -1,0 +1,97 @@
+"""Why a process ended. Code branches on the cause; the reason beside it is prose for people."""
+
+from __future__ import annotations
+
+import re
+from typing import Final, Literal, NamedTuple
+
+from maxwell.records.states import Outcome  # noqa: TC001  # msgspec resolves it.
+
+Cause = Literal[
+    "exited",
+    "signal",
+    "trap",
+    "start_failed",
+    "budget_exhausted",
+    "energy_max",
+    "spend_max",
+    "memory_max",
+    "processes_max",
+    "timeout",
+    "run_ended",
+    "kill_requested",
+    "grant_ended",
+    "node_shutdown",
+    "migrated",
+    "reassigned",
+    "node_lost",
+    "supervisor_lost",
+    "vm_failed",
+    "restore_failed",
+]
+"""The causes that this version writes; docs/reference/errors.md explains them.
+
+Stored and received values have the type `Cause | str`, because a newer version may add causes.
+"""
+
+
+class Cancellation(NamedTuple):
+    """How a batch ends whose queued jobs will not run."""
+
+    outcome: Outcome
+    reason: str
+    cause: Cause | None = None
+    """None in a record from a version without causes."""
+
+
+_OLD_REASONS: Final[dict[str, tuple[tuple[str, Cause], ...]]] = {
+    "bankrupt": (
+        (r"(\S+: )?it could not be placed: |failed to submit ", "start_failed"),
+        (r"a model call was refused: .*USD|overrun: .*USD", "spend_max"),
+        (r"used .+ energy limit", "energy_max"),
+        ("", "budget_exhausted"),
+    ),
+    "trapped": (
+        ("could not start: |its input could not be opened: ", "start_failed"),
+        ("it was ended by ", "signal"),
+        (r".+ \(MX\d+\)$", "vm_failed"),
+        ("", "trap"),
+    ),
+    "out_of_memory": (("", "memory_max"),),
+    "deadline": (
+        (".*(its deadline passed|the run's duration is over)$", "timeout"),
+        (".*its node was stopped$", "node_shutdown"),
+        (".*the run was interrupted$", "kill_requested"),
+        (".*no cell is left$", "supervisor_lost"),
+        ("", "run_ended"),
+    ),
+    "killed": (
+        (r"it was ended by (SIG\w+|signal \d+)$", "signal"),
+        (r"it had [\d,]+ processes$", "processes_max"),
+        ("(it had not started: )?its node was stopped$", "node_shutdown"),
+        (r"it moves to node \S+$|its VM was suspended to move to another node$", "migrated"),
+        ("its job is another node's by now$", "reassigned"),
+        ("its grant ", "grant_ended"),
+        ("", "kill_requested"),
+    ),
+    "lost": (
+        ("its node ended without settling$|its node is gone$", "node_lost"),
+        ("could not restore its checkpoint", "restore_failed"),
+        ("could not resume from disk", "vm_failed"),
+        ("it could not be executed$|failed to (submit |resume: )", "start_failed"),
+        ("", "supervisor_lost"),
+    ),
+}
+"""The reasons that versions without `cause` wrote, by outcome. The first match applies."""
+
+
+def cause_of_old_record(outcome: str, reason: str | None) -> Cause:
+    """Derives the cause of an exit that was recorded without one. Nothing else reads a reason.
+
+    >>> cause_of_old_record("killed", "its node was stopped")
+    'node_shutdown'
+    """
+    for start, cause in _OLD_REASONS.get(outcome, ()):
+        if re.match(start, reason or ""):
+            return cause
+    return "exited"
