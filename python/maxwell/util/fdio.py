@@ -11,6 +11,8 @@ import select
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from _typeshed import FileDescriptorLike
     from typing_extensions import Buffer
 
@@ -21,7 +23,7 @@ def read(descriptor: int, size: int) -> bytes:
         try:
             return os.read(descriptor, size)
         except BlockingIOError:
-            wait(descriptor, select.POLLIN)
+            wait_readable(descriptor)
 
 
 def write(descriptor: int, data: Buffer) -> int:
@@ -30,7 +32,7 @@ def write(descriptor: int, data: Buffer) -> int:
         try:
             return os.write(descriptor, data)
         except BlockingIOError:
-            wait(descriptor, select.POLLOUT)
+            _wait([descriptor], select.POLLOUT, None)
 
 
 def write_all(descriptor: int, data: Buffer) -> None:
@@ -40,20 +42,17 @@ def write_all(descriptor: int, data: Buffer) -> None:
         rest = rest[write(descriptor, rest) :]
 
 
-def wait(descriptor: int, event: int, *, timeout_ms: int | None = None) -> None:
-    """Waits until a descriptor is ready or has failed. Not limited by FD_SETSIZE."""
-    poll = select.poll()
-    poll.register(descriptor, event)
-    poll.poll(timeout_ms)
-
-
 def wait_readable(*sources: FileDescriptorLike, timeout_s: float | None = None) -> set[int]:
     """Waits until a source has data, is at EOF or has failed, and returns those descriptors.
 
     Unlike `select.select`, it accepts descriptors above 1,023. The result is empty on a timeout.
     """
+    return _wait(sources, select.POLLIN, timeout_s)
+
+
+def _wait(sources: Iterable[FileDescriptorLike], event: int, timeout_s: float | None) -> set[int]:
     poll = select.poll()
     for source in sources:
-        poll.register(source, select.POLLIN)
+        poll.register(source, event)
     timeout_ms = None if timeout_s is None else max(0.0, timeout_s) * 1_000
     return {descriptor for descriptor, _ in poll.poll(timeout_ms)}

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import errno
 import os
-import select
 import socket
 import threading
 import time
@@ -105,7 +104,7 @@ class GuestStreams:
     def wait_for_drain(self, *, is_cancelled: Callable[[], bool]) -> None:
         """Blocks until pending output is below the high watermark. Virtual time is paused."""
         while self._pending_bytes >= HIGH_WATERMARK_BYTES and not is_cancelled():
-            fdio.wait(self._wakeup_reader.fileno(), select.POLLIN, timeout_ms=100)
+            fdio.wait_readable(self._wakeup_reader.fileno(), timeout_s=0.1)
             with suppress(BlockingIOError):
                 self._wakeup_reader.recv(4096)
 
