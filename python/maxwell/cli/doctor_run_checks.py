@@ -12,6 +12,7 @@ from maxwell.cli.doctor_checks import Check
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.util.address_space import with_limit_hint
 from maxwell.util.cache_dir import CACHE_VARIABLE
+from maxwell.util.child_process import wait_or_kill
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -76,17 +77,9 @@ def _run(arguments: Sequence[str], directory: Path) -> tuple[int | None, str, st
     except subprocess.TimeoutExpired:
         code = None
     finally:
-        _stop(child)
+        child.terminate()
+        wait_or_kill(child, STOP_TIMEOUT_S)
     return code, paths[0].read_text("utf-8", "replace"), paths[1].read_text("utf-8", "replace")
-
-
-def _stop(child: subprocess.Popen[bytes]) -> None:
-    child.terminate()
-    try:
-        child.wait(STOP_TIMEOUT_S)
-    except subprocess.TimeoutExpired:
-        child.kill()
-        child.wait()
 
 
 def _explain(code: int | None, stderr: str) -> tuple[str, str | None]:

@@ -23,6 +23,7 @@ from maxwell.client.sync import SyncNode
 from maxwell.engine.core.temp_dirs import child_environment
 from maxwell.errors import NodeError
 from maxwell.records.run_directory import RECORDS_DIR
+from maxwell.util.child_process import wait_or_kill
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -111,11 +112,7 @@ class LocalNode:
         if child is None:
             return
         child.terminate()
-        try:
-            child.wait(STOP_TIMEOUT_S)
-        except subprocess.TimeoutExpired:
-            child.kill()
-            child.wait()
+        wait_or_kill(child, STOP_TIMEOUT_S)
         if self.records is not None:
             with suppress(OSError):  # `maxwell audit` reports an incomplete copy.
                 shutil.copytree(self._directory / RECORDS_DIR, self.records)

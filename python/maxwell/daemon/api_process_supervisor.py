@@ -23,6 +23,7 @@ from maxwell.daemon.storage.uploads import CLUSTER_KEY_FILE, UPLOADS_DIR, Upload
 from maxwell.daemon.storage.work_directories import WORK_DIRECTORIES_DIR, WorkDirectories
 from maxwell.energy.core_power import CORE_POWER_VARIABLE, default_core_power
 from maxwell.engine.core.temp_dirs import child_environment
+from maxwell.util.child_process import wait_or_kill
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -165,8 +166,4 @@ class ApiProcess:
         self.channel.close()
         self._socket.close()
         self._listeners.close()
-        try:
-            self._process.wait(timeout=5)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
-            self._process.wait()
+        wait_or_kill(self._process, timeout_s=5)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from maxwell.executor.handle import SupervisorChannel, chosen_meter, interpreter_argv
 from maxwell.executor.watchdog import cpu_ns_of
+from maxwell.util.child_process import wait_or_kill
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
@@ -136,11 +137,7 @@ class ForkClient:
         with control, suppress(OSError):
             control.shutdown(socket.SHUT_RDWR)  # A forked child may hold a copy of the socket.
         before_ns = cpu_ns_of(resource.getrusage(resource.RUSAGE_CHILDREN))
-        try:
-            process.wait(TIMEOUT_S)
-        except subprocess.TimeoutExpired:
-            process.kill()
-            process.wait()
+        wait_or_kill(process, TIMEOUT_S)
         self.reaped_ns += cpu_ns_of(resource.getrusage(resource.RUSAGE_CHILDREN)) - before_ns
 
 
