@@ -17,13 +17,12 @@ from maxwell.gateway.published_rates import (
     find_energy_rates,
     find_output_max,
     find_prices,
-    has_ecologits,
     nearest_energy_rates,
 )
 from maxwell.gateway.tariff_file import ENERGY_EXAMPLE, MONEY_EXAMPLE, TIERS, dearest_names
 from maxwell.records.model_bill import LOCAL_SERVER_SOURCE
 from maxwell.units import format_energy, format_power
-from maxwell.util.install_hints import extra_command
+from maxwell.util.install_hints import extra_command, has_ecologits
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -12,7 +12,6 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cache
 from importlib.metadata import version
-from importlib.util import find_spec
 from itertools import product
 from math import ceil
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -24,6 +23,7 @@ from maxwell.errors import near_miss
 from maxwell.gateway.json_values import TOKENS_MAX
 from maxwell.gateway.prices import Prices
 from maxwell.records.model_bill import ESTIMATE_SOURCE
+from maxwell.util.install_hints import has_ecologits
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -138,11 +138,6 @@ def nearest_energy_rates(model: str) -> tuple[str, EnergyRates] | None:
     name = near_miss(model, (m.name for m in models.list_models()))
     found = None if name is None else find_energy_rates(name)
     return None if name is None or found is None else (name, found)
-
-
-def has_ecologits() -> bool:
-    """Returns whether `ecologits` is installed."""
-    return find_spec("ecologits") is not None
 
 
 def _kwh(impacts: Any) -> tuple[float, float]:  # noqa: ANN401 - ecologits is untyped

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -10,6 +9,7 @@ from maxwell.gateway.bypass_detection import bypass_warnings, withheld_key_warni
 from maxwell.gateway.environment import is_set_up, without_keys
 from maxwell.records.model_bill import is_local_server
 from maxwell.units import format_energy
+from maxwell.util.install_hints import extra_command, has_ecologits
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -96,5 +96,7 @@ def exit_warnings(config: ProcessConfig, models: Sequence[ModelBill]) -> list[st
 
 
 def _energy_remedy() -> str:
-    install = "" if find_spec("ecologits") else "install `ecologits` or "
-    return f"{install}add the model to the tariff file to count it"
+    remedy = "add the model to the tariff file to count it"
+    if has_ecologits():
+        return remedy
+    return f"{remedy}, or install published estimates: {extra_command('models')}"
