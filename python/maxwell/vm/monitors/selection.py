@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, Literal
 
 from maxwell.errors import ConfigError, VmError, choices_hint
 from maxwell.measurement_cache import load_measurement, store_measurement
+from maxwell.vm.images.tools import require_x86_64
 from maxwell.vm.monitors.qemu import EMULATED_CPU
 from maxwell.vm.spec import Backend, Machine
 
@@ -67,12 +68,7 @@ def _candidates(*, emulate: bool) -> Iterator[tuple[Backend, bool]]:
             code="MX1001",
             hint=choices_hint(choice, CHOICES),
         )
-    if (architecture := os.uname().machine) != "x86_64":
-        raise VmError(
-            f"VMs need an x86-64 machine, but this one is {architecture}",
-            code="MX2101",
-            hint="use --confine instead of --vm",
-        )
+    require_x86_64()
     choice = "emulation" if emulate else choice
     has_kvm = choice != "emulation" and os.access(_KVM, os.R_OK | os.W_OK)
     if choice in {"firecracker", "kvm"} and not has_kvm:
