@@ -29,7 +29,6 @@ from maxwell.cluster.jobs.name_reservations import PinnedProcesses
 from maxwell.cluster.jobs.remote_billing import RemoteBilling
 from maxwell.cluster.jobs.rewards import ClusterRewards
 from maxwell.cluster.jobs.thermal_migration import ThermalMigration
-from maxwell.cluster.jobs.vms.images import has_vm_programs
 from maxwell.cluster.jobs.vms.local_vms import LocalVms
 from maxwell.cluster.jobs.workdir_transfer import JOBS_DIR, JobDirectories
 from maxwell.cluster.transport.jetstream import ClusterStore, connect
@@ -40,6 +39,7 @@ from maxwell.daemon.storage.uploads import CLUSTER_KEY_FILE
 from maxwell.errors import MaxwellError, NodeError
 from maxwell.gateway.environment import configured_providers
 from maxwell.util.user_file_io import put_file
+from maxwell.vm.monitors.selection import has_vm_programs
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -14,7 +14,7 @@ from maxwell.errors import ConfigError, VmError, choices_hint
 from maxwell.measurement_cache import load_measurement, store_measurement
 from maxwell.vm.images.tools import require_x86_64
 from maxwell.vm.monitors.qemu import EMULATED_CPU
-from maxwell.vm.spec import Backend, Machine
+from maxwell.vm.spec import AGENT_PATH, Backend, Machine
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -59,6 +59,16 @@ def known_backends() -> list[tuple[Backend, str | None]]:
     ]
 
 
+def has_vm_programs() -> bool:
+    """Returns whether a monitor, its sandbox and the agent are installed. Runs nothing."""
+    has_monitor = shutil.which(_QEMU) or _find_firecracker()
+    return bool(has_monitor and shutil.which("bwrap")) and AGENT_PATH.is_file()
+
+
+def _find_firecracker() -> str | None:
+    return shutil.which(os.environ.get(FIRECRACKER_VARIABLE) or "firecracker")
+
+
 def _candidates(*, emulate: bool) -> Iterator[tuple[Backend, bool]]:
     """Yields the monitors in order of preference, and whether each must be probed."""
     choice = os.environ.get(MONITOR_VARIABLE) or "auto"
@@ -79,7 +89,7 @@ def _candidates(*, emulate: bool) -> Iterator[tuple[Backend, bool]]:
         )
     if has_kvm and choice in {"auto", "firecracker"}:
         name = os.environ.get(FIRECRACKER_VARIABLE)
-        if firecracker := shutil.which(name or "firecracker"):
+        if firecracker := _find_firecracker():
             yield _describe("firecracker", firecracker, "kvm"), choice == "auto"
         elif name or choice == "firecracker":
             raise VmError(

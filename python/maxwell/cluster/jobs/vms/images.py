@@ -7,9 +7,7 @@ image by digest, and nodes download the images that they lack from each other.
 from __future__ import annotations
 
 import asyncio
-import os
 import re
-import shutil
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -22,20 +20,12 @@ from maxwell.errors import MaxwellError, NodeError, VmError
 from maxwell.vm.images import store
 from maxwell.vm.images.names import DEFAULT_NAME
 from maxwell.vm.images.staging import staging_directory
-from maxwell.vm.spec import AGENT_PATH
 
 if TYPE_CHECKING:
     from maxwell.api.models import Submission
     from maxwell.cluster.jobs.member_interface import MemberContext
 
 _DIGEST: Final = re.compile(r"sha256:[0-9a-f]{64}")
-
-
-def has_vm_programs() -> bool:
-    """Returns whether a monitor, its sandbox and the agent are installed. Boots nothing."""
-    monitors = ("qemu-system-x86_64", os.environ.get("MAXWELL_FIRECRACKER") or "firecracker")
-    has_monitor = any(map(shutil.which, monitors))
-    return has_monitor and bool(shutil.which("bwrap")) and AGENT_PATH.is_file()
 
 
 def image_digest(submission: Submission) -> str:
