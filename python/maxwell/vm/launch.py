@@ -14,7 +14,7 @@ from maxwell.executor.confine.bubblewrap_sandbox import VARIABLES, Confinement
 from maxwell.executor.confine.probe import checked_bubblewrap
 from maxwell.executor.confine.signal_proxy import NETWORK_VARIABLE
 from maxwell.executor.guest_environment import API_VARIABLE, PACKAGE_DIRECTORY, REPORT_VARIABLE
-from maxwell.gateway.bypass_detection import gateway_variables, is_provider_key, retained_keys
+from maxwell.gateway.bypass_detection import gateway_variables, retained_keys
 from maxwell.units import format_bytes
 from maxwell.vm.checkpoint import encode_json, incompatibility, verify_snapshot
 from maxwell.vm.files.shares import plan_shares, share_bytes
@@ -183,9 +183,7 @@ def wrap(
     # The host's PATH does not describe the image.
     names = {*VARIABLES} - {"PATH"} | {*confinement.env}
     passed = {name: value for name, value in environ.items() if name in names}
-    if confinement.env_files or network:
-        # Keys that are masked in a file, or that could be sent to a host, must not be passed.
-        passed |= dict.fromkeys(filter(is_provider_key, passed), "")
+    passed = confinement.blank_keys(passed, network)
     variables = {"HOME": "/root", "PATH": _DEFAULT_PATH, **prepared.image.env, **passed}
     variables |= {**dict(spec.guest_env), **gateway, **proxy, "PWD": shares[0].guest}
     command = GuestCommand(

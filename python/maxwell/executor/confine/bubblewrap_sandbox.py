@@ -131,9 +131,7 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         seccomp_args = ("--seccomp", str(SECCOMP_FD)) if seccomp_filter() else ()
         gateway_port = gateway_address.port if gateway_address else 0
         proxy_ports, proxy = network.proxy_settings(gateway_port) if network else ((), None)
-        if self.env_files or network:
-            # Keys that are masked in a file, or that could be sent to a host, must not be passed.
-            environ = {**environ, **dict.fromkeys(filter(is_provider_key, environ), "")}
+        environ = self.blank_keys(environ, network)
         passed = self._variables(environ, gateway, program.path, python and python.path)
         variables = defaults | passed | (proxy or {})
         if sockets:
@@ -148,6 +146,14 @@ class Confinement(msgspec.Struct, frozen=True, kw_only=True):
         if mounts.files:
             variables[FILES_VARIABLE] = ",".join(content.hex() for content in mounts.files)
         return command, variables
+
+    def blank_keys(
+        self, environ: Mapping[str, str], network: NetworkPolicy | None
+    ) -> Mapping[str, str]:
+        """Empties the provider keys if they are masked in a file or could be sent to a host."""
+        if not (self.env_files or network):
+            return environ
+        return {**environ, **dict.fromkeys(filter(is_provider_key, environ), "")}
 
     def _variables(
         self, environ: Mapping[str, str], gateway: Mapping[str, str], *programs: Path | None
