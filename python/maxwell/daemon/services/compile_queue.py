@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import socket
-from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
 from maxwell.engine.core.background_pool import BackgroundPool
+from maxwell.engine.core.result_queue import ResultQueue
 from maxwell.errors import InternalError, MaxwellError
 from maxwell.module_resolver import resolve_module
 
@@ -74,16 +73,12 @@ class CompileQueue:
         self._pool = ThreadPoolExecutor(max_workers=2, thread_name_prefix="admission")
         self._vm_pool = BackgroundPool()
         """Separate threads, because an image build takes minutes."""
-        self._done: deque[CompileResult] = deque()
+        self._done = ResultQueue[CompileResult]()
         self._cache: dict[Path, _CacheEntry] = {}
-        # A thread may outlive the queue. Unlike a bare descriptor, a closed socket is never reused.
-        self._wakeup, self._waker = socket.socketpair(
-            type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK
-        )
 
     def fileno(self) -> int:
         """Returns the file descriptor to poll for results."""
-        return self._wakeup.fileno()
+        return self._done.fileno()
 
     def submit(
         self,
@@ -116,11 +111,7 @@ class CompileQueue:
 
     def take_results(self) -> list[CompileResult]:
         """Returns the results completed since the last call."""
-        with suppress(BlockingIOError):
-            self._wakeup.recv(4_096)
-        completed: list[CompileResult] = []
-        while self._done:
-            completed.append(self._done.popleft())
+        completed = self._done.take()
         for one in completed:
             for admitted in one.admitted.values():
                 if admitted.vm is None:
@@ -140,9 +131,7 @@ class CompileQueue:
             completed = CompileResult(number, admitted, None, None if load is None else load())
         except BaseException as error:  # A Rust panic is not an `Exception`.
             completed = _failed(number, error)
-        self._done.append(completed)
-        with suppress(OSError):  # The socket is full, or the daemon is shutting down.
-            self._waker.send(b"!")
+        self._done.put(completed)
 
     def _cache_get(self, path: Path) -> PreparedWorkload | None:
         cached = self._cache.get(path)
@@ -183,5 +172,4 @@ class CompileQueue:
     def __exit__(self, *_: object) -> None:
         self._pool.shutdown(wait=False, cancel_futures=True)
         self._vm_pool.cancel()
-        self._wakeup.close()
-        self._waker.close()
+        self._done.close()

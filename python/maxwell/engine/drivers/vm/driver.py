@@ -8,9 +8,6 @@ from __future__ import annotations
 
 import os
 import selectors
-import socket
-from collections import deque
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple
 
@@ -19,6 +16,7 @@ from msgspec.structs import replace
 from maxwell.config.schema import ALL_CORES
 from maxwell.engine.core.background_pool import BackgroundPool
 from maxwell.engine.core.process_state import NODE_SHUTDOWN, STATES, ExitStatus
+from maxwell.engine.core.result_queue import ResultQueue
 from maxwell.engine.drivers.process.driver import ProcessDriver
 from maxwell.engine.drivers.process.launch_setup import check_sandbox, command_environment
 from maxwell.engine.drivers.vm.costs import shutdown_credits
@@ -119,12 +117,9 @@ class VmDriver(ProcessDriver):
         self._checkpoints = checkpoints
         self._vms: dict[int, _Vm] = {}
         self._pending: dict[int, _PendingStart] = {}
-        self._results: deque[tuple[int, _Prepared | OSError | MaxwellError]] = deque()
+        self._results = ResultQueue[tuple[int, _Prepared | OSError | MaxwellError]]()
         self._pool = BackgroundPool()
-        # A thread may outlive `close`. Unlike a bare descriptor, a closed socket is never reused.
-        self._wakeup, self._waker = socket.socketpair()
-        self._waker.setblocking(False)
-        self._selector.register(self._wakeup, selectors.EVENT_READ)
+        self._selector.register(self._results, selectors.EVENT_READ)
         self._rival_ppm = 0
 
     # Preparation.
@@ -182,14 +177,12 @@ class VmDriver(ProcessDriver):
 
     def _run_in_background(self, pid: int, prepare: Callable[[], _Prepared]) -> None:
         try:
-            self._results.append((pid, prepare()))
+            self._results.put((pid, prepare()))
         except (OSError, MaxwellError) as error:
-            self._results.append((pid, error))
+            self._results.put((pid, error))
         except Exception as error:
             message = f"preparing a VM: {type(error).__name__}: {error}"
-            self._results.append((pid, InternalError(message)))
-        with suppress(OSError):
-            self._waker.send(b"!")
+            self._results.put((pid, InternalError(message)))
 
     def _find_machine(self, entry: ProcessEntry) -> PreparedVm:
         if entry.vm is not None and (checkpoint := entry.vm.checkpoint) is not None:
@@ -204,10 +197,7 @@ class VmDriver(ProcessDriver):
     def poll(self) -> None:
         """Starts the VMs that have been prepared, then reads reports and output."""
         if self._selector.select(0):
-            with suppress(BlockingIOError):
-                self._wakeup.recv(4_096, socket.MSG_DONTWAIT)
-            while self._results:
-                pid, result = self._results.popleft()
+            for pid, result in self._results.take():
                 if (pending := self._pending.pop(pid, None)) is not None:
                     self._start_runner(pending, result)
             super().poll()
@@ -403,5 +393,4 @@ class VmDriver(ProcessDriver):
     def close(self) -> None:
         self._pool.cancel()
         super().close()
-        self._wakeup.close()
-        self._waker.close()
+        self._results.close()
