@@ -54,7 +54,7 @@ def race_view(result: RaceResult, *, rows_max: int) -> RenderableType:
             "–" if trial.value is None else value_text(trial.value),
             joules(trial.energy_uj),
             *[format_cost(trial.cost_microusd)] * has_cost,
-            Text(_state_text(trial), style=_STYLES.get(trial.state, "")),
+            Text(_state_text(result, trial), style=_STYLES.get(trial.state, "")),
             *[trial.node or ""] * has_nodes,
             Text(printable(parameters if has_parameters else trial.command)),
         )
@@ -67,7 +67,7 @@ def race_view(result: RaceResult, *, rows_max: int) -> RenderableType:
 
 
 def summary_text(result: RaceResult) -> str:
-    states = Counter(trial.state for trial in result.trials)
+    states = Counter(_state_name(result, trial) for trial in result.trials)
     counts = ", ".join(f"{count:,} {state}" for state, count in states.items())
     cost = f" and {format_cost(result.cost_microusd)}" if result.cost_microusd else ""
     used = f"used {joules(result.energy_uj)} of {joules(result.budget_uj)}{cost}"
@@ -78,7 +78,7 @@ def trial_explanation(result: RaceResult, trial: TrialResult) -> str:
     """Describes a trial's rank and state, and the reason for each pause."""
     rank = f"rank {result.trials.index(trial) + 1} of {len(result.trials)}"
     value = "no finite value" if trial.value is None else f"value {value_text(trial.value)}, {rank}"
-    status = trial.state + (trial.reason and f": {trial.reason}")
+    status = _state_name(result, trial) + (trial.reason and f": {trial.reason}")
     if trial.state == "failed":
         status = trial.reason  # It starts with the kind of failure.
     lines = [
@@ -94,9 +94,13 @@ def trial_explanation(result: RaceResult, trial: TrialResult) -> str:
     return "\n".join(lines)
 
 
-def _state_text(trial: TrialResult) -> str:
+def _state_name(result: RaceResult, trial: TrialResult) -> str:
+    return "not started" if result.ending and trial.state == "queued" else trial.state
+
+
+def _state_text(result: RaceResult, trial: TrialResult) -> str:
     has_code = trial.state == "failed" and trial.exit_code
-    return f"failed (exit {trial.exit_code})" if has_code else trial.state
+    return f"failed (exit {trial.exit_code})" if has_code else _state_name(result, trial)
 
 
 def _plot(result: RaceResult) -> list[str]:
