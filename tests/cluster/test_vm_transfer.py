@@ -27,6 +27,9 @@ from maxwell.cluster.jobs.vms.download import download, require_space
 from maxwell.cluster.jobs.vms.local_vms import resumed_config, stale_checkpoints
 from maxwell.config import ProcessConfig
 from maxwell.errors import MaxwellError
+from maxwell.vm.checkpoint import MANIFEST, write_manifest
+from maxwell.vm.storage import file_digest
+from vm.test_checkpoint import COMMAND, MACHINE
 
 CHUNKS = [b"memory", bytes(1 << 20), b"state", bytes(4_096)]
 CONTENT = b"".join(CHUNKS)
@@ -110,8 +113,12 @@ def test_store_finds_only_complete_and_unused_checkpoints(tmp_path: Path) -> Non
     store, held = CheckpointStore(tmp_path / "store"), tmp_path / "held"
     held.mkdir()
     (held / "memory").write_bytes(CONTENT)
+    write_manifest(held, MACHINE, COMMAND)
     files = list_files(held)
-    assert files == [CheckpointFile("memory", len(CONTENT), DIGEST)]
+    manifest = CheckpointFile(
+        MANIFEST, (held / MANIFEST).stat().st_size, file_digest(held / MANIFEST)
+    )
+    assert files == [CheckpointFile("memory", len(CONTENT), DIGEST), manifest]
     with pytest.raises(FileNotFoundError):
         store.link(new_id("job", 1), held, [*files, CheckpointFile("missing", 0, "")])
     assert not store.find("job", 1)

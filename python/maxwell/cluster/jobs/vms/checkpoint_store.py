@@ -19,6 +19,7 @@ import msgspec
 from maxwell.errors import VmError
 from maxwell.util.durability import sync_path
 from maxwell.util.user_file_io import size_text
+from maxwell.vm.checkpoint import MANIFEST, read_manifest
 from maxwell.vm.storage import file_digest
 
 if TYPE_CHECKING:
@@ -56,12 +57,12 @@ def shutdown_id(pid: int) -> str:
 
 
 def list_files(directory: Path) -> list[CheckpointFile]:
-    """Returns the regular files in a checkpoint directory."""
-    with os.scandir(directory) as entries:
-        names = sorted(entry.name for entry in entries if entry.is_file(follow_symlinks=False))
+    """Returns a checkpoint's files, with the digests from its manifest for the peer to verify."""
+    files = read_manifest(directory).files
+    manifest = directory / MANIFEST
     return [
-        CheckpointFile(name, (directory / name).stat().st_size, file_digest(directory / name))
-        for name in names
+        *(CheckpointFile(name, file.size_bytes, file.digest) for name, file in files.items()),
+        CheckpointFile(MANIFEST, manifest.stat().st_size, file_digest(manifest)),
     ]
 
 
