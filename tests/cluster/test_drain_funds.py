@@ -2,7 +2,7 @@
 
 import pytest
 
-from cluster.nodes import cluster
+from cluster.nodes import cluster, placing_on
 from maxwell.api.models import NewGrant
 from support.program import await_true
 from support.program import maxwell as cli
@@ -16,9 +16,10 @@ def test_drained_job_reports_missing_funds_and_moves_once_funded(tmp_path):
     with cluster(tmp_path, "a", "b", options=("--budget", "1kJ")) as (a, b):
         # This leaves enough for the first attempt, but not for the next one.
         withheld = a.client.make_grant(NewGrant(energy="850 J")).grant
-        job = a.client.submit(
-            ["sleep", "600"], name="job", funds="100 J", restart="lost", carry=True, cwd=str(work)
-        )
+        with placing_on(a, [a, b]):
+            job = a.client.submit(
+                ["sleep", "600"], name="job", funds="100 J", restart="lost", carry=True, cwd=work
+            )
         assert job.info().node == "a"
         assert "reserve" not in job.why()
         assert cli("node", "drain", "a", "--node", str(a.state), cwd=tmp_path).code == 0
