@@ -149,7 +149,7 @@ def test_transient_write_errors_lose_no_records(tmp_path: Path, *, is_late: bool
     assert result.violation is None, result.violation
     assert "gaps" not in [check.name for check in result.checks]
     assert "No space left on device" in node.warnings[0]
-    assert "written again" in node.warnings[1]
+    assert "writable again" in node.warnings[1]
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -159,7 +159,7 @@ def test_backlog_overflow_records_signed_gap(seed: int, tmp_path: Path) -> None:
     rng = random.Random(seed)
     node.run_random_workload(rng, rng.randrange(1, 30))
     files.error = errno.ENOSPC
-    while not any("have a gap" in text for text in node.warnings):
+    while not any("has a gap" in text for text in node.warnings):
         node.run_random_workload(rng, 5)
     node.run_random_workload(rng, rng.randrange(30))
     files.error = 0
@@ -201,7 +201,7 @@ def test_restored_backup_continues_existing_log(tmp_path: Path) -> None:
     node.stop()
     result = audit(node)
     assert result.violation is None, result.violation
-    assert "went on from a backup" in result.checks[-1].detail
+    assert "restored from a database backup" in result.checks[-1].detail
 
 
 def test_clock_rollback_does_not_stall_log(tmp_path: Path) -> None:

@@ -313,6 +313,6 @@ class CrashHarness:
             assert 0 < charged <= self._sum(name, "paid_credits")
         audit = audit_folder(self.state)
         assert audit.holds, audit.violation
-        assert "was not used" not in self.log
+        assert "conflict with the ledger" not in self.log
         assert "BUG" not in self.log
         return len(results)

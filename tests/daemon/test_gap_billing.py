@@ -86,7 +86,7 @@ def assert_gap_billed(daemon: DaemonProcess, cause: str) -> None:
     assert daemon.credits() == daemon.minted
     audit = audit_folder(daemon.state)
     assert audit.holds, audit.violation
-    assert "was not used" not in daemon.log
+    assert "conflict with the ledger" not in daemon.log
 
 
 def test_cell_crash_bills_the_gap(tmp_path: Path) -> None:

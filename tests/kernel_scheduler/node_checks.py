@@ -143,7 +143,7 @@ def audited_node(directory: Path, cells: int = 1, tables: str = "") -> Generator
     audit = audit_folder(node.state)
     assert audit.holds, audit.violation
     assert "uses the freezer" not in node.log
-    assert "was not used" not in node.log
+    assert "conflict with the ledger" not in node.log
 
 
 def share_of_first(first: Any, second: Any) -> float:

@@ -207,7 +207,7 @@ def test_a_dropped_chunk_never_joins_two_lines(monkeypatch: pytest.MonkeyPatch) 
     book.on_output(1, "stdout", b"5\n6\n")
     paid = [p.line for _ in range(40) for p in book.epoch().get(1, [])]
     assert paid == ["2", "6"]
-    assert "did not fit" in "".join(rejection_reasons(book))
+    assert "await verification is full" in "".join(rejection_reasons(book))
 
 
 def test_unverified_lines_are_rejected_on_exit(monkeypatch: pytest.MonkeyPatch) -> None:
