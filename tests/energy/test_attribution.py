@@ -41,8 +41,8 @@ def test_negative_energy_is_rejected() -> None:
         (0, "modelled", None),
         (5, "modelled", None),
         (-5, "modelled", None),
-        (6, "modelled", "outside slices"),
-        (6, "silicon", "whole machine"),
+        (6, "modelled", "scheduler overhead"),
+        (6, "silicon", "includes other programs"),
         (-6, "modelled", "exceed the metered energy"),
     ],
 )
