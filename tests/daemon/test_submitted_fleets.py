@@ -298,3 +298,12 @@ def test_relative_price_uses_the_core_power_of_the_node(
         (job,) = node.submit_fleet(path)
         ended = job.wait()
     assert ended.earned_credits > ended.energy_uj // 10
+
+
+def test_warning_about_the_fleet_file_is_marked_as_such(node: SyncNode, tmp_path: Path) -> None:
+    path = tmp_path / "fleet.toml"
+    path.write_text(f'{NODE}\n[[process]]\nname = "warned"\nmodule = "samples:hello.wasm"\n')
+    (job,) = node.submit_fleet(path)
+    status = job.wait()
+    assert "[node] settings are ignored" in "".join(status.fleet_warnings)
+    assert status.fleet_warnings == status.warnings
