@@ -3,13 +3,16 @@
 Select the VM driver with `-k vm`. `MAXWELL_VM_MONITOR` chooses its monitor.
 """
 
+import ast
 import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 
+import maxwell.engine
 from engine.driver_harness import Harness
 from maxwell.engine.core.driver import CAPABILITIES
 from maxwell.engine.drivers.vm.driver import HOLD_TIMEOUTS_NS
@@ -141,3 +144,26 @@ def test_cell_crash_loses_the_workload_and_the_driver_continues(node):
     node.engine.cell_pool.send_signal(signal.SIGKILL)
     assert node.wait(entry).outcome == "lost"
     assert node.wait(node.start("hello")).outcome == "finished"
+
+
+def test_engine_checks_capabilities_and_not_workload_types():
+    """Only the choice of a driver and the records of a VM may read these attributes."""
+    root = Path(maxwell.engine.__file__).parent
+    readers = {
+        f"{path.relative_to(root)}:{function.name}"
+        for path in root.rglob("*.py")
+        if "drivers" not in path.relative_to(root).parts
+        for function in ast.walk(ast.parse(path.read_text()))
+        if isinstance(function, ast.FunctionDef)
+        for node in ast.walk(function)
+        if isinstance(node, ast.Attribute)
+        and isinstance(node.ctx, ast.Load)
+        and node.attr in {"vm", "vms", "command", "module"}
+    }
+    assert readers == {
+        "auction_engine.py:_open_command_drivers",
+        "direct_engine.py:__init__",
+        "core/driver.py:driver_name",
+        "core/process_state.py:_vm_record",
+        "engine.py:log_admitted",
+    }

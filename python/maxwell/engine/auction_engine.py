@@ -504,15 +504,16 @@ class AuctionEngine(Engine):
             )
         self.end(entry, status, now_ns)
 
-    def _drain_vms(self, status: ExitStatus) -> None:
-        """Kills all other processes, and gives VMs their grace period to copy files back."""
-        if self.vms is None or not self.vms.terminate_all(status):
+    def _drain(self, status: ExitStatus) -> None:
+        """Waits for the workloads that have results to save, and kills all others meanwhile."""
+        draining = [driver for driver in self.drivers.values() if driver.drain(status)]
+        if not draining:
             return
         for entry in self.processes:
-            if entry.vm is None and entry.is_scheduled:
+            if entry.is_scheduled and self.driver_of(entry.config) not in draining:
                 self.send(entry, {**status.message("kill"), "pid": entry.pid})
-        deadline_ns = self.clock.elapsed_ns + self.vms.monitor_type.grace_ns
-        while self.clock.elapsed_ns < deadline_ns and self.vms.terminate_all(status):
+        deadline_ns = self.clock.elapsed_ns + max(driver.drain_ns for driver in draining)
+        while self.clock.elapsed_ns < deadline_ns and sum(d.drain(status) for d in draining):
             self.cell_pool.flush()
             self.poll(EPOCH_NS / 1e9)
 
@@ -520,7 +521,7 @@ class AuctionEngine(Engine):
         """Stops all processes and records their final charges and rewards in the ledger."""
         self.stopping = status
         if self._is_run:
-            self._drain_vms(status)
+            self._drain(status)
         self.broadcast(status.message("stop"))
         self.cell_pool.flush()
         for report in self.cell_pool.await_last():

@@ -122,11 +122,7 @@ class Engine(ABC):
         """
         check_memory(process, admitted)
         entry = ProcessEntry(self.processes.new_pid(), process, admitted)
-        if (vm := admitted.vm) is not None:
-            from maxwell.engine.core.vm_status import VmStatus
-
-            image = process.image or "default"
-            entry.vm = VmStatus(backend=vm.backend, is_emulated=vm.is_emulated, image=image)
+        self.driver_of(process).register(entry)
         entry.registered_ns = entry.seen_ns = self.clock.elapsed_ns
         if self._is_run or not process.batch:  # A daemon checks a batch once, on submission.
             entry.warnings = self.driver_of(process).start_warnings(process)

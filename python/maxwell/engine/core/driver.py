@@ -35,11 +35,17 @@ class Capabilities(NamedTuple):
     """A workload can call models through a gateway."""
     suspendable: bool = False
     """A workload can be written to disk. Its driver manages its pause reserve."""
+    always_taxed: bool = False
+    """A workload pays the erasure tax even if the node does not set `command_erasure_tax`."""
 
 
 CAPABILITIES: Final = {
     "wasm": Capabilities(
-        deterministic=True, movable=True, graceful_stop=False, model_gateway=False
+        deterministic=True,
+        movable=True,
+        graceful_stop=False,
+        model_gateway=False,
+        always_taxed=True,
     ),
     "process": Capabilities(
         deterministic=False, movable=False, graceful_stop=True, model_gateway=True
@@ -50,6 +56,7 @@ CAPABILITIES: Final = {
         graceful_stop=True,
         model_gateway=True,
         suspendable=True,
+        always_taxed=True,
     ),
 }
 """Capabilities by driver name. Crash recovery reads them before any driver exists."""
@@ -70,6 +77,8 @@ class Driver(Subsystem, ABC):
     """Runs one type of workload. Only `probe` and `prepare` may wait for slow work."""
 
     name: ClassVar[str]
+    drain_ns: ClassVar[int] = 0
+    """How long the end of a run waits for the workloads that `drain` has warned."""
 
     @property
     def capabilities(self) -> Capabilities:
@@ -93,6 +102,10 @@ class Driver(Subsystem, ABC):
             MaxwellError: a workload is rejected.
         """
 
+    def register(self, entry: ProcessEntry) -> None:
+        """Adds the driver's own state to a process that the engine has just registered."""
+        del entry
+
     def start_warnings(self, spec: ProcessConfig) -> list[str]:
         """Returns the warnings that are known before a process starts."""
         del spec
@@ -113,6 +126,14 @@ class Driver(Subsystem, ABC):
     @abstractmethod
     def stop(self, entry: ProcessEntry, status: ExitStatus) -> None:
         """Kills a process. With `graceful_stop`, a second call forces the exit."""
+
+    def drain(self, status: ExitStatus) -> bool:
+        """Warns the workloads that must save results before a run ends; returns whether any runs.
+
+        The engine calls this repeatedly, for up to `drain_ns`.
+        """
+        del status
+        return False
 
     def kill_and_measure(self, entry: ProcessEntry) -> CpuUsage | None:
         """Kills a process whose cell has crashed, and returns its total CPU time.

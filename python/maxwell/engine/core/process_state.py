@@ -95,6 +95,8 @@ class ProcessEntry:
         self.config = config
         self.admitted = admitted
         self.capabilities: Final = capabilities_of(config)
+        self.shutdown_credits = 0
+        """The driver's estimate of what stopping the process and saving its results will cost."""
         self.vm: VmStatus | None = None
         self.continuation: Continuation | None = None
         """Set for a VM that has survived a restart of the daemon."""

@@ -20,16 +20,17 @@ if TYPE_CHECKING:
 
 SHUTDOWN_DIVISOR: Final = 10
 """A command gets SIGTERM with a tenth of its energy left. Model calls cannot use that tenth."""
-VM_SHUTDOWN_DIVISOR: Final = 3
-"""A VM has to copy its files back, and keeps up to a third of its energy for that."""
+COSTLY_SHUTDOWN_DIVISOR: Final = 3
+"""A workload whose shutdown costs more, as copying back a VM's files does, keeps up to a third."""
 GRACE_NS: Final = 5_000_000_000
 """Time between SIGTERM and SIGKILL."""
 
 
 def shutdown_reserve(entry: ProcessEntry, total: int) -> int:
     """Returns the part of a budget of `total` credits that a command keeps for its shutdown."""
-    needed = 0 if entry.vm is None else entry.vm.shutdown_credits
-    return max(total // SHUTDOWN_DIVISOR, min(needed, total // VM_SHUTDOWN_DIVISOR))
+    return max(
+        total // SHUTDOWN_DIVISOR, min(entry.shutdown_credits, total // COSTLY_SHUTDOWN_DIVISOR)
+    )
 
 
 def out_of_funds(reason: str) -> ExitStatus:
@@ -46,8 +47,8 @@ def budget_used(budget_uj: int, reserve_uj: int) -> ExitStatus:
 
 
 def taxes_erasure(entry: ProcessEntry, node: NodeConfig) -> bool:
-    """Returns whether a command pays the erasure tax. A VM always does."""
-    return node.command_erasure_tax or entry.vm is not None
+    """Returns whether a process pays the erasure tax."""
+    return node.command_erasure_tax or entry.capabilities.always_taxed
 
 
 def received_credits(ledger: Ledger, entry: ProcessEntry) -> int:

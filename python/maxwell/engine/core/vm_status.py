@@ -27,8 +27,6 @@ class VmStatus(msgspec.Struct, kw_only=True):
     checkpoint_bytes: int = 0
     is_preserved: bool = False
     """Whether the process ended so that the daemon's next boot can continue it."""
-    shutdown_credits: int = 0
-    """The estimated cost of signalling the guest and copying its files back."""
     gateway_key: str = ""
     """The model gateway key in a restored guest's environment."""
     gateway_port: int = 0

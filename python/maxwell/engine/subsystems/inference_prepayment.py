@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from maxwell.engine.core.driver import capabilities_of
 from maxwell.errors import ConfigError
 from maxwell.inference.cpu_estimates import RESERVE_FACTOR, verify_reply_ns
 from maxwell.inference.guest_abi import (
@@ -46,7 +47,7 @@ class InferenceTerms:
 
     def check_workload(self, process: ProcessConfig) -> None:
         """Raises `ConfigError` (MX1757) if a Wasm module would use a transformer."""
-        if process.command:
+        if capabilities_of(process).model_gateway:
             return
         rewarded = map(self._orders.model_of, process.rewards)
         for model in (*map(self._models.get, process.models), *rewarded):

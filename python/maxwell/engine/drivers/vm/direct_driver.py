@@ -9,6 +9,7 @@ from maxwell.engine.drivers.process.direct_driver import DirectDriver
 from maxwell.engine.drivers.process.launch_setup import check_sandbox
 from maxwell.engine.drivers.vm.costs import shutdown_credits
 from maxwell.engine.drivers.vm.launch_setup import (
+    add_vm_status,
     admitted_machine,
     open_vm_services,
     prepare_machine,
@@ -47,6 +48,9 @@ class DirectVmDriver(DirectDriver):
         )
         return {spec.name: admitted_machine(self._prepared)}
 
+    def register(self, entry: ProcessEntry) -> None:
+        add_vm_status(entry)
+
     @property
     def _cwd(self) -> str:
         return os.path.realpath(self._command.cwd or ".")
@@ -64,8 +68,7 @@ class DirectVmDriver(DirectDriver):
         super()._check_funds(entry)
 
     def _update_reserve(self, entry: ProcessEntry) -> None:
-        assert entry.vm is not None
         scheduler = self._scheduler
-        entry.vm.shutdown_credits = shutdown_credits(
+        entry.shutdown_credits = shutdown_credits(
             scheduler.slot.memory_bytes_max, scheduler.power_mw, self._command.cores or 1
         )

@@ -21,6 +21,7 @@ from maxwell.engine.drivers.process.driver import ProcessDriver
 from maxwell.engine.drivers.process.launch_setup import check_sandbox, command_environment
 from maxwell.engine.drivers.vm.costs import shutdown_credits
 from maxwell.engine.drivers.vm.launch_setup import (
+    add_vm_status,
     admitted_machine,
     open_vm_services,
     prepare_machine,
@@ -92,6 +93,7 @@ class VmDriver(ProcessDriver):
 
     name = "vm"
     monitor_type = VmMonitor
+    drain_ns = VmMonitor.grace_ns
 
     def __init__(
         self,
@@ -139,6 +141,9 @@ class VmDriver(ProcessDriver):
         """
         check_sandbox(spec, command_environment(spec))
         return admitted_machine(verify_checkpoint(spec, checkpoint))
+
+    def register(self, entry: ProcessEntry) -> None:
+        add_vm_status(entry)
 
     def _prepare_machine(self, spec: ProcessConfig) -> PreparedVm:
         return prepare_machine(
@@ -352,7 +357,7 @@ class VmDriver(ProcessDriver):
         assert entry.vm is not None
         if (slot := entry.slot) is not None:
             cores = self._cores_of(entry.config)
-            entry.vm.shutdown_credits = shutdown_credits(
+            entry.shutdown_credits = shutdown_credits(
                 slot.memory_bytes, self._tariff.power_mw, cores, slot.price_ppm
             )
         if vm.deadline_ns is not None and now_ns >= vm.deadline_ns:
@@ -362,7 +367,7 @@ class VmDriver(ProcessDriver):
         elif vm.suspension.hold is None:  # A snapshot may use the funds kept for the warning.
             super()._check_limits(tree, now_ns)
 
-    def terminate_all(self, status: ExitStatus) -> bool:
+    def drain(self, status: ExitStatus) -> bool:
         """Warns every VM, so that it copies its files back; returns whether any is running."""
         for vm in self._vms.values():
             vm.monitor.terminate(status, self._engine.clock.elapsed_ns)

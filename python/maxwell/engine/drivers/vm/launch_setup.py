@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from maxwell.engine.core.prepared_workload import NO_MODULE, AdmittedVm, PreparedWorkload
+from maxwell.engine.core.vm_status import VmStatus
 from maxwell.engine.drivers.process.launch_setup import LaunchSpec, open_services
 from maxwell.gateway.environment import gateway_key
 
@@ -64,6 +65,13 @@ def admitted_machine(prepared: PreparedVm) -> PreparedWorkload:
 
 def admitted_image(digest: str, backend: AdmittedVm) -> PreparedWorkload:
     return PreparedWorkload(path=Path(), digest=digest, artifact=Path(), info=NO_MODULE, vm=backend)
+
+
+def add_vm_status(entry: ProcessEntry) -> None:
+    """Implements `Driver.register` for a VM."""
+    if (vm := entry.admitted.vm) is not None:
+        image = entry.config.image or "default"
+        entry.vm = VmStatus(backend=vm.backend, is_emulated=vm.is_emulated, image=image)
 
 
 def open_vm_services(
