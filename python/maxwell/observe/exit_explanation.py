@@ -467,8 +467,9 @@ def _bankruptcy_advice(process: ProcessRecord, spending: int, income: int) -> li
     texts: list[str] = []
     if net > 0:
         extra = _round_joules(max(opening_credits(process) // 4, 1_000_000))
+        key = "energy_max" if process.cause == "energy_max" else "funds"
         texts.append(
-            f"Budget: adding {joules(extra)} to `funds` would last another "
+            f"Budget: adding {joules(extra)} to `{key}` would last another "
             f"{format_elapsed(extra * NS_PER_S // net)} at the final spending rate of "
             f"{joules(spending)}/s{_income_clause(income)}."
         )

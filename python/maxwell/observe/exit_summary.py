@@ -59,7 +59,7 @@ def bill_lines(process: ProcessRecord, accuracy: str, *, is_conserved: bool) -> 
     ]
     if process.prior is not None:
         lines.append(f"earlier attempts used {format_energy(process.prior.used_uj)}")
-    if process.energy_max_uj is not None:
+    if process.energy_max_uj is not None and (process.prior or process.models):
         limit = format_energy(process.energy_max_uj)
         lines.append(f"the job has used {format_energy(process.used_uj)} of --energy-max {limit}")
     if process.metered_by:
