@@ -170,7 +170,7 @@ def test_run_rejects_pausing(arguments, tmp_path):
     (tmp_path / "fleet.toml").write_text(toml_table("[[process]]", process))
     done = cli("run", *arguments, cwd=tmp_path)
     assert done.code == 2
-    assert "on_broke" in done.err.replace("-", "_")
+    assert ("on_broke" if "fleet.toml" in arguments else "--on-exhausted") in done.err
 
 
 @pytest.mark.extended
