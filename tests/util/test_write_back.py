@@ -169,6 +169,13 @@ def test_deleted_bytecode_cache_is_not_a_conflict(start):
     assert read_tree(row.home) == {"__pycache__": None, "__pycache__/m.pyc": "job"}
 
 
+@pytest.mark.parametrize("job", ["mv a.$S a", "cp a.$S a; put a.$S other"])
+def test_conflict_copy_is_not_a_file_that_the_job_deletes_or_changes(start, job):
+    row = start(tree={"a": "old", f"a.{start.row.suffix}": "result"})
+    run(row, job, "put a user")
+    assert {"user", "result"} <= set(read_tree(row.home).values())
+
+
 def test_conflict_name_is_shortened_to_fit(start):
     row = start()
     report = run(row, f"put {LONG} job", f"put {LONG} user")

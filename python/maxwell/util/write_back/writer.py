@@ -281,6 +281,8 @@ class WriteBack:
                 if self._read(other, fd) is None:
                     os.rename(temporary, other, src_dir_fd=fd, dst_dir_fd=fd)
                     self._count(None, version)
+                elif self.baseline.versions(os.path.join(os.path.dirname(path), other)):
+                    continue  # The job may also have changed or deleted this entry.
                 elif not (may_reuse and _is_identical(fd, temporary, other)):
                     continue
                 self._set_aside(path, name, current, other)
