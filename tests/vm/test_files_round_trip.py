@@ -125,6 +125,19 @@ def test_only_the_users_deletions_conflict_with_later_changes(work, start, is_re
     assert warning.endswith("(deleted locally or by another job): 'users.vm'")
 
 
+def test_deleted_result_stays_deleted_after_a_pause(work, start):
+    guest = start(work)
+    write_tree(guest.cwd, {"log": "first", "done/part": "final"})
+    (guest.cwd / "done/link").symlink_to("part")
+    guest.sync()
+    (work / "log").unlink()
+    remove_tree(work / "done")
+    guest.restore(work)
+    write_tree(guest.cwd, {"log": "second"})
+    guest.sync()
+    assert read_tree(work) == {"log.vm": "second"}
+
+
 def test_only_changed_content_is_sent(work, start):
     guest = start(write_tree(work, dict.fromkeys(["read", "chmod", "write"], "." * 10_000)))
     (guest.cwd / "read").read_text()

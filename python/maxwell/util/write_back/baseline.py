@@ -75,8 +75,8 @@ class Baseline(msgspec.Struct):
     """The paths that are never written back, in lower case for case-insensitive file systems."""
     absent: set[bytes] = set()
     """The copied or written entries that may be missing without the user having deleted them."""
-    lists_absent: bool = False
-    """False in a checkpoint of a release that did not record `absent`."""
+    root: bytes = b""
+    """The directory that a VM wrote to. Empty in a checkpoint that does not record `absent`."""
 
     def is_unchanged(self, path: str, current: Fingerprint) -> bool:
         """Returns whether a host entry is a version that the job has seen.
@@ -115,12 +115,23 @@ class Baseline(msgspec.Struct):
         """Returns whether the host has anything where a job's entry is stored."""
         return os.path.lexists(os.path.join(root, self.host_path(path)))
 
+    def was_deleted(self, root: str, path: str, version: Fingerprint) -> bool:
+        """Returns whether this file or symlink was written back before, and the user deleted it."""
+        return (
+            version.matches(self.written.get(os.fsencode(path)))
+            and self.expects(path, is_directory=False)
+            and self.host_path(path) == path  # A conflict may have moved its directory.
+            and not self.exists(root, path)
+        )
+
     def resume(self, root: str) -> None:
         """Adapts to a directory that may be a fresh copy, without what has been written back."""
         for key in sorted(self.renamed):
             if not self.exists(root, os.fsdecode(key)):
                 del self.renamed[key]
+        if self.root == os.fsencode(root):
+            return  # A fresh copy always has another path.
         written, copied = self.written.keys(), self.copied.keys()
-        uncertain = written - copied if self.lists_absent else written | copied
+        uncertain = written - copied if self.root else written | copied
         self.absent |= {key for key in uncertain if not self.exists(root, os.fsdecode(key))}
-        self.lists_absent = True
+        self.root = os.fsencode(root)

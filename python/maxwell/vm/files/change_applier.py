@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import errno
 import os
+import stat
+import zlib
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from maxwell.errors import VmError
 from maxwell.util.archive.skipped_paths import SkippedPaths
 from maxwell.util.user_file_io import size_text
-from maxwell.util.write_back.baseline import is_bytecode_cache
+from maxwell.util.write_back.baseline import Fingerprint, is_bytecode_cache
 from maxwell.util.write_back.report import NOT_WRITTEN, PROTECTED
 from maxwell.vm.files.share_tree import ENTRIES_MAX
 from maxwell.vm.files.stream import Kind, invalid_stream
@@ -87,6 +89,8 @@ class ChangeApplier:
             self._file = None
 
     def _apply(self, writer: WriteBack, record: Record, target: bytes) -> None:
+        if _repeats_deleted_result(writer, record, target):
+            return
         if record.kind == Kind.FILE:
             self._file = writer, record, writer.stage_file(record.path)
         elif record.kind == Kind.DIRECTORY:
@@ -143,3 +147,14 @@ class ChangeApplier:
             writer.cancel_deletions() if messages else writer.commit()
         self._writer, self._records, self._bytes = None, 0, 0
         self.completed += 1
+
+
+def _repeats_deleted_result(writer: WriteBack, record: Record, target: bytes) -> bool:
+    """Detects an unchanged result, since a guest sends all of them again after a resume."""
+    if record.kind == Kind.FILE:
+        version = Fingerprint(stat.S_IFREG, record.size, record.mtime_ns)
+    elif record.kind == Kind.SYMLINK:
+        version = Fingerprint(stat.S_IFLNK, len(target), 0, zlib.crc32(target))
+    else:
+        return False
+    return writer.baseline.was_deleted(writer.root, record.path, version)

@@ -43,9 +43,9 @@ class FileTransfer:
     ) -> None:
         self._shares = shares
         self._limit_bytes = limit_bytes
-        self._baselines = (
-            _decode_state(state, shares) if state else [Baseline(lists_absent=True) for _ in shares]
-        )
+        self._baselines = [Baseline(root=os.fsencode(share.host)) for share in shares]
+        if state:
+            self._baselines = _decode_state(state, shares)
         self._report = Report()
         writers: dict[int, WriteBack] = {}
         for index in originals(shares).values():
