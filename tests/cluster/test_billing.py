@@ -81,6 +81,18 @@ def test_reservation_is_refunded_if_the_name_is_reused_at_once() -> None:
     assert home.open_grants == set()
 
 
+def test_next_reservation_is_refunded_if_a_refused_attempt_returns_its_own() -> None:
+    home = home_of(RESTARTABLE)
+    assert grants_after_pass(home) == ("grant-1",)
+    home.replace_row("rep", grants=(), fence=1, lives=(RemoteAttempt("b", 1, "grant-1"),))
+    home.deliver_updates()
+    asyncio.run(home.billing.poll())
+    assert home.open_grants == {"grant-1", "grant-2"}
+    home.replace_row("rep", grants=("grant-1",), lives=())
+    home.deliver_updates()
+    assert {*grants_after_pass(home)} == home.open_grants == {"grant-1"}
+
+
 def test_unconfirmed_top_up_stays_reserved_until_the_attempt_is_billed() -> None:
     """The top-up may still be recorded, and the bill would then charge part of the cost to it."""
     home = home_of(ON_B)

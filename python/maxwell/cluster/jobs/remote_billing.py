@@ -195,20 +195,20 @@ class RemoteBilling:
         """Reserves credits for a job's next attempt, or refunds them once the job has ended."""
         reconciler = self._member.reconciler
         next_grant = self._next_grants.get(row.id, "")
+        used = {attempt.grant for attempt in row.lives}
         if row.state == "ended":
-            for grant in {next_grant, *row.grants} - {
-                "",
-                *(attempt.grant for attempt in row.lives),
-            }:
+            for grant in {next_grant, *row.grants} - {"", *used}:
                 await self.release(grant)
             self._next_grants.pop(row.id, None)
             if row.grants:
                 reconciler.amend(row.name, row.id, lambda row: replace(row, grants=()))
         elif row.grants:
+            if next_grant not in {"", *row.grants, *used}:
+                # An attempt that failed to start may have returned its reservation first.
+                await self.release(next_grant)
             self._next_grants[row.id] = row.grants[0]
         elif self._needs_reservation(row):
-            is_used = any(attempt.grant == next_grant for attempt in row.lives)
-            if not next_grant or is_used or not await self._is_open(next_grant):
+            if not next_grant or next_grant in used or not await self._is_open(next_grant):
                 next_grant = self._next_grants[row.id] = await self.reserve(row.account, row.funds)
             reconciler.amend(row.name, row.id, _add_grant(next_grant, row.fence))
 
