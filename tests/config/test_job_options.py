@@ -11,7 +11,9 @@ import click
 import pytest
 
 import maxwell
+from maxwell.api.node_address import Address
 from maxwell.cli.app import program
+from maxwell.cli.commands.submit import _command_submission
 from maxwell.client.submission import Terms, submission
 from maxwell.config import ProcessConfig, parse_fleet
 from maxwell.config.job_options import (
@@ -139,6 +141,22 @@ def test_standalone_command_is_not_limited_like_a_fleet_file():
 def test_invalid_value_names_its_flag():
     with pytest.raises(ConfigError, match=r"^--energy-max: must be above zero"):
         single_command(["true"], process={"energy_max": "0 J"}, node={})
+
+
+@pytest.mark.parametrize("address", [Address(socket="/node.sock"), Address(port=7654)], ids=str)
+def test_submit_sends_a_sandboxs_provider_keys_only_through_a_socket(address, monkeypatch):
+    """A loopback port can be a tunnel to another machine."""
+    monkeypatch.setenv("OPENAI_API_KEY", "secret")
+    work = _command_submission(["true"], {"confine": True, "energy_max": "1 J"}, (), address)
+    assert ("OPENAI_API_KEY" in work.process.get("env", {})) == bool(address.socket)
+
+
+def test_false_switches_are_omitted():
+    assert submission("x.wasm", {"tty": 0, "top_up": 0}).process == {"module": "x.wasm", "args": []}
+
+
+def test_invalid_image_does_not_send_the_environment():
+    assert "env" not in submission(["true"], {"image": ""}).process
 
 
 ALIASES = [

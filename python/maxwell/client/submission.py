@@ -138,7 +138,8 @@ def submission(
         process |= {"command": argv, "folder": directory}
         if is_away:
             process["folder"], directory = os.fspath(terms.get("cwd") or ""), os.path.abspath(".")
-        if not (is_away or terms.get("carry") or is_enabled(process, "confine")):
+        is_isolated = is_enabled(process, "confine") or "image" in process
+        if not (is_away or terms.get("carry") or is_isolated):
             process["env_only"] = True
             env = _utf8_variables(os.environ if env is None else env)
     if env:

@@ -85,6 +85,10 @@ class JobOption:
         """Its name as a keyword argument, in the Python API and in subcommands."""
         return self.keyword or self.key
 
+    @property
+    def is_switch(self) -> bool:
+        return self.read is _switch or (self.flag is not None and self.flag.metavar is None)
+
 
 def _switch(table: Table, key: str) -> bool:
     return table.boolean(key, default=False)

@@ -37,7 +37,7 @@ def process_table(
     process: dict[str, object] = {}
     for option in options:
         value = terms.get(option.term)
-        if option.flag is not None and option.flag.metavar is None:
+        if option.is_switch:
             value = bool(value)
         elif isinstance(value, Mapping):
             value = dict(cast("Mapping[str, object]", value)) or None

@@ -178,7 +178,10 @@ def _command_submission(
             check_program(words[0], {**os.environ, **(terms.get("env") or {})}, directory)
         if terms["confine"]:
             terms["masked_files"] = files_to_mask(env_files, directory or ".")
-    return submission(words, with_caller_environment(terms, address), is_away=address.is_remote)
+    # A loopback port can be a tunnel, so a sandbox's provider keys go only through a socket.
+    if address.socket or not terms["confine"]:
+        terms = with_caller_environment(terms, address)
+    return submission(words, terms, is_away=address.is_remote)
 
 
 def _report_upload(content: UploadFile) -> None:
