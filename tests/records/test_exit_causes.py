@@ -2,6 +2,7 @@
 
 import ast
 import re
+import signal
 from pathlib import Path
 from typing import get_args
 
@@ -10,7 +11,10 @@ import pytest
 
 from daemon.fake_engine import process
 from maxwell.api.models import Process
+from maxwell.cluster.http.job_request_router import with_node_down
 from maxwell.daemon.storage.batch_state import BatchCursor
+from maxwell.engine.core.process_state import NODE_CRASH, NODE_SHUTDOWN, ExitStatus
+from maxwell.executor.exit_status import classify_exit
 from maxwell.observe.report import Report
 from maxwell.records.exit_causes import Cause
 from support.exit_causes import DOCUMENTED
@@ -43,6 +47,12 @@ def test_manual_lists_every_cause_with_the_outcomes_that_the_source_gives_it():
         ("bankrupt", "job-2: it could not be placed: account 'a' holds 1 credits", "start_failed"),
         ("bankrupt", "used 9 J of its 10 J energy limit", "energy_max"),
         ("bankrupt", "overrun: model calls exceeded the limit by 4.32 USD", "spend_max"),
+        ("bankrupt", "a model call was refused: m may need up to 1.00 USD", "spend_max"),
+        (
+            "bankrupt",
+            "a model call was refused: m may need up to 1.00 USD; its grant needs 0.50 USD more",
+            "budget_exhausted",
+        ),
         ("trapped", "it was ended by SIGSEGV", "signal"),
         ("trapped", "its input could not be opened: x", "start_failed"),
         ("trapped", "wasm trap: integer divide by zero", "trap"),
@@ -58,6 +68,7 @@ def test_manual_lists_every_cause_with_the_outcomes_that_the_source_gives_it():
         ("killed", "its grant was revoked", "grant_ended"),
         ("lost", "its node ended without settling", "node_lost"),
         ("lost", "could not restore its checkpoint: x (MX2105)", "restore_failed"),
+        ("lost", None, "node_lost"),
         ("lost", "its keeper was ended from outside", "supervisor_lost"),
     ],
 )
@@ -65,6 +76,28 @@ def test_status_from_an_older_node_gets_a_cause_and_keeps_its_text(outcome, reas
     status = decode_status(outcome=outcome, reason=reason)
     assert (status.cause, status.reason) == (cause, reason)
     assert outcome in DOCUMENTED[cause]
+
+
+@pytest.mark.parametrize(
+    "status",
+    [
+        NODE_SHUTDOWN,
+        NODE_SHUTDOWN.before_start(),
+        NODE_CRASH,
+        with_node_down(process("job", 1)),
+        ExitStatus(*classify_exit(-signal.SIGTERM)),
+        ExitStatus(*classify_exit(-signal.SIGSEGV)),
+        ExitStatus("bankrupt", "start_failed", "could not start: requires 5 credits"),
+        ExitStatus("trapped", "start_failed", "could not open standard input: x"),
+        ExitStatus("deadline", "timeout", "reached its deadline"),
+        ExitStatus("killed", "processes_max", "exceeded the process limit with 4,097 processes"),
+        ExitStatus("killed", "migrated", "migrating to node b"),
+        ExitStatus("killed", "reassigned", "the job was reassigned to another node"),
+    ],
+    ids=lambda status: status.reason,
+)
+def test_status_that_an_older_node_relays_without_its_cause_gets_it_back(status):
+    assert decode_status(outcome=status.outcome, reason=status.reason).cause == status.cause
 
 
 def test_stated_cause_is_kept_even_if_it_is_unknown():

@@ -46,43 +46,51 @@ class Cancellation(NamedTuple):
 
 _OLD_REASONS: Final[dict[str, tuple[tuple[str, Cause], ...]]] = {
     "bankrupt": (
-        (r"(\S+: )?it could not be placed: |failed to submit ", "start_failed"),
+        (r"(\S+: )?(it could not be placed|could not start): |failed to submit ", "start_failed"),
+        (r"a model call was refused: .*its grant needs ", "budget_exhausted"),
         (r"a model call was refused: .*USD|overrun: .*USD", "spend_max"),
         (r"used .+ energy limit", "energy_max"),
         ("", "budget_exhausted"),
     ),
     "trapped": (
-        ("could not start: |its input could not be opened: ", "start_failed"),
-        ("it was ended by ", "signal"),
+        ("could not (start|open standard input): |its input could not be opened: ", "start_failed"),
+        ("it was ended by |received ", "signal"),
         (r".+ \(MX\d+\)$", "vm_failed"),
         ("", "trap"),
     ),
     "out_of_memory": (("", "memory_max"),),
     "deadline": (
-        (".*(its deadline passed|the run's duration is over)$", "timeout"),
+        (".*(its deadline passed|reached its deadline|the run's duration is over)$", "timeout"),
         (".*its node was stopped$", "node_shutdown"),
         (".*the run was interrupted$", "kill_requested"),
         (".*no cell is left$", "supervisor_lost"),
         ("", "run_ended"),
     ),
     "killed": (
-        (r"it was ended by (SIG\w+|signal \d+)$", "signal"),
-        (r"it had [\d,]+ processes$", "processes_max"),
+        (r"(it was ended by|received) (SIG\w+|signal \d+)$", "signal"),
+        (r"(it had|exceeded the process limit with) [\d,]+ processes$", "processes_max"),
         ("(it had not started: )?its node was stopped$", "node_shutdown"),
-        (r"it moves to node \S+$|its VM was suspended to move to another node$", "migrated"),
-        ("its job is another node's by now$", "reassigned"),
+        ("(never started because )?the node was shut down$", "node_shutdown"),
+        (r"(it moves|migrating) to node \S+$", "migrated"),
+        ("its VM was suspended to move to another node$", "migrated"),
+        ("its job is another node's by now$|the job was reassigned to another node$", "reassigned"),
         ("its grant ", "grant_ended"),
         ("", "kill_requested"),
     ),
     "lost": (
-        ("its node ended without settling$|its node is gone$", "node_lost"),
+        ("its node ended without settling$|its node is gone$|$", "node_lost"),
+        ("the node (shut down unexpectedly|is unreachable)$", "node_lost"),
         ("could not restore its checkpoint", "restore_failed"),
         ("could not resume from disk", "vm_failed"),
         ("it could not be executed$|failed to (submit |resume: )", "start_failed"),
         ("", "supervisor_lost"),
     ),
 }
-"""The reasons that versions without `cause` wrote, by outcome. The first match applies."""
+"""The reasons that come without a cause, by outcome. The first match applies.
+
+Older versions wrote most of them. The rest are current, because an older node in a cluster drops
+the cause from the statuses that it relays.
+"""
 
 
 def cause_of_old_record(outcome: str, reason: str | None) -> Cause:
