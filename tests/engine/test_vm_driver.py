@@ -158,7 +158,7 @@ def test_vm_without_cpu_time_can_be_held_and_never_runs_again(node, tmp_path, ob
         node.engine.economy.common_account = ""
         node.engine.broadcast({"op": "thermal_price", "ppm": 0})
         if rival is not None:
-            node.engine.driver_of(rival.config).stop(rival, "the test is over")
+            node.engine.driver_of(rival.config).stop(rival, KILLED)
     checkpoint = entry.vm.checkpoint
     assert (checkpoint / "manifest.json").exists()
     node.driver.stop(entry, ExitStatus("killed", "migrated", "moved"))
