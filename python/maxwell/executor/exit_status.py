@@ -1,4 +1,4 @@
-"""Maps a command's exit status to an outcome."""
+"""Describes how a command exited."""
 
 from __future__ import annotations
 
@@ -23,3 +23,9 @@ def classify_exit(status: int) -> tuple[Outcome, Cause, str, int | None]:
     except ValueError:
         name = f"signal {-status}"
     return ("trapped" if -status in _FAULTS else "killed"), "signal", f"received {name}", None
+
+
+def orphan_warning(count: int) -> str:
+    """Returns the warning for a command that exited while `count` of its children were running."""
+    noun = "process" if count == 1 else "processes"
+    return f"killed {count} remaining child {noun} when the command exited"

@@ -24,6 +24,7 @@ import msgspec
 
 from maxwell.errors import GuestError, MaxwellError, ModuleError, VmError
 from maxwell.executor.confine.signal_proxy import exit_with_signal, memory_file
+from maxwell.executor.exit_status import orphan_warning
 from maxwell.executor.runner_link import MESSAGE_BYTES_MAX, WARNING_SIGNAL
 from maxwell.vm import checkpoint
 from maxwell.vm.images.usage import hold_image, pin_image
@@ -167,8 +168,7 @@ class Runner:
         if result.is_out_of_memory:
             self.report("out_of_memory")
         if count := result.orphan_count:
-            noun = "process" if count == 1 else "processes"
-            self.report("warning", f"{count} {noun} that it had left running ended with it")
+            self.report("warning", orphan_warning(count))
         # Signals that the command survived are not requests to end the job.
         self._received &= {-result.status}
         # The result of an earlier change set decides whether the last one must repeat it.

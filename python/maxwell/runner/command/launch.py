@@ -165,6 +165,7 @@ def _confinement(command: Command) -> Confinement:
 def _run_to_exit(engine: DirectEngine, cancelled: threading.Event | None) -> RunRecord:
     """Starts the command, polls the engine until it exits, and returns the run record."""
     from maxwell.engine.core.process_state import ExitStatus
+    from maxwell.executor.exit_status import orphan_warning
     from maxwell.runner.run_record import finish_run
 
     driver, entry = engine.driver, engine.entry
@@ -176,8 +177,7 @@ def _run_to_exit(engine: DirectEngine, cancelled: threading.Event | None) -> Run
             driver.stop(entry, ExitStatus("killed", "kill_requested", "cancelled by the caller"))
     engine.economy.check({})
     if count := driver.monitor.orphan_count:
-        noun = "process" if count == 1 else "processes"
-        engine.warn(f"killed {count} remaining child {noun} when the command exited")
+        engine.warn(orphan_warning(count))
     cells = (engine.direct.cell_record(),)
     return finish_run(
         engine, cells, started_at=started_at, interrupted=driver.monitor.was_interrupted

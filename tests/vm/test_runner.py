@@ -1,0 +1,14 @@
+"""What the VM runner reports when its command exits."""
+
+from unittest.mock import MagicMock
+
+from maxwell.vm.runner import Runner
+
+
+def test_orphans_are_reported_as_for_a_command_on_the_host():
+    runner = MagicMock()
+    runner._session.state.files_error = runner._session.write_failure = None
+    Runner._finish(runner, MagicMock(status=0, orphan_count=2, is_out_of_memory=False))
+    runner.report.assert_called_once_with(
+        "warning", "killed 2 remaining child processes when the command exited"
+    )
