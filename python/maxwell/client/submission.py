@@ -7,9 +7,9 @@ from subprocess import PIPE
 from typing import TYPE_CHECKING, Final, Literal, TypedDict
 
 from maxwell.api.models import Submission
-from maxwell.config.job_options import JOB_OPTIONS
+from maxwell.config.job_options import JOB_OPTIONS, OPTIONS_BY_FLAG_WORD, OPTIONS_BY_KEY
 from maxwell.config.job_rules import is_enabled, process_table
-from maxwell.errors import ConfigError
+from maxwell.errors import ConfigError, choices_hint
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -121,8 +121,12 @@ def submission(
         is_away: whether the node is remote, in which case a command gets the node's environment.
 
     Raises:
-        ConfigError: the command is empty or has module-only options.
+        ConfigError: an option is unknown, or the command is empty or has module-only options.
     """
+    for word in sorted(terms.keys() - Terms.__optional_keys__):
+        meant = OPTIONS_BY_FLAG_WORD.get(word) or OPTIONS_BY_KEY.get(word)
+        hint = choices_hint(meant.term if meant else word, Terms.__optional_keys__)
+        raise ConfigError(f"unknown job option {word!r}", code="MX1001", hint=hint)
     stdin, env = terms.get("stdin"), terms.get("env")
     directory = os.path.abspath(terms.get("cwd") or ".")
     process = process_table(terms, _PLAIN_OPTIONS)

@@ -309,6 +309,11 @@ OPTIONS_BY_KEY: Final = {option.key: option for option in JOB_OPTIONS}
 PROCESS_KEYS: Final = tuple(OPTIONS_BY_KEY)
 FILE_KEYS: Final = tuple(option.key for option in JOB_OPTIONS if option.is_file)
 FLAG_NAMES: Final = {option.key: option.flag.name for option in JOB_OPTIONS if option.flag}
+OPTIONS_BY_FLAG_WORD: Final = {
+    flag.removeprefix("--").replace("-", "_"): OPTIONS_BY_KEY[key]
+    for key, flag in FLAG_NAMES.items()
+}
+"""Finds the option that a user means who writes a flag as a key, such as `timeout`."""
 
 
 def options_of(subcommand: str) -> tuple[JobOption, ...]:

@@ -13,6 +13,7 @@ from decimal import Decimal
 from functools import cached_property
 from typing import TYPE_CHECKING, NoReturn, cast
 
+from maxwell.config.job_options import OPTIONS_BY_FLAG_WORD
 from maxwell.config.toml_line_numbers import find_key_lines, mark_prefixed_integers
 from maxwell.errors import ConfigError, choices_hint, near_miss
 from maxwell.units import (
@@ -132,11 +133,12 @@ class Table:
         if not open_keys:
             for key in data:
                 if key not in known:
+                    meant = OPTIONS_BY_FLAG_WORD.get(key) if path == "process" else None
                     self.report_error(
                         key,
                         f"unknown key {short_repr(key)}",
                         code="MX1001",
-                        hint=choices_hint(key, known),
+                        hint=choices_hint(meant.key if meant else key, known),
                     )
 
     def fail(self, key: str | None, text: str, *, code: str, hint: str | None = None) -> NoReturn:
