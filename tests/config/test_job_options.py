@@ -12,7 +12,7 @@ import pytest
 
 import maxwell
 from maxwell.api.node_address import Address
-from maxwell.cli.app import program
+from maxwell.cli.app import program, run_command_line
 from maxwell.cli.commands.submit import _command_submission
 from maxwell.client.submission import Terms, submission
 from maxwell.config import ProcessConfig, parse_fleet
@@ -192,3 +192,36 @@ def test_old_subcommand_is_a_hidden_alias():
     assert "mint" not in program.list_commands(click.Context(program))
     old, new = subcommand("model", "list"), subcommand("model", "ls")
     assert (old.callback, old.hidden, new.hidden) == (new.callback, True, False)
+
+
+@pytest.mark.parametrize(
+    ("word", "key", "keyword"),
+    [
+        ("timeout", "deadline", "deadline"),
+        ("workdir", "folder", "cwd"),
+        ("on_exhausted", "on_broke", "on_broke"),
+        ("energy_mx", "energy_max", "energy_max"),
+    ],
+)
+def test_unknown_option_is_rejected_with_its_real_name(word, key, keyword, tmp_path):
+    with pytest.raises(ConfigError) as in_file:
+        parse_fleet({"process": [{"name": "a", "command": ["true"], word: "1"}]}, tmp_path)
+    with pytest.raises(ConfigError) as in_python:
+        submission(["true"], {word: "1"})
+    assert (in_file.value.code, in_file.value.hint) == ("MX1001", f"did you mean {key!r}?")
+    assert (in_python.value.code, in_python.value.hint) == ("MX1001", f"did you mean {keyword!r}?")
+
+
+@pytest.mark.parametrize(
+    ("line", "suggestion"),
+    [
+        ("submit --duration 1s -- true", "--timeout"),
+        ("run --deadline 1s -- true", "--timeout"),
+        ("race --deadline 1s", "--timeout"),
+        ("submit --foldr x -- true", "--workdir"),
+        ("up --no-pag", "--no-web-ui"),
+    ],
+)
+def test_mistyped_flag_is_not_corrected_to_an_alias(line, suggestion, capsys):
+    assert run_command_line(line.split()) == 2
+    assert f"did you mean {suggestion}?" in capsys.readouterr().err

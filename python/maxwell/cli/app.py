@@ -212,7 +212,7 @@ class LazyGroup(click.Group):
         if word == "help":
             ctx.meta[_SHOWS_ALL] = args[1:] in (["--all"], ["-a"])
             if len(args) > 1 and not ctx.meta[_SHOWS_ALL]:
-                return self.resolve_command(ctx, [args[1], "--help"])
+                return self.resolve_command(ctx, [*args[1:], "--help"])
             click.echo(ctx.get_help())
             ctx.exit()
         if word in SUBCOMMANDS or word.startswith("-"):

@@ -162,7 +162,7 @@ class FleetValidator:
                 hint = "start a node with `maxwell up` and use `maxwell submit`"
             elif process.energy_max_uj is not None and process.energy_max_uj <= process.funds_uj:
                 text = f'"pause" requires an energy_max above the initial funds of {funds}'
-                hint = "lower the funds or raise the limit, so that the job can be funded later"
+                hint = "set funds (--funds) below the limit, so that the job can be funded later"
             elif (process.pause_reserve_uj or 0) >= process.funds_uj:
                 key, code = "pause_reserve", "MX1006"
                 text = f"must be less than the initial funds of {funds}"

@@ -174,6 +174,8 @@ def _command_submission(
     if address.socket:  # A remote node has other programs and files.
         from maxwell.executor.program_check import check_program
 
+        if directory is not None and not os.path.isdir(directory):
+            raise ConfigError(f"--workdir: no such directory: {directory}", code="MX1015")
         if not requests_vm(terms):  # A VM looks the program up in its image.
             check_program(words[0], {**os.environ, **(terms.get("env") or {})}, directory)
         if terms["confine"]:

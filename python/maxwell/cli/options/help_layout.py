@@ -6,12 +6,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from maxwell.errors import near_miss
+
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from click.shell_completion import CompletionItem
 
 OTHER_HEADING: Final = "Options"
+_OLD_TIME_LIMITS: Final = ("--duration", "--deadline")
+"""Each subcommand with `--timeout` has only one of these aliases."""
 
 
 class Option(click.Option):
@@ -51,6 +55,26 @@ class Command(click.Command):
         super().__init__(*args, **attributes)
         self._headings = (*headings, OTHER_HEADING)
 
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parses the arguments. A mistyped flag is corrected to a name, never to an alias."""
+        try:
+            return super().parse_args(ctx, args)
+        except click.NoSuchOption as error:
+            aliases = self._aliases()
+            name = error.option_name
+            if name in _OLD_TIME_LIMITS and "--timeout" in aliases.values():
+                raise _mistyped(name, "--timeout") from error
+            close = near_miss(name, [word for p in self.params for word in p.opts])
+            if close in aliases:
+                raise _mistyped(name, aliases[close]) from error
+            if error.possibilities:
+                error.possibilities[:] = [p for p in error.possibilities if p not in aliases]
+            raise
+
+    def _aliases(self) -> dict[str, str]:
+        options = (parameter for parameter in self.params if isinstance(parameter, Option))
+        return {alias: option.opts[0] for option in options for alias in option.opts[1:]}
+
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         sections: dict[str, list[tuple[str, str]]] = {heading: [] for heading in self._headings}
         for parameter in self.get_params(ctx):
@@ -63,6 +87,10 @@ class Command(click.Command):
                     formatter.write_dl(records)
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
-        aliases = {name for p in self.params if isinstance(p, Option) for name in p.opts[1:]}
+        aliases = self._aliases()
         items = super().shell_complete(ctx, incomplete)
         return [item for item in items if item.value not in aliases]
+
+
+def _mistyped(name: str, meant: str) -> click.UsageError:
+    return click.UsageError(f"no such option {name!r}; did you mean {meant}?")

@@ -278,7 +278,7 @@ def _funds_warnings(process: ProcessConfig) -> tuple[str, ...]:
     if not is_set_up({**({} if process.env_only else os.environ), **dict(process.env)}):
         return ()
     return (
-        "--funds (--budget) sets the initial balance and does not limit the energy of model "
+        "--funds sets the initial balance and does not limit the energy of model "
         "calls; --energy-max limits the whole job",
     )
 
