@@ -166,7 +166,7 @@ def test_audit_why_and_receipt_accept_state_directory(maxwell: Maxwell, here: Pa
     assert (result.code, result.err) == (0, "")
     assert "credits minted are conserved" in result.out
     result = maxwell("why", name, "--run", "node")
-    assert f"{name}: lost at 90.0 s\n  it was killed\n" in result.out, result
+    assert f"{name}: lost at 90.0 s\n  the node shut down unexpectedly\n" in result.out, result
     assert "used 4.50 mJ" in result.out
     shown = maxwell("receipt", "show", "node", name, "--json", "--out", "one.receipt")
     assert json.loads(shown.out)["ending"] == "lost"
