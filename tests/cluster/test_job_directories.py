@@ -1,5 +1,6 @@
 """Packing, unpacking and write-back of `--carry` directories, on real files."""
 
+import errno
 import os
 import random
 import stat
@@ -8,6 +9,7 @@ import tarfile
 import tempfile
 from contextlib import contextmanager
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -15,6 +17,7 @@ from daemon.test_disk_failures import fill, small
 from maxwell.cluster.jobs.workdir_transfer import JobDirectories
 from maxwell.daemon.storage.uploads import UploadStore
 from maxwell.errors import MaxwellError
+from maxwell.util.write_back.writer import WriteBack
 
 __all__ = ["small"]
 NOBODY = 65_534
@@ -117,11 +120,11 @@ def test_conflicting_local_changes_are_preserved(job, local, remote, copy):
     assert snapshot(job.home) == before | {"res": b"", copy: b""}
 
 
-def test_results_below_a_local_symlink_are_retained(job):
+def test_results_that_cannot_be_written_are_retained(job):
     job.start("mkdir d")
-    sh(job.home, "rm -r d; ln -s ../outside d")
     before = snapshot(job.home)
-    warnings = job.finish("touch d/x res")
+    with mock.patch.object(WriteBack, "put_symlink", side_effect=OSError(errno.EIO, "I/O error")):
+        warnings = job.finish("ln -s y d/x; touch res")
     assert snapshot(job.home) == before | {"res": b""}
     assert "): 'd" in warnings
     with tarfile.open(warnings.split()[-1]) as retained:
@@ -293,8 +296,10 @@ def test_any_tree_can_replace_any_other(job, seed):
     sh(job.work, "rm -r ./*")
     populate(job.work, rng)
     results = snapshot(job.work)
-    assert job.finish() == ""
+    warnings = job.finish()
     assert results.items() <= snapshot(job.home).items()
+    expected = [] if results == snapshot(job.home) else ["deletions not applied"]
+    assert [line.split(" (")[0] for line in warnings.splitlines()] == expected
 
 
 def test_both_versions_of_a_conflicting_file_are_kept(job):

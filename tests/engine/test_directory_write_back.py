@@ -211,8 +211,8 @@ def test_write_back_does_not_follow_symlinks(
     steps = [("write", "sub/new", "guest's"), ("unlink", "sub/inner"), ("sleep", "500")]
     result = run([guest(tmp_path, "w", *steps)], base=tmp_path, on_view=once(work))
     assert contents(outside) == {"inner": "precious"}
-    recovery_dir = Path(warnings(result).split("are kept in ")[1].splitlines()[0])
-    assert (recovery_dir / "sub/new").read_text() == "guest's"
+    assert "'sub.w'" in warnings(result)
+    assert (shared / "sub.w/new").read_text() == "guest's"
 
 
 def test_inaccessible_directory_loses_no_changes(
@@ -229,8 +229,8 @@ def test_inaccessible_directory_loses_no_changes(
              ("sleep", "500")]  # fmt: skip
     result = run([guest(tmp_path, "w", *steps)], base=tmp_path, on_view=once(work))
     assert (shared / "last").read_text() == "too"
-    recovery_dir = Path(warnings(result).split("are kept in ")[1].splitlines()[0])
-    assert (recovery_dir / "sub/new").read_text() == "guest's"
+    assert "'sub.w'" in warnings(result)
+    assert (shared / "sub.w/new").read_text() == "guest's"
 
 
 def test_special_files_are_skipped_with_warning(tmp_path: Path, shared: Path) -> None:

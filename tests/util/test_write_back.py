@@ -29,6 +29,7 @@ TREE = {"a": "old", "d": None, "d/b": "old"}
 LONG = "n" * 255
 GONE = "(gone)"
 RENAMED = "conflicting results saved under new names"
+UNAPPLIED = "deletions not applied (missing from the job's results)"
 
 
 @pytest.fixture(params=ROWS, ids=lambda row: row.name)
@@ -118,6 +119,9 @@ CONFLICTS = {
                              {"a": "user", "a.$S": None, "a.$S/n": "job"}),
     "file-meets-edit-below": ("rm -r d; put d job", "put d/b user",
                               {"d/b": "user", "d.$S": "job"}),
+    "directory-became-file": ("put d/b job; put d/n job", "rm -r d; put d user",
+                              {"d": "user", "d/b": GONE, "d.$S": None, "d.$S/b": "job",
+                               "d.$S/n": "job"}),
 }  # fmt: skip
 
 
@@ -194,7 +198,8 @@ def test_unchanged_files_are_not_touched(start):
 
 def test_deletions(start):
     row = start()
-    assert run(row, "mv a n; rm -r d") == ""
+    report = run(row, "mv a n; rm -r d")
+    assert report == ("" if row.applies_deletions else f"{UNAPPLIED}: 'd', 'a'")
     assert read_tree(row.home) == ({} if row.applies_deletions else TREE) | {"n": "old"}
 
 
@@ -203,7 +208,13 @@ def test_deletion_spares_what_the_user_changed(start):
     report = run(row, "rm -r a d", "put a user; put d/n user")
     kept = {"d/b": GONE} if row.applies_deletions else {}
     assert read_tree(row.home) == changed(row, {"a": "user", "d/n": "user"} | kept)
-    assert len(report.splitlines()) == (2 if row.applies_deletions else 0)
+    assert len(report.splitlines()) == (2 if row.applies_deletions else 1)
+
+
+def test_stale_git_files_have_their_own_warning(start):
+    row = start(tree={".git/refs/heads/main": "old"})
+    report = run(row, "rm -f .git/refs/heads/main")
+    assert ("hide the job's commits): '.git/refs/heads/main'" in report) == (row.name == "carry")
 
 
 def test_replaced_directory_with_a_new_file_stays(start):
@@ -255,13 +266,28 @@ def test_symlink_that_the_job_replaces_is_not_followed(start):
     assert read_tree(row.home) == TREE | {"l": None, "l/b": "job", "m": "job"}
 
 
-@pytest.mark.parametrize("job", ["put d/b job", "mkdir d/e; put d/e/n job", "rm d/b"])
-def test_directory_that_became_a_symlink_is_not_followed(start, job):
-    row = start()
+@pytest.mark.parametrize(
+    ("job", "saved"),
+    [
+        ("put d/b job", {"d.$S": None, "d.$S/b": "job"}),
+        ("mkdir d/f; put d/f/n job", {"d.$S": None, "d.$S/f": None, "d.$S/f/n": "job"}),
+        ("put d/e/n job", {"d.$S": None, "d.$S/e": None, "d.$S/e/n": "job"}),
+        ("rm d/b", {}),
+    ],
+)
+def test_directory_that_became_a_symlink_is_not_followed(start, job, saved):
+    row = start("mkdir d/e")
     report = run(row, f"{job}; put n job", "mv d moved; ln -s moved d")
     moved = {"d": "-> moved", "d/b": GONE, "moved": None, "moved/b": "old"}
-    assert read_tree(row.home) == changed(row, moved | {"n": "job"})
-    assert "d/" in report or job == "rm d/b"
+    assert read_tree(row.home) == changed(row, moved | saved | {"moved/e": None, "n": "job"})
+    conflict = f"{RENAMED} (also changed locally or by another job): 'd.{row.suffix}'"
+    assert report == row.prefix + conflict or not saved
+
+
+def test_mode_change_in_a_directory_that_became_a_file_is_not_a_failure(start):
+    row = start()
+    assert "Not a directory" not in run(row, "chmod 755 d/b", "rm -r d; put d user")
+    assert (row.home / "d").read_text() == "user"
 
 
 def test_root_that_became_a_symlink_is_not_followed(start):
@@ -421,7 +447,9 @@ def test_no_version_is_lost_without_a_report(start, seeds, tmp_path):
             if path not in user and text is not None and job.get(path, GONE) is not None:
                 assert path not in found, (seed, path)
         if user == base:
-            assert report == "", seed
+            assert report == "" or not row.applies_deletions, seed
+            assert all(line.startswith(UNAPPLIED) for line in report.splitlines()), seed
+            assert bool(report) == (found != job), seed
             assert found == job if row.applies_deletions else found.items() >= job.items(), seed
 
 

@@ -99,7 +99,8 @@ def test_directory_that_became_a_symlink_on_the_host_is_not_followed(work, outsi
     (work / "d").rename(work / "moved")
     (work / "d").symlink_to(outside)
     remover.feed(change_set(deleted("d/b")))
-    assert "'d/b'" in write_failure(writer, change_set(file("d/b", "new")))
+    assert write_failure(writer, change_set(file("d/b", "new"))) == ""
+    assert (work / "d.vm/b").read_text() == "new"
 
 
 def test_protected_paths_are_not_written(work):

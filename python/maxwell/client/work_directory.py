@@ -24,7 +24,7 @@ from maxwell.util.archive.directory_tarball import (
 )
 from maxwell.util.archive.skipped_paths import OUTSIDE_LINK
 from maxwell.util.user_file_io import size_text
-from maxwell.util.write_back.archive_reader import ORIGIN, Manifest, extract_changes
+from maxwell.util.write_back.archive_reader import DELETED, ORIGIN, Manifest, extract_changes
 from maxwell.util.write_back.report import NOT_COPIED
 from maxwell.util.write_back.writer import Policy
 
@@ -122,7 +122,10 @@ def write_results(
         before = msgspec.convert(json.loads(manifest), Manifest)
         directory.mkdir(parents=True, exist_ok=True)
         is_origin = before.pop(ORIGIN, None) == (stat.S_IFDIR, _origin(directory))
-        return extract_changes(archive, before, directory.resolve(), policy, is_origin=is_origin)
+        deleted = map(str, before.pop(DELETED, ())[1:])
+        return extract_changes(
+            archive, before, directory.resolve(), policy, is_origin=is_origin, deleted=deleted
+        )
     except (OSError, tarfile.TarError, ValueError, msgspec.ValidationError) as error:
         reason = error.strerror if isinstance(error, OSError) else error
         raise ConfigError(

@@ -28,7 +28,7 @@ from maxwell.util.archive.directory_walk import open_directory, remove_tree, wal
 from maxwell.util.archive.skipped_paths import SkippedPaths
 from maxwell.util.archive.untrusted import ENTRY_BYTES, check_archive
 from maxwell.util.user_file_io import size_text
-from maxwell.util.write_back.archive_reader import extract_all, manifest_entry
+from maxwell.util.write_back.archive_reader import DELETED, ORIGIN, extract_all, manifest_entry
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -90,9 +90,17 @@ class WorkDirectories:
         return directory_id
 
     def manifest(self, directory_id: str) -> bytes:
-        """Returns the description of each uploaded path as JSON; raises `NodeError` (MX2002)."""
+        """Returns the uploaded paths and the job's deletions as JSON. Raises MX2002 if gone."""
+        manifest = self._uploaded(directory_id)
+        with suppress(OSError), open_directory(self.path(directory_id)) as fd:
+            present = {entry.path for entry in walk(fd, SkippedPaths().add)}
+            if deleted := manifest.keys() - present - {ORIGIN}:
+                manifest[DELETED] = [stat.S_IFDIR, *sorted(deleted)]
+        return json.dumps(manifest).encode()
+
+    def _uploaded(self, directory_id: str) -> dict[str, list[object]]:
         try:
-            return (self._root / directory_id / _MANIFEST).read_bytes()
+            return json.loads((self._root / directory_id / _MANIFEST).read_bytes())
         except FileNotFoundError:
             raise NodeError(
                 "the job's directory no longer exists on the node",
@@ -106,7 +114,7 @@ class WorkDirectories:
         Raises:
             MaxwellError: MX2002 if the directory is gone, MX2022 if it cannot be archived.
         """
-        before: dict[str, list[object]] = json.loads(self.manifest(directory_id))
+        before = self._uploaded(directory_id)
 
         def is_unchanged(entry: TreeEntry) -> bool:
             is_same = before.get(entry.path) == list(manifest_entry(entry))

@@ -34,6 +34,8 @@ Manifest: TypeAlias = dict[str, ManifestEntry]
 """The entries of an archive, by path."""
 ORIGIN: Final = "."
 """The member, and the manifest entry, whose comment identifies the archived directory."""
+DELETED: Final = "/"
+"""The manifest entry that lists the paths that the job has deleted, after a type."""
 
 
 def extract_all(source: Path, root: Path) -> Manifest:
@@ -64,11 +66,13 @@ def extract_changes(
     *,
     protected: Iterable[str] = (),
     is_origin: bool = True,
+    deleted: Iterable[str] | None = None,
 ) -> tuple[list[str], bool]:
     """Writes back the differences between a job's final archive and the one that it received.
 
     Unless `root` is the directory that was archived (`is_origin`), a file that is missing from it
-    does not count as deleted.
+    does not count as deleted. If `source` omits unchanged files, `deleted` must list the job's
+    deletions.
 
     Returns:
         Warnings, and whether the content of every file was written.
@@ -89,13 +93,13 @@ def extract_changes(
         baseline.absent = set(baseline.copied)
     writer, failed = WriteBack(str(root), baseline, policy, Report()), SkippedPaths()
     with source.open("rb") as file, tarfile.open(None, "r:", file) as archive, open_directory(root):
-        deleted = before.keys() - _manifest(archive).keys()
+        missing = before.keys() - _manifest(archive).keys()
         # `tarfile` takes a truncated header for the end, and the rest would look deleted.
         if os.pread(file.fileno(), tarfile.BLOCKSIZE, archive.offset) != bytes(tarfile.BLOCKSIZE):
             raise tarfile.ReadError("truncated archive")
         for path, error in _put_changes(archive, before, writer):
             failed.add(path, error)
-    for path in deleted:
+    for path in missing if deleted is None else missing.intersection(deleted):
         if not writer.is_protected(path, is_directory=False):
             writer.delete(path)
     writer.commit(is_complete=not failed.has_data)

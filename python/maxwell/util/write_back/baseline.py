@@ -90,12 +90,13 @@ class Baseline(msgspec.Struct):
 
     def expects(self, path: str, *, is_directory: bool) -> bool:
         """Returns whether the host has such an entry, unless the user or another job deleted it."""
-        versions = self.versions(path)
+        versions, parent = self.versions(path), os.path.dirname(path)
         return (
             bool(versions)
             and stat.S_ISDIR(versions[0].mode) == is_directory
             and os.fsencode(path) not in self.absent
             and not is_bytecode_cache(path)
+            and self.host_path(parent) == parent  # A directory with a conflict name starts empty.
         )
 
     def versions(self, path: str) -> list[Fingerprint]:
@@ -120,7 +121,7 @@ class Baseline(msgspec.Struct):
         return (
             version.matches(self.written.get(os.fsencode(path)))
             and self.expects(path, is_directory=False)
-            and self.host_path(path) == path  # A conflict may have moved its directory.
+            and self.host_path(path) == path
             and not self.exists(root, path)
         )
 

@@ -10,6 +10,7 @@ from maxwell.util.archive.skipped_paths import SkippedPaths
 NOT_COPIED: Final = "not copied to the job"
 NOT_WRITTEN: Final = "not written back"
 NOT_DELETED: Final = "not deleted"
+UNAPPLIED: Final = "deletions not applied"
 RENAMED: Final = "conflicting results saved under new names"
 RECREATED: Final = "recreated for results"
 PROTECTED: Final = "the path is protected"

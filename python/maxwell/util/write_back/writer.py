@@ -25,7 +25,7 @@ from maxwell.util.archive.directory_walk import (
 from maxwell.util.archive.skipped_paths import OUTSIDE_LINK
 from maxwell.util.user_file_io import put_file
 from maxwell.util.write_back.baseline import Fingerprint, read_fingerprint
-from maxwell.util.write_back.report import NOT_DELETED, RECREATED, RENAMED
+from maxwell.util.write_back.report import NOT_DELETED, RECREATED, RENAMED, UNAPPLIED
 from maxwell.util.write_back.staged_file import StagedFile, temporary_name
 
 if TYPE_CHECKING:
@@ -156,11 +156,7 @@ class WriteBack:
                 self.added_entries += 1
             current = self._read(name, fd)
             if current is not None and not stat.S_ISDIR(current.mode):
-                other = next(n for n in self._conflict_names(path) if not self._read(n, fd))
-                os.mkdir(other, mode, dir_fd=fd)
-                self.added_entries += 1
-                self._set_aside(path, name, current, other)
-                name = other
+                name = self._set_directory_aside(path, fd, name, current, mode)
             if is_exact:
                 with open_directory(name, fd) as directory, suppress(PermissionError):
                     os.fchmod(directory, os.fstat(directory).st_mode & 0o7000 | mode)
@@ -168,7 +164,7 @@ class WriteBack:
 
     def put_metadata(self, path: str, mode: int, mtime_ns: int) -> None:
         with (
-            suppress(FileNotFoundError),
+            suppress(FileNotFoundError, NotADirectoryError),
             self._parent(path, create=False) as (fd, name),
         ):
             current = self._read(name, fd)
@@ -205,6 +201,8 @@ class WriteBack:
         # Deletions refer to the content of the old entries.
         for path, (name, _) in displaced.items():
             self._rename(path, name)
+        if not self.policy.applies_deletions:
+            self._report_unapplied(self._deleted | displaced.keys())
         if not (is_complete and self.policy.applies_deletions):
             self._deleted = {below for path in displaced for below in self._unchanged_content(path)}
         for path in sorted(self._deleted - displaced.keys(), reverse=True):
@@ -222,6 +220,15 @@ class WriteBack:
             except OSError:
                 self._rename(path, new_name)
                 self.report.add(RENAMED, self._reason(path), self.baseline.host_path(path))
+
+    def _report_unapplied(self, removed: set[str]) -> None:
+        """Names the deleted entries that stay, except those below another `removed` entry."""
+        for path in sorted(self._deleted, reverse=True):  # Git's refs come before its objects.
+            if os.path.dirname(path) not in removed and self.baseline.exists(self.root, path):
+                reason = "missing from the job's results"
+                if ".git" in path.split("/"):
+                    reason = "stale files in .git can hide the job's commits"
+                self.report.add(UNAPPLIED, reason, path)
 
     def _unchanged_content(self, path: str) -> list[str]:
         """Returns everything below a directory, or nothing if any of it changed on the host."""
@@ -300,6 +307,32 @@ class WriteBack:
             raise OSError(errno.EINVAL, "sent more than once")
         self._displaced[path] = (name, current)
 
+    def _set_directory_aside(
+        self, path: str, fd: int, name: str, current: Fingerprint, mode: int
+    ) -> str:
+        """Creates the job's directory under a conflict name, which it returns."""
+        other = next(n for n in self._conflict_names(path) if not self._read(n, fd))
+        os.mkdir(other, mode, dir_fd=fd)
+        self.added_entries += 1
+        self._set_aside(path, name, current, other)
+        return other
+
+    def _set_replaced_parent_aside(self, path: str) -> None:
+        """Handles a file or symlink on the host where the job has a directory above `path`."""
+        for parent in itertools.accumulate(path.split("/")[:-1], "{}/{}".format):
+            mode = self._directory_mode(parent)
+            with self._parent(parent, create=False) as (fd, name):
+                if (current := self._read(name, fd)) and not stat.S_ISDIR(current.mode):
+                    self._set_directory_aside(parent, fd, name, current, mode)
+                    return
+
+    def _directory_mode(self, path: str) -> int:
+        """Returns the mode for a copy of a job's directory. Fails for any other kind of entry."""
+        versions = self.baseline.versions(path)
+        if not versions or not stat.S_ISDIR(versions[0].mode):
+            raise OSError(errno.ENOTDIR, "its parent is not a directory")
+        return (versions[0].mode & 0o777 or 0o777) | stat.S_IRWXU  # A manifest has no such modes.
+
     def _conflict_names(self, path: str) -> Generator[str]:
         parent, stem = os.path.split(path)
         for number in itertools.count(1):
@@ -354,22 +387,24 @@ class WriteBack:
         """Opens the directory of an entry, and yields it with the entry's name on the host."""
         parent = os.path.dirname(path)
         if create and parent:
-            versions = self.baseline.versions(parent)
-            if not versions or not stat.S_ISDIR(versions[0].mode):
-                raise OSError(errno.ENOTDIR, "its parent is not a directory")
-        path = self.baseline.host_path(path)
+            self._directory_mode(parent)
+        host_path = self.baseline.host_path(path)
         with open_directory(self.root) as root, ExitStack() as stack:
             try:
-                fd = stack.enter_context(open_parent(root, path, create=False))
-            except FileNotFoundError:
+                fd = stack.enter_context(open_parent(root, host_path, create=False))
+            except (FileNotFoundError, NotADirectoryError) as error:
                 if not create:
                     raise
+                if isinstance(error, NotADirectoryError):
+                    self._set_replaced_parent_aside(path)
+                    host_path = self.baseline.host_path(path)
                 self.added_entries += path.count("/")
-                fd = stack.enter_context(open_parent(root, path))
-                if self.baseline.expects(parent, is_directory=True):
+                fd = stack.enter_context(open_parent(root, host_path))
+                is_deleted = isinstance(error, FileNotFoundError)
+                if is_deleted and self.baseline.expects(parent, is_directory=True):
                     reason = self._reason(parent, is_deleted=True)
-                    self.report.add(RECREATED, reason, os.path.dirname(path))
-            yield fd, os.path.basename(path)
+                    self.report.add(RECREATED, reason, os.path.dirname(host_path))
+            yield fd, os.path.basename(host_path)
 
 
 def _is_identical(parent_fd: int, first: str, second: str) -> bool:
