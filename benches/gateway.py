@@ -23,6 +23,7 @@ import httpx2
 
 from harness import emit, parse_options, percentile
 from maxwell.gateway.budget import Purse
+from maxwell.gateway.gateway_process import GatewayProcess
 from maxwell.gateway.handle import Gateway
 from maxwell.util.fdio import wait_readable
 
@@ -123,7 +124,8 @@ def main() -> None:
     provider = spawn.Process(target=run_provider, args=(sender,), daemon=True)
     provider.start()
     direct = f"http://127.0.0.1:{receiver.recv()}/v1"
-    gateway = Gateway(Purse(None, 1_000_000_000))
+    process = GatewayProcess()
+    gateway = Gateway(process, Purse(None, 1_000_000_000))
     variables = gateway.start({"OPENAI_BASE_URL": direct, "OPENAI_API_KEY": "key"})
     routes = {
         "direct": (direct, "key"),
@@ -133,14 +135,15 @@ def main() -> None:
     client.start()
     warm = (0, 0)
     while not receiver.poll():
-        if wait_readable(gateway, receiver):
-            gateway.poll()
+        if wait_readable(process, receiver):
+            process.poll()
             if not warm[0] and gateway.bill() and gateway.bill()[0].calls >= WARM_CALLS:
-                warm = (gateway.bill()[0].calls, gateway.cpu_ns)
+                warm = (gateway.bill()[0].calls, process.cpu_ns)
     latencies = receiver.recv()
     client.join()
-    cpu_ns = gateway.cpu_ns - warm[1]
+    cpu_ns = process.cpu_ns - warm[1]
     (bill,) = gateway.close()
+    process.close()
     provider.terminate()
     provider.join()
     assert bill.reserve_charged == 0

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ import maxwell
 from executor.sandbox import sandbox_error
 from gateway.provider import Provider, serving
 from support.fleets import run
+from support.program import await_true
 
 pytestmark = pytest.mark.native
 
@@ -62,6 +64,43 @@ def test_account_pays_call_energy_and_spend_limit_is_per_process(provider: Provi
     assert (bill.calls, bill.cost_microusd) == (2, 2 * CHAT_MICROUSD)
     (bill,) = greedy.models
     assert 0 < bill.cost_microusd <= 2_000
+
+
+def test_agents_share_a_gateway_and_one_exits_during_a_call(
+    provider: Provider, tmp_path: Path
+) -> None:
+    arrived = tmp_path / "arrived"
+    addresses = tmp_path / "addresses"
+    show = f"import os; print(os.environ['MAXWELL_GATEWAY'], file=open({str(addresses)!r}, 'a'))\n"
+    leave = f"""{show}import threading, time
+threading.Thread(target=exec, args=({AGENT.replace("2+2?", "hold")!r}, {{}}), daemon=True).start()
+while not os.path.exists({str(arrived)!r}):
+    time.sleep(0.01)
+"""
+
+    def signal_arrival() -> None:
+        await_true(
+            "the call has arrived", lambda: any("hold" in str(r.body) for r in provider.seen)
+        )
+        arrived.touch()
+
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(signal_arrival)
+        result = run(
+            [
+                agent(provider, name, 0, account="lab", command=[sys.executable, "-c", code, "1"])
+                for name, code in (("leaving", leave), ("staying", show + AGENT))
+            ],
+            accounts=[{"name": "lab", "funds": "50 kJ"}],
+            budget="51 kJ",
+            deterministic=False,
+        )
+    leaving, staying = (result.report.processes[name] for name in ("leaving", "staying"))
+    assert (leaving.outcome, staying.outcome) == ("finished", "finished")
+    assert [(bill.calls, bill.reserve_charged) for bill in leaving.models] == [(1, 1)]
+    assert [(bill.calls, bill.cost_microusd) for bill in staying.models] == [(1, CHAT_MICROUSD)]
+    first, second = addresses.read_text().split()
+    assert first == second
 
 
 def test_call_is_rejected_when_account_is_empty(provider: Provider) -> None:

@@ -10,7 +10,7 @@ import os
 import socket
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from typing import Any
 
 import anthropic
@@ -20,6 +20,7 @@ import pytest
 
 from maxwell.gateway import handle
 from maxwell.gateway.budget import Purse
+from maxwell.gateway.gateway_process import GatewayProcess
 from maxwell.gateway.server import run
 from maxwell.records.model_bill import ModelBill
 from maxwell.util.fdio import wait_readable
@@ -36,8 +37,8 @@ class _Thread:
     pid = os.getpid()
 
     def __init__(self, descriptors: list[int]) -> None:
-        control, *listeners = (socket.socket(fileno=os.dup(number)) for number in descriptors)
-        self._thread = threading.Thread(target=run, args=(control, listeners))
+        control, listener = (socket.socket(fileno=os.dup(number)) for number in descriptors)
+        self._thread = threading.Thread(target=run, args=(control, listener))
         self._thread.start()
 
     def kill(self) -> None:
@@ -48,9 +49,26 @@ class _Thread:
         return 0
 
 
-class ThreadGateway(handle.Gateway):
+class ThreadProcess(GatewayProcess):
     def _spawn(self, descriptors: list[int]) -> Any:
         return _Thread(descriptors)
+
+
+class SoleGateway(handle.Gateway):
+    """The only job of a gateway process, which ends with it."""
+
+    process_type = GatewayProcess
+
+    def __init__(self, purse: Purse, **options: Any) -> None:
+        super().__init__(self.process_type(), purse, **options)
+
+    def close(self) -> list[ModelBill]:
+        with closing(self.process):
+            return super().close()
+
+
+class ThreadGateway(SoleGateway):
+    process_type = ThreadProcess
 
 
 class GatewayHarness:
@@ -66,8 +84,8 @@ class GatewayHarness:
 
     def _poll(self) -> None:
         while not self._ended.is_set():
-            if wait_readable(self.gateway, timeout_s=0.02):
-                self.gateway.poll()
+            if wait_readable(self.gateway.process, timeout_s=0.02):
+                self.gateway.process.poll()
 
     def openai(self, **options: Any) -> openai.OpenAI:
         address, key = self.variables["OPENAI_BASE_URL"], self.variables["OPENAI_API_KEY"]

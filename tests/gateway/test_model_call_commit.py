@@ -6,10 +6,10 @@ from http.client import HTTPConnection
 
 import pytest
 
+from gateway.conftest import SoleGateway
 from gateway.provider import serving
 from maxwell.gateway.budget import Purse
 from maxwell.gateway.budget_hooks import PurseOwner
-from maxwell.gateway.handle import Gateway
 from maxwell.records.energy_cost_pair import NOTHING
 from maxwell.util.fdio import wait_readable
 
@@ -24,16 +24,16 @@ class FullDisk(PurseOwner):
 
 
 def poll_until(gateway, condition):
-    gateway.poll()
+    gateway.process.poll()
     while not condition():
-        wait_readable(gateway)
-        gateway.poll()
+        wait_readable(gateway.process)
+        gateway.process.poll()
 
 
 @pytest.mark.parametrize("recovers", [True, False])
 def test_call_waits_for_its_commit(recovers):
     disk, purse = FullDisk(), Purse(None, 10_000)
-    with serving() as provider, closing(Gateway(purse, owner=disk)) as gateway:
+    with serving() as provider, closing(SoleGateway(purse, owner=disk)) as gateway:
         gateway.start(provider.environ)
         with closing(HTTPConnection("127.0.0.1", gateway.port)) as client:
             headers = {"Authorization": f"Bearer {gateway.key}"}

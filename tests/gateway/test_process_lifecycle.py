@@ -13,11 +13,10 @@ import pytest
 from maxwell.errors import ConfigError
 from maxwell.gateway.budget import Purse
 from maxwell.gateway.environment import without_keys
-from maxwell.gateway.handle import Gateway
 from maxwell.util.fdio import wait_readable
 from support.program import HANG_S, await_true
 
-from .conftest import GatewayHarness
+from .conftest import GatewayHarness, SoleGateway
 from .provider import OPENAI_KEY, Provider
 from .test_clients import CHAT_MICROUSD, MINI, user_messages
 
@@ -26,7 +25,7 @@ BODY = {"model": MINI, "messages": user_messages("?")}
 
 def test_gateway_serves_tcp_and_unix_sockets(provider: Provider) -> None:
     purse = Purse(None, 500_000)
-    gateway = Gateway(purse)
+    gateway = SoleGateway(purse)
     run = GatewayHarness(gateway, provider.environ)
     try:
         headers = {"Authorization": f"Bearer {gateway.key}"}
@@ -36,22 +35,22 @@ def test_gateway_serves_tcp_and_unix_sockets(provider: Provider) -> None:
             url = f"{run.variables['OPENAI_BASE_URL']}/chat/completions"
             assert client.post(url, json=BODY).status_code == 200
         assert run.http().post("/openai/v1/chat/completions", json=BODY).status_code == 200
-        assert gateway.cpu_ns > 0
-        pid = gateway._process.pid
+        assert gateway.process.cpu_ns > 0
+        pid = gateway.process.pid
     finally:
         (bill,) = run.close()
     assert (bill.calls, bill.cost_microusd) == (2, 2 * CHAT_MICROUSD)
-    assert gateway.cpu_ns > 0
+    assert gateway.process.cpu_ns > 0
     assert not gateway.socket_path.parent.exists()
     with pytest.raises(ProcessLookupError):
         os.kill(pid, 0)
 
 
 def test_gateway_starts_on_first_connection() -> None:
-    gateway = Gateway(Purse(None, 500_000))
+    gateway = SoleGateway(Purse(None, 500_000))
     run = GatewayHarness(gateway, {"MAXWELL_TARIFF": "/nonexistent"})
     try:
-        assert gateway._process is None
+        assert gateway.process.pid is None
         with run.http() as client:
             response = client.post("/openai/v1/chat/completions", json=BODY)
         assert response.status_code == 401
@@ -65,7 +64,7 @@ def test_killed_gateway_charges_reservation_and_restarts(
     provider: Provider,
 ) -> None:
     purse = Purse(None, 500_000)
-    gateway = Gateway(purse)
+    gateway = SoleGateway(purse)
     run = GatewayHarness(gateway, provider.environ)
     try:
         client = run.http()
@@ -77,7 +76,7 @@ def test_killed_gateway_charges_reservation_and_restarts(
             "stream": True,
         }
         provider.abandon_call(gateway, held)
-        gateway._process.kill()
+        gateway.process._process.kill()
         provider.released.set()
         again = run.http().post("/openai/v1/chat/completions", json=BODY)  # A new connection.
         assert again.status_code == 200
@@ -92,10 +91,11 @@ def test_gateway_exits_when_parent_is_killed() -> None:
         import sys, time
         from maxwell.gateway.handle import Gateway
         from maxwell.gateway.budget import Purse
-        gateway = Gateway(Purse(None, 1))
+        from maxwell.gateway.gateway_process import GatewayProcess
+        gateway = Gateway(GatewayProcess(), Purse(None, 1))
         gateway.start({"OPENAI_API_KEY": "k"})
-        gateway.launch()
-        print(gateway._process.pid, gateway.socket_path, flush=True)
+        gateway.process.launch()
+        print(gateway.process.pid, gateway.socket_path, flush=True)
         time.sleep(60)
     """
     with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE) as parent:
@@ -109,11 +109,11 @@ def test_gateway_exits_when_parent_is_killed() -> None:
 
 
 def test_close_does_not_wait_for_gateway_startup() -> None:
-    gateway = Gateway(Purse(None, 1))
+    gateway = SoleGateway(Purse(None, 1))
     gateway.start({"OPENAI_API_KEY": "k", "MAXWELL_TARIFF": "/nonexistent"})
-    gateway.launch()
-    assert not wait_readable(gateway, timeout_s=0)
-    process = gateway._process
+    gateway.process.launch()
+    assert not wait_readable(gateway.process, timeout_s=0)
+    process = gateway.process._process
     assert gateway.close() == []
     # The gateway was killed before it finished starting.
     assert process.returncode == -signal.SIGKILL
@@ -123,7 +123,7 @@ def test_spawn_failure_refuses_connections(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(sys, "executable", "/nonexistent/python")
-    gateway = Gateway(Purse(None, 1))
+    gateway = SoleGateway(Purse(None, 1))
     run = GatewayHarness(gateway, {"OPENAI_API_KEY": "k", "MAXWELL_TARIFF": "/nonexistent"})
     try:
         with pytest.raises(httpx2.TransportError):
@@ -151,7 +151,7 @@ def test_provider_keys_are_not_inherited() -> None:
     assert set(environ) - set(kept) == {
         "OPENAI_API_KEY", "ANTHROPIC_AUTH_TOKEN", "ANTHROPIC_CUSTOM_HEADERS"
     }  # fmt: skip
-    gateway = Gateway(Purse(None, 1))
+    gateway = SoleGateway(Purse(None, 1))
     try:
         variables = gateway.start(environ | {"MAXWELL_TARIFF": "/nonexistent"})
     finally:
@@ -169,7 +169,7 @@ def test_provider_keys_are_not_inherited() -> None:
     ],
 )
 def test_invalid_environment_variable_is_rejected_before_start(name: str, value: str) -> None:
-    gateway = Gateway(Purse(None, 1))
+    gateway = SoleGateway(Purse(None, 1))
     with pytest.raises(ConfigError, match=name) as caught:
         gateway.start({name: value, "MAXWELL_TARIFF": "/nonexistent"})
     assert caught.value.code == "MX1050"

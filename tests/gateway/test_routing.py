@@ -8,17 +8,17 @@ from maxwell.errors import ConfigError
 from maxwell.gateway.budget import Purse
 from maxwell.gateway.bypass_detection import bypass_warnings
 from maxwell.gateway.environment import is_set_up, providers, with_providers, without_keys
-from maxwell.gateway.handle import Gateway
 from maxwell.gateway.providers import PROVIDERS
 from maxwell.gateway.routes import find_route
 from support.provider import openai_api
 from support.provider.server import Handler
 
+from .conftest import SoleGateway
 from .session import APIS, session
 
 
 def program_environment(environ, *, confined=False):
-    gateway = Gateway(Purse(None, 1), has_socket=confined)
+    gateway = SoleGateway(Purse(None, 1), has_socket=confined)
     try:
         return without_keys(environ) | gateway.start(environ | {"MAXWELL_TARIFF": "/nonexistent"})
     finally:

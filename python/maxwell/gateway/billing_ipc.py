@@ -1,12 +1,12 @@
 """The JSON Lines protocol between the gateway and its parent process, which holds the budget.
 
-Replies may arrive out of order, as funds become available. A reservation takes a round trip;
-settlement needs no reply.
+Each line is a job's number and a message. Replies may arrive out of order, as funds become
+available. A reservation takes a round trip; settlement needs no reply.
 """
 
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -14,7 +14,9 @@ from maxwell.records.energy_cost_pair import Amount
 from maxwell.records.model_bill import CallRecord
 
 LINE_BYTES_MAX: Final = 4 << 20
-"""Message size limit. Only `Setup`, which includes the tariff file, can be large."""
+"""Size limit of a message from the gateway."""
+NO_JOB: Final = 0
+"""The job number of messages that concern the whole process."""
 
 
 class TariffEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -71,8 +73,8 @@ class ServedTransformer(msgspec.Struct, frozen=True, kw_only=True):
         width: the number of dimensions of an embedding.
         threads: the number of threads of a worker process.
         memory_bytes: the memory limit of a worker process.
-        slots_directory: the lock files that limit workers across gateways; empty for no limit.
-        slot_count: the number of workers that those gateways may run in total.
+        slots_directory: the lock files that limit workers across jobs; empty for no limit.
+        slot_count: the number of workers that those jobs may run in total.
     """
 
     name: str
@@ -87,14 +89,29 @@ class ServedTransformer(msgspec.Struct, frozen=True, kw_only=True):
     slot_count: int = 0
 
 
+class Account(NamedTuple):
+    """The budget that a gateway API key spends from.
+
+    `purse` is the budget's ID. The two flags in `requires` say whether a model needs an energy
+    estimate and a price, respectively, for the budget's limits to be enforced.
+    """
+
+    purse: int
+    requires: tuple[bool, bool]
+
+
 # Messages from the parent process.
 
 
 class Setup(msgspec.Struct, tag="setup", kw_only=True):
-    """Initial configuration for the gateway process."""
+    """Announces a job. If it is confined, the message carries its listening Unix socket."""
 
     key: str
     """Gateway API key that spends from the run's root budget."""
+    is_key_restored: bool = False
+    """Whether the key comes from a checkpoint. Another job may have the same one."""
+    sub_budgets: dict[str, Account] = {}
+    """The keys that an earlier gateway process issued."""
     variables: dict[str, str]
     """The environment variables that contain the key."""
     is_confined: bool
@@ -110,8 +127,12 @@ class Setup(msgspec.Struct, tag="setup", kw_only=True):
     """The power that converts the CPU time of `transformers` to energy."""
 
 
+class Close(msgspec.Struct, tag="close"):
+    """Ends a job: the gateway cancels and settles its calls, then replies with `Closed`."""
+
+
 class Granted(msgspec.Struct, tag="granted"):
-    """The reply to `Reserve`, `Extend` or `Split`. For `Split`, `purse` is the sub-budget's ID."""
+    """The reply to a message that has an `id`. For `Split`, `purse` is the sub-budget's ID."""
 
     id: int
     amount: Amount | None
@@ -175,6 +196,8 @@ class Split(msgspec.Struct, tag="split"):
     purse: int
     energy_uj: int | None
     cost_microusd: int | None
+    key: str
+    requires: tuple[bool, bool]
 
 
 class Join(msgspec.Struct, tag="join"):
@@ -183,24 +206,37 @@ class Join(msgspec.Struct, tag="join"):
     purse: int
 
 
-ToGateway: TypeAlias = Setup | Granted
-ToOwner: TypeAlias = Reserve | Extend | Settle | Refused | Split | Join
+class Closed(msgspec.Struct, tag="closed"):
+    """A job's last message."""
+
+    unsent: list[int] = []
+    """The reservations whose calls were cancelled while they waited for the reply."""
+
+
+class Sync(msgspec.Struct, tag="sync"):
+    """Requests an empty reply, which follows every `Setup` that has been queued."""
+
+    id: int
+
+
+ToGateway: TypeAlias = Setup | Close | Granted
+ToOwner: TypeAlias = Reserve | Extend | Settle | Refused | Split | Join | Closed | Sync
 
 _encoder: Final = msgspec.json.Encoder()
-_to_gateway: Final = msgspec.json.Decoder(ToGateway)
-_to_owner: Final = msgspec.json.Decoder(ToOwner)
+_to_gateway: Final = msgspec.json.Decoder(tuple[int, ToGateway])
+_to_owner: Final = msgspec.json.Decoder(tuple[int, ToOwner])
 
 
-def write(message: ToGateway | ToOwner) -> bytes:
-    """Encodes a control message as one line of JSON."""
-    return _encoder.encode(message) + b"\n"
+def write(job: int, message: ToGateway | ToOwner) -> bytes:
+    """Encodes a job's control message as one line of JSON."""
+    return _encoder.encode((job, message)) + b"\n"
 
 
-def read_by_gateway(line: bytes) -> ToGateway:
+def read_by_gateway(line: bytes) -> tuple[int, ToGateway]:
     """Decodes a control message sent to the gateway by its parent process."""
     return _to_gateway.decode(line)
 
 
-def read_by_owner(line: bytes) -> ToOwner:
+def read_by_owner(line: bytes) -> tuple[int, ToOwner]:
     """Decodes a control message sent by the gateway to its parent process."""
     return _to_owner.decode(line)

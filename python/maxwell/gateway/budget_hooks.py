@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 class PurseOwner:
     """Default gateway hooks, for a budget that is neither shared nor persisted.
 
-    The gateway calls them from the thread that calls `Gateway.poll`.
+    The gateway calls them from the thread that calls `GatewayProcess.poll`.
     """
 
     def requires_energy(self) -> bool:
@@ -32,7 +32,7 @@ class PurseOwner:
     def is_committed(self) -> bool:
         """Returns whether all reservations so far are durably stored.
 
-        The gateway delays reserved calls until then. Call `Gateway.poll` after committing.
+        The gateway delays reserved calls until then. Call `GatewayProcess.poll` after committing.
         """
         return True
 

@@ -21,6 +21,7 @@ GATEWAY_VARIABLE: Final = "MAXWELL_GATEWAY"
 SKIP_VARIABLE: Final = "MAXWELL_GATEWAY_SKIP"
 """Comma-separated providers whose variables are left unchanged."""
 KEY_PREFIX: Final = "sk-maxwell-"
+_JOB_DIGITS: Final = 16
 _SDK_SETTING: Final = re.compile(
     r"(OPENAI|ANTHROPIC)_(?:\w+_)?"
     r"(?:KEY|TOKEN|SECRET|URL|BASE|ENDPOINT|HEADERS|PROFILE|FILE|DIR)"
@@ -106,11 +107,19 @@ def with_providers(environ: Mapping[str, str], source: Mapping[str, str]) -> dic
     return result | {name: value for name, value in source.items() if name not in visible}
 
 
-def new_key() -> str:
-    """Returns a gateway key in a format that official clients accept."""
+def new_key(prefix: str = "") -> str:
+    """Returns a gateway key in a format that official clients accept.
+
+    The key is a new job's, or belongs to the job that has the given `job_prefix`.
+    """
     import secrets
 
-    return KEY_PREFIX + secrets.token_hex(24)
+    return (prefix or KEY_PREFIX + secrets.token_hex(_JOB_DIGITS // 2)) + secrets.token_hex(16)
+
+
+def job_prefix(key: str) -> str:
+    """Returns the part that a job's key shares with the keys of its sub-budgets."""
+    return key[: len(KEY_PREFIX) + _JOB_DIGITS]
 
 
 def gateway_key(environ: Mapping[str, str]) -> str:

@@ -11,9 +11,10 @@ import msgspec
 from aiohttp import web
 
 from maxwell.gateway.error_responses import Refusal
-from maxwell.gateway.http_helpers import client_headers, read_request, read_response
+from maxwell.gateway.http_helpers import client_headers, read_request, read_response, request_object
+from maxwell.gateway.job_limits import parse_fairly
 from maxwell.gateway.json_values import as_object, as_text, decode
-from maxwell.gateway.model_request import parse_request
+from maxwell.gateway.model_request import ModelRequest, parse_request
 from maxwell.gateway.routes import RESPONSES, Route
 
 if TYPE_CHECKING:
@@ -33,9 +34,7 @@ async def forward_free(request: web.BaseRequest, route: Route, upstream: Upstrea
     match = _ADDS_ITEMS.fullmatch(f"{request.method} {route.path}")
     if match is None:
         return (await _send(request, route, upstream, data))[0]
-    items = msgspec.json.encode({"input": as_object(decode(data)).get("items")})
-    # Any model may read the items later; this one has the highest token count per image.
-    added = parse_request(RESPONSES, items, "gpt-4o-mini")
+    added = await parse_fairly(data, lambda: _parse_items(data))
     name = match["id"]
     async with upstream.lock(name) if name else nullcontext():
         size = upstream.history.forget(name) if name else 0
@@ -44,6 +43,12 @@ async def forward_free(request: web.BaseRequest, route: Route, upstream: Upstrea
             name = name or as_text(as_object(decode(body)).get("id"))
             upstream.history.add(name, size + added.input_tokens)
         return response
+
+
+def _parse_items(data: bytes) -> ModelRequest:
+    items = msgspec.json.encode({"input": request_object(data).get("items")})
+    # Any model may read the items later; this one has the highest token count per image.
+    return parse_request(RESPONSES, items, "gpt-4o-mini")
 
 
 async def _send(

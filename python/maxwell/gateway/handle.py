@@ -1,33 +1,32 @@
-"""Starts and supervises a run's gateway process, and handles its budget requests.
+"""Connects one job to the engine's gateway process, and handles the job's budget requests.
 
-    gateway = Gateway(purse)
+    gateway = Gateway(process, purse)
     environment = without_keys(os.environ) | gateway.start(os.environ)
-    ...                          # in a selector: `gateway.poll()` when `fileno()` is readable
+    ...                          # in a selector: `process.poll()` when `process` is readable
     for bill in gateway.close(): ...
 
-`start` only binds the sockets, so it does not delay the command. The server process is spawned on
-the first connection (socket activation), or earlier by `launch`.
+`start` only binds sockets, so it does not delay the command.
 """
 
 from __future__ import annotations
 
-import os
-import select
 import shutil
 import socket
-import subprocess
-import sys
 import tempfile
 import time
-from contextlib import suppress
+from collections import deque
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import astuple
 
+from maxwell.errors import ConfigError
 from maxwell.gateway.billing_ipc import (
-    LINE_BYTES_MAX,
+    NO_JOB,
+    Account,
+    Close,
+    Closed,
     Extend,
     Granted,
     Join,
@@ -38,7 +37,7 @@ from maxwell.gateway.billing_ipc import (
     Setup,
     Split,
     ToGateway,
-    read_by_owner,
+    ToOwner,
     write,
 )
 from maxwell.gateway.budget_hooks import PurseOwner
@@ -47,12 +46,12 @@ from maxwell.gateway.providers import OPENAI
 from maxwell.gateway.tariff_file import read_tariff_file, tariff_file
 from maxwell.records.energy_cost_pair import NOTHING, Amount
 from maxwell.records.model_bill import Bill, CallRecord, CallStep
-from maxwell.util.fdio import wait_readable
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from maxwell.gateway.budget import Purse, Reservation
+    from maxwell.gateway.gateway_process import GatewayProcess
     from maxwell.records.model_bill import ModelBill
 
 SUB_BUDGETS_MAX: Final = 1_000
@@ -60,37 +59,39 @@ SUB_BUDGETS_MAX: Final = 1_000
 READ_TIMEOUT_S: Final = 600.0
 """Provider read timeout, matching the official SDKs."""
 _BACKLOG: Final = 128
-_READ_BYTES: Final = 1 << 16
-_SEND_S_MAX: Final = 5.0
-"""Control socket send timeout; reached only if the gateway was stopped externally."""
 _CLOSE_S_MAX: Final = 2.0
+"""How long the gateway process may take to settle the calls of a job that has ended."""
 
 
 class Gateway:
-    """Supervises a run's gateway process and pays for its model calls from one budget.
+    """One job's use of the gateway process. Pays for its model calls from one budget.
 
     Args:
+        process: The engine's gateway process.
         purse: The budget that pays for calls. Charge other costs to it only from the thread that
-            calls `poll`.
+            polls `process`.
         tariff: Tariff file path; defaults to `tariff_file`.
         read_timeout_s: Provider read timeout.
-        on_step: Called from `poll` for each reservation, settlement and refusal.
+        on_step: Called for each reservation, settlement and refusal.
         has_socket: Whether the program is sandboxed, with a Unix socket and no real keys.
         owner: Hooks for a shared or persisted budget.
-        key: The API key, if the program already has one, as a restored VM does.
+        key: The API key, if the program already has one, as a restored VM does. It is valid
+            only on the Unix socket.
         guest_port: The port at which such a program reaches the gateway.
 
     Attributes:
+        number: The job's number in `process`, after `start`.
         port: TCP port on 127.0.0.1.
         socket_path: Unix socket for programs without network access.
         key: API key that is valid only for this budget.
         providers: Names of the configured providers.
         warnings: Tariff entries that conflict or have no effect.
-        failure: The error if the process could not be spawned. The listeners are then closed.
+        failure: The error if the process could not be spawned.
     """
 
     def __init__(
         self,
+        process: GatewayProcess,
         purse: Purse,
         *,
         tariff: Path | None = None,
@@ -101,28 +102,29 @@ class Gateway:
         key: str = "",
         guest_port: int = 0,
     ) -> None:
+        self.process: Final = process
         self._purses: dict[int, Purse] = {0: purse}
+        self._sub_budget_keys: dict[int, Split] = {}
         self._tariff = tariff
         self._read_timeout_s = read_timeout_s
         self._on_step = on_step
         self._has_socket = has_socket
         self._owner = owner or PurseOwner()
-        self._epoll = select.epoll()
-        self._listeners: list[socket.socket] = []
+        self.inbox: deque[ToOwner | None] = deque()
+        self.listener: socket.socket | None = None
         self._socket_directory: Path | None = None
-        self._control: socket.socket | None = None
-        self._process: subprocess.Popen[bytes] | None = None
-        self._buffer = bytearray()
+        self._close_by: float | None = None
         self._held: dict[int, _InFlightCall] = {}
         self._waiting: dict[int, Reserve] = {}
         self._uncommitted: dict[int, Granted] = {}
         """Reservation replies that are delayed until the reservations are durably stored."""
         self._bill = Bill()
         self._last_purse_id = 0
-        self._exited_cpu_ns = 0
+        self.number = NO_JOB
         self.port = 0
         self.socket_path = Path()
         self._guest_port = guest_port
+        self.is_key_restored = bool(key)
         self.key = key or new_key()
         self.providers: tuple[str, ...] = ()
         self.warnings: list[str] = []
@@ -161,19 +163,13 @@ class Gateway:
             known = with_model_servers(known, model_servers, core_power_mw)
         limits_energy, limits_cost = (b.ceiling is not None for b in (granted.energy, granted.cost))
         requires_energy = self._owner.requires_energy() or (limits_energy and not limits_cost)
-        tcp = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
-        self._listeners.append(tcp)
-        tcp.bind(("127.0.0.1", 0))
-        self.port = tcp.getsockname()[1]
+        self.port = self.process.listen()
         if self._has_socket:
             self._socket_directory = Path(tempfile.mkdtemp(prefix="maxwell-gateway-"))
             self.socket_path = self._socket_directory / "socket"
-            unix = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-            self._listeners.append(unix)
-            unix.bind(str(self.socket_path))
-        for listener in self._listeners:
-            listener.listen(_BACKLOG)
-        self._watch_listeners()
+            self.listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+            self.listener.bind(str(self.socket_path))
+            self.listener.listen(_BACKLOG)
         self.providers = tuple(
             name for name in known if known[name].ready or (transformers and name == OPENAI)
         )
@@ -185,36 +181,34 @@ class Gateway:
             seen = found | variables(self._guest_port, self.key, environ, self.providers)
         self._setup = Setup(
             key=self.key,
+            is_key_restored=self.is_key_restored,
             variables={name: value for name, value in seen.items() if self.key in value},
             is_confined=self._has_socket,
             requires=(requires_energy, limits_cost),
-            providers=known,
+            providers={name: provider for name, provider in known.items() if provider.ready},
             own=user_tariff,
             tariff_file=str(path),
             read_timeout_s=self._read_timeout_s,
             transformers=tuple(transformers),
             core_power_mw=core_power_mw,
         )
+        try:
+            write(NO_JOB, self._setup)
+        except UnicodeEncodeError as error:
+            raise ConfigError(
+                "a provider's variable or the tariff file's path is not valid UTF-8",
+                code="MX1050",
+                hint="set it again in a UTF-8 locale",
+            ) from error
+        self.number = self.process.add(self)
         return found
 
-    def launch(self) -> None:
-        """Spawns the gateway process early to reduce the latency of the first call."""
-        if self._control is None:
-            self._launch()
-
-    def fileno(self) -> int:
-        """Returns a file descriptor that becomes readable when `poll` should be called."""
-        return self._epoll.fileno()
-
-    @property
-    def cpu_ns(self) -> int:
-        """CPU time of the gateway process, which counts as system overhead."""
-        if self._process is None:
-            return self._exited_cpu_ns
-        # Derive the process's CPU clock ID; see clock_getcpuclockid(3).
-        with suppress(OSError):
-            return self._exited_cpu_ns + time.clock_gettime_ns((~self._process.pid << 3) | 2)
-        return self._exited_cpu_ns
+    def setup(self) -> Setup | None:
+        """Returns the message that announces the job to a new process; None if the job is over."""
+        if self._close_by is not None or self.failure is not None:
+            return None
+        accounts = {s.key: Account(n, s.requires) for n, s in self._sub_budget_keys.items()}
+        return msgspec.structs.replace(self._setup, sub_budgets=accounts)
 
     @property
     def in_flight(self) -> int:
@@ -225,109 +219,59 @@ class Gateway:
     def is_waiting(self) -> bool:
         """Whether a model call is waiting for funds or for its reservation to be persisted.
 
-        Neither event makes `fileno` readable, so the caller must call `poll` again.
+        Neither event makes the process's descriptor readable, so the caller must poll it again.
         """
         return bool(self._waiting or self._uncommitted)
 
-    def poll(self) -> None:
-        """Handles pending requests from the gateway process without blocking."""
-        for descriptor, _ in self._epoll.poll(0):
-            if self._control is None:
-                self._launch()
-            elif descriptor == self._control.fileno():
-                self._read()
+    def serve(self) -> None:
+        """Handles the messages in `inbox`, and retries the calls that are waiting."""
+        while self.inbox:
+            self._handle_message(self.inbox.popleft())
         self._serve_waiting()
 
-    def close(self) -> list[ModelBill]:
-        """Shuts down the gateway and returns per-model bills.
+    def stop(self) -> bool:
+        """Cancels the job's calls without blocking; returns whether `close` need not wait."""
+        if self._close_by is None:
+            self._close_by = time.monotonic() + _CLOSE_S_MAX
+            self._drop_waiting()
+            if self.number != NO_JOB:
+                self.process.send(self.number, Close())
+        return not self._held or time.monotonic() >= self._close_by
 
-        Calls in flight are aborted and charged their full reservation, since their usage is
-        unknown.
+    def close(self) -> list[ModelBill]:
+        """Ends the job and returns per-model bills.
+
+        Calls in flight are aborted. This waits briefly for the process to settle them, unless
+        `stop` has returned true. Any that it does not settle are charged their full reservation.
         """
-        self._close_listeners()
-        self._drop_waiting()
-        if self._control is not None:
-            with suppress(OSError):
-                # On EOF the gateway settles its in-flight calls and exits.
-                self._control.shutdown(socket.SHUT_WR)
-        deadline = time.monotonic() + _CLOSE_S_MAX
-        while (control := self._control) is not None:
-            left = max(0.0, deadline - time.monotonic()) if self._held else 0.0
-            if not wait_readable(control, timeout_s=left):
-                self._reap_process()
-            else:
-                self._read()
-        self._epoll.close()
+        if self.number != NO_JOB:
+            self.stop()
+            assert self._close_by is not None
+            self.process.receive()
+            self.serve()
+            while self._held and self.process.wait(self._close_by):
+                self.serve()
+            self.serve()
+            self._charge_unfinished()
+            self.process.remove(self.number)
+            self.number = NO_JOB
         for number in [number for number in self._purses if number]:
             # Return unspent sub-budgets to the run.
             self._purses.pop(number).close()
+        self._sub_budget_keys.clear()
+        if self.listener is not None:
+            self.listener.close()
         if self._socket_directory is not None:
             shutil.rmtree(self._socket_directory, ignore_errors=True)
             self._socket_directory = None
         return self._bill.models()
 
-    def _close_listeners(self) -> None:
-        for listener in self._listeners:
-            listener.close()
-        self._listeners.clear()
-
     def bill(self) -> list[ModelBill]:
         """Returns the per-model bills so far."""
         return self._bill.models()
 
-    # Process lifecycle.
-
-    def _watch_listeners(self) -> None:
-        for listener in self._listeners:
-            self._epoll.register(listener, select.EPOLLIN)
-
-    def _launch(self) -> None:
-        if not self._listeners:
-            return
-        for listener in self._listeners:
-            with suppress(OSError):
-                self._epoll.unregister(listener)
-        control, child_end = socket.socketpair()
-        control.settimeout(_SEND_S_MAX)
-        descriptors = [child_end.fileno(), *(listener.fileno() for listener in self._listeners)]
-        try:
-            with child_end:
-                self._process = self._spawn(descriptors)
-        except OSError as error:
-            control.close()
-            self.failure = error
-            self._close_listeners()
-            return
-        self._control = control
-        self._epoll.register(control, select.EPOLLIN)
-        self._send(self._setup)
-
-    def _spawn(self, descriptors: list[int]) -> subprocess.Popen[bytes]:
-        # -P stops files in the working directory from shadowing modules. A new session shields the
-        # gateway from Ctrl-C so that it can settle the program's last calls.
-        return subprocess.Popen(  # noqa: S603 - the arguments are trusted
-            [sys.executable, "-P", "-m", "maxwell.gateway.main", *map(str, descriptors)],
-            pass_fds=descriptors,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.DEVNULL,
-            stderr=None if os.environ.get("MAXWELL_DEBUG") else subprocess.DEVNULL,
-            start_new_session=True,
-        )
-
-    def _reap_process(self) -> None:
-        """Kills and reaps the gateway process. Unfinished calls pay their full reservation."""
-        assert self._control is not None
-        assert self._process is not None
-        with suppress(OSError):
-            self._epoll.unregister(self._control)
-        self._control.close()
-        self._control = None
-        with suppress(OSError):
-            self._exited_cpu_ns = self.cpu_ns
-        self._process.kill()
-        self._process.wait()
-        self._process = None
-        self._buffer.clear()
+    def _charge_unfinished(self) -> None:
+        """Charges the calls that the process will never settle their full reservation."""
         self._drop_waiting()
         for number, held in list(self._held.items()):
             used = held.funds.amount
@@ -352,31 +296,19 @@ class Gateway:
     # Control messages.
 
     def _send(self, message: ToGateway) -> None:
-        assert self._control is not None
-        # If the gateway has exited, the next read detects it.
-        with suppress(OSError):
-            self._control.sendall(write(message))
+        self.process.send(self.number, message)
 
-    def _read(self) -> None:
-        assert self._control is not None
-        try:
-            data = self._control.recv(_READ_BYTES)
-        except OSError:
-            data = b""
-        if not data or len(self._buffer) > LINE_BYTES_MAX:
-            self._reap_process()
-            if self._listeners:
-                self._watch_listeners()
-            return
-        self._buffer += data
-        *lines, rest = self._buffer.split(b"\n")
-        self._buffer = rest
-        for line in lines:
-            self._handle_message(bytes(line))
-        self._serve_waiting()
-
-    def _handle_message(self, line: bytes) -> None:
-        match read_by_owner(line):
+    def _handle_message(self, message: ToOwner | None) -> None:
+        match message:
+            case None:
+                self._charge_unfinished()
+            case Closed(unsent=unsent):
+                for number in self._held.keys() & unsent:
+                    call = self._held[number].call
+                    self._settle(number, msgspec.structs.replace(call, failed=True))
+                self._charge_unfinished()
+            case Reserve() | Extend() if self._close_by is not None:
+                pass  # The process is about to cancel the call.
             case Reserve() as request:
                 self._waiting[request.id] = request
             case Extend() as request:
@@ -390,10 +322,11 @@ class Gateway:
             case Join(purse=number):
                 # Its calls in flight can still be settled.
                 self._purses.pop(number).close()
+                del self._sub_budget_keys[number]
+            case _:
+                raise AssertionError(f"BUG: unexpected message {message!r}")
 
     def _extend(self, request: Extend) -> None:
-        if not self._listeners:
-            return  # The gateway is shutting down, and settles the call next.
         number = request.number
         held = self._held[number]
         added = held.purse.extend(held.funds, request.most, least=request.least)
@@ -428,11 +361,12 @@ class Gateway:
             return
         self._last_purse_id += 1
         self._purses[self._last_purse_id] = sub_budget
+        self._sub_budget_keys[self._last_purse_id] = request
         self._send(Granted(request.id, NOTHING, _available(sub_budget), self._last_purse_id))
 
     def _serve_waiting(self) -> None:
         """Grants pending reservations in FIFO order and rejects those the budget cannot cover."""
-        if not self._listeners or not self._release_committed():
+        if not self._release_committed():
             return
         blocked: set[int] = set()
         for request in list(self._waiting.values()):

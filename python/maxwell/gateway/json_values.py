@@ -9,10 +9,26 @@ import msgspec
 Json: TypeAlias = dict[str, Any]
 
 TOKENS_MAX: Final = 10**12
+_COMPLEXITY_MAX: Final = 40_000_000
+"""Allows the largest responses with embeddings or log probabilities."""
+_CONTAINER_COMPLEXITY: Final = 8
+
+
+def is_too_complex(data: bytes, limit: int = _COMPLEXITY_MAX) -> bool:
+    """Returns whether decoding JSON could take more time and memory than `limit` numbers.
+
+    Decoding cannot be interrupted, and 64 MiB of empty arrays would take seconds and 1.5 GiB.
+    """
+    if len(data) * _CONTAINER_COMPLEXITY <= limit:
+        return False
+    containers = data.count(b"[") + data.count(b"{")
+    return containers * _CONTAINER_COMPLEXITY + data.count(b":") * 4 + data.count(b",") > limit
 
 
 def decode(data: bytes) -> object:
-    """Parses JSON; returns None if it is invalid."""
+    """Parses JSON; returns None if it is invalid or too complex."""
+    if is_too_complex(data):
+        return None
     try:
         return msgspec.json.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):

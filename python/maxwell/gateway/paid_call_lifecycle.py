@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from maxwell.gateway.error_responses import Refusal
 from maxwell.gateway.http_helpers import client_headers, read_response
+from maxwell.gateway.job_limits import hold_bytes, release_bytes
 from maxwell.gateway.json_values import as_object, as_objects, decode
 from maxwell.gateway.parameter_fallback import OutgoingBody
 from maxwell.gateway.protocols.base import StreamState
@@ -33,6 +34,8 @@ DRAIN_TIMEOUT_S: Final = 60.0
 """How long to keep reading a response for its usage after the client disconnects."""
 CLIENT_WRITE_TIMEOUT_S: Final = 60.0
 """Client write timeout, so that a stalled client cannot hold a reservation forever."""
+_EVENTS_PER_TURN: Final = 256
+"""Stream events to process before other calls get a turn."""
 _SSE: Final = "text/event-stream"
 _NDJSON: Final = "application/x-ndjson"
 
@@ -154,7 +157,7 @@ class Call:
         try:
             await client.open()
             async for chunk in reply.content.iter_any():
-                forwarded = b"".join([watch.process_event(event) for event in events.feed(chunk)])
+                forwarded = await _process_chunk(chunk, events, watch)
                 if watch.state.complete:
                     self._settle_reported(watch.state, reply.content.total_bytes)
                 await client.write(forwarded)
@@ -200,6 +203,23 @@ class Call:
     def _settle(self, record: CallRecord) -> None:
         self._is_settled = True
         self._budget_client.settle(self._reserved.number, record)
+
+
+async def _process_chunk(chunk: bytes, events: EventSplitter, watch: UsageTracker) -> bytes:
+    """Returns the bytes to forward.
+
+    Raises:
+        TooLong: an event is too long, or the job has too much data buffered.
+    """
+    if not hold_bytes(len(chunk)):
+        raise TooLong
+    forwarded: list[bytes] = []
+    for event in events.feed(chunk):
+        release_bytes(len(event))
+        forwarded.append(watch.process_event(event))
+        if len(forwarded) % _EVENTS_PER_TURN == 0:
+            await asyncio.sleep(0)
+    return b"".join(forwarded)
 
 
 class ClientStream:

@@ -1,192 +1,126 @@
-"""The gateway's HTTP server: authenticates requests and dispatches them."""
+"""The gateway's HTTP server: finds the job that a request belongs to.
+
+On the TCP listener, the key selects the job. A sandboxed job also has its own Unix socket, which
+accepts no other job's keys. Jobs share only the published rates and the engine's proxy and
+certificate settings; everything else is in a `JobServer`.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from contextlib import nullcontext, suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import cache, partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-import aiohttp
-from aiohttp import web
-
-from maxwell.gateway.azure_deployments import identify_deployment
+from maxwell.gateway.billing_ipc import Close
 from maxwell.gateway.budget_client import BudgetClient
-from maxwell.gateway.environment import KEY_PREFIX
+from maxwell.gateway.connections import Connection, ConnectionGroup
+from maxwell.gateway.control_channel import ControlChannel
+from maxwell.gateway.environment import KEY_PREFIX, job_prefix
 from maxwell.gateway.error_responses import Refusal
-from maxwell.gateway.free_calls import forward_free
-from maxwell.gateway.http_helpers import KEY_HEADERS, read_request, refusal_response
-from maxwell.gateway.json_values import Json, as_object, as_text, decode
-from maxwell.gateway.model_rate_lookup import Tariff
-from maxwell.gateway.model_request import parse_request
-from maxwell.gateway.model_servers.metered_call import ModelServerCall
-from maxwell.gateway.paid_call_lifecycle import Call
-from maxwell.gateway.providers import OPENAI, PROVIDERS
-from maxwell.gateway.published_rates import NAME_LENGTH_MAX, load
-from maxwell.gateway.routes import SERVED, Route, find_route
-from maxwell.gateway.sub_budgets import PATH, Account, SubBudgets
-from maxwell.gateway.upstream import Upstream
-from maxwell.records.model_bill import REGISTERED_PROVIDER, CallRecord
+from maxwell.gateway.http_helpers import KEY_HEADERS, refusal_response
+from maxwell.gateway.job_server import JobServer, invalid_key
+from maxwell.gateway.published_rates import load
+from maxwell.gateway.routes import find_route
 from maxwell.util.tls_context import verifying_context
 
 if TYPE_CHECKING:
     import socket
 
-    from maxwell.gateway.billing_ipc import Setup
-    from maxwell.gateway.model_servers.transformers.service import TransformerService
+    from aiohttp import web
 
-_REASON_LENGTH_MAX: Final = 500
-_CONNECT_TIMEOUT_S: Final = 30.0
-_KEEPALIVE_S: Final = 4.0
-"""Idle timeout for upstream connections. Many servers close them after 5 s, and a call that races
-with the close has unknown usage.
-"""
-_SHUTDOWN_TIMEOUT_S: Final = 0.5
+    from maxwell.gateway.billing_ipc import Setup
+
+_UNIDENTIFIED_MAX: Final = 4_096
+"""Requests with an unknown key that may wait for the engine, which can be suspended."""
+_THREADS_MAX: Final = 64
+"""Threads for DNS look-ups. A job makes at most one per provider at a time."""
 
 
 class Server:
-    """Handles the model API requests of one run's clients."""
+    """Serves the jobs that the engine has announced."""
 
-    def __init__(
-        self, setup: Setup, budget_client: BudgetClient, session: aiohttp.ClientSession
-    ) -> None:
-        self._budget_client = budget_client
-        self._is_confined = setup.is_confined
-        self._sub_budgets = SubBudgets(setup, budget_client)
-        self._tariff = Tariff(setup.own, setup.tariff_file)
-        self._upstreams = {
-            name: Upstream(name, provider, session, self._tariff)
-            for name, provider in setup.providers.items()
-            if provider.ready
-        }
-        self._transformers: TransformerService | None = None
-        if setup.transformers:
-            from maxwell.gateway.model_servers.transformers import service
+    def __init__(self, channel: ControlChannel) -> None:
+        self._channel = channel
+        self._tls = cache(verifying_context)
+        self._jobs: dict[int, JobServer] = {}
+        self._by_prefix: dict[str, JobServer] = {}
+        self._socket_paths: dict[int, Path] = {}
+        self._closing: set[asyncio.Task[None]] = set()
+        self._unidentified = 0
+        self._loading: asyncio.Future[None] | None = None
 
-            self._transformers = service.TransformerService(
-                setup, budget_client, session, self._tariff, self._upstreams.get(OPENAI)
-            )
-        self._tasks: set[asyncio.Task[object]] = set()
-
-    async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Routes an HTTP request and converts rejections to provider-style error responses."""
-        task = asyncio.current_task()
-        assert task is not None
-        route = find_route(request.method, request.path, is_confined=self._is_confined)
-        self._tasks.add(task)
+    async def serve(self, listener: socket.socket) -> None:
+        """Serves until the engine disconnects."""
+        anonymous = ConnectionGroup(is_anonymous=True)
+        anonymous.listen(listener, partial(self._handle, None))
         try:
-            return await self._dispatch(request, route)
-        except Refusal as refusal:
-            return refusal_response(refusal, route.protocol)
+            await self._channel.run(self._on_message)
         finally:
-            self._tasks.discard(task)
+            anonymous.close()
+            for path in self._socket_paths.values():
+                # The engine was killed, or it would have closed these jobs.
+                with suppress(OSError):
+                    path.unlink()
+                    path.parent.rmdir()
+            for number in list(self._jobs):
+                self._on_message(number, Close())
+            await asyncio.gather(*self._closing, *filter(None, [self._loading]))
 
-    async def close(self) -> None:
-        """Cancels in-flight requests and waits for their reservations to settle."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-        if self._transformers is not None:
-            self._transformers.close()
+    def _on_message(self, number: int, message: Setup | Close) -> None:
+        if not isinstance(message, Close):
+            self._open(number, message)
+            return
+        self._socket_paths.pop(number, None)
+        if (job := self._jobs.pop(number, None)) is None:
+            return  # The job ended before it was announced.
+        if self._by_prefix.get(job.key_prefix) is job:
+            del self._by_prefix[job.key_prefix]
+        task = asyncio.create_task(job.close())
+        self._closing.add(task)
+        task.add_done_callback(self._closing.discard)
 
-    async def _dispatch(self, request: web.BaseRequest, route: Route) -> web.StreamResponse:
+    def _open(self, number: int, setup: Setup) -> None:
+        job = self._jobs[number] = JobServer(setup, BudgetClient(self._channel, number), self._tls)
+        if not setup.is_key_restored:
+            self._by_prefix[job.key_prefix] = job
+        if setup.is_confined and (listener := self._channel.take_listener()) is not None:
+            self._socket_paths[number] = Path(listener.getsockname())
+            job.connections.listen(listener, partial(self._handle, number))
+        # Registered transformers need no price data.
+        if setup.providers and self._loading is None:
+            self._loading = asyncio.get_running_loop().run_in_executor(None, load)
+
+    async def _handle(self, number: int | None, request: web.BaseRequest) -> web.StreamResponse:
+        """Serves a request. `number` is the job whose Unix socket received it, if any."""
+        route = find_route(request.method, request.path)
         key = _gateway_key(request) or route.key
-        account = self._sub_budgets.find(key)
-        if account is None:
-            raise Refusal(
-                "key",
-                "invalid API key for this run's Maxwell gateway; use the key from the "
-                "program's environment, such as OPENAI_API_KEY",
-            )
-        if request.path == PATH and request.method == "POST":
-            return web.json_response(
-                await self._sub_budgets.split(key, await read_request(request))
-            )
-        if request.path == PATH and request.method == "DELETE":
-            self._sub_budgets.join(key)
-            return web.Response(status=204)
-        if self._transformers is not None:
-            response = await self._transformers.describe(request, route)
-            if response is not None:
-                return response
-        if route.is_free:
-            return await forward_free(request, route._replace(key=key), self._upstream(route))
-        body: Json = {}
         try:
-            data = await read_request(request)
-            body = as_object(decode(data))
-            return await self._call(request, route, data, body, account)
+            job = await self._find_job(key) if number is None else self._jobs.get(number)
+            if job is None or not job.accepts(key):
+                raise invalid_key()
+            assert isinstance(request.protocol, Connection)
+            job.connections.adopt(request.protocol)
         except Refusal as refusal:
-            # Budget denials and provider failures are already recorded.
-            if not (refusal.is_recorded or refusal.kind == "purse" or refusal.may_retry):
-                self._record_rejection(route, body, refusal)
-            raise
+            response = refusal_response(refusal, route.protocol)
+            response.force_close()
+            return response
+        return await job.handle(request, route, key)
 
-    async def _call(
-        self, request: web.BaseRequest, route: Route, data: bytes, body: Json, account: Account
-    ) -> web.StreamResponse:
-        if route.api is None and self._registered_model(route, body) is None:
-            endpoint = f"{request.method} {route.path[:200]}"
-            raise Refusal("unknown", f"{endpoint} is not served by Maxwell's gateway: {SERVED}")
-        if self._transformers is not None:
-            response = await self._transformers.call(request, route, body, len(data), account.purse)
-            if response is not None:
-                return response
-        assert route.api is not None, "BUG: a registered model's request was not handled"
-        upstream = self._upstream(route)
-        parsed = parse_request(route.api, data, route.model, body)
-        if upstream.has_deployments and any(account.requires):
-            error = await identify_deployment(
-                request, route, parsed.model, upstream, self._budget_client, account.purse
-            )
-            if error is not None:
-                return error
-        for model in parsed.models:
-            terms, writes = upstream.terms(model), not parsed.is_batch
-            self._tariff.check(
-                terms,
-                model,
-                upstream.name,
-                account.requires,
-                writes=writes,
-                address=upstream.address,
-            )
-        call_type = Call if upstream.core_power_mw is None else ModelServerCall
-        # A stored conversation must not grow between a call's reservation and its response.
-        async with upstream.lock(parsed.conversation) if parsed.conversation else nullcontext():
-            return await call_type(request, route, parsed, upstream, self._budget_client).run(
-                account.purse
-            )
-
-    def _upstream(self, route: Route) -> Upstream:
-        if route.provider not in self._upstreams:
-            spec = PROVIDERS[route.provider]
-            variable = spec.keys[0] if spec.address else next(iter(spec.addresses))
-            raise Refusal(
-                "key", f"Maxwell was started without {variable}: set it before `maxwell run`"
-            )
-        return self._upstreams[route.provider]
-
-    def _registered_model(self, route: Route, body: Json) -> str | None:
-        return None if self._transformers is None else self._transformers.served_name(route, body)
-
-    def _record_rejection(self, route: Route, body: Json, refusal: Refusal) -> None:
-        """Records on the bill a request that was rejected before funds were reserved."""
-        model = route.model or as_text(body.get("model")) or route.path
-        provider = route.provider or "unknown"
-        if (registered := self._registered_model(route, body)) is not None:
-            provider, model = REGISTERED_PROVIDER, registered
-        self._budget_client.refused(
-            CallRecord(
-                provider=provider,
-                model=_printable(model[:NAME_LENGTH_MAX]),
-                refused=True,
-                reason=_printable(refusal.message[:_REASON_LENGTH_MAX]),
-            )
-        )
-
-
-def _printable(text: str) -> str:
-    return "".join(char if char.isprintable() else "?" for char in text)
+    async def _find_job(self, key: str) -> JobServer | None:
+        prefix = job_prefix(key)
+        if key and prefix not in self._by_prefix:
+            # A new job's first request can overtake its `Setup`.
+            if self._unidentified >= _UNIDENTIFIED_MAX:
+                raise Refusal("busy", "too many requests have unknown API keys")
+            self._unidentified += 1
+            try:
+                await self._channel.sync()
+            finally:
+                self._unidentified -= 1
+        return self._by_prefix.get(prefix)
 
 
 def _gateway_key(request: web.BaseRequest) -> str:
@@ -196,41 +130,15 @@ def _gateway_key(request: web.BaseRequest) -> str:
     return next((word for word in words if word.startswith(KEY_PREFIX)), "")
 
 
-def run(control: socket.socket, listeners: list[socket.socket]) -> None:
+def run(control: socket.socket, listener: socket.socket) -> None:
     """Serves until the control socket is closed."""
-    asyncio.run(_serve(control, listeners))
+    asyncio.run(_serve(control, listener))
 
 
-async def _serve(control: socket.socket, listeners: list[socket.socket]) -> None:
-    budget_client, setup = await BudgetClient.open(control)
-    timeout = aiohttp.ClientTimeout(
-        total=None, sock_connect=_CONNECT_TIMEOUT_S, sock_read=setup.read_timeout_s
-    )
-    # Loading the system's certificates is slow, and local model servers need none.
-    has_tls = any(
-        one.address.lower().startswith("https:") for one in setup.providers.values() if one.ready
-    )
-    tls = verifying_context() if has_tls else True
-    connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=_KEEPALIVE_S, ssl=tls)
-    async with aiohttp.ClientSession(
-        connector=connector, timeout=timeout, cookie_jar=aiohttp.DummyCookieJar()
-    ) as session:
-        server = Server(setup, budget_client, session)
-        runner = web.ServerRunner(
-            web.Server(server.handle, access_log=None), shutdown_timeout=_SHUTDOWN_TIMEOUT_S
-        )
-        await runner.setup()
-        for listener in listeners:
-            await web.SockSite(runner, listener).start()
-        loop = asyncio.get_running_loop()
-        # Registered transformers need no price data.
-        has_upstream = any(provider.ready for provider in setup.providers.values())
-        loading = [loop.run_in_executor(None, load)] if has_upstream else []
-        try:
-            await budget_client.run()
-        finally:
-            await server.close()
-        await asyncio.gather(*loading)
-        with suppress(OSError):
-            await budget_client.close()
-        await runner.cleanup()
+async def _serve(control: socket.socket, listener: socket.socket) -> None:
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(_THREADS_MAX))
+    channel = ControlChannel(control)
+    try:
+        await Server(channel).serve(listener)
+    finally:
+        channel.close()

@@ -8,12 +8,13 @@ The response holds environment variables for a subprocess. Unspent funds are ret
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from maxwell.errors import ConfigError
-from maxwell.gateway.environment import new_key
+from maxwell.gateway.billing_ipc import Account
+from maxwell.gateway.environment import job_prefix, new_key
 from maxwell.gateway.error_responses import Refusal
 from maxwell.units import format_cost, format_energy, parse_cost_microusd, parse_energy_uj
 
@@ -22,17 +23,7 @@ if TYPE_CHECKING:
     from maxwell.gateway.budget_client import BudgetClient
 
 PATH: Final = "/parts"
-
-
-class Account(NamedTuple):
-    """The budget that a gateway API key spends from.
-
-    `purse` is the budget's ID. The two flags in `requires` say whether a model needs an energy
-    estimate and a price, respectively, for the budget's limits to be enforced.
-    """
-
-    purse: int
-    requires: tuple[bool, bool]
+_REQUEST_BYTES_MAX: Final = 1 << 16
 
 
 class SubBudgetRequest(msgspec.Struct, forbid_unknown_fields=True):
@@ -49,7 +40,7 @@ class SubBudgets:
         self._budget_client = budget_client
         self._variables = setup.variables
         self._root_key = setup.key
-        self._accounts = {setup.key: Account(0, setup.requires)}
+        self._accounts = {setup.key: Account(0, setup.requires), **setup.sub_budgets}
 
     def find(self, key: str) -> Account | None:
         """Returns the account for a key, or None if the key is unknown."""
@@ -61,6 +52,8 @@ class SubBudgets:
         Raises:
             Refusal: The request is invalid or funds are insufficient.
         """
+        if len(data) > _REQUEST_BYTES_MAX:
+            raise Refusal("request", "invalid sub-budget request: it is too long")
         try:
             request = msgspec.json.decode(data or b"{}", type=SubBudgetRequest)
             energy = request.budget and parse_energy_uj(request.budget, what="budget")
@@ -73,18 +66,18 @@ class SubBudgets:
         except ConfigError as error:
             raise Refusal("request", f"{error.message}; {error.hint}") from error
         number, (needs_energy, needs_price) = self._accounts[key]
-        ceilings = (energy or None, cost or None)
-        response = await self._budget_client.split(number, *ceilings)
+        needs_price |= bool(cost)
+        needs_energy |= bool(energy) and not needs_price
+        ceilings, requires = (energy or None, cost or None), (needs_energy, needs_price)
+        child_key = new_key(job_prefix(self._root_key))
+        response = await self._budget_client.split(number, ceilings, child_key, requires)
         if response.amount is None:
             left = zip((format_energy, format_cost), response.left, strict=True)
             texts = [formatter(units) for formatter, units in left if units is not None]
             raise Refusal(
                 "purse", f"insufficient funds for the sub-budget: {', '.join(texts)} available"
             )
-        child_key = new_key()
-        needs_price |= bool(cost)
-        needs_energy |= bool(energy) and not needs_price
-        self._accounts[child_key] = Account(response.purse, (needs_energy, needs_price))
+        self._accounts[child_key] = Account(response.purse, requires)
         return {
             name: text.replace(self._root_key, child_key) for name, text in self._variables.items()
         }

@@ -52,8 +52,10 @@ def prefix_digests(request: ModelRequest, history_key: str) -> list[tuple[str, l
     }
     digest = sha256(msgspec.json.encode([request.model, settings]))
     found: list[tuple[str, list[object]]] = []
-    for covered, message in enumerate(messages, 1):
+    older = max(0, len(messages) - _RECENT_MESSAGES - 1)
+    if older:
+        digest.update(msgspec.json.encode(messages[:older])[1:-1] + b",")
+    for covered, message in enumerate(messages[older:], older + 1):
         digest.update(msgspec.json.encode(message) + b",")
-        if len(messages) - covered <= _RECENT_MESSAGES:
-            found.append((digest.hexdigest(), messages[covered:]))
+        found.append((digest.hexdigest(), messages[covered:]))
     return found[::-1]

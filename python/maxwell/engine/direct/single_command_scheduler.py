@@ -184,7 +184,7 @@ class DirectScheduler:
 
     def cpu_times(self) -> CpuTimes:
         """Returns the run's CPU times, excluding the calling program's other child processes."""
-        gateway_ns = 0 if self.entry.calls is None else self.entry.calls.gateway.cpu_ns
+        gateway_ns = 0 if self.entry.calls is None else self.entry.calls.gateway.process.cpu_ns
         return CpuTimes(
             cells_ns=self.slot.cpu_ns,
             parent_ns=time.process_time_ns(),

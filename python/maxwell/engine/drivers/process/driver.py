@@ -129,6 +129,8 @@ class ProcessDriver(CommandDriver):
         self._ended_ns = 0
         self._ended_supervisors_ns = 0
         self._unreaped: list[CommandTree] = []
+        self._settling: set[int] = set()
+        """The exited commands whose last model calls the gateway has yet to settle."""
         self._selector = selectors.EpollSelector()
         self._fork_client = ForkClient([MARK_VARIABLE], usage_prefix=record_prefix)
 
@@ -252,6 +254,9 @@ class ProcessDriver(CommandDriver):
                     self._unwatch(key.fd)
                     tree.monitor.on_disconnect()
                 self._apply(tree)
+        settling, self._settling = self._settling, set()
+        for tree in filter(None, map(self._trees.get, settling)):
+            self._apply(tree)
 
     def _on_report(self, tree: CommandTree, report: tuple[object, ...]) -> None:
         if not tree.monitor.is_done:
@@ -333,7 +338,11 @@ class ProcessDriver(CommandDriver):
             return
         if entry.calls is not None:
             # Bill the last model call now, before the worker releases the command's balance.
-            entry.calls.gateway.poll()
+            entry.calls.gateway.process.poll()
+            if not entry.calls.gateway.stop():
+                tree.is_over = False
+                self._settling.add(entry.pid)
+                return
         self._engine.send(
             entry,
             {

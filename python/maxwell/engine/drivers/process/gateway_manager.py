@@ -1,16 +1,17 @@
-"""Runs the model gateways of the engine's commands, one per command."""
+"""Runs the model gateway that the engine's commands share."""
 
 from __future__ import annotations
 
-import select
 from collections import OrderedDict
+from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
 from maxwell.config.schema import ALL_CORES
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import Withdrawn
 from maxwell.errors import InternalError
-from maxwell.gateway.environment import GATEWAY_VARIABLE
+from maxwell.gateway.environment import gateway_key, job_prefix
+from maxwell.gateway.gateway_process import GatewayProcess
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
@@ -24,11 +25,11 @@ if TYPE_CHECKING:
     from maxwell.gateway.billing_ipc import ServedTransformer
 
 CALLERS_MAX: Final = 1_000
-"""Number of commands whose original environment is remembered."""
+"""Number of exited commands whose original environment is remembered."""
 
 
 class GatewayManager(Subsystem):
-    """Opens, polls and closes each command's model API gateway. Implements `CallContext`.
+    """Polls the gateway process, and adds and removes its commands. Implements `CallContext`.
 
     Args:
         engine: the engine.
@@ -60,18 +61,17 @@ class GatewayManager(Subsystem):
         self.journal = engine.journal
         self.has_budget = has_budget
         self.mode: Mode = mode
+        self.gateway_process = GatewayProcess()
         self._open: dict[int, tuple[ProcessEntry, CallAccount]] = {}
-        """The commands that have an open gateway, by the gateway's file descriptor."""
-        self._waiting: dict[int, None] = {}
-        """Descriptors of the gateways with a waiting call, oldest first."""
-        self._callers: OrderedDict[str, Mapping[str, str]] = OrderedDict()
-        """The original environment of each command, by the address of its gateway."""
-        self._epoll = select.epoll()
+        """The commands that use the gateway, by their number in it."""
+        self._callers: dict[str, Mapping[str, str]] = {}
+        """The original environment of each command, by the prefix of its gateway keys."""
+        self._exited_callers: OrderedDict[str, None] = OrderedDict()
 
     @property
     def poll_fd(self) -> int:
-        """Readable when a gateway has sent a message."""
-        return self._epoll.fileno()
+        """Readable when the gateway has sent a message or must be started."""
+        return self.gateway_process.fileno()
 
     def transformers_of(self, entry: ProcessEntry) -> dict[str, Path]:
         """Returns the store directories of the transformers that a command names."""
@@ -79,7 +79,7 @@ class GatewayManager(Subsystem):
         return {name: path for name, path in found.items() if path is not None}
 
     def start(self, entry: ProcessEntry, environ: Mapping[str, str]) -> dict[str, str]:
-        """Opens a gateway and returns the command's environment.
+        """Adds a command to the gateway and returns its environment.
 
         Raises:
             ConfigError: the command has a limit that could not be enforced.
@@ -97,32 +97,23 @@ class GatewayManager(Subsystem):
                 transformers = served.with_node_limit(transformers, self._worker_slots, cells)
         changed = open_calls(self, entry, environ, transformers)
         if entry.calls is not None:
-            descriptor = entry.calls.gateway.fileno()
-            self._open[descriptor] = entry, entry.calls
-            self._epoll.register(descriptor, select.EPOLLIN)
-            self._callers[changed[GATEWAY_VARIABLE]] = environ
-            while len(self._callers) > CALLERS_MAX:
-                self._callers.popitem(last=False)
+            gateway = entry.calls.gateway
+            self._open[gateway.number] = entry, entry.calls
+            if not gateway.is_key_restored:
+                self._callers[job_prefix(gateway.key)] = environ
         return changed
 
     def caller_of(self, environ: Mapping[str, str]) -> Mapping[str, str] | None:
         """Returns a command's environment as it was before being rewritten to use the gateway.
 
         `environ` is the rewritten environment. A job that the command submits must call the model
-        provider directly, because the command's gateway would bill each call a second time.
+        provider directly, because the gateway would bill each call a second time.
         """
-        return self._callers.get(environ.get(GATEWAY_VARIABLE, ""))
+        return self._callers.get(job_prefix(gateway_key(environ)))
 
     def poll(self) -> None:
-        """Handles the gateways' messages, then retries the calls that were waiting."""
-        ready = [descriptor for descriptor, _ in self._epoll.poll(0)]
-        for descriptor in (*ready, *self._waiting):
-            gateway = self._open[descriptor][1].gateway
-            gateway.poll()
-            if gateway.is_waiting:
-                self._waiting[descriptor] = None
-            else:
-                self._waiting.pop(descriptor, None)
+        """Handles the gateway's messages, then retries the calls that were waiting."""
+        self.gateway_process.poll()
 
     def on_event(self, entry: ProcessEntry, event: CellEvent) -> None:
         """Records the credits that a worker debited from a process's balance for a model call."""
@@ -131,19 +122,22 @@ class GatewayManager(Subsystem):
         entry.calls.energy.withdrawn(event.requested, event.credits)
 
     def before_exit(self, entry: ProcessEntry) -> None:
-        """Closes the gateway of an exiting command."""
-        if entry.calls is not None:
-            descriptor = entry.calls.gateway.fileno()
-            self._epoll.unregister(descriptor)
-            del self._open[descriptor]
-            self._waiting.pop(descriptor, None)
-            entry.calls.close()
+        """Settles the calls of an exiting command and removes it from the gateway."""
+        if entry.calls is None:
+            return
+        gateway = entry.calls.gateway
+        del self._open[gateway.number]
+        entry.calls.close()
+        if not gateway.is_key_restored:
+            self._exited_callers[job_prefix(gateway.key)] = None
+            if len(self._exited_callers) > CALLERS_MAX:
+                del self._callers[self._exited_callers.popitem(last=False)[0]]
 
     def close(self) -> None:
-        """Closes all gateways."""
-        for _, calls in self._open.values():
-            calls.close()
-        self._epoll.close()
+        """Settles the remaining calls and stops the gateway."""
+        with closing(self.gateway_process):
+            for _, calls in self._open.values():
+                calls.close()
 
     # CallContext.
 
@@ -163,9 +157,9 @@ class GatewayManager(Subsystem):
         return self._engine.usage_store
 
     def peers(self, entry: ProcessEntry) -> Iterator[CallAccount]:
-        """Yields the gateways of the other processes that draw on the same account or grant."""
+        """Yields the other processes with calls in flight on the same account or grant."""
         payer = self.ledger.grants.root_account(entry.config.account)
-        for other, calls in self._open.values():
+        for other, calls in filter(None, map(self._open.get, self.gateway_process.busy)):
             if (
                 other is not entry
                 and self.ledger.grants.root_account(other.config.account) == payer

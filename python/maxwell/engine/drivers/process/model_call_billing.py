@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from maxwell.engine.drivers.process.model_call_refusals import Mode, RefusedCall
     from maxwell.executor.confine.bubblewrap_sandbox import GatewayAddress
     from maxwell.gateway.billing_ipc import ServedTransformer
+    from maxwell.gateway.gateway_process import GatewayProcess
     from maxwell.market.ledger import Ledger
     from maxwell.records.model_bill import CallStep, ModelBill
     from maxwell.records.run_metrics import ProcessRecord
@@ -46,6 +47,7 @@ class CallContext(PurseAccess, Protocol):
     ledger: Ledger
     journal: Journal
     mode: Mode
+    gateway_process: GatewayProcess
     has_budget: bool
     """Whether the budget is fixed. Under a power cap, call energy is recorded but not charged."""
 
@@ -65,12 +67,12 @@ class CallContext(PurseAccess, Protocol):
         ...
 
     def peers(self, entry: ProcessEntry) -> Iterable[CallAccount]:
-        """Returns the gateways of the other processes that draw on the same account."""
+        """Returns the other processes that have calls in flight and draw on the same account."""
         ...
 
 
 class ModelCalls(PurseOwner):
-    """Owns one command's model API gateway, bills its calls and enforces its spending limits.
+    """Connects one command to the model gateway, bills its calls and enforces its spending limits.
 
     Args:
         context: provides the ledger, the event log and the command's balance.
@@ -100,6 +102,7 @@ class ModelCalls(PurseOwner):
         self.dollars: Final = CallDollars(ledger, entry)
         self._purse = Purse(None, energy_from=self.energy, cost_from=self.dollars)
         self.gateway: Final = Gateway(
+            context.gateway_process,
             self._purse,
             on_step=self._record,
             has_socket=config.confine,
@@ -130,7 +133,7 @@ class ModelCalls(PurseOwner):
         """Starts the gateway's process early for a command that is expected to make calls."""
         if self._is_expected and now_ns >= GATEWAY_START_DELAY_NS:
             self._is_expected = False
-            self.gateway.launch()
+            self.gateway.process.launch()
 
     # Hooks of the gateway.
 
@@ -140,7 +143,7 @@ class ModelCalls(PurseOwner):
 
     def held_elsewhere(self) -> Amount:
         """Returns how much more a call could reserve if other processes had no calls in flight."""
-        busy = [peer for peer in self._context.peers(self._entry) if peer.gateway.in_flight]
+        busy = list(self._context.peers(self._entry))
         return Amount(
             self.energy.gain(sum(peer.energy.account_held for peer in busy)),
             self.dollars.gain(sum(peer.reserved_microusd for peer in busy)),
@@ -311,6 +314,9 @@ def open_calls(
                 hint="set a key such as OPENAI_API_KEY or ANTHROPIC_API_KEY, or set "
                 "OLLAMA_HOST=127.0.0.1 for a local Ollama server",
             )
+    except OSError:
+        calls.gateway.close()
+        raise
     except ConfigError as error:
         calls.gateway.close()
         if config.has_lifetime_limit or config.model_servers or transformers:

@@ -1,4 +1,4 @@
-"""Starts, reuses and kills the worker processes that run a gateway's transformers.
+"""Starts, reuses and kills the worker processes that run a job's transformers.
 
 A worker runs one call at a time, so its CPU time is exactly that call's cost. Killing it is the
 only way to interrupt a proof, and does not affect other calls.
@@ -44,7 +44,7 @@ CALLS_MAX: Final = 128
 IDLE_TIMEOUT_S: Final = 60.0
 """Idle workers pay no rent, so they do not keep their memory for long."""
 _IDLE_CHECK_S: Final = 0.25
-"""How often an idle worker checks whether another gateway needs its slot."""
+"""How often an idle worker checks whether another job needs its slot."""
 _READ_BYTES: Final = 1 << 18
 
 

@@ -1,8 +1,8 @@
-"""Limits the number of transformer workers across all the gateways of a node.
+"""Limits the number of transformer workers across all the jobs of a node.
 
-Each command has its own gateway process, so the limit uses `flock` on files in a shared directory.
+Workers can outlive a gateway that crashes, so the limit uses `flock` on files in one directory.
 A worker inherits the lock on one slot file, which the kernel releases when the worker exits. The
-gateway that is next in line locks the queue file, which tells the others to evict idle workers.
+job that is next in line locks the queue file, which tells the others to evict idle workers.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ async def acquire_slot(model: ServedTransformer) -> int | None:
 
 
 def is_slot_wanted(model: ServedTransformer) -> bool:
-    """Returns whether any gateway is waiting for a slot."""
+    """Returns whether any job is waiting for a slot."""
     if not model.slots_directory:
         return False
     try:

@@ -1,0 +1,155 @@
+"""Accepts client connections and bounds their number, for each job and before authentication."""
+
+from __future__ import annotations
+
+import asyncio
+import resource
+from typing import TYPE_CHECKING, Final
+
+from aiohttp import web
+
+from maxwell.gateway.error_responses import Refusal
+
+if TYPE_CHECKING:
+    import socket
+    from collections.abc import Awaitable, Callable
+
+JOB_CONNECTIONS_MAX: Final = 1_024
+"""The official SDKs open at most 1,000 connections."""
+ANONYMOUS_CONNECTIONS_MAX: Final = 512
+"""TCP connections that have not sent a valid key. A new one replaces the oldest."""
+_DESCRIPTORS_DIVISOR: Final = 8
+"""A call uses up to three descriptors, so one job cannot take half of the process's limit."""
+_ACCEPTS_MAX: Final = 16
+"""Connections accepted from one listener before other work gets a turn."""
+_ACCEPT_RETRY_S: Final = 0.1
+_READ_BUFFER_BYTES: Final = 1 << 16
+
+
+class Connection(web.RequestHandler):
+    """A client's connection, which counts against the limit of one group."""
+
+    def __init__(self, server: web.Server, group: ConnectionGroup) -> None:
+        super().__init__(
+            server,
+            loop=asyncio.get_running_loop(),
+            access_log=None,  # pyright: ignore[reportArgumentType] - None disables the log
+            read_bufsize=_READ_BUFFER_BYTES,
+        )
+        self.group = group
+        self._stream: asyncio.Transport | None = None
+        self._is_aborted = False
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        # aiohttp forgets a transport that it has closed, although unsent data keeps it open.
+        self._stream = self.transport
+        if self._is_aborted:
+            self.abort()
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        self._stream = None
+        self.group.discard(self)
+        super().connection_lost(exc)
+
+    def abort(self) -> None:
+        """Closes the connection and discards unsent data."""
+        self._is_aborted = True
+        self.group.discard(self)
+        if self._stream is not None:
+            self._stream.abort()
+
+
+class ConnectionGroup:
+    """The connections of one job, or the anonymous ones."""
+
+    def __init__(self, *, is_anonymous: bool = False) -> None:
+        descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        wanted = ANONYMOUS_CONNECTIONS_MAX if is_anonymous else JOB_CONNECTIONS_MAX
+        self.limit = min(wanted, descriptors // _DESCRIPTORS_DIVISOR)
+        self._is_anonymous = is_anonymous
+        self._members: dict[Connection, None] = {}
+        self._listener: socket.socket | None = None
+        self._server: web.Server | None = None
+        self._is_accepting = False
+        self._opening: dict[asyncio.Task[None], None] = {}
+
+    def listen(
+        self,
+        listener: socket.socket,
+        handler: Callable[[web.BaseRequest], Awaitable[web.StreamResponse]],
+    ) -> None:
+        """Takes over a listener and adds its connections to the group."""
+        listener.setblocking(False)
+        self._listener, self._server = listener, web.Server(handler)
+        self._resume()
+
+    def adopt(self, connection: Connection) -> None:
+        """Moves a connection into the group.
+
+        Raises:
+            Refusal: the group is full.
+        """
+        if connection.group is self or connection.transport is None:
+            return
+        if len(self._members) >= self.limit:
+            raise Refusal("busy", f"too many connections to the gateway (maximum {self.limit:,})")
+        connection.group.discard(connection)
+        connection.group = self
+        self._members[connection] = None
+
+    def discard(self, connection: Connection) -> None:
+        """Removes a connection from the group."""
+        self._members.pop(connection, None)
+        self._resume()
+
+    def close(self) -> None:
+        """Closes the listener and aborts the connections."""
+        self._pause()
+        if self._listener is not None:
+            self._listener.close()
+            self._listener = self._server = None
+        for connection in list(self._members):
+            connection.abort()
+
+    def _resume(self) -> None:
+        if self._listener is not None and not self._is_accepting:
+            self._is_accepting = True
+            asyncio.get_running_loop().add_reader(self._listener, self._accept)
+
+    def _pause(self) -> None:
+        if self._listener is not None and self._is_accepting:
+            self._is_accepting = False
+            asyncio.get_running_loop().remove_reader(self._listener)
+
+    def _accept(self) -> None:
+        assert self._listener is not None
+        assert self._server is not None
+        for _ in range(_ACCEPTS_MAX):
+            is_full = len(self._members) >= self.limit
+            if is_full and not self._is_anonymous:
+                self._pause()
+                return
+            try:
+                client, _ = self._listener.accept()
+            except (BlockingIOError, ConnectionAbortedError):
+                return
+            except OSError:  # Out of descriptors or memory.
+                self._pause()
+                asyncio.get_running_loop().call_later(_ACCEPT_RETRY_S, self._resume)
+                return
+            if is_full:
+                next(iter(self._members)).abort()
+            connection = Connection(self._server, self)
+            self._members[connection] = None
+            task = asyncio.create_task(_open(connection, client))
+            self._opening[task] = None
+            task.add_done_callback(self._opening.pop)
+
+
+async def _open(connection: Connection, client: socket.socket) -> None:
+    try:
+        await asyncio.get_running_loop().connect_accepted_socket(lambda: connection, client)
+    except OSError:
+        connection.abort()
+        client.close()

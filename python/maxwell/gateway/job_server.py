@@ -1,0 +1,246 @@
+"""Dispatches one job's requests, and holds all of the gateway's state for that job."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import nullcontext
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Final
+
+import aiohttp
+from aiohttp import web
+
+from maxwell.gateway.azure_deployments import identify_deployment
+from maxwell.gateway.connections import ConnectionGroup
+from maxwell.gateway.environment import job_prefix
+from maxwell.gateway.error_responses import Refusal
+from maxwell.gateway.free_calls import forward_free
+from maxwell.gateway.http_helpers import read_request, refusal_response, request_object
+from maxwell.gateway.job_limits import JobLimits, parse_fairly
+from maxwell.gateway.json_values import Json, as_text
+from maxwell.gateway.model_rate_lookup import Tariff
+from maxwell.gateway.model_request import parse_request
+from maxwell.gateway.model_servers.metered_call import ModelServerCall
+from maxwell.gateway.paid_call_lifecycle import Call
+from maxwell.gateway.providers import OPENAI, PROVIDERS
+from maxwell.gateway.published_rates import NAME_LENGTH_MAX
+from maxwell.gateway.routes import SERVED, Route, find_route
+from maxwell.gateway.sub_budgets import PATH, SubBudgets
+from maxwell.gateway.upstream import Upstream
+from maxwell.records.model_bill import REGISTERED_PROVIDER, CallRecord
+
+if TYPE_CHECKING:
+    import ssl
+    from collections.abc import Callable
+
+    from maxwell.gateway.billing_ipc import Account, Setup
+    from maxwell.gateway.budget_client import BudgetClient
+    from maxwell.gateway.model_servers.transformers.service import TransformerService
+
+_REASON_LENGTH_MAX: Final = 500
+_CONNECT_TIMEOUT_S: Final = 30.0
+_KEEPALIVE_S: Final = 4.0
+"""Idle timeout for upstream connections. Many servers close them after 5 s, and a call that races
+with the close has unknown usage.
+"""
+
+
+class JobServer:
+    """Handles the model API requests of one job's clients.
+
+    The parts that need more than `setup` are built during the job's first request, so a setting
+    that they cannot use fails only that job's requests.
+
+    Args:
+        tls: returns the context that verifies providers' certificates.
+    """
+
+    def __init__(
+        self, setup: Setup, budget_client: BudgetClient, tls: Callable[[], ssl.SSLContext]
+    ) -> None:
+        self._setup = setup
+        self._budget_client = budget_client
+        self._tls = tls
+        self._sub_budgets = SubBudgets(setup, budget_client)
+        self._limits = JobLimits()
+        self._session: aiohttp.ClientSession | None = None
+        self._transformers: TransformerService | None = None
+        self._tasks: dict[asyncio.Task[object], None] = {}
+        self.key_prefix = job_prefix(setup.key)
+        self.connections = ConnectionGroup()
+
+    def accepts(self, key: str) -> bool:
+        """Returns whether a key is the job's, or that of one of its sub-budgets."""
+        return self._sub_budgets.find(key) is not None
+
+    async def handle(self, request: web.BaseRequest, route: Route, key: str) -> web.StreamResponse:
+        """Serves a request and converts rejections to provider-style error responses."""
+        task = asyncio.current_task()
+        assert task is not None
+        if not (self._setup.is_confined or route.api or route.is_free):
+            route = find_route(request.method, request.path, is_confined=False)
+        self._tasks[task] = None
+        try:
+            # A call outlives its connection if the client disconnects.
+            if len(self._tasks) > (limit := self.connections.limit):
+                raise Refusal("busy", f"too many calls are in progress (maximum {limit:,})")
+            await self._limits.admit(task)
+            return await self._dispatch(request, route, key)
+        except Refusal as refusal:
+            return refusal_response(refusal, route.protocol)
+        finally:
+            del self._tasks[task]
+
+    async def close(self) -> None:
+        """Cancels in-flight requests, waits for their reservations to settle and disconnects."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        self.connections.close()
+        if self._transformers is not None:
+            self._transformers.close()
+        self._budget_client.close()
+        if self._session is not None:
+            await self._session.close()
+
+    @cached_property
+    def _tariff(self) -> Tariff:
+        return Tariff(self._setup.own, self._setup.tariff_file)
+
+    @cached_property
+    def _upstreams(self) -> dict[str, Upstream]:
+        return {
+            name: Upstream(name, provider, self._open_session(), self._tariff)
+            for name, provider in self._setup.providers.items()
+        }
+
+    def _open_session(self) -> aiohttp.ClientSession:
+        """Returns the job's own pool of connections to its providers."""
+        if self._session is None:
+            timeout = aiohttp.ClientTimeout(
+                total=None, sock_connect=_CONNECT_TIMEOUT_S, sock_read=self._setup.read_timeout_s
+            )
+            # Loading the system's certificates is slow, and local model servers need none.
+            addresses = (one.address.lower() for one in self._setup.providers.values())
+            tls = self._tls() if any(url.startswith("https:") for url in addresses) else True
+            connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=_KEEPALIVE_S, ssl=tls)
+            self._session = aiohttp.ClientSession(
+                connector=connector, timeout=timeout, cookie_jar=aiohttp.DummyCookieJar()
+            )
+        return self._session
+
+    def _open_transformers(self) -> TransformerService:
+        from maxwell.gateway.model_servers.transformers.service import TransformerService
+
+        session, openai = self._open_session(), self._upstreams.get(OPENAI)
+        return TransformerService(self._setup, self._budget_client, session, self._tariff, openai)
+
+    async def _dispatch(
+        self, request: web.BaseRequest, route: Route, key: str
+    ) -> web.StreamResponse:
+        account = self._sub_budgets.find(key)
+        if account is None:
+            raise invalid_key()  # The sub-budget was released while the request waited.
+        if self._setup.transformers and self._transformers is None:
+            self._transformers = self._open_transformers()
+        if request.path == PATH and request.method == "POST":
+            return web.json_response(
+                await self._sub_budgets.split(key, await read_request(request))
+            )
+        if request.path == PATH and request.method == "DELETE":
+            self._sub_budgets.join(key)
+            return web.Response(status=204)
+        if self._transformers is not None:
+            response = await self._transformers.describe(request, route)
+            if response is not None:
+                return response
+        if route.is_free:
+            return await forward_free(request, route._replace(key=key), self._upstream(route))
+        body: Json = {}
+        try:
+            data = await read_request(request)
+            body = await parse_fairly(data, lambda: request_object(data))
+            return await self._call(request, route, data, body, account)
+        except Refusal as refusal:
+            # Budget denials and provider failures are already recorded.
+            if not (refusal.is_recorded or refusal.kind == "purse" or refusal.may_retry):
+                await self._record_rejection(route, body, refusal)
+            raise
+
+    async def _call(
+        self, request: web.BaseRequest, route: Route, data: bytes, body: Json, account: Account
+    ) -> web.StreamResponse:
+        if route.api is None and self._registered_model(route, body) is None:
+            endpoint = f"{request.method} {route.path[:200]}"
+            raise Refusal("unknown", f"{endpoint} is not served by Maxwell's gateway: {SERVED}")
+        if self._transformers is not None:
+            response = await self._transformers.call(request, route, body, len(data), account.purse)
+            if response is not None:
+                return response
+        assert route.api is not None, "BUG: a registered model's request was not handled"
+        upstream = self._upstream(route)
+        parsed = await parse_fairly(
+            data, partial(parse_request, route.api, data, route.model, body)
+        )
+        if upstream.has_deployments and any(account.requires):
+            error = await identify_deployment(
+                request, route, parsed.model, upstream, self._budget_client, account.purse
+            )
+            if error is not None:
+                return error
+        for model in parsed.models:
+            terms, writes = upstream.terms(model), not parsed.is_batch
+            self._tariff.check(
+                terms,
+                model,
+                upstream.name,
+                account.requires,
+                writes=writes,
+                address=upstream.address,
+            )
+        call_type = Call if upstream.core_power_mw is None else ModelServerCall
+        # A stored conversation must not grow between a call's reservation and its response.
+        async with upstream.lock(parsed.conversation) if parsed.conversation else nullcontext():
+            return await call_type(request, route, parsed, upstream, self._budget_client).run(
+                account.purse
+            )
+
+    def _upstream(self, route: Route) -> Upstream:
+        if route.provider not in self._upstreams:
+            spec = PROVIDERS[route.provider]
+            variable = spec.keys[0] if spec.address else next(iter(spec.addresses))
+            raise Refusal(
+                "key", f"Maxwell was started without {variable}: set it before `maxwell run`"
+            )
+        return self._upstreams[route.provider]
+
+    def _registered_model(self, route: Route, body: Json) -> str | None:
+        return None if self._transformers is None else self._transformers.served_name(route, body)
+
+    async def _record_rejection(self, route: Route, body: Json, refusal: Refusal) -> None:
+        """Records on the bill a request that was rejected before funds were reserved."""
+        model = route.model or as_text(body.get("model")) or route.path
+        provider = route.provider or "unknown"
+        if (registered := self._registered_model(route, body)) is not None:
+            provider, model = REGISTERED_PROVIDER, registered
+        await self._budget_client.refused(
+            CallRecord(
+                provider=provider,
+                model=_printable(model[:NAME_LENGTH_MAX]),
+                refused=True,
+                reason=_printable(refusal.message[:_REASON_LENGTH_MAX]),
+            )
+        )
+
+
+def _printable(text: str) -> str:
+    return "".join(char if char.isprintable() else "?" for char in text)
+
+
+def invalid_key() -> Refusal:
+    """Builds the error for a request whose key is unknown."""
+    return Refusal(
+        "key",
+        "invalid API key for this run's Maxwell gateway; use the key from the "
+        "program's environment, such as OPENAI_API_KEY",
+    )

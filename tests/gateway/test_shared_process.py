@@ -1,0 +1,239 @@
+"""Jobs that share a gateway process cannot use, stall or end each other's calls."""
+
+from __future__ import annotations
+
+import gc
+import json
+import os
+import signal
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from http.client import HTTPConnection
+
+import httpx2
+import pytest
+
+from maxwell.errors import ConfigError
+from maxwell.gateway import connections, handle, http_helpers, job_limits
+from maxwell.gateway.budget import Purse
+from maxwell.gateway.gateway_process import GatewayProcess
+from maxwell.gateway.job_server import JobServer
+from maxwell.records.energy_cost_pair import NOTHING
+from maxwell.util.fdio import wait_readable
+from support.program import HANG_S, await_true
+
+from .conftest import ThreadProcess
+from .provider import serving
+from .test_clients import CHAT_MICROUSD, MINI, user_messages
+
+CHAT = "/openai/v1/chat/completions"
+BODY = {"model": MINI, "messages": user_messages("?"), "max_tokens": 1_000}
+HELD = BODY | {"messages": user_messages("hold")}
+
+
+class Engine:
+    """Polls a gateway process in the test's thread, while clients run in another."""
+
+    def __init__(self, process, provider, stack):
+        self.process, self.provider, self.stack = process, provider, stack
+
+    def job(self, environ=None, **options):
+        purse = Purse(None, 500_000)
+        job = self.stack.enter_context(closing(handle.Gateway(self.process, purse, **options)))
+        job.purse = purse
+        job.start(self.provider.environ | (environ or {}))
+        return job
+
+    def until(self, condition):
+        def poll():
+            wait_readable(self.process, timeout_s=0.005)
+            self.process.poll()
+            return condition()
+
+        await_true("the condition holds", poll)
+
+    def run(self, function):
+        with ThreadPoolExecutor(1) as pool:
+            future = pool.submit(function)
+            self.until(future.done)
+        self.process.poll()
+        return future.result()
+
+    def post(self, key, path=CHAT, body=BODY, *, through=None):
+        transport = httpx2.HTTPTransport(uds=through and str(through.socket_path), verify=False)
+        url, headers = f"http://127.0.0.1:{self.process.port}{path}", {"x-api-key": key}
+        with httpx2.Client(transport=transport, headers=headers, timeout=HANG_S) as client:
+            return self.run(lambda: client.post(url, json=body))
+
+    def connect(self):
+        connection = HTTPConnection("127.0.0.1", self.process.port, timeout=HANG_S)
+        connection.connect()
+        return self.stack.enter_context(closing(connection))
+
+    def hold(self, job):
+        """Starts a call that the provider does not answer until it is released."""
+        count, connection = len(self.provider.seen), self.connect()
+        connection.request("POST", CHAT, json.dumps(HELD), {"x-api-key": job.key})
+        self.until(lambda: len(self.provider.seen) > count)
+        return connection
+
+
+@contextmanager
+def running(process, provider):
+    with closing(process), ExitStack() as stack:
+        yield Engine(process, provider, stack)
+
+
+@pytest.fixture
+def engine(provider):
+    with running(ThreadProcess(), provider) as started:
+        yield started
+
+
+def costs(job):
+    return [(bill.calls, bill.cost_microusd) for bill in job.bill()]
+
+
+def test_key_selects_provider_credentials_tariff_and_budget(engine, provider, tmp_path):
+    tariff = tmp_path / "tariff.toml"
+    tariff.write_text(f'"{MINI}" = {{ input = "0 USD", output = "0 USD" }}')
+    first = engine.job({"OPENAI_API_KEY": "first"})
+    assert engine.post(first.key).status_code == 200
+    with serving() as other:
+        own = {"OPENAI_API_KEY": "second", "MAXWELL_TARIFF": str(tariff)}
+        second = engine.job(other.environ | own)
+        assert second.port == first.port
+        for job in (second, first):
+            assert engine.post(job.key).status_code == 200
+    assert [seen.headers["Authorization"] for seen in provider.seen] == ["Bearer first"] * 2
+    assert [seen.headers["Authorization"] for seen in other.seen] == ["Bearer second"]
+    assert (costs(first), costs(second)) == ([(2, 2 * CHAT_MICROUSD)], [(1, 0)])
+
+
+def test_socket_accepts_only_its_jobs_keys(engine):
+    first, second = engine.job(), engine.job()
+    part = engine.post(first.key, "/parts", {}).json()["OPENAI_API_KEY"]
+    for key in (first.key, part):
+        assert engine.post(key, through=second).status_code == 401
+        assert engine.post(key, through=first).status_code == 200
+    assert engine.post(first.key[:-1] + "x").status_code == 401
+    assert (costs(first), costs(second)) == ([(2, 2 * CHAT_MICROUSD)], [])
+
+
+def test_restored_key_does_not_take_over_another_job(engine):
+    original = engine.job()
+    copy = engine.job(key=original.key)
+    assert engine.post(copy.key, through=copy).status_code == 200
+    assert (costs(original), costs(copy)) == ([], [(1, CHAT_MICROUSD)])
+    assert engine.post(original.key).status_code == 200
+    copy.close()
+    assert engine.post(original.key).status_code == 200
+    assert costs(original) == [(2, 2 * CHAT_MICROUSD)]
+
+
+def test_closing_a_job_ends_only_its_calls_and_frees_its_state(engine, provider):
+    ending, staying = engine.job(), engine.job()
+    _, waiting = engine.hold(ending), engine.hold(staying)
+    assert engine.process.busy == {ending.number, staying.number}
+    (bill,) = ending.close()
+    assert (bill.calls, bill.reserve_charged, ending.purse.reserved) == (1, 1, NOTHING)
+    assert engine.process.busy == {staying.number}
+    provider.released.set()
+    assert engine.run(waiting.getresponse).status == 200
+    assert costs(staying) == [(1, CHAT_MICROUSD)]
+    assert engine.post(ending.key).status_code == 401
+    gc.collect()
+    held = {server.key_prefix for server in gc.get_objects() if type(server) is JobServer}
+    assert [job.key.startswith(tuple(held)) for job in (ending, staying)] == [False, True]
+
+
+def test_connection_limit_applies_to_one_job(engine, provider, monkeypatch):
+    monkeypatch.setattr(connections, "JOB_CONNECTIONS_MAX", 2)
+    flooding, other = engine.job(), engine.job()
+    for _ in range(2):
+        engine.hold(flooding)
+    assert engine.post(flooding.key).status_code == 429
+    assert engine.post(other.key).status_code == 200
+
+
+def test_silent_and_malformed_connections_do_not_keep_jobs_out(engine, monkeypatch):
+    monkeypatch.setattr(connections, "ANONYMOUS_CONNECTIONS_MAX", 4)
+    job = engine.job()
+    oldest, *_, malformed = (engine.connect().sock for _ in range(8))
+    malformed.sendall(b"\x00\xff nonsense\r\n\r\n")
+    assert b" 400 " in engine.run(lambda: malformed.recv(100))
+    assert engine.post(job.key).status_code == 200
+    assert oldest.recv(1) == b""
+
+
+def test_buffer_limit_applies_to_one_job(engine, provider, monkeypatch):
+    monkeypatch.setattr(job_limits, "REQUEST_BYTES_MAX", len(json.dumps(HELD)) + 10)
+    full, other = engine.job(), engine.job()
+    waiting = engine.hold(full)
+    assert engine.post(full.key).status_code == 429
+    assert engine.post(other.key).status_code == 200
+    provider.released.set()
+    assert engine.run(waiting.getresponse).status == 200
+    assert engine.post(full.key).status_code == 200
+
+
+def test_large_request_is_served_unless_it_has_too_many_values(engine, monkeypatch):
+    monkeypatch.setattr(http_helpers, "_REQUEST_COMPLEXITY_MAX", 1_000)
+    job = engine.job()
+    large = BODY | {"messages": user_messages("x" * 300_000)}
+    assert engine.post(job.key, body=large).status_code == 200
+    assert engine.post(job.key, body=large | {"padding": [[]] * 200}).status_code == 413
+
+
+def test_unusable_settings_fail_only_their_job(engine):
+    job = engine.job()
+    with pytest.raises(ConfigError, match="UTF-8"):
+        engine.job({"OPENAI_BASE_URL": "http://127.0.0.1/\udcff"})
+    broken = engine.job({"OPENAI_BASE_URL": "http://[unclosed/v1"})
+    assert engine.post(broken.key).status_code == 500
+    assert engine.post(job.key).status_code == 200
+
+
+def test_spawning_is_retried_after_a_temporary_failure(engine, monkeypatch):
+    def fail(_):
+        raise BlockingIOError
+
+    monkeypatch.setattr("maxwell.gateway.gateway_process._RETRY_S", 0)
+    job = engine.job()
+    with monkeypatch.context() as patch:
+        patch.setattr(engine.process, "_spawn", fail)
+        engine.process.launch()
+    assert job.failure is not None
+    assert engine.post(job.key).status_code == 200
+    assert job.failure is None
+
+
+def test_jobs_survive_a_stopped_and_a_killed_process(provider, monkeypatch):
+    with running(GatewayProcess(), provider) as engine:
+        first, second, ending = engine.job(), engine.job(), engine.job()
+        part = engine.post(first.key, "/parts", {"spend_max": "0.01 USD"}).json()["OPENAI_API_KEY"]
+        for job in (first, second, ending):
+            engine.hold(job)
+        reserved = second.purse.reserved.cost_microusd
+        pid = engine.process.pid
+        os.kill(pid, signal.SIGSTOP)
+        # These settings exceed the control socket's buffer.
+        padding = {"OPENAI_CUSTOM_HEADERS": "X-Padding: " + "x" * 8_000}
+        for _ in range(64):
+            engine.job(padding).close()
+        late = engine.job()
+        with monkeypatch.context() as patch:
+            patch.setattr(handle, "_CLOSE_S_MAX", 0.01)
+            ending.close()
+        assert (costs(ending), second.in_flight) == ([(1, reserved)], 1)
+
+        os.kill(pid, signal.SIGKILL)
+        engine.until(lambda: not engine.process.busy)
+        assert costs(first) == costs(second) == [(1, reserved)]
+        assert engine.post(part).status_code == 200
+        assert engine.post(second.key, through=second).status_code == 200
+        assert engine.post(late.key, through=late).status_code == 200
+        assert engine.process.pid != pid
+    for job in (first, second):
+        assert costs(job) == [(2, reserved + CHAT_MICROUSD)]
+        assert (job.purse.cost.spent, job.purse.reserved) == (reserved + CHAT_MICROUSD, NOTHING)
