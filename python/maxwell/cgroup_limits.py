@@ -1,4 +1,4 @@
-"""Reads the current process's cgroup memory and CPU limits (v1 and v2).
+"""Reads the current process's cgroup memory, CPU and process limits (v1 and v2).
 
 A limit applies to all descendant cgroups. In a container, the mounted hierarchy may be rooted at
 the container's cgroup while `/proc/self/cgroup` gives a path from the host's root. That path then
@@ -7,7 +7,9 @@ does not exist, and the mount root is the process's cgroup.
 
 from __future__ import annotations
 
+import os
 from fractions import Fraction
+from functools import cache
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -46,6 +48,18 @@ def group_limits(host: HostPaths | None = None) -> GroupLimits:
         if len(quota) == 2 and min(quota) > 0:
             cores.append(Fraction(*quota))
     return GroupLimits(memory_bytes=min(memory, default=None), cores=min(cores, default=None))
+
+
+def task_limits() -> Iterator[tuple[int, int]]:
+    """Yields the task count and the limit of each of this process's cgroups that has a limit."""
+    for directory in _task_cgroups():
+        if values := _read_integers(directory / "pids.max", directory / "pids.current"):
+            yield values[1], values[0]
+
+
+@cache
+def _task_cgroups() -> list[Path]:
+    return [path for path in _cgroup_directories(HostPaths()) if os.path.exists(path / "pids.max")]
 
 
 def _cgroup_directories(host: HostPaths) -> Iterator[Path]:

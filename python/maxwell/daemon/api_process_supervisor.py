@@ -8,6 +8,7 @@ import subprocess
 import sys
 import threading
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
@@ -132,10 +133,11 @@ class ApiProcess:
         processes = list(processes)
         digests = self.uploads.digests_of(processes)
         directories = WorkDirectories(self._state.path / WORK_DIRECTORIES_DIR)
-        # Deleting large files would block the engine loop.
-        threading.Thread(target=self.uploads.sweep, args=(digests,)).start()
         in_use = {process.directory_id for process in processes}
-        threading.Thread(target=directories.sweep, args=(in_use,)).start()
+        # Deleting large files would block the engine loop.
+        with suppress(RuntimeError):  # At the process limit, the next sweep does the work.
+            threading.Thread(target=self.uploads.sweep, args=(digests,)).start()
+            threading.Thread(target=directories.sweep, args=(in_use,)).start()
 
     def flush(self) -> None:
         """Sends queued messages to the API process."""

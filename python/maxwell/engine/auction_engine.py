@@ -30,6 +30,7 @@ from maxwell.engine.placement import Placement
 from maxwell.engine.subsystems.batch_queue import BatchQueue
 from maxwell.engine.subsystems.bid_weighting import BidWeighting
 from maxwell.engine.subsystems.credit_distribution import IncomeSubsystem
+from maxwell.engine.subsystems.host_limits import HostLimits
 from maxwell.engine.subsystems.model_sets import ModelSets
 from maxwell.engine.subsystems.outbound_http import OutboundSubsystem
 from maxwell.engine.subsystems.output_and_payouts import ResultSubsystem
@@ -142,6 +143,7 @@ class AuctionEngine(Engine):
         self._guest_api: GuestListener | None = None
         self._checkpoints = None if recovered is None else recovered.checkpoints
         self.vms: VmDriver | None = None
+        self._limits = HostLimits(self)
         command_drivers = self._open_command_drivers(stack)
         wasm = WasmDriver(
             self,
@@ -172,6 +174,7 @@ class AuctionEngine(Engine):
             self,
             self.processes,
             self.cell_pool,
+            limits=self._limits,
             config=config,
             horizon_uj=fleet.horizon_default_uj if self._is_run else None,
             shared_dir=self._workdir.shared,
@@ -189,6 +192,7 @@ class AuctionEngine(Engine):
         )
         self._register(
             self.thermal,
+            self._limits,
             self.placement,
             EjectionMonitor(self, self.cell_pool),
             PauseReserves(self),
@@ -327,6 +331,7 @@ class AuctionEngine(Engine):
             inputs=self.inputs,
             calls=self.model_calls,
             reports=self._result_sockets,
+            limits=self._limits,
             record_prefix=records,
         )
         stack.callback(commands.close)
@@ -341,6 +346,7 @@ class AuctionEngine(Engine):
                 inputs=self.inputs,
                 calls=self.model_calls,
                 reports=self._result_sockets,
+                limits=self._limits,
                 record_prefix=records,
                 checkpoints=self._checkpoint_directory,
             )

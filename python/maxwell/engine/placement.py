@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from typing import TYPE_CHECKING
 
 from maxwell.config.schema import ALL_CORES, HORIZON_DIVISOR
@@ -9,6 +10,7 @@ from maxwell.engine.core.process_state import CELLS_LOST, MOVED, ExitStatus
 from maxwell.engine.core.spending_limits import energy_exhausted
 from maxwell.engine.core.subsystem_interface import Subsystem
 from maxwell.engine.core.worker_protocol import Revoked, Started
+from maxwell.engine.subsystems.host_limits import cell_descriptors
 from maxwell.errors import InsufficientEnergy, InternalError
 from maxwell.grants.job_names import unqualified_name
 
@@ -23,6 +25,7 @@ if TYPE_CHECKING:
     from maxwell.engine.core.process_table import ProcessTable
     from maxwell.engine.core.subsystem_interface import EngineContext
     from maxwell.engine.core.worker_protocol import CellEvent, Message
+    from maxwell.engine.subsystems.host_limits import HostLimits
 
 
 class Placement(Subsystem):
@@ -31,6 +34,9 @@ class Placement(Subsystem):
     `horizon_uj` is the default bidding horizon: the amount of energy over which automatic bids
     spread a process's balance. If it is None, each process uses a quarter of its own funds.
     `shared_dir` holds the state files of multi-core commands.
+
+    Attributes:
+        is_draining: whether the node is shutting down, so that waiting processes stay pending.
     """
 
     event_types = (Started, Revoked)
@@ -41,6 +47,7 @@ class Placement(Subsystem):
         processes: ProcessTable,
         cells: CellPool,
         *,
+        limits: HostLimits,
         config: NodeConfig,
         horizon_uj: int | None,
         shared_dir: Path,
@@ -54,6 +61,14 @@ class Placement(Subsystem):
         self._shared_dir = shared_dir
         self._cells_of: dict[int, tuple[Cell, ...]] = {}
         self._placed = [0] * config.cells
+        self._limits = limits
+        self._waiting: dict[bool, OrderedDict[int, ProcessEntry]] = {
+            has_tasks: OrderedDict() for has_tasks in (False, True)
+        }
+        """The modules and the commands that wait at one of the host's limits, oldest first."""
+        self._has_exits = False
+        self._reported_shortages: set[str] = set()
+        self.is_draining = False
 
     def kill(self, name: str, status: ExitStatus) -> None:
         """Queues a kill request for the end of the current 100 ms accounting period."""
@@ -62,13 +77,58 @@ class Placement(Subsystem):
     def on_epoch(self) -> None:
         """Applies pending kill requests and starts the processes that are due."""
         self.apply_kills()
+        self._place_waiting()
+        self._report_shortages()
         now_ns = self._engine.clock.elapsed_ns
         for entry in list(self._processes.current.values()):
             if entry.placed:
                 continue
             entry.seen_ns = now_ns
-            if entry.config.start_after_ns <= now_ns and not entry.is_queued:
+            if entry.config.start_after_ns <= now_ns and not (entry.is_queued or entry.shortage):
                 self.place(entry)
+
+    def poll(self) -> None:
+        """Starts waiting processes in place of those that have exited."""
+        if self._has_exits:
+            self._place_waiting()
+
+    def _place_waiting(self) -> None:
+        self._has_exits = False
+        for queue in self._waiting.values():
+            while queue and not self.is_draining:
+                entry = next(iter(queue.values()))
+                if entry.exit_status is None:
+                    self.place(entry)
+                if entry.exit_status is None and entry.number in queue:
+                    break
+                queue.pop(entry.number, None)
+
+    def _report_shortages(self) -> None:
+        """Warns once about each limit that processes wait for."""
+        for queue in self._waiting.values():
+            if queue and self._limits.is_settled:
+                shortage = next(iter(queue.values())).shortage
+                if shortage not in self._reported_shortages:
+                    self._reported_shortages.add(shortage)
+                    self._engine.warn(f"jobs had to wait for others to exit, because of {shortage}")
+
+    def _cells_with_room(self, entry: ProcessEntry, cells: list[Cell], cores: int) -> list[Cell]:
+        """Returns the cells that a process fits on. If it has to wait, queues it and returns []."""
+        if not cell_descriptors(entry):
+            return cells
+        queue = self._waiting[entry.capabilities.tasks > 0]
+        first = next(iter(queue.values()), entry)
+        shortage = self._limits.shortage(entry) if first is entry else first.shortage
+        if not shortage:
+            shortages = [self._limits.cell_shortage(entry, cell) for cell in cells]
+            cells = [cell for cell, text in zip(cells, shortages, strict=True) if not text]
+            shortage = max(shortages) if len(cells) < cores else ""
+        entry.shortage = shortage
+        if shortage:
+            queue[entry.number] = entry
+            return []
+        queue.pop(entry.number, None)
+        return cells
 
     def apply_kills(self) -> None:
         """Applies pending kill requests, deferring those for migrating processes."""
@@ -86,7 +146,7 @@ class Placement(Subsystem):
         self._kills = deferred
 
     def place(self, entry: ProcessEntry) -> None:
-        """Starts a process on the least loaded cells, if its account has sufficient funds."""
+        """Starts a process on the least loaded cells, if the host has room and it can be funded."""
         cells = self._cells.open
         if not cells or self._engine.stopping is not None:
             return
@@ -100,6 +160,8 @@ class Placement(Subsystem):
         if status := energy_exhausted(entry):
             entry.limit_reached = True
             self._engine.end(entry, status, self._engine.clock.elapsed_ns)
+            return
+        if not (cells := self._cells_with_room(entry, cells, cores)):
             return
         economy, config = self._engine.economy, entry.config
         if (balance := economy.ledger.balance(config.account)) < entry.funds_credits:
@@ -144,6 +206,10 @@ class Placement(Subsystem):
         del slot, ending, t_ns
         self._uncount(entry)
         self._cells.unassign(entry.pid)
+        self._has_exits = True
+
+    def forget(self, entry: ProcessEntry) -> None:
+        self._waiting[entry.capabilities.tasks > 0].pop(entry.number, None)
 
     def _uncount(self, entry: ProcessEntry) -> None:
         for cell in self._cells_of.pop(entry.pid, ()):
@@ -158,6 +224,7 @@ class Placement(Subsystem):
         config, node = entry.config, self._config
         self._uncount(entry)
         entry.cell, self._cells_of[entry.pid] = cells[0].number, cells
+        self._limits.add(entry, cells)
         horizon = (
             config.horizon_uj or self._horizon_uj or max(1, config.funds_uj // HORIZON_DIVISOR)
         )
@@ -182,7 +249,7 @@ class Placement(Subsystem):
 
         def spawn(driver_fields: Message) -> None:
             purse, entry.withheld_credits = credits + entry.withheld_credits, 0
-            entry.is_scheduled = True
+            entry.is_scheduled, entry.shortage = True, ""
             # The owner may have changed the bid while the driver was starting the process.
             bid = {"urgency_millis": entry.config.urgency_millis, "bid_ppm": entry.config.bid_ppm}
             message = {**common, **bid, **driver_fields, "credits": purse}
@@ -208,7 +275,8 @@ class Placement(Subsystem):
             if entry.started or entry.revoking or entry.cell in {None, idle.number}:
                 continue
             assert entry.cell is not None
-            if self._is_busy(self._cells.cells[entry.cell]):
+            is_busy = self._is_busy(self._cells.cells[entry.cell])
+            if is_busy and not self._limits.cell_shortage(entry, idle):
                 entry.revoking = True
                 self._engine.send(entry, {"op": "revoke", "pid": entry.pid})
                 return
@@ -251,6 +319,7 @@ class Placement(Subsystem):
             self._engine.end(entry, (stopping or CELLS_LOST).before_start(), now_ns)
             return
         self._processes.move(entry)
+        cells = [cell for cell in cells if not self._limits.cell_shortage(entry, cell)] or cells
         credits, entry.parked_credits = credits - entry.parked_credits, 0
         self.send(entry, economy.reopen_lease(entry, credits), min(cells, key=_runnable))
 

@@ -9,7 +9,7 @@ import resource
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NoReturn, cast
 
-from maxwell.executor.process_tree import ProcessTree
+from maxwell.executor.process_tree import ProcessTree, user_thread_count
 from maxwell.executor.supervisor_protocol import CONFINED
 from maxwell.executor.watchdog import COMMAND_SIGNALS
 
@@ -149,7 +149,7 @@ def _set_rlimits(memory_max: int | None, processes_max: int, tree: Cgroup | Proc
             resource.RLIMIT_DATA, max(4 * memory_max + (1 << 30), memory_max + _STACKS_BYTES)
         )
     if not tree.limits_processes and os.getuid() != 0:
-        _lower_limit(resource.RLIMIT_NPROC, _user_thread_count() + processes_max)
+        _lower_limit(resource.RLIMIT_NPROC, user_thread_count() + processes_max)
 
 
 def _lower_limit(which: int, value: int) -> None:
@@ -158,13 +158,3 @@ def _lower_limit(which: int, value: int) -> None:
         if limit != resource.RLIM_INFINITY:
             value = min(value, limit)
     resource.setrlimit(which, (value, hard))
-
-
-def _user_thread_count() -> int:
-    """Returns the number of threads that this user is running."""
-    user, count = os.getuid(), 0
-    for name in filter(str.isdigit, os.listdir("/proc")):
-        with suppress(OSError):
-            tasks = os.stat(f"/proc/{name}/task")
-            count += tasks.st_nlink - 2 if tasks.st_uid == user else 0
-    return count

@@ -223,3 +223,13 @@ def _receives_sigchld(pid: int) -> bool:
     except (OSError, IndexError, ValueError):
         return True
     return not ignored & _SIGCHLD_MASK
+
+
+def user_thread_count() -> int:
+    """Returns the number of threads that this user is running."""
+    user, count = os.getuid(), 0
+    for name in filter(str.isdigit, os.listdir("/proc")):
+        with suppress(OSError):
+            tasks = os.stat(f"/proc/{name}/task")
+            count += tasks.st_nlink - 2 if tasks.st_uid == user else 0
+    return count

@@ -113,7 +113,8 @@ class Supervisor:
         self._mask = mask
         self._startup_ns = spent_ns
         _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (cast("int", settings["files_max"]), files_max))
+        inherited = min(cast("int", settings["files_max"]), files_max)  # `prlimit` can lower it.
+        resource.setrlimit(resource.RLIMIT_NOFILE, (inherited, files_max))
         self._memory_max = cast("int | None", settings["memory_max"])
         self._processes_max = cast("int", settings["processes_max"])
         self._is_scheduled = bool(settings["is_held"])
@@ -208,8 +209,12 @@ class Supervisor:
 
     def _start(self) -> bool:
         """Starts the command on Maxwell's first request; returns whether it started."""
-        entered, start, failed = os.pipe(), os.pipe(), os.pipe()
-        pid = os.fork()
+        try:
+            entered, start, failed = os.pipe(), os.pipe(), os.pipe()
+            pid = os.fork()
+        except OSError as error:
+            self._report("failed", error.errno)
+            return False
         if pid == 0:
             pipes = (entered[1], start[0], failed[1])
             exec_command(self._settings, self._tree, self._mask, pipes, self._runner)

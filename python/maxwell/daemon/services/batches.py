@@ -141,6 +141,13 @@ class BatchManager:
         """Returns whether an unfinished batch has this name."""
         return name in self._batches
 
+    def waiting_job(self, name: str) -> ProcessEntry | None:
+        """Returns a batch's newest job if it is waiting at one of the host's limits."""
+        if (batch := self._batches.get(name)) is None:
+            return None
+        entry = self._engine.processes.by_name.get(member_name(name, batch.cursor.last_index))
+        return entry if entry and entry.shortage and entry.exit_status is None else None
+
     def check_is_process(self, name: str) -> None:
         """Raises a `MaxwellError` if `name` refers to a batch or a queued job."""
         if name in self._batches:
@@ -287,6 +294,8 @@ class BatchManager:
         """Starts a batch's next job, or returns False if it has to wait."""
         engine = self._engine
         if batch.admitted is None or len(engine.processes.current) >= engine.processes.capacity:
+            return False
+        if self.waiting_job(batch.config.name) is not None:
             return False
         if batch.cursor.active and not self._can_fund_next(batch):
             return False  # Active jobs refund their balances when they exit.

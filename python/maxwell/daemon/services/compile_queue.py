@@ -71,6 +71,7 @@ class CompileQueue:
         self.has_stale_artifacts = False
         self._prepare = prepare
         self._pool = ThreadPoolExecutor(max_workers=2, thread_name_prefix="admission")
+        self._pool.submit(int)  # Starts the first thread, before jobs can use up the process limit.
         self._vm_pool = BackgroundPool()
         """Separate threads, because an image build takes minutes."""
         self._done = ResultQueue[CompileResult]()
@@ -95,10 +96,10 @@ class CompileQueue:
         replaces the queue's own function for a VM.
         """
         work = partial(self._compile, number, tuple(processes), directory, load)
-        if any(process.vm for process in processes):
-            self._vm_pool.submit(partial(work, prepare or self._prepare))
-            return None
         try:
+            if any(process.vm for process in processes):
+                self._vm_pool.submit(partial(work, prepare or self._prepare))
+                return None
             paths = {p.name: resolve_module(p.module, directory) for p in processes if p.module}
             cached = {name: hit for name, path in paths.items() if (hit := self._cache_get(path))}
             if len(cached) == len(paths) and load is None:
@@ -106,7 +107,8 @@ class CompileQueue:
                 return CompileResult(number, cached | self._prepare(others, directory), None)
         except Exception as error:
             return _failed(number, error)
-        self._pool.submit(work, self._prepare)
+        with suppress(RuntimeError):  # At the process limit, the first thread takes the work.
+            self._pool.submit(work, self._prepare)
         return None
 
     def take_results(self) -> list[CompileResult]:

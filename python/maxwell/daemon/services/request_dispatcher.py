@@ -304,7 +304,7 @@ class RequestDispatcher:
 
     def drain(self) -> None:
         """Rejects new work, asks commands to shut down gracefully, and writes VMs to disk."""
-        self._is_shutting_down = True
+        self._is_shutting_down = self._engine.placement.is_draining = True
         self._shutdown_error = NodeError(
             "the node is shutting down", hint="restart it with `maxwell up`, then try again"
         )
@@ -464,7 +464,9 @@ class RequestDispatcher:
         if (batch := self.batches.find(name)) is not None:
             from maxwell.observe.process_list_format import bill_text, exit_status_text
 
-            return f"{exit_status_text(batch)}\n{bill_text(batch)}\n"
+            waiting = self.batches.waiting_job(name)
+            why = "" if waiting is None else explain_process(waiting)
+            return f"{exit_status_text(batch)}\n{bill_text(batch)}\n{why}"
         entry = self._engine.processes.by_name.get(name)
         exited = self._exited.get(self._exited_by_name.get(name, 0))
         if bill and exited is not None:
@@ -614,13 +616,14 @@ class RequestDispatcher:
         is_suppressed = self._restarts.is_suppressed(entry)
         # A process that exited for another reason follows its normal restart policy.
         should_resume = self._restarts.backoff_ns(entry) is not None
+        has_run = entry.placed and not entry.shortage
         if entry.exit_status.cause == "node_shutdown":
-            should_resume = entry.config.restart in RESUMABLE_POLICIES or not entry.placed
+            should_resume = entry.config.restart in RESUMABLE_POLICIES or not has_run
         if entry.is_attached or is_suppressed or not should_resume:
             self._persistent.delete_process(entry)
             self.batches.on_job_exit(entry.config, process_status(entry))
             return
-        if entry.placed:
+        if has_run:
             entry.continuation = None
             entry.restarts += 1
             entry.attempts = entry.attempts.after(entry.number, failed=has_failed(entry))

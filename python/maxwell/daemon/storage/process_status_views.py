@@ -181,7 +181,9 @@ def _active_text(entry: ProcessEntry) -> str:
         )
         if entry.config.home_account:
             why += " on the node that runs the job, which advances its funds"
-        if entry.placed:
+        if entry.waiting_reason is not None:
+            why = entry.waiting_reason
+        elif entry.placed:
             why = "starting now"
         elif left_ns > 0:
             why = f"scheduled to start in {seconds(left_ns / 1e9)}"

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import threading
 from collections import deque
 from typing import TYPE_CHECKING, Final
@@ -25,13 +27,23 @@ class BackgroundPool:
         self._threads = 0
 
     def submit(self, task: Callable[[], None]) -> None:
-        """Queues a task, which must handle its own exceptions."""
+        """Queues a task, which must handle its own exceptions.
+
+        Raises:
+            OSError: no thread is running, and the process limit allows none.
+        """
         with self._lock:
             self._tasks.append(task)
             if self._threads == THREADS_MAX:
                 return
-            self._threads += 1
-        threading.Thread(target=self._run, name="background", daemon=True).start()
+            try:
+                threading.Thread(target=self._run, name="background", daemon=True).start()
+            except RuntimeError:
+                if not self._threads:
+                    self._tasks.pop()
+                    raise OSError(errno.EAGAIN, os.strerror(errno.EAGAIN)) from None
+            else:
+                self._threads += 1
 
     def cancel(self) -> None:
         """Discards the tasks that have not started."""

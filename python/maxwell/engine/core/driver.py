@@ -6,6 +6,7 @@ the scheduler does. Drivers are subsystems, so they poll and report through the 
 
 from __future__ import annotations
 
+import errno
 from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple
 
@@ -20,6 +21,14 @@ if TYPE_CHECKING:
     from maxwell.engine.core.prepared_workload import PreparedWorkload
     from maxwell.engine.core.process_state import ExitStatus, ProcessEntry
     from maxwell.engine.core.worker_protocol import Message
+
+REFUSALS: Final = {
+    errno.EAGAIN: "the process limit (ulimit -u or pids.max)",
+    errno.EMFILE: "the open file limit (ulimit -n)",
+    errno.ETOOMANYREFS: "the open file limit (ulimit -n)",
+    errno.ENFILE: "the machine's open file limit (fs.file-max)",
+}
+"""The limit behind each start error that waiting can cure."""
 
 
 class Capabilities(NamedTuple):
@@ -37,6 +46,8 @@ class Capabilities(NamedTuple):
     """A workload can be written to disk. Its driver manages its pause reserve."""
     always_taxed: bool = False
     """A workload pays the erasure tax even if the node does not set `command_erasure_tax`."""
+    tasks: int = 0
+    """An estimate of the Linux processes and threads that a workload needs, with its supervisor."""
 
 
 CAPABILITIES: Final = {
@@ -48,7 +59,7 @@ CAPABILITIES: Final = {
         always_taxed=True,
     ),
     "process": Capabilities(
-        deterministic=False, movable=False, graceful_stop=True, model_gateway=True
+        deterministic=False, movable=False, graceful_stop=True, model_gateway=True, tasks=6
     ),
     "vm": Capabilities(
         deterministic=False,
@@ -57,6 +68,7 @@ CAPABILITIES: Final = {
         model_gateway=True,
         suspendable=True,
         always_taxed=True,
+        tasks=16,
     ),
 }
 """Capabilities by driver name. Crash recovery reads them before any driver exists."""

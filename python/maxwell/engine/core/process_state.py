@@ -158,6 +158,8 @@ class ProcessEntry:
         """The base directory for relative paths of a process submitted to the daemon."""
         self.is_queued = False
         """Whether the process is waiting for a slot in a fleet's batch."""
+        self.shortage = ""
+        """The host's limit that keeps the process from starting, in words; empty if none does."""
         self.is_attached = False
         """Whether a daemon client supplies the process's standard input."""
         self.calls: CallAccount | None = None
@@ -213,6 +215,13 @@ class ProcessEntry:
     def is_alive(self) -> bool:
         """Whether the process has been assigned to a cell and has not exited."""
         return self.placed and self.exit_status is None
+
+    @property
+    def waiting_reason(self) -> str | None:
+        """Why the process cannot start, if it is waiting at one of the host's limits."""
+        if not self.shortage:
+            return None
+        return f"waiting for another job to exit, because of {self.shortage}"
 
     @property
     def host_uj(self) -> int:
@@ -328,7 +337,7 @@ class ProcessEntry:
             bankrupt_in_s=bankrupt_in_s,
             outcome=self.exit_status.outcome if self.exit_status else None,
             cause=self.exit_status.cause if self.exit_status else None,
-            reason=self.exit_status.reason if self.exit_status else None,
+            reason=self.exit_status.reason if self.exit_status else self.waiting_reason,
             exit_code=self.exit_status.exit_code if self.exit_status else None,
         )
 

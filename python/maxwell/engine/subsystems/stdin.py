@@ -76,13 +76,13 @@ class StdinSubsystem(Subsystem):
         stream = self._inputs.get(entry.number)
         return None if stream is None else stream.path
 
-    def attach_pipe(self, entry: ProcessEntry, descriptor: int) -> None:
-        """Attaches a command's stdin pipe and writes any buffered input to it."""
+    def open_pipe(self, entry: ProcessEntry) -> int:
+        """Creates a command's stdin pipe with any buffered input, and returns its read end."""
         stream = self._inputs[entry.number]
-        os.set_blocking(descriptor, False)
-        stream.pipe = os.dup(descriptor)
+        reader, stream.pipe = os.pipe()
         os.set_blocking(stream.pipe, False)
         self._write(stream)
+        return reader
 
     def write(
         self, entry: ProcessEntry, data: bytes, *, is_last: bool, request_number: int

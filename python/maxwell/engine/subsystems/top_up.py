@@ -57,7 +57,9 @@ class TopUps:
             if self._accepts_jobs or _needs_account(entry):
                 shared.add(account)
             # A fleet run reserves funds for processes that start later; a daemon does not.
-            is_due = not self._accepts_jobs or entry.config.start_after_ns <= now_ns
+            is_due = not self._accepts_jobs or (
+                entry.config.start_after_ns <= now_ns and not entry.shortage
+            )
             if account in recipients and not entry.placed and is_due:
                 pending[account] += entry.funds_credits
         refills: dict[int, int] = {}

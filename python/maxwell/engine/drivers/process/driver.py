@@ -13,6 +13,7 @@ import os
 import selectors
 import signal
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.core.energy_attribution import command_tariff
@@ -56,6 +57,7 @@ if TYPE_CHECKING:
     from maxwell.engine.drivers.process.gateway_manager import GatewayManager
     from maxwell.engine.drivers.process.result_socket import ResultSockets
     from maxwell.engine.drivers.process.state_machine import CommandMonitor
+    from maxwell.engine.subsystems.host_limits import HostLimits
     from maxwell.engine.subsystems.stdin import StdinSubsystem
     from maxwell.executor.confine.bubblewrap_sandbox import Confinement
 
@@ -76,8 +78,11 @@ class CommandTree:
         supervisor: ForkedSupervisor,
         monitor: CommandMonitor,
         ready: Callable[[Message], None],
+        retry: Callable[[], None],
     ) -> None:
         self.entry = entry
+        self.retry = retry
+        """Callback that starts the command again, under a new supervisor."""
         self.supervisor = supervisor
         self.ready = ready
         """Callback that registers the command with its worker after startup."""
@@ -104,6 +109,7 @@ class ProcessDriver(CommandDriver):
         inputs: standard input supplied by clients.
         calls: meters the commands' model calls.
         reports: receives the results that commands report.
+        limits: repeats the starts that fail at one of the host's limits.
         record_prefix: the path prefix of the commands' crash records; empty for none.
     """
 
@@ -115,6 +121,7 @@ class ProcessDriver(CommandDriver):
         *,
         calls: GatewayManager,
         reports: ResultSockets,
+        limits: HostLimits,
         inputs: StdinSubsystem | None = None,
         record_prefix: str = "",
     ) -> None:
@@ -122,6 +129,9 @@ class ProcessDriver(CommandDriver):
         self._inputs = inputs
         self._calls = calls
         self._reports = reports
+        self._limits = limits
+        self._input_pipes: dict[int, int] = {}
+        """The read end of each starting command's input pipe, which a repeated start reuses."""
         self._engine = engine
         self._tariff = command_tariff(model, engine.config)
         self._base = base
@@ -162,11 +172,14 @@ class ProcessDriver(CommandDriver):
         cpus: Sequence[int],
         ready: Callable[[Message], None],
     ) -> None:
+        retry = partial(self._launch, entry, launch, cpus, ready)
         try:
             supervisor = self._start_supervisor(entry)
         except OSError as error:
-            self._fail_start(entry, error)
+            if not self._limits.defer(entry, error.errno, retry):
+                self._fail_start(entry, error)
             return
+        self._limits.on_launch(entry)
         supervisor.prepare(
             launch.argv,
             environ=launch.environ,
@@ -179,7 +192,7 @@ class ProcessDriver(CommandDriver):
         )
         entry.energy_basis = self._tariff.constant_basis
         monitor = self.monitor_type(entry.config.memory_max_bytes, on_cell=True)
-        tree = self._trees[entry.pid] = CommandTree(entry, supervisor, monitor, ready)
+        tree = self._trees[entry.pid] = CommandTree(entry, supervisor, monitor, ready, retry)
         self._selector.register(supervisor.fileno(), selectors.EVENT_READ, (tree, 0))
         for number, descriptor in supervisor.outputs.items():
             os.set_blocking(descriptor, False)
@@ -215,14 +228,13 @@ class ProcessDriver(CommandDriver):
         if self._inputs is None or self._inputs.socket_path(entry) is None:
             with open(config.stdin or os.devnull, "rb", buffering=0) as stdin:
                 return self._fork_client.spawn(cwd, stdin.fileno(), tty=config.tty)
-        reader, writer = os.pipe()
-        try:
-            supervisor = self._fork_client.spawn(cwd, reader, tty=config.tty)
-            self._inputs.attach_pipe(entry, writer)
-        finally:
+        if entry.pid not in self._input_pipes:
+            self._input_pipes[entry.pid] = self._inputs.open_pipe(entry)
+        return self._fork_client.spawn(cwd, self._input_pipes[entry.pid], tty=config.tty)
+
+    def _close_input_pipe(self, entry: ProcessEntry) -> None:
+        if (reader := self._input_pipes.pop(entry.pid, None)) is not None:
             os.close(reader)
-            os.close(writer)
-        return supervisor
 
     @property
     def cpu_ns(self) -> int:
@@ -298,6 +310,7 @@ class ProcessDriver(CommandDriver):
                 tree.supervisor.allow(NO_CEILING_NS, 0)
             case ("started",):
                 assert tree.settings is not None
+                self._close_input_pipe(entry)
                 unused: Message = {"env": [], "dirs": [], "random_seed": None}
                 tree.ready({**unused, "rewards_open": False, "tree": tree.settings})
             case ("used", int(), int(memory_bytes), int(), int()):
@@ -334,7 +347,11 @@ class ProcessDriver(CommandDriver):
         tree.is_over = True
         status = monitor.exit_status()
         if not entry.is_scheduled:
-            self._engine.end(entry, status, self._engine.clock.elapsed_ns)
+            if self._limits.defer(entry, monitor.exec_errno, tree.retry):
+                self._remove_tree(entry)
+                entry.supervisor_pid = entry.launched_ns = None
+            else:
+                self._engine.end(entry, status, self._engine.clock.elapsed_ns)
             return
         if entry.calls is not None:
             # Bill the last model call now, before the worker releases the command's balance.
@@ -356,6 +373,8 @@ class ProcessDriver(CommandDriver):
     def stop(self, entry: ProcessEntry, status: ExitStatus) -> None:
         tree = self._trees.get(entry.pid)
         if tree is None:
+            if self._limits.is_deferred(entry):
+                self._engine.end(entry, status, self._engine.clock.elapsed_ns)
             return
         if entry.is_scheduled:
             entry.kill_status = status
@@ -436,6 +455,10 @@ class ProcessDriver(CommandDriver):
 
     def destroy(self, entry: ProcessEntry) -> None:
         """Kills the command's remaining processes and drains its output."""
+        self._close_input_pipe(entry)
+        self._remove_tree(entry)
+
+    def _remove_tree(self, entry: ProcessEntry) -> None:
         tree = self._trees.pop(entry.pid, None)
         if tree is None:
             return
@@ -483,5 +506,7 @@ class ProcessDriver(CommandDriver):
             for descriptor in tree.supervisor.outputs.values():
                 os.close(descriptor)
             tree.supervisor.outputs.clear()
+        while self._input_pipes:
+            os.close(self._input_pipes.popitem()[1])
         self._fork_client.close()
         self._selector.close()

@@ -10,6 +10,7 @@ import os
 import signal
 from typing import TYPE_CHECKING, Final
 
+from maxwell.engine.core.driver import REFUSALS
 from maxwell.engine.core.process_state import ExitStatus
 from maxwell.engine.core.spending_limits import GRACE_NS
 from maxwell.errors import GuestError, InternalError, MaxwellError, ModuleError
@@ -185,6 +186,8 @@ def start_failure(error: OSError | MaxwellError) -> ExitStatus:
     else:
         what = f": {error.filename}" if error.filename else ""
         why = f"{error.strerror}{what}"
+        if error.errno in REFUSALS:
+            why += f", because of {REFUSALS[error.errno]}"
         is_missing = isinstance(error, FileNotFoundError)
         code = ModuleError.exit_code if is_missing else GuestError.exit_code
     return ExitStatus("trapped", "start_failed", f"could not start: {why}", code)

@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from maxwell.engine.drivers.process.gateway_manager import GatewayManager
     from maxwell.engine.drivers.process.launch_setup import LaunchSpec
     from maxwell.engine.drivers.process.result_socket import ResultSockets
+    from maxwell.engine.subsystems.host_limits import HostLimits
     from maxwell.engine.subsystems.stdin import StdinSubsystem
     from maxwell.vm.launch import PreparedVm
 
@@ -68,6 +69,7 @@ class _PendingStart(NamedTuple):
     entry: ProcessEntry
     cpus: Sequence[int]
     ready: Callable[[Message], None]
+    retry: Callable[[], None]
 
 
 class _Prepared(NamedTuple):
@@ -103,6 +105,7 @@ class VmDriver(ProcessDriver):
         *,
         calls: GatewayManager,
         reports: ResultSockets,
+        limits: HostLimits,
         inputs: StdinSubsystem | None = None,
         record_prefix: str = "",
         checkpoints: Callable[[], Path],
@@ -113,6 +116,7 @@ class VmDriver(ProcessDriver):
             base,
             calls=calls,
             reports=reports,
+            limits=limits,
             inputs=inputs,
             record_prefix=record_prefix,
         )
@@ -177,8 +181,15 @@ class VmDriver(ProcessDriver):
             launch = runner_launch(entry, machine, services, cwd=cwd, confinement=confinement)
             return _Prepared(admitted_machine(machine), launch)
 
-        self._pending[entry.pid] = _PendingStart(entry, cpus, ready)
-        self._pool.submit(partial(self._run_in_background, entry.pid, prepare))
+        def submit() -> None:
+            pending = self._pending[entry.pid] = _PendingStart(entry, cpus, ready, submit)
+            try:
+                self._pool.submit(partial(self._run_in_background, entry.pid, prepare))
+            except OSError as error:
+                del self._pending[entry.pid]
+                self._start_runner(pending, error)
+
+        submit()
 
     def _run_in_background(self, pid: int, prepare: Callable[[], _Prepared]) -> None:
         try:
@@ -212,7 +223,9 @@ class VmDriver(ProcessDriver):
     ) -> None:
         entry = pending.entry
         if not isinstance(result, _Prepared):
-            self._fail_start(entry, result)
+            code = result.errno if isinstance(result, OSError) else None
+            if not self._limits.defer(entry, code, pending.retry):
+                self._fail_start(entry, result)
             return
         vm, backend = entry.vm, result.admitted.vm
         assert vm is not None
@@ -223,6 +236,15 @@ class VmDriver(ProcessDriver):
         entry.admitted = result.admitted
         vm.backend, vm.is_emulated = backend.backend, backend.is_emulated
         self._launch(entry, result.launch, pending.cpus, partial(self._register, pending))
+
+    def _launch(
+        self,
+        entry: ProcessEntry,
+        launch: LaunchSpec,
+        cpus: Sequence[int],
+        ready: Callable[[Message], None],
+    ) -> None:
+        super()._launch(entry, launch, cpus, ready)
         if (tree := self._trees.get(entry.pid)) is not None:
             monitor = tree.monitor
             assert isinstance(monitor, VmMonitor)
@@ -230,6 +252,12 @@ class VmDriver(ProcessDriver):
                 self._engine, entry, monitor, tree.supervisor, self._checkpoints
             )
             self._vms[entry.pid] = _Vm(tree, monitor, suspension)
+
+    def _remove_tree(self, entry: ProcessEntry) -> None:
+        super()._remove_tree(entry)
+        if (vm := self._vms.pop(entry.pid, None)) is not None:
+            vm.tree.is_over = True
+            vm.suspension.release("it has exited")
 
     def _fail_start(self, entry: ProcessEntry, error: OSError | MaxwellError) -> None:
         if isinstance(error, MaxwellError) and error.hint:
@@ -386,9 +414,6 @@ class VmDriver(ProcessDriver):
         """Kills the VM and deletes its checkpoint."""
         self._pending.pop(entry.pid, None)
         super().destroy(entry)
-        if (vm := self._vms.pop(entry.pid, None)) is not None:
-            vm.tree.is_over = True
-            vm.suspension.release("it has exited")
         delete_checkpoint(entry)
 
     def forget(self, entry: ProcessEntry) -> None:

@@ -1,0 +1,158 @@
+"""Keeps jobs pending while the host is short of descriptors or processes.
+
+Placement asks before it funds a job, so a job normally waits unfunded. Estimates can be wrong and
+other programs share the limits, so a driver can also hand back a start that Linux refused. A job
+waits only while another job could free the resource.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING, Final
+
+from maxwell.engine.core.driver import REFUSALS
+from maxwell.engine.core.host_usage import descriptor_shortage, host_shortage
+from maxwell.engine.core.subsystem_interface import Subsystem
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from maxwell._native import Slot
+    from maxwell.engine.cells.handle import Cell
+    from maxwell.engine.core.process_state import ProcessEntry
+    from maxwell.engine.core.subsystem_interface import EngineContext
+
+COMMAND_DESCRIPTORS: Final = 4
+"""The descriptors that a command or VM needs in the engine, and in each of its cells."""
+STARTUP_NS: Final = 1_000_000_000
+"""How long after its start a job is assumed to be still creating its processes."""
+RETRY_NS: Final = 1_000_000_000
+"""Interval between attempts at a refused start while no job exits."""
+LONE_ATTEMPTS_MAX: Final = 3
+"""Attempts, one per epoch, with no other job running. An exited job may not be reaped yet."""
+
+
+class HostLimits(Subsystem):
+    """Tracks what jobs hold of the host's limits, and repeats the starts that Linux refused."""
+
+    def __init__(self, engine: EngineContext) -> None:
+        self._engine = engine
+        self._cells_of: dict[int, Sequence[Cell]] = {}
+        self._cell_descriptors = Counter[int]()
+        self._commands: set[int] = set()
+        """The pids of the placed commands and VMs."""
+        self._unlaunched: set[int] = set()
+        """Those that have not opened their descriptors yet."""
+        self._starting: dict[int, ProcessEntry] = {}
+        """Those whose processes may not all exist yet."""
+        self._starting_tasks = 0
+        self._refused: dict[int, tuple[ProcessEntry, Callable[[], None]]] = {}
+        self._lone_attempts = Counter[int]()
+        self._retried: ProcessEntry | None = None
+        self._retry_at_ns = 0
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the measured usage includes all that the placed jobs need to start."""
+        return not self._starting
+
+    def shortage(self, entry: ProcessEntry) -> str:
+        """Names the limit that a job must wait for; empty if it may start."""
+        if not (entry.capabilities.tasks and self._commands):
+            return ""
+        for refused, _ in self._refused.values():
+            return refused.shortage
+        return host_shortage(
+            descriptors=COMMAND_DESCRIPTORS * (1 + len(self._unlaunched)),
+            tasks=entry.capabilities.tasks + self._starting_tasks,
+        )
+
+    def cell_shortage(self, entry: ProcessEntry, cell: Cell) -> str:
+        """Names the limit that keeps a job off a cell; empty if it fits."""
+        held, needed = self._cell_descriptors[cell.number], cell_descriptors(entry)
+        # A deterministic run must not depend on the host's limits.
+        if not (held and needed) or self._engine.clock.is_virtual:
+            return ""
+        return descriptor_shortage(held + needed)
+
+    def add(self, entry: ProcessEntry, cells: Sequence[Cell]) -> None:
+        """Counts a job that is sent to `cells`."""
+        self._release_cells(entry)
+        self._cells_of[entry.pid] = cells
+        for cell in cells:
+            self._cell_descriptors[cell.number] += cell_descriptors(entry)
+        if entry.capabilities.tasks:
+            self._commands.add(entry.pid)
+            self._unlaunched.add(entry.pid)
+            self._starting[entry.pid] = entry
+            self._starting_tasks += entry.capabilities.tasks
+
+    def on_launch(self, entry: ProcessEntry) -> None:
+        """Records that a job has opened its descriptors in the engine."""
+        self._unlaunched.discard(entry.pid)
+
+    def defer(self, entry: ProcessEntry, code: int | None, retry: Callable[[], None]) -> bool:
+        """Schedules `retry` if waiting can cure the error number `code`; returns whether it did."""
+        if code not in REFUSALS or self._engine.stopping is not None:
+            return False
+        if entry is self._retried:
+            self._retried = None
+        if self._lone_attempts[entry.pid] >= LONE_ATTEMPTS_MAX:
+            return False
+        entry.shortage = REFUSALS[code]
+        self._refused[entry.pid] = entry, retry
+        return True
+
+    def is_deferred(self, entry: ProcessEntry) -> bool:
+        """Returns whether a placed job is waiting for another attempt to start."""
+        return entry.pid in self._refused
+
+    def on_epoch(self) -> None:
+        """Stops counting the jobs that have finished starting, and repeats one refused start."""
+        now_ns = self._engine.clock.elapsed_ns
+        for entry in list(self._starting.values()):
+            if entry.is_scheduled and now_ns - (entry.launched_ns or 0) >= STARTUP_NS:
+                self._end_startup(entry)
+        if self._retried is not None and self._retried.is_scheduled:
+            self._retried, self._retry_at_ns = None, 0
+        if self._refused and self._retried is None:
+            self._retry(now_ns)
+
+    def _retry(self, now_ns: int) -> None:
+        is_alone = len(self._refused) == len(self._commands)
+        if not is_alone and now_ns < self._retry_at_ns:
+            return
+        entry, retry = self._refused.pop(min(self._refused))
+        self._lone_attempts[entry.pid] += is_alone
+        self._retried, self._retry_at_ns = entry, now_ns + RETRY_NS
+        retry()
+
+    def on_exit(self, entry: ProcessEntry, slot: Slot, ending: str, t_ns: int) -> None:
+        """Releases what an exited or moving job held."""
+        del slot, ending, t_ns
+        self._release_cells(entry)
+        self._end_startup(entry)
+        self._commands.discard(entry.pid)
+        self._unlaunched.discard(entry.pid)
+        self._refused.pop(entry.pid, None)
+        self._lone_attempts.pop(entry.pid, None)
+        self._retry_at_ns = 0
+        if entry is self._retried:
+            self._retried = None
+
+    def _end_startup(self, entry: ProcessEntry) -> None:
+        if self._starting.pop(entry.pid, None) is not None:
+            self._starting_tasks -= entry.capabilities.tasks
+
+    def _release_cells(self, entry: ProcessEntry) -> None:
+        for cell in self._cells_of.pop(entry.pid, ()):
+            self._cell_descriptors[cell.number] -= cell_descriptors(entry)
+
+
+def cell_descriptors(entry: ProcessEntry) -> int:
+    """Returns the descriptors that a job's cell opens to start it."""
+    config = entry.config
+    if entry.capabilities.tasks:
+        return COMMAND_DESCRIPTORS
+    has_input = entry.is_attached or config.stdin is not None or config.stdin_data is not None
+    return len(config.dirs) + has_input
