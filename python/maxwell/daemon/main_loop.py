@@ -262,7 +262,7 @@ class Daemon:
             is_idle = dispatcher.is_idle
             wait_s = IDLE_S if is_idle else max(0, next_epoch - now) / NS_PER_S
             engine.poll(0 if dispatcher.batches.needs_poll else min(wait_s, IDLE_S))
-            if not cells.open:
+            if not cells.has_open:
                 raise InternalError("all worker processes have failed")
             dispatcher.poll()
             now = time.monotonic_ns()

@@ -186,6 +186,7 @@ class AuctionEngine(Engine):
             reserve_ppm=config.reserve_ppm,
             duration_ns=config.duration_ns,
             heat=None if self.thermal is None else self.thermal.view,
+            has_views=self._is_run,
         )
         self.income = IncomeSubsystem(
             self, self.processes, self.energy, accepts_jobs=not self._is_run
@@ -413,7 +414,7 @@ class AuctionEngine(Engine):
         self.inferences.send_signal(number)
 
     def _handle_reports(self) -> None:
-        for cell in self.cell_pool:
+        for cell in self.cell_pool.take_changed():
             for report in cell.take_reports():
                 self.handle_report(report)
             if not (cell.is_open or cell.is_abandoned):

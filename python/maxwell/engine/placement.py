@@ -61,6 +61,8 @@ class Placement(Subsystem):
         self._shared_dir = shared_dir
         self._cells_of: dict[int, tuple[Cell, ...]] = {}
         self._placed = [0] * config.cells
+        self._movable: dict[int, ProcessEntry] = {}
+        """The placed processes that have not started, by pid."""
         self._limits = limits
         self._waiting: dict[bool, OrderedDict[int, ProcessEntry]] = {
             has_tasks: OrderedDict() for has_tasks in (False, True)
@@ -80,9 +82,7 @@ class Placement(Subsystem):
         self._place_waiting()
         self._report_shortages()
         now_ns = self._engine.clock.elapsed_ns
-        for entry in list(self._processes.current.values()):
-            if entry.placed:
-                continue
+        for entry in list(self._processes.pending.values()):
             entry.seen_ns = now_ns
             if entry.config.start_after_ns <= now_ns and not (entry.is_queued or entry.shortage):
                 self.place(entry)
@@ -181,7 +181,7 @@ class Placement(Subsystem):
             status = ExitStatus("bankrupt", "start_failed", f"could not start: {error}")
             self._engine.end(entry, status, self._engine.clock.elapsed_ns)
             return
-        entry.placed = True
+        self._processes.place(entry)
         self.send(entry, credits, *sorted(cells, key=self._load_of)[:cores])
         self._engine.journal.event(
             "spawned",
@@ -206,6 +206,7 @@ class Placement(Subsystem):
         del slot, ending, t_ns
         self._uncount(entry)
         self._cells.unassign(entry.pid)
+        self._movable.pop(entry.pid, None)
         self._has_exits = True
 
     def forget(self, entry: ProcessEntry) -> None:
@@ -255,7 +256,9 @@ class Placement(Subsystem):
             message = {**common, **bid, **driver_fields, "credits": purse}
             self._cells.spawn(entry.pid, cells[0], message)
 
-        if not entry.capabilities.movable:
+        if entry.capabilities.movable:
+            self._movable[entry.pid] = entry
+        else:
             self._processes.begin(entry)  # Started processes are never migrated.
         entry.is_scheduled = False
         try:
@@ -271,8 +274,8 @@ class Placement(Subsystem):
         """Asks a busy cell to release an unstarted process so that an idle cell can run it."""
         if not self._processes.has_room:
             return
-        for entry in self._processes:
-            if entry.started or entry.revoking or entry.cell in {None, idle.number}:
+        for entry in self._movable.values():
+            if entry.revoking or entry.cell in {None, idle.number}:
                 continue
             assert entry.cell is not None
             is_busy = self._is_busy(self._cells.cells[entry.cell])
@@ -290,6 +293,7 @@ class Placement(Subsystem):
         match event:
             case Started():
                 self._processes.begin(entry)
+                self._movable.pop(entry.pid, None)
                 self._cancel_migration(entry)
                 self._engine.journal.event("started", event.t_ns, process=entry.name)
             case Revoked():

@@ -12,6 +12,7 @@ server kills the tree. The tree is frozen at its CPU time limit even if Maxwell 
 
 from __future__ import annotations
 
+import fcntl
 import os
 import resource
 import select
@@ -20,6 +21,7 @@ import sys
 import time
 from contextlib import suppress
 from itertools import islice
+from termios import FIONREAD
 from typing import TYPE_CHECKING, Final, NoReturn, cast
 
 from maxwell.executor.cgroups import CgroupFactory
@@ -70,6 +72,10 @@ MEMORY_SHARE: Final = 200
 """Ratio of the memory sampling interval to one sample's CPU time, which limits the overhead."""
 ESTIMATE_PROCESSES_MAX: Final = 16
 """The number of processes that a memory estimate reads on an overloaded host."""
+UNREPORTED_OWN_NS: Final = 2_000_000
+"""The supervisor's CPU time after which it reports on a scheduled command that has not changed."""
+UNREAD_BYTES_MAX: Final = 1_024
+"""The backlog at which usage reports stop, long before a full pipe would block the supervisor."""
 TERM_DELAY_NS: Final = 100_000_000
 """Delay between the command's exit and SIGTERM to its remaining descendants."""
 KILL_DELAY_NS: Final = 5_000_000_000
@@ -146,6 +152,8 @@ class Supervisor:
         self._survivors = 0
         self._report_acked = True
         self._reported_ns = 0
+        self._reported_usage: tuple[int, ...] = ()
+        self._reported_own_ns = 0
         self._next_sample_ns = 0
         self._sample_cost_ns = 0
         self._min_interval_ns = POLL_NS_MIN
@@ -408,8 +416,7 @@ class Supervisor:
             self._estimate_memory(now_ns)
         thresholds = (self._notice_ns, self._ceiling_ns)
         crossed = any(before_ns < threshold <= self._cpu_ns for threshold in thresholds)
-        # Allow one unacknowledged report, so that a stopped Maxwell is not flooded.
-        if self._report_acked and (crossed or now_ns - self._reported_ns >= POLL_NS):
+        if (crossed or now_ns - self._reported_ns >= POLL_NS) and self._may_report():
             self._report_acked = False
             self._reported_ns = now_ns
             self._report_usage()
@@ -427,6 +434,22 @@ class Supervisor:
         self._interval_ns = longer_ns if backs_off else self._base_interval_ns
         self._sample_cost_ns = time.process_time_ns() - spent_ns
         self._next_sample_ns = time.monotonic_ns() + self._sample_delay_ns()
+
+    def _may_report(self) -> bool:
+        """Limits the outstanding usage reports, so that a stopped Maxwell is not flooded.
+
+        A scheduled command's reports get no reply, and only changes are worth reporting.
+        """
+        if not self._is_scheduled:
+            return self._report_acked
+        unreported_ns = self._own_cpu_ns() - self._reported_own_ns
+        if self._usage() == self._reported_usage and unreported_ns < UNREPORTED_OWN_NS:
+            return False
+        unread = fcntl.ioctl(self._reports, FIONREAD, bytes(4))
+        return int.from_bytes(unread, sys.byteorder) < UNREAD_BYTES_MAX
+
+    def _usage(self) -> tuple[int, ...]:
+        return self._cpu_ns, self._memory_bytes, self._erasure.freed_bytes, self._erasure.held_bytes
 
     def _sample_delay_ns(self) -> int:
         """Returns the delay until the next sample."""
@@ -532,6 +555,7 @@ class Supervisor:
         return self._startup_ns + time.process_time_ns()
 
     def _report_usage(self) -> None:
+        self._reported_usage, self._reported_own_ns = self._usage(), self._own_cpu_ns()
         self._report_with_erasure(
             "used", self._cpu_ns, self._memory_bytes, self._processes, self._own_cpu_ns()
         )

@@ -188,7 +188,7 @@ class FleetRunner:
             self._stop = RUN_TIMEOUT
         elif not engine.processes.current:
             self._stop = ExitStatus("deadline", "run_ended", "all other processes exited")
-        elif not engine.cell_pool.open:
+        elif not engine.cell_pool.has_open:
             self._stop = CELLS_LOST
         return self._stop is not None
 

@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from maxwell.daemon.storage.audit_log import AuditLog
     from maxwell.engine.core.process_table import ProcessTable
     from maxwell.records.segments import RetentionPolicy
-    from maxwell.records.status_snapshot import NodeView
 
 _LOG: Final = logging.getLogger("maxwell")
 
@@ -35,7 +34,6 @@ class DaemonJournal(Journal):
         retention: retention policy for the logs of exited processes.
 
     Attributes:
-        last_view: the node's state at the end of the last epoch.
         vm_progress: the latest step of a VM's preparation.
     """
 
@@ -51,7 +49,6 @@ class DaemonJournal(Journal):
         super().__init__(None, None, None, on_measure=on_measure)
         self.logs = LogWriter(directory, retention)
         self.receipts = self._audit_log = records
-        self.last_view: NodeView | None = None
         self.vm_progress = ""
         self.on_progress = self._log_progress
         self._channel = channel
@@ -75,10 +72,6 @@ class DaemonJournal(Journal):
     def set_process_table(self, process_table: ProcessTable) -> None:
         """Sets the process table used to map process names to log files."""
         self._process_table = process_table
-
-    def view(self, view: NodeView) -> None:
-        """Stores the latest snapshot of the node's state."""
-        self.last_view = view
 
     def output(self, t_ns: int, process: str, stream: str, data: bytes) -> None:
         """Appends process output to its log and notifies the API process."""

@@ -634,7 +634,6 @@ class RequestDispatcher:
     def _node(self) -> api.Node:
         engine = self._engine
         credits = engine.economy.totals({})
-        view = self._journal.last_view
         return api.Node(
             version=__version__,
             started_at=self._started_at,
@@ -643,7 +642,7 @@ class RequestDispatcher:
             power_cap_mw=engine.config.power_mw,
             power_mw=engine.stats.power_mw,
             price_ppm=engine.stats.price_ppm,
-            energy_uj=0 if view is None else view.energy.metered,
+            energy_uj=engine.stats.metered_uj,
             provenance=engine.reading.provenance,
             minted_credits=credits.minted,
             burned_credits=credits.burned,

@@ -26,7 +26,7 @@ from maxwell.engine.core.worker_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
 
 _MAIN: Final = Path(__file__).with_name("main.py")
 _READ_BYTES: Final = 1 << 20
@@ -53,6 +53,7 @@ class Cell:
         environ: the subprocess environment.
         stdin: the socket over which the cell requests a guest's standard input, if any.
         fds: descriptors that the cell inherits under the same numbers, also after a restart.
+        on_output: called with the cell when it has something to `flush`.
     """
 
     def __init__(
@@ -63,7 +64,9 @@ class Cell:
         *,
         stdin: socket.socket | None = None,
         fds: Sequence[int] = (),
+        on_output: Callable[[Cell], None],
     ) -> None:
+        self._on_output = on_output
         self.number = number
         self.restarts = 0
         self.reports: list[EpochReport] = []
@@ -93,6 +96,7 @@ class Cell:
             )
         self._connect(parent_socket)
         self._send(encode_frame(self._config))
+        self._on_output(self)
 
     def _connect(self, parent_socket: socket.socket) -> None:
         parent_socket.setblocking(False)
@@ -127,6 +131,7 @@ class Cell:
     def queue(self, message: Message) -> None:
         """Queues a message for the next `flush`."""
         self._queued.append(message)
+        self._on_output(self)
 
     def flush(self) -> None:
         """Encodes the queued messages into frames and sends them."""

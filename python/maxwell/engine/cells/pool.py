@@ -6,6 +6,7 @@ import hashlib
 import logging
 import os
 import selectors
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
 from maxwell.engine.cells.core_group import CoreGroup
@@ -65,6 +66,8 @@ class CellPool:
         self._clock = clock
         self._energy = energy
         self._selector = selectors.DefaultSelector()
+        self._unflushed: set[Cell] = set()
+        self._changed: set[Cell] = set()
         self.cells: list[Cell] = []
         self.loads: list[int] = []
 
@@ -75,6 +78,11 @@ class CellPool:
     def open(self) -> list[Cell]:
         """The cells whose control connection is open."""
         return [cell for cell in self.cells if cell.is_open]
+
+    @property
+    def has_open(self) -> bool:
+        """Whether any cell's control connection is open."""
+        return any(cell.is_open for cell in self.cells)
 
     @property
     def active_scheduler(self) -> SchedulerName:
@@ -115,7 +123,14 @@ class CellPool:
         """
         self._pending_messages = pending_messages
         for number, config in enumerate(configs):
-            cell = Cell(number, config | self._settings, environ, stdin=stdin, fds=self._fds)
+            cell = Cell(
+                number,
+                config | self._settings,
+                environ,
+                stdin=stdin,
+                fds=self._fds,
+                on_output=self._unflushed.add,
+            )
             self.cells.append(cell)
             self.loads.append(0)
             _log.info("started cell %d (pid %d) on core %s", number, cell.pid, cell.core)
@@ -149,6 +164,13 @@ class CellPool:
                 cell.receive()
             if ready & selectors.EVENT_WRITE:
                 cell.retry_send()
+            self._changed.add(cell)
+
+    def take_changed(self) -> list[Cell]:
+        """Returns the cells that may have reported or failed since the last call, in order."""
+        changed = sorted(self._changed, key=attrgetter("number"))
+        self._changed.clear()
+        return changed
 
     def send(self, cell: int, message: Message) -> None:
         """Queues a message for one cell."""
@@ -191,10 +213,14 @@ class CellPool:
 
     def flush(self) -> None:
         """Sends the queued messages of every connected cell."""
-        for cell in self.cells:
+        for cell in list(self._unflushed):
             if cell.is_open:
                 cell.flush()
                 self._watch(cell)
+            if not cell.is_open:
+                self._changed.add(cell)
+            if not (cell.is_open and cell.wants_write):
+                self._unflushed.remove(cell)
 
     def _watch(self, cell: Cell) -> None:
         """Polls a cell's connection for writability only while output is pending."""

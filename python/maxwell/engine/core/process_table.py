@@ -22,6 +22,7 @@ class ProcessTable:
     Attributes:
         known: processes by pid, including exited ones that have not been removed.
         current: processes that have not exited, in insertion order.
+        pending: those of `current` that have not been placed.
         by_name: processes by name.
         by_number: processes by the stable ID that guests use.
         ended_uj: the total energy of exited processes.
@@ -32,6 +33,7 @@ class ProcessTable:
     def __init__(self, slots: MeterSlots, *, last_pid: int = 0) -> None:
         self.known: dict[int, ProcessEntry] = {}
         self.current: dict[int, ProcessEntry] = {}
+        self.pending: dict[int, ProcessEntry] = {}
         self.by_name: dict[str, ProcessEntry] = {}
         self.by_number: dict[int, ProcessEntry] = {}
         self.ended_uj = 0
@@ -69,9 +71,14 @@ class ProcessTable:
     def add(self, entry: ProcessEntry) -> None:
         """Registers a process and allocates space for its usage counters."""
         self._allocate_slot(entry)
-        self.known[entry.pid] = self.current[entry.pid] = entry
+        self.known[entry.pid] = self.current[entry.pid] = self.pending[entry.pid] = entry
         self.by_name[entry.name] = entry
         self.by_number[entry.number] = entry
+
+    def place(self, entry: ProcessEntry) -> None:
+        """Marks a process as funded and assigned to a worker."""
+        entry.placed = True
+        del self.pending[entry.pid]
 
     def move(self, entry: ProcessEntry) -> None:
         """Assigns a new pid and usage counters to a process that is moving to another worker."""
@@ -108,6 +115,7 @@ class ProcessTable:
     def end(self, entry: ProcessEntry) -> None:
         """Marks a process as exited."""
         del self.current[entry.pid]
+        self.pending.pop(entry.pid, None)
         self.ended_uj += entry.energy_uj
         self._exited.append(entry)
 

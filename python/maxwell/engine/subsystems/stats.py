@@ -33,10 +33,12 @@ class StatsSampler(Subsystem):
         reserve_ppm: the price to report before the first slice.
         duration_ns: the run's time limit, if any.
         heat: returns the thermal metrics; None without a sensor.
+        has_views: whether to publish every process's state. The daemon reads it on request instead.
 
     Attributes:
         slice_price_ppm: the mean price of recent slices.
         power_mw: the mean power over the last epoch.
+        metered_uj: the node's energy at the last settlement.
         has_published: whether a sample has been published.
         setup: the energy used during startup.
         setup_ns: the duration of startup.
@@ -51,7 +53,9 @@ class StatsSampler(Subsystem):
         reserve_ppm: int,
         duration_ns: int | None,
         heat: Callable[[], HeatView] | None,
+        has_views: bool = True,
     ) -> None:
+        self._has_views = has_views
         self._engine = engine
         self._processes = processes
         self._energy = energy
@@ -60,6 +64,7 @@ class StatsSampler(Subsystem):
         self._last_power = (0, 0)
         self.slice_price_ppm = reserve_ppm
         self.power_mw = 0
+        self.metered_uj = 0
         self.has_published = False
         self.setup = NO_ENERGY
         self.setup_ns = 0
@@ -92,7 +97,12 @@ class StatsSampler(Subsystem):
     def on_settlement(self, slots: Mapping[int, Slot]) -> None:
         """Publishes a metrics snapshot and logs a `sample` event."""
         engine, clock = self._engine, self._engine.clock
+        if not self._has_views:
+            self.metered_uj = self._energy.read().metered_uj
+            self._update_power(self.metered_uj)
+            return
         split = self._energy.split(self._energy.read(), self._processes.processes_uj)
+        self.metered_uj = split.metered
         self._update_power(split.metered)
         views = tuple(entry.view() for entry in self._processes.by_name.values())
         engine.journal.view(

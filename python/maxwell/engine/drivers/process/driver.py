@@ -93,6 +93,8 @@ class CommandTree:
         """The command's crash record, if it has one."""
         self.is_over = False
         """Whether the exit has been reported."""
+        self.weighed: Message | None = None
+        """The last `weigh` message that the worker was sent."""
         self.labelled_uj = 0
         """The energy that the command's `energy_basis` describes."""
         self.measured_uj = 0
@@ -314,12 +316,16 @@ class ProcessDriver(CommandDriver):
                 unused: Message = {"env": [], "dirs": [], "random_seed": None}
                 tree.ready({**unused, "rewards_open": False, "tree": tree.settings})
             case ("used", int(), int(memory_bytes), int(), int()):
-                tree.supervisor.allow(NO_CEILING_NS, 0)
                 erasure = tree.supervisor.erasure._asdict()
-                self._engine.send(
-                    entry,
-                    {"op": "weigh", "pid": entry.pid, "bytes": memory_bytes, "erasure": erasure},
-                )
+                message: Message = {
+                    "op": "weigh",
+                    "pid": entry.pid,
+                    "bytes": memory_bytes,
+                    "erasure": erasure,
+                }
+                if message != tree.weighed:
+                    tree.weighed = message
+                    self._engine.send(entry, message)
             case ("limit", "memory", int(memory_bytes)) if entry.is_scheduled:
                 # The last periodic sample can be far below the peak.
                 self._engine.send(entry, {"op": "weigh", "pid": entry.pid, "bytes": memory_bytes})
