@@ -22,13 +22,15 @@ COUNT = 30
 
 
 def test_fleet_runs_every_job_in_order(tmp_path):
-    command = ["sh", "-c", "echo $MAXWELL_INDEX >> order"]
+    command = ["sh", "-c", "echo $MAXWELL_INDEX >> order; [ $MAXWELL_INDEX != 1 ] || sleep 0.3"]
     keys = {"name": "nap", "command": command, "funds": "100J", "count": COUNT}
     (tmp_path / "f.toml").write_text(toml_table("[[process]]", keys))
     limited = ["sh", "-c", f'ulimit -n {FILES_MAX}; exec "$@"', "sh", sys.executable]
     argv = [*limited, "-m", "maxwell", "run", "f.toml", "--cells", "1", "--out", "run"]
     subprocess.run(argv, cwd=tmp_path, env=clean_environment(None), timeout=HANG_S, check=True)
-    assert {job["outcome"] for job in report_of(tmp_path / "run")["processes"]} == {"finished"}
+    report = report_of(tmp_path / "run")
+    assert {job["outcome"] for job in report["processes"]} == {"finished"}
+    assert f"limit of {FILES_MAX} open files" in str(report["warnings"])
     assert (tmp_path / "order").read_text().split() == [str(n + 1) for n in range(COUNT)]
 
 

@@ -106,7 +106,7 @@ class Placement(Subsystem):
     def _report_shortages(self) -> None:
         """Warns once about each limit that processes wait for."""
         for queue in self._waiting.values():
-            if queue and self._limits.is_settled:
+            if queue:
                 shortage = next(iter(queue.values())).shortage
                 if shortage not in self._reported_shortages:
                     self._reported_shortages.add(shortage)
@@ -123,12 +123,15 @@ class Placement(Subsystem):
             shortages = [self._limits.cell_shortage(entry, cell) for cell in cells]
             cells = [cell for cell, text in zip(cells, shortages, strict=True) if not text]
             shortage = max(shortages) if len(cells) < cores else ""
-        entry.shortage = shortage
         if shortage:
-            queue[entry.number] = entry
+            entry.shortage, queue[entry.number] = shortage, entry
             return []
-        queue.pop(entry.number, None)
+        self._stop_waiting(entry)
         return cells
+
+    def _stop_waiting(self, entry: ProcessEntry) -> None:
+        entry.shortage = ""
+        self._waiting[entry.capabilities.tasks > 0].pop(entry.number, None)
 
     def apply_kills(self) -> None:
         """Applies pending kill requests, deferring those for migrating processes."""
@@ -161,14 +164,15 @@ class Placement(Subsystem):
             entry.limit_reached = True
             self._engine.end(entry, status, self._engine.clock.elapsed_ns)
             return
+        economy = self._engine.economy
+        balance = economy.ledger.balance(entry.config.account)
+        if balance < entry.funds_credits and self._waits_for_funds(entry):
+            self._stop_waiting(entry)  # It must not hold up the jobs that can pay.
+            return
         if not (cells := self._cells_with_room(entry, cells, cores)):
             return
-        economy, config = self._engine.economy, entry.config
-        if (balance := economy.ledger.balance(config.account)) < entry.funds_credits:
-            if config.batch and any(e.config.batch == config.batch for e in self._processes):
-                return  # The batch's running jobs refund their balances when they exit.
-            if config.has_default_funds or entry.continuation is not None:
-                entry.reduced_funds_uj = max(1, balance)
+        if balance < entry.funds_credits and _accepts_less(entry):
+            entry.reduced_funds_uj = max(1, balance)
         try:
             credits = economy.open_lease(entry)
         except InsufficientEnergy as error:
@@ -192,6 +196,13 @@ class Placement(Subsystem):
             funds_credits=credits,
         )
 
+    def _waits_for_funds(self, entry: ProcessEntry) -> bool:
+        """Returns whether a process that its account cannot fund yet stays pending."""
+        batch = entry.config.batch
+        if batch and any(other.config.batch == batch for other in self._processes):
+            return True  # The batch's running jobs refund their balances when they exit.
+        return not _accepts_less(entry) and self._engine.economy.may_wait(entry)
+
     def _fail_start(self, entry: ProcessEntry, reason: str) -> None:
         status = ExitStatus("trapped", "start_failed", f"could not start: {reason}")
         self._engine.end(entry, status, self._engine.clock.elapsed_ns)
@@ -210,7 +221,7 @@ class Placement(Subsystem):
         self._has_exits = True
 
     def forget(self, entry: ProcessEntry) -> None:
-        self._waiting[entry.capabilities.tasks > 0].pop(entry.number, None)
+        self._stop_waiting(entry)
 
     def _uncount(self, entry: ProcessEntry) -> None:
         for cell in self._cells_of.pop(entry.pid, ()):
@@ -326,6 +337,11 @@ class Placement(Subsystem):
         cells = [cell for cell in cells if not self._limits.cell_shortage(entry, cell)] or cells
         credits, entry.parked_credits = credits - entry.parked_credits, 0
         self.send(entry, economy.reopen_lease(entry, credits), min(cells, key=_runnable))
+
+
+def _accepts_less(entry: ProcessEntry) -> bool:
+    """Returns whether a process starts with what its account has, if that is below its funds."""
+    return entry.config.has_default_funds or entry.continuation is not None
 
 
 def _runnable(cell: Cell) -> int:

@@ -51,11 +51,6 @@ class HostLimits(Subsystem):
         self._retried: ProcessEntry | None = None
         self._retry_at_ns = 0
 
-    @property
-    def is_settled(self) -> bool:
-        """Whether the measured usage includes all that the placed jobs need to start."""
-        return not self._starting
-
     def shortage(self, entry: ProcessEntry) -> str:
         """Names the limit that a job must wait for; empty if it may start."""
         if not (entry.capabilities.tasks and self._commands):
