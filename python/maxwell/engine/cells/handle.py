@@ -64,7 +64,7 @@ class Cell:
         *,
         stdin: socket.socket | None = None,
         fds: Sequence[int] = (),
-        on_output: Callable[[Cell], None],
+        on_output: Callable[[Cell], None] = lambda _: None,
     ) -> None:
         self._on_output = on_output
         self.number = number
