@@ -149,3 +149,16 @@ def test_waking_high_bidder_overtakes_system_tasks_without_starving_them():
     print(f"the high bidder waited {waited_ns / turns / MS:.2f} ms per turn")
     assert waited_ns / turns < 0.5 * MS
     assert used[0] / sum(used) >= 0.47
+
+
+def test_killed_job_exits_next_to_a_busy_system_task():
+    with Testbed() as bed:
+        job = bed.job(2)
+        bed.spawn("spin", job.cgroup, copies=4)
+        bed.spawn("spin", bed.cgroup())
+        bed.start()
+        time.sleep(0.1)
+        (job.cgroup / "cgroup.kill").write_text("1")
+        bed.scheduler.release(job.slot)
+        time.sleep(0.3)
+        assert "populated 0" in (job.cgroup / "cgroup.events").read_text()

@@ -151,7 +151,8 @@ GLOBAL int end_turn(struct core *core, struct task *task, u64 total_ns, u32 weig
     if (core->turn == TURN_SYSTEM) {
         if (slot == SYSTEM)
             task->vtime += ns * 100 / max(min(weight, WEIGHT_MAX), WEIGHT_MIN);
-        core->system_ns = core->auction.racing ? min(core->system_ns + ns, 2 * SYSTEM_LEAD_NS) : 0;
+        bool has_waiting_jobs = core->auction.racing | core->overdue.summary;
+        core->system_ns = has_waiting_jobs ? min(core->system_ns + ns, 2 * SYSTEM_LEAD_NS) : 0;
         core->urgent_credit_ns += ns;
         if (core->urgent_credit_ns > URGENT_CREDIT_NS_MAX)
             core->urgent_credit_ns = URGENT_CREDIT_NS_MAX;
