@@ -162,3 +162,24 @@ def test_killed_job_exits_next_to_a_busy_system_task():
         bed.scheduler.release(job.slot)
         time.sleep(0.3)
         assert "populated 0" in (job.cgroup / "cgroup.events").read_text()
+
+
+def mean_wait_ns(job, seconds):
+    """Returns how long the job's only task waits for each turn during the next `seconds`."""
+    schedstat = Path("/proc", (job.cgroup / "cgroup.procs").read_text().strip(), "schedstat")
+    before = schedstat.read_text().split()
+    time.sleep(seconds)
+    after = schedstat.read_text().split()
+    _, waited_ns, turns = (int(b) - int(a) for a, b in zip(before, after, strict=True))
+    print(f"{turns} turns, after {waited_ns / turns / MS:.3f} ms on average")
+    return waited_ns / turns
+
+
+def test_high_bidder_preempts_again_when_only_system_tasks_ran_since_its_last_win():
+    with Testbed() as bed:
+        low, high = bed.job(1), bed.job(256)
+        bed.spawn("spin", bed.cgroup(), low.cgroup)
+        bed.spawn("doze", high.cgroup)
+        bed.start()
+        time.sleep(0.1)
+        assert mean_wait_ns(high, 0.3) < 0.05 * MS

@@ -52,6 +52,12 @@ def timer() -> None:
         time.sleep(0.005 + os.getpid() % 20 * 0.000_7)
 
 
+def doze() -> None:
+    """Sleeps briefly and does almost nothing, like a server that answers small requests."""
+    while True:
+        time.sleep(0.000_1)
+
+
 def toggle_policy() -> None:
     """Makes Linux stop and resume the task without asking the scheduler for another."""
     while True:
@@ -84,7 +90,7 @@ def start_threads() -> None:
 
 def main() -> None:
     behaviour, copies, cpus, *cgroups = sys.argv[1:]
-    functions = (spin, yield_cpu, nap, fork, timer, toggle_policy, migrate)
+    functions = (spin, yield_cpu, nap, fork, timer, doze, toggle_policy, migrate)
     behaviours = {x.__name__: x for x in functions} | {"threads": spin}
     run = behaviours[behaviour]
     os.sched_setaffinity(0, map(int, cpus.split(",")))

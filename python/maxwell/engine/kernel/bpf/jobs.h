@@ -96,6 +96,8 @@ GLOBAL int leave_ring(struct core *core, u64 slot)
     entry_at(core, entry->previous)->next = entry->next;
     entry_at(core, entry->next)->previous = entry->previous;
     entry->bidder = 0;
+    if (core->winner == slot)
+        core->winner = SYSTEM;
     if (account->head == slot)
         account->head = entry->next == slot ? SYSTEM : entry->next;
     return submit_bid(core, bidder);

@@ -81,6 +81,7 @@ struct core {
     s64 remaining_ns;
     s64 system_ns;        /* how far system tasks are ahead of jobs */
     s64 urgent_credit_ns; /* earned while system tasks run, and spent by urgent turns */
+    s64 urgent_need_ns;   /* the credit that the urgent waker requires */
     u64 deadline_ns, next_sweep_ns, next_worker_turn_ns;
     struct slot_set overdue;
     struct ring_entry entries[JOBS_MAX];
@@ -94,6 +95,7 @@ _Static_assert(WORD_OFFSET(core, auction) == 70 + JOBS_MAX, "see bpf_maps.rs");
 struct task {
     u64 cgroup_id, generation; /* the inputs for which `cgroup_slot` is cached */
     u64 charged_ns;            /* the task's total CPU time when it was last charged */
+    u64 woken_ns;              /* the same when it last woke */
     u64 vtime;
     u64 deadline_ns; /* of its interrupted turn */
     u64 queued_ns;   /* when it was first queued since it last ran, or zero */

@@ -250,7 +250,7 @@ INLINE u32 choose(struct core *core, u32 cpu, bool is_system_task_runnable)
         sweep(core);
     }
     refresh_changed_jobs(core);
-    if (core->has_urgent_waker && core->urgent_credit_ns > 0)
+    if (core->has_urgent_waker && core->urgent_credit_ns > core->urgent_need_ns)
         choice = choose_winner(core, cpu);
     core->has_urgent_waker = false;
     core->is_urgent_turn = choice != NOTHING;
@@ -271,7 +271,7 @@ INLINE u32 choose(struct core *core, u32 cpu, bool is_system_task_runnable)
 }
 
 /* Forces an auction if a waking job outbids the current winner or, between slices, the leader. */
-GLOBAL u32 preempt_lower_bid(struct core *core, u32 cpu, u32 slot)
+GLOBAL u32 preempt_lower_bid(struct core *core, u32 cpu, u32 slot, u64 burst_ns)
 {
     struct job *job = job_at(slot), *winner = core ? job_at(core->winner) : 0;
     if (!core || !job || !winner || !job->bid_ppm || unspent_cost(job) <= 0)
@@ -288,6 +288,9 @@ GLOBAL u32 preempt_lower_bid(struct core *core, u32 cpu, u32 slot)
         return false;
     }
     core->winner = SYSTEM;
+    /* A task that runs in long bursts must leave credit for those that run briefly. */
+    u64 need_ns = min(2 * burst_ns, URGENT_CREDIT_NS_MAX - 1);
+    core->urgent_need_ns = core->has_urgent_waker ? min(core->urgent_need_ns, need_ns) : need_ns;
     core->has_urgent_waker = true;
     if (core->turn != TURN_SYSTEM || core->urgent_credit_ns >= 0)
         scx_bpf_kick_cpu(cpu, SCX_KICK_PREEMPT);
@@ -353,6 +356,9 @@ SEC("struct_ops/enqueue") int on_enqueue(u64 *args)
     withdraw_offers(task);
     bool may_hold_lock = task->slept_uninterruptibly;
     task->slept_uninterruptibly = task->is_interrupted = false;
+    u64 burst_ns = p->se.sum_exec_runtime - task->woken_ns;
+    if (flags & SCX_ENQ_WAKEUP)
+        task->woken_ns += burst_ns;
     u32 slot = slot_of(p, task, core);
     struct job *job = job_at(slot);
     if (slot == SYSTEM || !job) {
@@ -369,7 +375,7 @@ SEC("struct_ops/enqueue") int on_enqueue(u64 *args)
         scx_bpf_kick_cpu(cpu, SCX_KICK_IDLE);
         return 0;
     }
-    bool preempts = flags & SCX_ENQ_WAKEUP && preempt_lower_bid(core, cpu, slot);
+    bool preempts = flags & SCX_ENQ_WAKEUP && preempt_lower_bid(core, cpu, slot, burst_ns);
     /* System tasks may be waiting for a lock that was just handed to this task. */
     if (may_hold_lock && !preempts && core->winner && core->winner != slot &&
         !core->has_pending_advance && unspent_cost(job) > 0 &&
