@@ -71,12 +71,50 @@ extern struct cgroup *bpf_cgroup_ancestor(struct cgroup *, int level) KFUNC;
 extern void bpf_cgroup_release(struct cgroup *) KFUNC;
 extern u32 bpf_cpumask_any_distribute(const struct cpumask *) KFUNC;
 extern s32 scx_bpf_create_dsq(u64 queue, s32 node) KFUNC;
-extern void scx_bpf_dsq_insert(struct task_struct *, u64 queue, u64 slice, u64 flags) KFUNC;
-extern void scx_bpf_dsq_insert_vtime(struct task_struct *, u64 queue, u64 slice, u64 vtime,
-                                     u64 flags) KFUNC;
-extern bool scx_bpf_dsq_move_to_local(u64 queue) KFUNC;
 extern void scx_bpf_kick_cpu(s32 cpu, u64 flags) KFUNC;
 extern s32 scx_bpf_pick_idle_cpu(const struct cpumask *, u64 flags) KFUNC;
 extern s32 scx_bpf_select_cpu_dfl(struct task_struct *, s32 previous, u64 flags,
                                   bool *is_idle) KFUNC;
 extern s32 scx_bpf_task_cpu(const struct task_struct *) KFUNC;
+
+/* Linux is replacing three functions, so each is declared in both forms. libbpf sets a missing one
+ * to null, and drops the last `___suffix` of a name before it looks the name up. */
+#define OPTIONAL_KFUNC KFUNC __attribute__((weak))
+
+struct scx_bpf_dsq_insert_vtime_args { u64 dsq_id, slice, vtime, enq_flags; };
+
+extern void scx_bpf_dsq_insert(struct task_struct *, u64 queue, u64 slice,
+                               u64 flags) OPTIONAL_KFUNC;
+extern bool scx_bpf_dsq_insert___v2___new(struct task_struct *, u64 queue, u64 slice,
+                                          u64 flags) OPTIONAL_KFUNC;
+extern void scx_bpf_dsq_insert_vtime(struct task_struct *, u64 queue, u64 slice, u64 vtime,
+                                     u64 flags) OPTIONAL_KFUNC;
+extern bool __scx_bpf_dsq_insert_vtime(struct task_struct *,
+                                       struct scx_bpf_dsq_insert_vtime_args *) OPTIONAL_KFUNC;
+extern bool scx_bpf_dsq_move_to_local(u64 queue) OPTIONAL_KFUNC;
+extern bool scx_bpf_dsq_move_to_local___v2___new(u64 queue, u64 flags) OPTIONAL_KFUNC;
+
+INLINE void queue_insert(struct task_struct *p, u64 queue, u64 slice, u64 flags)
+{
+    if (scx_bpf_dsq_insert___v2___new)
+        scx_bpf_dsq_insert___v2___new(p, queue, slice, flags);
+    else
+        scx_bpf_dsq_insert(p, queue, slice, flags);
+}
+
+INLINE void queue_insert_by_vtime(struct task_struct *p, u64 queue, u64 slice, u64 vtime, u64 flags)
+{
+    struct scx_bpf_dsq_insert_vtime_args arguments = {queue, slice, vtime, flags};
+    if (__scx_bpf_dsq_insert_vtime)
+        __scx_bpf_dsq_insert_vtime(p, &arguments);
+    else
+        scx_bpf_dsq_insert_vtime(p, queue, slice, vtime, flags);
+}
+
+/* Moves the first task that may run on this CPU to its local queue. Returns false if none may. */
+INLINE bool queue_take(u64 queue)
+{
+    if (scx_bpf_dsq_move_to_local___v2___new)
+        return scx_bpf_dsq_move_to_local___v2___new(queue, 0);
+    return scx_bpf_dsq_move_to_local(queue);
+}

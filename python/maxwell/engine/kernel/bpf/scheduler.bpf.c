@@ -181,7 +181,7 @@ INLINE void start_running(struct task_struct *p, struct task *task, struct core 
 
 INLINE enum choice choose_system_task(bool can_keep_previous)
 {
-    if (scx_bpf_dsq_move_to_local(SYSTEM))
+    if (queue_take(SYSTEM))
         return MOVED_TASK;
     return can_keep_previous ? KEEP_PREVIOUS : NOTHING;
 }
@@ -196,7 +196,7 @@ GLOBAL u32 choose_overdue_task(struct core *core)
             break;
         u64 slot = slot_set_take(&core->overdue);
         struct ring_entry *entry = entry_at(core, slot);
-        if (!slot || !entry->overdue_tasks || !scx_bpf_dsq_move_to_local(slot))
+        if (!slot || !entry->overdue_tasks || !queue_take(slot))
             continue;
         if (--entry->overdue_tasks)
             slot_set_add(&core->overdue, slot);
@@ -214,7 +214,7 @@ GLOBAL u32 continue_slice(struct core *core)
     if (!core || !slot)
         return NOTHING;
     if (core->remaining_ns > 0 && entry_at(core, slot)->bidder) {
-        if (READ_ONCE(*waiting_at(core, slot)) && scx_bpf_dsq_move_to_local(slot))
+        if (READ_ONCE(*waiting_at(core, slot)) && queue_take(slot))
             return MOVED_TASK;
         if (slot == core->previous_job)
             return KEEP_PREVIOUS;
@@ -257,7 +257,7 @@ INLINE u32 choose(struct core *core, u32 cpu, bool is_system_task_runnable)
     if (choice == NOTHING && core->system_ns < SYSTEM_LEAD_NS)
         choice = choose_system_task(is_system_task_runnable);
     if (choice == NOTHING && worker && now >= core->next_worker_turn_ns &&
-        READ_ONCE(*waiting_at(core, worker)) && scx_bpf_dsq_move_to_local(worker))
+        READ_ONCE(*waiting_at(core, worker)) && queue_take(worker))
         choice = MOVED_TASK;
     if (choice == NOTHING)
         choice = choose_overdue_task(core);
@@ -307,7 +307,7 @@ INLINE void enqueue_system_task(struct task_struct *p, struct task *task, struct
     u64 earliest = settings.system_vtime - settings.slice_ns;
     if ((s64)(task->vtime - earliest) < 0)
         task->vtime = earliest;
-    scx_bpf_dsq_insert_vtime(p, SYSTEM, settings.slice_ns, task->vtime, flags);
+    queue_insert_by_vtime(p, SYSTEM, settings.slice_ns, task->vtime, flags);
     if (flags & SCX_ENQ_WAKEUP) {
         bool preempts = core->turn != TURN_SYSTEM && core->system_ns < SYSTEM_LEAD_NS;
         scx_bpf_kick_cpu(cpu, preempts ? SCX_KICK_PREEMPT : SCX_KICK_IDLE);
@@ -350,7 +350,7 @@ SEC("struct_ops/enqueue") int on_enqueue(u64 *args)
     struct task *task = state_of(p);
     struct core *core = core_of(cpu);
     if (!task || !core) {
-        scx_bpf_dsq_insert(p, SCX_DSQ_LOCAL, settings.slice_ns, flags);
+        queue_insert(p, SCX_DSQ_LOCAL, settings.slice_ns, flags);
         return 0;
     }
     withdraw_offers(task);
@@ -371,7 +371,7 @@ SEC("struct_ops/enqueue") int on_enqueue(u64 *args)
     task->queued_ns = task->queued_ns ?: now;
     if (now > task->queued_ns + 2 * SWEEP_NS) {
         task->is_overdue = true;
-        scx_bpf_dsq_insert(p, SCX_DSQ_LOCAL, ADVANCE_NS, flags);
+        queue_insert(p, SCX_DSQ_LOCAL, ADVANCE_NS, flags);
         scx_bpf_kick_cpu(cpu, SCX_KICK_IDLE);
         return 0;
     }
@@ -381,12 +381,12 @@ SEC("struct_ops/enqueue") int on_enqueue(u64 *args)
         !core->has_pending_advance && unspent_cost(job) > 0 &&
         account_at(core, job->bidder)->debt_ns < settings.slice_ns) {
         core->has_pending_advance = true;
-        scx_bpf_dsq_insert(p, SCX_DSQ_LOCAL, ADVANCE_NS, flags);
+        queue_insert(p, SCX_DSQ_LOCAL, ADVANCE_NS, flags);
         return 0;
     }
     __sync_fetch_and_add(&job->queued_tasks, 1);
     offer_task(p, task, slot);
-    scx_bpf_dsq_insert(p, slot, settings.slice_ns, flags);
+    queue_insert(p, slot, settings.slice_ns, flags);
     return 0;
 }
 
